@@ -211,7 +211,7 @@ const OUTCOME_BYTES: usize = 256;
 
 /// Rows that a message writes, and more rows for each endpoint that it goes to.
 const ROWS_PER_MESSAGE: usize = 6;
-const ROWS_PER_DELIVERY: usize = 3;
+const ROWS_PER_DELIVERY: usize = 4;
 /// Rows that any other command writes.
 const ROWS_OF_OTHERS: usize = 4;
 

@@ -115,6 +115,10 @@ pub enum Capability {
     SkippedPeriods,
     /// A quota's journal keeps the steps from a debt on until the period ends.
     JournaledDebts,
+    /// An endpoint can have a filter, a template or a preset, and OAuth.
+    EndpointOptions,
+    /// A shard counts each endpoint's deliveries by their status.
+    DeliveryCounts,
     /// A rate's policy can be a shadow, which counts and never refuses.
     Shadows,
     /// A key of a rate can be banned.
@@ -174,6 +178,8 @@ impl Capability {
             | Capability::ConditionalPolicies
             | Capability::SkippedPeriods
             | Capability::JournaledDebts
+            | Capability::EndpointOptions
+            | Capability::DeliveryCounts
             | Capability::Shadows
             | Capability::Bans
             | Capability::Support => Format::SEVEN,

@@ -44,6 +44,13 @@ impl Id {
         Id(bytes)
     }
 
+    /// Returns a bound that sorts before all ids of this time.
+    pub(crate) const fn first_at(at: ShardTime) -> Id {
+        let mut bytes = [0; ID_LEN];
+        bytes.split_at_mut(8).0.copy_from_slice(&at.0.to_be_bytes());
+        Id(bytes)
+    }
+
     pub fn shard(&self) -> ShardId {
         ShardId(u16::from_be_bytes([self.0[12], self.0[13]]))
     }

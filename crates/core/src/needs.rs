@@ -167,6 +167,7 @@ impl WebhookQuery {
     fn needs(&self) -> Format {
         match self {
             Self::Inboxes { .. } => Capability::Inboxes.format(),
+            Self::ClientSecret { .. } => Capability::EndpointOptions.format(),
             Self::App { app, .. }
             | Self::Endpoint { app, .. }
             | Self::Endpoints { app, .. }

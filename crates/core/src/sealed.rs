@@ -35,6 +35,8 @@ pub enum Use {
     Password,
     /// A secret that a gate shares with a provider of webhooks. Format 4.
     Receiving,
+    /// The secret of an OAuth client. Format 7.
+    ClientSecret,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -165,6 +165,10 @@ pub enum Kind {
     Owners = 76,
     /// From format 6 on: the days of the periods that the purged policies of a name had.
     PurgedPeriods = 77,
+    /// From format 7 on, like the kind below: how many deliveries to an endpoint have each status, in one interval.
+    DeliveryCounts = 78,
+    /// The first message whose deliveries are counted.
+    FirstCounted = 79,
 }
 
 impl Kind {
@@ -182,7 +186,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 77] = [
+        static KINDS: [Kind; 79] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -260,6 +264,8 @@ impl Kind {
             Kind::DeletedChain,
             Kind::Owners,
             Kind::PurgedPeriods,
+            Kind::DeliveryCounts,
+            Kind::FirstCounted,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -293,6 +299,7 @@ pub static POLICY_TOTALS: Bytes = Bytes::from_static(&[Kind::PolicyTotals as u8]
 pub static MANIFEST: Bytes = Bytes::from_static(&[Kind::Manifest as u8]);
 pub static TOKENS: Bytes = Bytes::from_static(&[Kind::Tokens as u8]);
 pub static IDS: Bytes = Bytes::from_static(&[Kind::Ids as u8]);
+pub static FIRST_COUNTED: Bytes = Bytes::from_static(&[Kind::FirstCounted as u8]);
 pub static EVENT_TYPES: Bytes = Bytes::from_static(&[Kind::EventTypes as u8]);
 pub static GATES: Bytes = Bytes::from_static(&[Kind::Gates as u8]);
 pub static SUCCESSION: Bytes = Bytes::from_static(&[Kind::Succession as u8]);
@@ -638,6 +645,10 @@ pub fn event_id(app: AppId, event_id: &str) -> Bytes {
 
 pub fn delivery(endpoint: EndpointKey, message: MessageId) -> Bytes {
     of_ids(Kind::Delivery, &[endpoint.app.0, message.0, endpoint.endpoint.0], b"")
+}
+
+pub fn delivery_counts(endpoint: EndpointKey, interval_start: Id) -> Bytes {
+    of_ids(Kind::DeliveryCounts, &[endpoint.app.0, endpoint.endpoint.0, interval_start], b"")
 }
 
 /// The prefix of a message's deliveries.

@@ -32,6 +32,21 @@ pub const RETRY_PAUSE_S_MAX: u32 = 7 * 86_400;
 pub const CONSUMERS_MAX: usize = 100;
 pub const TAGS_MAX: usize = 8;
 
+/// An endpoint's filter, and its terms: its members, its operators and the values in its lists.
+pub const FILTER_BYTES_MAX: usize = 8 << 10;
+pub const FILTER_TERMS_MAX: usize = 100;
+/// The terms of all filters of an application. The shard judges each message by them, in about 0.1 ms.
+pub const APP_FILTER_TERMS_MAX: usize = 2_000;
+/// How deeply a filter is nested, and a placeholder reaches into a payload. Each level may read its part once more.
+pub const PATH_DEPTH_MAX: usize = 8;
+/// An endpoint's template, and its placeholders.
+pub const TEMPLATE_BYTES_MAX: usize = 16 << 10;
+pub const PLACEHOLDERS_MAX: usize = 100;
+/// A template makes at most this much more than twice the payload, whose size is what attempts are admitted by.
+pub const RENDERED_EXTRA_BYTES_MAX: usize = 32 << 10;
+/// The id, the secret, the audience, and all scopes together, of an OAuth client.
+pub const OAUTH_TEXT_BYTES_MAX: usize = 2_048;
+
 /// The payload of a message.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 /// Messages that may be published with a completion, and the total size of their payloads.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::{
+    counts::Before,
     dispatch::EndpointKey,
     outcome::DeliveryStatus,
     pieces::{Progress, app_of},
@@ -12,7 +13,7 @@ use super::{
 };
 use crate::{
     codec::keys::{self, Kind},
-    id::{AppId, DeliveryAttemptId, EndpointId},
+    id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
     rows::{RowsError, Table, corrupt, decode},
 };
 
@@ -23,7 +24,7 @@ const CHUNK_ROWS: usize = 32;
 /// All kinds of rows whose keys begin with an application's id. Rows of the first three kinds are removed with their
 /// messages, attempts and deliveries, without being read. They only remain alone if the progress of the removal wasn't
 /// stored; that is why they are first. Queues come before what they make due.
-const KINDS_OF_APP: [Kind; 15] = [
+const KINDS_OF_APP: [Kind; 16] = [
     Kind::Payload,
     Kind::AttemptOfEndpoint,
     Kind::Numbered,
@@ -33,6 +34,7 @@ const KINDS_OF_APP: [Kind; 15] = [
     Kind::Queue,
     Kind::Queued,
     Kind::Due,
+    Kind::DeliveryCounts,
     Kind::Delivery,
     Kind::Message,
     Kind::EventId,
@@ -41,8 +43,15 @@ const KINDS_OF_APP: [Kind; 15] = [
     Kind::Consumer,
 ];
 /// The kinds of rows that are removed with an endpoint, in this order.
-const KINDS_OF_ENDPOINT: [Kind; 6] =
-    [Kind::Queue, Kind::Queued, Kind::Due, Kind::AttemptOfEndpoint, Kind::Numbered, Kind::Consumer];
+const KINDS_OF_ENDPOINT: [Kind; 7] = [
+    Kind::Queue,
+    Kind::Queued,
+    Kind::Due,
+    Kind::AttemptOfEndpoint,
+    Kind::Numbered,
+    Kind::Consumer,
+    Kind::DeliveryCounts,
+];
 
 impl WebhookTx<'_> {
     /// Starts the removal of a deleted application's rows.
@@ -118,12 +127,14 @@ impl WebhookTx<'_> {
             }
             Some(Kind::Delivery) => {
                 let delivery: DeliveryRow = decode(key, value)?;
-                if let (DeliveryStatus::Offered, [app, _, endpoint]) =
-                    (delivery.status, &keys::ids(key).collect::<Vec<_>>()[..])
-                {
-                    let endpoint = EndpointKey { app: AppId(*app), endpoint: EndpointId(*endpoint) };
+                let [app, message, endpoint] = keys::ids(key).collect::<Vec<_>>()[..] else {
+                    return Err(corrupt(Table::State, key, "not a delivery's key"));
+                };
+                let endpoint = EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) };
+                if delivery.status == DeliveryStatus::Offered {
                     self.delete(keys::numbered(endpoint, delivery.sequence));
                 }
+                self.count((endpoint, MessageId(message)), Before::Status(delivery.status), None)?;
             }
             _ => {}
         }

@@ -13,6 +13,7 @@ use super::{
     inbox,
     job::{ChangeJob, JobView, StartJob, Which},
     message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
+    options::OptionsRefusal,
     ordering::Skip,
     polling::MoveConsumer,
     portal::{self, CreatePortalToken},
@@ -23,6 +24,7 @@ use super::{
 };
 use crate::{
     account::Key,
+    codec::is_default,
     codec::keys,
     format::{Capability, Format},
     id::{Nonce, PortalTokenId, Stamp},
@@ -174,6 +176,7 @@ pub enum Refusal {
     NotRisen,
     /// The application is that of an inbox, which only its gate configures.
     OfInbox,
+    Options(OptionsRefusal),
 }
 
 impl WebhookCommand {
@@ -288,6 +291,7 @@ impl Action {
             Action::Receive(Receive { subscriber: Some(_), .. }) => return Capability::SubscriberSecrets.format(),
             Action::Receive(Receive { digest: Some(_), .. }) => return Capability::Subscribers.format(),
             Action::Receive(_) => return Capability::Inboxes.format(),
+            _ if self.has_options() => return Capability::EndpointOptions.format(),
             Action::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
             Action::CreateApp(CreateApp { uid, .. }) | Action::PutApp(PutApp { uid, .. }) => uid.as_ref(),
             Action::PatchApp(PatchApp { patch, .. }) => patch.uid.as_ref().and_then(Option::as_ref),
@@ -311,6 +315,17 @@ impl Action {
             | Action::EventType(_) => None,
         };
         uid.map(Name::format_as_app_uid).max(self.app().map(AppRef::format)).unwrap_or_default()
+    }
+
+    /// Returns whether it sets or removes an option of an endpoint.
+    pub fn has_options(&self) -> bool {
+        match self {
+            Action::CreateEndpoint(CreateEndpoint { spec, .. }) | Action::PutEndpoint(PutEndpoint { spec, .. }) => {
+                !is_default(&spec.options)
+            }
+            Action::PatchEndpoint(PatchEndpoint { patch, .. }) => !is_default(&patch.options),
+            _ => false,
+        }
     }
 
     /// The message that it stores.

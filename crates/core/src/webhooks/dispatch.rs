@@ -4,10 +4,11 @@ use bytes::Bytes;
 
 use super::{
     endpoint::{EndpointSpec, Headers},
+    options::{EndpointOptions, Event},
     outcome::{AttemptStatus, ReceiverAnswer},
     payload,
     restore::{Skipped, skipped_before},
-    rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, Resends},
+    rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, MessageRow, Resends},
     secret::Secret,
 };
 use crate::{
@@ -77,6 +78,7 @@ pub struct Target {
     pub disabled: bool,
     /// See [`super::EndpointSpec::retry_schedule_s`].
     pub retry_schedule_s: Option<Vec<u32>>,
+    pub options: EndpointOptions,
 }
 
 /// A delivery that is still pending.
@@ -162,7 +164,7 @@ pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Res
         },
     };
     let secrets = row.valid_secrets(now);
-    let EndpointSpec { url, password, rate_limit, disabled, retry_schedule_s, .. } = row.spec;
+    let EndpointSpec { url, password, rate_limit, disabled, retry_schedule_s, options, .. } = row.spec;
     Ok(Some(Target {
         url,
         password,
@@ -172,6 +174,7 @@ pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Res
         app_rate_limit: app.and_then(|app| app.spec.rate_limit),
         disabled,
         retry_schedule_s,
+        options,
     }))
 }
 
@@ -209,6 +212,12 @@ pub fn pending_delivery(
         payload,
         trace: delivery.trace,
     }))
+}
+
+/// Returns what a template or a preset can say about a message.
+pub fn event(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<Event>, RowsError> {
+    let message: Option<MessageRow> = read(rows, &keys::message(app, id))?;
+    Ok(message.map(|it| Event { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
 }
 
 /// Returns at most `limit` endpoints of the shard, starting after `after`.

@@ -17,6 +17,7 @@ use super::{
     dispatch::EndpointKey,
     format2,
     operational::{self, AboutEndpoint, Notice, Trigger},
+    options::{self, EndpointOptions, OptionsPatch, OptionsRefusal},
     ordering::Ordering,
     removable,
     rows::{EndpointRow, EndpointState, FormerSecret},
@@ -56,6 +57,8 @@ pub struct EndpointSpec {
     pub retry_schedule_s: Option<Vec<u32>>,
     /// Nothing is sent: the receiver asks for its messages. This never changes.
     pub polled: bool,
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub options: EndpointOptions,
 }
 
 impl EndpointSpec {
@@ -91,6 +94,8 @@ pub struct EndpointPatch {
     pub ordering: Option<Ordering>,
     #[serde(with = "removable")]
     pub retry_schedule_s: Option<Option<Vec<u32>>>,
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub options: OptionsPatch,
 }
 
 /// What is shown instead of a password.
@@ -124,6 +129,12 @@ fn credentials_at(url: &str) -> Option<Range<usize>> {
     let start = url.find("://").map_or(0, |at| at + 3);
     let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
     Some(start..start + url[start..end].rfind('@')?)
+}
+
+/// Returns a URL that has no credentials up to its path: its scheme, its host and its port.
+pub fn origin(url: &str) -> &str {
+    let start = url.find("://").map_or(0, |at| at + 3);
+    url[start..].find(['/', '?', '#']).map_or(url, |at| &url[..start + at])
 }
 
 /// Whether a URL has a user name or a password. Deliveries carry them in the `Authorization` header.
@@ -269,6 +280,7 @@ impl PatchEndpoint {
             ordering: patch.ordering.unwrap_or(before.ordering),
             retry_schedule_s: patch.retry_schedule_s.unwrap_or(before.retry_schedule_s),
             polled: before.polled,
+            options: patch.options.over(before.options.without_secret()),
         };
         update(tx, stamp, found, uid, spec, self.retention_us)
     }
@@ -304,6 +316,9 @@ impl SetHeaders {
     pub(super) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
         let mut found = find(tx, &self.app, &self.endpoint)?;
         let set = self.headers.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
+        if found.row.spec.options.oauth.is_some() && has_authorization(set.clone()) {
+            return Err(Refusal::Options(OptionsRefusal::OtherCredentials).into());
+        }
         check_credentials(tx, &found.row.spec.url, set)?;
         let mut headers = if self.patch { found.row.headers } else { Headers::new() };
         for (name, value) in &self.headers {
@@ -369,11 +384,18 @@ fn tell(
     notice(AboutEndpoint::read(tx.rows, found.key, found.row.uid.as_ref())?).publish(tx, stamp, retention_us)
 }
 
-fn create(tx: &mut WebhookTx<'_>, stamp: Stamp, mut app: StoredApp, row: EndpointRow, retention_us: u64) -> Changed {
+fn create(
+    tx: &mut WebhookTx<'_>,
+    stamp: Stamp,
+    mut app: StoredApp,
+    mut row: EndpointRow,
+    retention_us: u64,
+) -> Changed {
     if row.spec.hides_unknown_password() {
         return Err(Refusal::PasswordHidden.into());
     }
     check_credentials(tx, &row.spec.url, row.headers.keys())?;
+    options::accept(tx, app.id, (&mut row.spec, &row.headers), None)?;
     let max = if app.id == AppId::OPERATIONAL { OPERATIONAL_ENDPOINTS_MAX } else { ENDPOINTS_MAX };
     if app.row.endpoints >= max {
         return Err(Refusal::TooMany { max: u64::from(max) }.into());
@@ -418,6 +440,7 @@ fn update(
     if spec.url != found.row.spec.url {
         check_credentials(tx, &spec.url, found.row.headers.keys())?;
     }
+    options::accept(tx, found.key.app, (&mut spec, &found.row.headers), Some(&found.row.spec))?;
     if uid != found.row.uid {
         if let Some(uid) = &uid {
             if endpoint_of_uid(tx.rows, found.key.app, uid)?.is_some() {
@@ -462,10 +485,11 @@ impl EndpointRow {
     }
 
     pub(super) fn view(&self, id: EndpointId) -> EndpointView {
+        let spec = self.spec.clone();
         EndpointView {
             id,
             uid: self.uid.clone(),
-            spec: EndpointSpec { password: None, ..self.spec.clone() },
+            spec: EndpointSpec { password: None, options: spec.options.without_secret(), ..spec },
             created_wall_ms: self.created_wall_ms,
             updated_wall_ms: self.updated_wall_ms,
         }

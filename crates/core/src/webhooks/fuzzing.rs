@@ -58,6 +58,7 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
             assert!(given_up.due.is_none() && (!was_due || is_settled));
             true
         }
+        Kind::DeliveryCounts => survives::<super::counts::CountsRow>(row).is_some(),
         Kind::Due => survives::<u32>(row).is_some(),
         Kind::Payload => super::payload::plain(&row.to_vec().into()).is_some(),
         Kind::Turn | Kind::Piece => row.is_empty(),

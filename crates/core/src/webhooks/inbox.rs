@@ -108,6 +108,7 @@ pub(super) fn create(
         ordering: Ordering::FifoByKey,
         retry_schedule_s: None,
         polled: false,
+        options: Default::default(),
     };
     // Every endpoint has a secret. This one signs nothing.
     let unused = Sealed::Clear(Bytes::from_static(&[0; SECRET_BYTES_MIN]));

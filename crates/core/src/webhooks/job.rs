@@ -13,9 +13,11 @@ use super::{
     last_answer::{LastAnswer, LastAnswers},
     ordering::Ordering,
     outcome::DeliveryStatus,
+    payload,
     pieces::Progress,
     query::MessageFilter,
     rows::{DeliveryRow, EndpointRow, EndpointState, MessageRow},
+    seek::{CLOCKS_DIFFER_MS, partition_point},
     transaction::WebhookTx,
     wake::WokenBy,
 };
@@ -45,8 +47,8 @@ const CHUNK_ROWS: usize = PIECE_SENT_MAX;
 const SCANNED_ENDPOINTS_MAX: usize = 4;
 /// Jobs of an endpoint that run at the same time.
 pub(super) const RUNNING_MAX: usize = 8;
-/// The times of messages come from the clocks of several nodes, which may differ by this much.
-const CLOCKS_DIFFER_MS: u64 = 60_000;
+/// The payloads that a piece reads for the endpoint's filter.
+const PIECE_FILTERED_BYTES_MAX: usize = 1 << 20;
 /// How long a job is shown after its end.
 const SHOWN_US: u64 = 14 * 86_400 * 1_000_000;
 
@@ -198,26 +200,12 @@ pub(super) fn run(
     Ok(view)
 }
 
-/// A row before the first message since `wall_ms`. Ids contain the shard's clock, so the place is found by halving.
+/// A row before the first message since `wall_ms`.
 fn first_since(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, RowsError> {
-    let prefix = keys::rows_of_app(Kind::Message, app);
-    let place = |at: u64| Bytes::from([&prefix[..], &at.to_be_bytes()].concat());
-    let wall_ms = wall_ms.saturating_sub(CLOCKS_DIFFER_MS);
-    let (mut from, mut to) = (0, tx.now.0);
-    while from < to {
-        let middle = from + (to - from) / 2;
-        let next = tx.rows.scan(Table::State, &prefix, Some(&place(middle)), 1)?.into_iter().next();
-        let is_before = match next {
-            Some((key, value)) => decode::<MessageRow>(&key, &value)?.created_wall_ms < wall_ms,
-            None => false,
-        };
-        if is_before {
-            from = middle + 1;
-        } else {
-            to = middle;
-        }
-    }
-    Ok(place(from))
+    let (prefix, wall_ms) = (keys::rows_of_app(Kind::Message, app), wall_ms.saturating_sub(CLOCKS_DIFFER_MS));
+    let is_before = |key: &[u8], value: &Bytes| Ok(decode::<MessageRow>(key, value)?.created_wall_ms < wall_ms);
+    let at = partition_point(&*tx.rows, &prefix, tx.now, is_before)?;
+    Ok([&prefix[..], &at.0.to_be_bytes()].concat().into())
 }
 
 impl WebhookTx<'_> {
@@ -271,7 +259,7 @@ impl WebhookTx<'_> {
         if let Which::Waiting(by) = job.which {
             return self.continue_waking(id, job, by, room);
         }
-        let (looked_at_before, mut answers) = (job.looked_at, LastAnswers::default());
+        let (looked_at_before, mut answers, mut filtered_bytes) = (job.looked_at, LastAnswers::default(), 0);
         loop {
             let prefix = keys::rows_of_app(Kind::Message, job.app);
             let chunk = self.rows.scan(Table::State, &prefix, Some(&job.reached), CHUNK_ROWS)?;
@@ -295,6 +283,16 @@ impl WebhookTx<'_> {
                 let (spec, wall_ms) = (&subscriber.row.spec, job.wall_ms(self.now));
                 let mut is_wanted =
                     !is_forgotten && job.filter.takes(&message) && job.which.takes(before.as_ref(), spec, &message);
+                // Like the event types, the filter decides only about messages that the endpoint never got.
+                if is_wanted && let (None, Some(filter)) = (&before, &subscriber.filter) {
+                    if filtered_bytes >= PIECE_FILTERED_BYTES_MAX {
+                        room = 0;
+                        break;
+                    }
+                    let payload = payload::read(self.rows, job.app, message_id)?.unwrap_or_default();
+                    filtered_bytes += payload.len();
+                    is_wanted = filter.matches_payload(&payload);
+                }
                 if is_wanted && let Which::Chosen { status_code_class: Some(wanted), .. } = job.which {
                     is_wanted = match answers.find(self, endpoint, message_id, &mut job.searched_to)? {
                         LastAnswer::Class(class) => class == u16::from(wanted),

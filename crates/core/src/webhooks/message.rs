@@ -1,11 +1,14 @@
 //! Messages. A published message gets a delivery for each endpoint that matches it at that moment.
 
+use std::cell::LazyCell;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
 use super::{
     command::{Changed, Refusal, WebhookReply},
+    counts::Before,
     dispatch::EndpointKey,
     inbox::Arrivals,
     inbox_subscriber::Filing,
@@ -224,6 +227,7 @@ impl NewMessage {
         let key = keys::message(app, id);
         tx.file(&key, row.next_expiry());
         tx.put(key, &row);
+        tx.count_from(id)?;
         self.fan_out(tx, app, (id, &row), stamp, only)?;
         Ok(row.view(id))
     }
@@ -238,11 +242,18 @@ impl NewMessage {
     ) -> Result<(), RowsError> {
         let subscribers = tx.subscribers.of(tx.rows, app)?;
         let payload_bytes = payload::plain_bytes(&self.payload);
+        // The first filter that is needed reads the payload for all.
+        let plain = LazyCell::new(|| payload::plain(&self.payload).unwrap_or_default());
+        let found = LazyCell::new(|| subscribers.paths.find(str::from_utf8(&plain).unwrap_or_default()));
+        let before = Before::of(None, row);
         for subscriber in subscribers.iter() {
             let spec = &subscriber.row.spec;
             let gets_it = match only {
                 Some(only) => subscriber.id == only,
-                None => spec.matches(&self.event_type, &self.channels),
+                None => {
+                    spec.matches(&self.event_type, &self.channels)
+                        && subscriber.filter.as_ref().is_none_or(|filter| filter.matches(&found))
+                }
             };
             if !gets_it {
                 continue;
@@ -250,7 +261,7 @@ impl NewMessage {
             let endpoint = EndpointKey { app, endpoint: subscriber.id };
             let mut state = tx.endpoint_state(endpoint)?;
             if spec.polled && !spec.disabled {
-                tx.offer(endpoint, &mut state, id, None);
+                tx.offer(endpoint, &mut state, (id, row), None)?;
                 tx.put(keys::endpoint_state(endpoint), &state);
                 continue;
             }
@@ -265,7 +276,7 @@ impl NewMessage {
                 delivery = DeliveryRow { status: DeliveryStatus::Pending, due, place, ..delivery };
             }
             tx.put(keys::endpoint_state(endpoint), &state);
-            tx.put(keys::delivery(endpoint, id), &delivery);
+            tx.put_delivery((endpoint, id), before, &delivery)?;
         }
         Ok(())
     }

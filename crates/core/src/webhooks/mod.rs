@@ -8,28 +8,34 @@ mod app;
 pub mod bounds;
 mod clearing;
 mod command;
+mod counts;
 mod dispatch;
 mod endpoint;
 mod event_type;
 mod expire;
+mod filter;
 mod format2;
 mod format4;
 pub mod format5;
+mod format6;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod gate_event;
 mod inbox;
 mod inbox_subscriber;
 mod job;
+mod json_paths;
 mod last_answer;
 mod message;
 mod operational;
+mod options;
 mod ordering;
 mod outcome;
 mod payload;
 mod pieces;
 mod polling;
 mod portal;
+mod preset;
 mod query;
 mod read;
 mod receive;
@@ -40,7 +46,9 @@ mod resend;
 mod restore;
 mod rows;
 mod secret;
+mod seek;
 mod subscribers;
+mod template;
 mod transaction;
 mod wake;
 
@@ -48,14 +56,15 @@ pub use app::{AppPatch, AppSpec, AppView, CreateApp, PatchApp, PutApp};
 pub(crate) use clearing::PIECE_WORK_MAX;
 pub use command::{Action, Refusal, RequestKey, WebhookCommand, WebhookReply};
 pub use dispatch::{
-    DueDelivery, DueItem, EndpointKey, PendingDelivery, Target, due, endpoints_after, has_jobs, is_of_inbox,
+    DueDelivery, DueItem, EndpointKey, PendingDelivery, Target, due, endpoints_after, event, has_jobs, is_of_inbox,
     last_failures, pending_delivery, pending_endpoints, target,
 };
 pub use endpoint::{
     CreateEndpoint, DeleteEndpoint, EndpointPatch, EndpointSpec, EndpointView, Headers, PatchEndpoint, PutEndpoint,
-    RotateSecret, SetHeaders, has_authorization, has_credentials, reveal_password, split_password,
+    RotateSecret, SetHeaders, has_authorization, has_credentials, origin, reveal_password, split_password,
 };
 pub use event_type::{EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types};
+pub use filter::Filter;
 pub use gate_event::GateEvent;
 pub use inbox::{Arrivals, Inbox, InboxView, inboxes, waiting_events};
 pub use inbox_subscriber::InboxSubscriber;
@@ -64,6 +73,7 @@ pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
 pub use operational::{CopyOperational, OPERATIONAL_TYPES, OperationalEndpoint};
 pub(crate) use operational::{all as all_operational, revision as operational_revision};
+pub use options::{EndpointOptions, Event, OAuth, OptionsPatch, OptionsRefusal};
 pub use ordering::{Ordering, Skip};
 pub(crate) use outcome::NOTICE_ROWS;
 pub use outcome::{
@@ -72,6 +82,7 @@ pub use outcome::{
 pub use pieces::next_piece;
 pub use polling::{MoveConsumer, MoveTo, PolledMessage, PolledMessages, ReadFrom};
 pub use portal::{CreatePortalToken, PortalTokenView, TokenHash};
+pub use preset::Preset;
 pub use query::{
     AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, Tally, WebhookAnswer,
     WebhookQuery,
@@ -85,6 +96,7 @@ pub use resend::Resend;
 pub use restore::Skipped;
 pub use secret::{Secret, SecretKind, SecretLength};
 pub(crate) use subscribers::Subscribers;
+pub use template::Template;
 pub(crate) use transaction::WebhookTx;
 pub use wake::WokenBy;
 

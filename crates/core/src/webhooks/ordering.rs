@@ -10,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::{
     command::{Changed, Refusal, WebhookReply},
+    counts::Before,
     dispatch::{DueItem, EndpointKey},
     rows::{DeliveryRow, Due, EndpointState, QueuePosition, QueueRow, QueuedRow},
     transaction::{WebhookTx, find_message},
@@ -168,7 +169,7 @@ impl WebhookTx<'_> {
         if let Some(due) = due {
             self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
         }
-        self.put(keys::delivery(endpoint, message), &delivery.given_up());
+        self.put_delivery((endpoint, message), Before::Status(delivery.status), &delivery.given_up())?;
         place.map_or(Ok(()), |place| self.leave_queue(endpoint, place))
     }
 }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     bounds::OPERATIONAL_ENDPOINTS_MAX,
+    counts::Before,
     dispatch::{DueItem, EndpointKey},
     format2, format4,
     operational::{self, AboutAttempt, AboutEndpoint, LastAttempt, Notice, Trigger},
@@ -137,8 +138,8 @@ impl RecordOutcomes {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         let subscribers = tx.subscribers.of(tx.rows, outcome.app)?;
         let Some(subscriber) = subscribers.iter().find(|known| known.id == outcome.endpoint) else { return Ok(false) };
-        let row = keys::delivery(endpoint, outcome.message);
-        let Some(mut delivery) = read::<DeliveryRow>(tx.rows, &row)? else { return Ok(false) };
+        let Some(mut delivery) = tx.delivery(endpoint, outcome.message)? else { return Ok(false) };
+        let before = Before::Status(delivery.status);
         let Some(due) = delivery.due else { return Ok(false) };
         if outcome.verdict == Verdict::Probed {
             return self.keep_probe(tx, endpoint, outcome);
@@ -178,7 +179,7 @@ impl RecordOutcomes {
             let blocks = delivery.status == DeliveryStatus::Failed && (had_blocked || is_given_up);
             delivery.place = blocks.then_some(QueuePosition { blocks, ..place });
         }
-        tx.put(row, &delivery);
+        tx.put_delivery((endpoint, outcome.message), before, &delivery)?;
         if let Some(place) = leaves.filter(|_| delivery.place.is_none()) {
             tx.leave_queue(endpoint, place)?;
         }

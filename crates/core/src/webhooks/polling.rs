@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     bounds::{CONSUMERS_MAX, PAGE_BYTES_MAX},
     command::{Changed, Refusal, WebhookReply},
+    counts::Before,
     dispatch::EndpointKey,
     message::MessageView,
     outcome::DeliveryStatus,
@@ -118,17 +119,18 @@ impl WebhookTx<'_> {
         &mut self,
         endpoint: EndpointKey,
         state: &mut EndpointState,
-        message: MessageId,
+        (message, row): (MessageId, &MessageRow),
         before: Option<&DeliveryRow>,
-    ) {
+    ) -> Result<(), RowsError> {
         if let Some(before) = before.filter(|before| before.status == DeliveryStatus::Offered) {
             self.delete(keys::numbered(endpoint, before.sequence));
         }
         state.sequence = state.sequence.saturating_add(1);
         self.put(keys::numbered(endpoint, state.sequence), &message);
-        self.put(keys::delivery(endpoint, message), &DeliveryRow::new(state.sequence, DeliveryStatus::Offered));
         // Receivers may be waiting.
         self.touch(endpoint);
+        let offered = DeliveryRow::new(state.sequence, DeliveryStatus::Offered);
+        self.put_delivery((endpoint, message), Before::of(before, row), &offered)
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
     id::{DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
     names::{AppRef, EndpointRef, MessageRef, Name},
     operation::answers,
+    sealed::Sealed,
 };
 
 /// The position, direction and size of a page of a list.
@@ -181,6 +182,11 @@ pub enum WebhookQuery {
     Inboxes {
         gate: GateName,
     },
+    /// The secret of an endpoint's OAuth client, to compare it with that of a configuration file.
+    ClientSecret {
+        app: AppRef,
+        endpoint: EndpointRef,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -209,6 +215,7 @@ pub enum WebhookAnswer {
     OperationalRevision(u64),
     NotFound(Missing),
     Inboxes(Vec<InboxView>),
+    ClientSecret(Option<Sealed>),
 }
 
 answers! {
@@ -235,6 +242,7 @@ answers! {
     Vec<Name> { WebhookAnswer::UnknownEventTypes(names) => names }
     CopyOperational { WebhookAnswer::Operational(copy) => copy }
     Vec<InboxView> { WebhookAnswer::Inboxes(inboxes) => inboxes }
+    Option<Sealed> { WebhookAnswer::ClientSecret(secret) => secret }
     u64 { WebhookAnswer::OperationalRevision(revision) => revision }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{
     bounds::PAGE_BYTES_MAX,
+    counts,
     dispatch::EndpointKey,
     event_type, inbox,
     job::JobRow,
@@ -16,11 +17,12 @@ use super::{
     polling::{self, shown_status},
     portal,
     query::{
-        AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, Tally, WebhookAnswer,
+        AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, WebhookAnswer,
         WebhookQuery,
     },
     received_request::ReceivedRequest,
     rows::{AttemptRow, DeliveryRow, EndpointRow, MessageRow},
+    seek::{self, ALL_IDS},
     transaction::{self, StoredApp, StoredEndpoint, find_endpoint, find_owner},
 };
 use crate::{
@@ -55,6 +57,7 @@ impl WebhookQuery {
             | WebhookQuery::Endpoints { app, .. }
             | WebhookQuery::Secret { app, .. }
             | WebhookQuery::Headers { app, .. }
+            | WebhookQuery::ClientSecret { app, .. }
             | WebhookQuery::Message { app, .. }
             | WebhookQuery::Messages { app, .. }
             | WebhookQuery::AttemptsOfMessage { app, .. }
@@ -97,6 +100,7 @@ impl WebhookQuery {
             | WebhookQuery::Endpoint { .. }
             | WebhookQuery::Secret { .. }
             | WebhookQuery::Headers { .. }
+            | WebhookQuery::ClientSecret { .. }
             | WebhookQuery::Message { .. }
             | WebhookQuery::Attempt { .. }
             | WebhookQuery::Job { .. }
@@ -125,6 +129,7 @@ impl WebhookQuery {
             | WebhookQuery::Endpoints { app, .. }
             | WebhookQuery::Secret { app, .. }
             | WebhookQuery::Headers { app, .. }
+            | WebhookQuery::ClientSecret { app, .. }
             | WebhookQuery::Message { app, .. }
             | WebhookQuery::Messages { app, .. }
             | WebhookQuery::AttemptsOfMessage { app, .. }
@@ -153,6 +158,9 @@ fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswe
         WebhookQuery::Endpoints { app, page } => WebhookAnswer::Endpoints(endpoints(rows, owner(app)?.id, page)?),
         WebhookQuery::Secret { app, endpoint } => WebhookAnswer::Secret(endpoint_row(app, endpoint)?.row.secret),
         WebhookQuery::Headers { app, endpoint } => WebhookAnswer::Headers(endpoint_row(app, endpoint)?.row.headers),
+        WebhookQuery::ClientSecret { app, endpoint } => WebhookAnswer::ClientSecret(
+            endpoint_row(app, endpoint)?.row.spec.options.oauth.and_then(|it| it.client_secret),
+        ),
         WebhookQuery::Message { app, message, with_payload } => {
             WebhookAnswer::Message(message_view(rows, owner(app)?.id, message, *with_payload)?)
         }
@@ -184,7 +192,7 @@ fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswe
         }
         WebhookQuery::Tally { app, endpoint, since_wall_ms, until_wall_ms, before } => {
             let endpoint = endpoint_row(app, endpoint)?.key;
-            WebhookAnswer::Tally(tally(rows, endpoint, *since_wall_ms..*until_wall_ms, *before)?)
+            WebhookAnswer::Tally(counts::tally(rows, endpoint, *since_wall_ms..*until_wall_ms, *before)?)
         }
         WebhookQuery::Poll { app, endpoint, from, filter, limit } => {
             let StoredEndpoint { key, row } = endpoint_row(app, endpoint)?;
@@ -220,32 +228,47 @@ fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswe
     })
 }
 
-/// Reads a page of the rows that begin with `prefix`. `item` turns a row into an item, with the size of what it adds to
-/// the row, or skips the row.
 fn page<T>(
     rows: &CountedRows<'_>,
     prefix: &[u8],
     page: &PageIn,
+    item: impl FnMut(Id, &[u8], &Bytes) -> Result<Option<(T, usize)>, RowsError>,
+) -> Result<Page<T>, RowsError> {
+    page_within(rows, prefix, ALL_IDS, page, item)
+}
+
+/// Reads a page of the rows that begin with `prefix` and have one of these `ids`. `item` turns a row into an item, with
+/// the size of what it adds to the row, or skips the row.
+pub(super) fn page_within<T>(
+    rows: &CountedRows<'_>,
+    prefix: &[u8],
+    ids: Range<Id>,
+    page: &PageIn,
     mut item: impl FnMut(Id, &[u8], &Bytes) -> Result<Option<(T, usize)>, RowsError>,
 ) -> Result<Page<T>, RowsError> {
     const CHUNK_ROWS: usize = 128;
-    let mut from = page.cursor.map(|id| [prefix, id.bytes()].concat());
+    let ascends = page.backwards == page.descending;
+    let from = match ascends {
+        true => page.cursor.max(Some(ids.start).filter(|start| *start != ALL_IDS.start)),
+        false => Some(page.cursor.map_or(ids.end, |cursor| cursor.min(ids.end))),
+    };
+    let mut from = from.map(|id| [prefix, id.bytes()].concat());
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut last, mut done) = (None, false);
     'chunks: while !done && (last.is_none() || !rows.are_enough()) {
-        let chunk = if page.backwards == page.descending {
+        let chunk = if ascends {
             rows.scan(Table::State, prefix, from.as_deref(), CHUNK_ROWS)?
         } else {
             rows.scan_back(Table::State, prefix, from.as_deref(), CHUNK_ROWS)?
         };
         done = chunk.len() < CHUNK_ROWS;
         for (key, value) in chunk {
-            if items.len() >= page.limit as usize || bytes > PAGE_BYTES_MAX {
-                done = false;
-                break 'chunks;
-            }
             let id = key.get(prefix.len()..).and_then(Id::from_slice);
             let id = id.ok_or_else(|| corrupt(Table::State, &key, "does not end with an id"))?;
+            if !ids.contains(&id) || items.len() >= page.limit as usize || bytes > PAGE_BYTES_MAX {
+                done = !ids.contains(&id);
+                break 'chunks;
+            }
             if let Some((item, more_bytes)) = item(id, &key, &value)? {
                 items.push(item);
                 bytes += value.len() + more_bytes;
@@ -299,7 +322,8 @@ fn messages(
     with_payload: bool,
     wanted: &PageIn,
 ) -> Result<Page<MessageView>, RowsError> {
-    page(rows, &keys::rows_of_app(Kind::Message, app), wanted, |id, key, value| {
+    let ids = seek::messages(rows, app, filter)?;
+    page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
         let row: MessageRow = decode(key, value)?;
         if !filter.takes(&row) {
             return Ok(None);
@@ -321,7 +345,8 @@ fn messages_of_endpoint(
     wanted: &PageIn,
 ) -> Result<Page<EndpointMessageView>, RowsError> {
     let app = endpoint.key.app;
-    page(rows, &keys::rows_of_app(Kind::Message, app), wanted, |id, key, value| {
+    let ids = seek::messages(rows, app, filter)?;
+    page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
         let (id, row): (_, MessageRow) = (MessageId(id), decode(key, value)?);
         if !filter.takes(&row) {
             return Ok(None);
@@ -342,35 +367,6 @@ fn messages_of_endpoint(
         let blocks = delivery.blocks();
         Ok(Some((EndpointMessageView { message, status: shown, next_attempt_wall_ms, blocks }, bytes)))
     })
-}
-
-/// Counts an endpoint's deliveries of messages of this time, newest first. One answer counts as many as a page may
-/// read.
-fn tally(
-    rows: &CountedRows<'_>,
-    endpoint: EndpointKey,
-    time: Range<u64>,
-    before: Option<MessageId>,
-) -> Result<Tally, RowsError> {
-    let (mut tally, mut is_past) = (Tally::default(), false);
-    let wanted = PageIn { cursor: before.map(|id| id.0), backwards: false, descending: true, limit: 1 };
-    let read = page::<()>(rows, &keys::rows_of_app(Kind::Message, endpoint.app), &wanted, |id, key, value| {
-        let message: MessageRow = decode(key, value)?;
-        is_past |= message.created_wall_ms < time.start;
-        if time.contains(&message.created_wall_ms)
-            && let Some(delivery) = read::<DeliveryRow>(rows, &keys::delivery(endpoint, MessageId(id)))?
-        {
-            *match shown_status(rows, endpoint, &delivery)? {
-                DeliveryStatus::Succeeded => &mut tally.succeeded,
-                DeliveryStatus::Pending | DeliveryStatus::Offered => &mut tally.pending,
-                DeliveryStatus::Failed => &mut tally.failed,
-                DeliveryStatus::Withheld => &mut tally.withheld,
-            } += 1;
-        }
-        Ok(None)
-    })?;
-    tally.next = read.cursor.filter(|_| !read.done && !is_past).map(MessageId);
-    Ok(tally)
 }
 
 impl MessageFilter {
@@ -420,7 +416,8 @@ fn attempts_of_endpoint(
 ) -> ReadResult<Page<AttemptView>> {
     let found = find_endpoint(rows, app, endpoint)?.ok_or(Missing::Endpoint)?;
     let EndpointKey { app, .. } = found.key;
-    Ok(page(rows, &keys::attempts_of_endpoint(found.key), wanted, |id, key, value| {
+    let ids = seek::attempts(rows, found.key, &filter.message)?;
+    Ok(page_within(rows, &keys::attempts_of_endpoint(found.key), ids, wanted, |id, key, value| {
         let message: MessageId = decode(key, value)?;
         let row = keys::attempt(app, message, DeliveryAttemptId(id));
         let Some(attempt) = rows.get(Table::State, &row)? else { return Ok(None) };

@@ -72,7 +72,9 @@ fn values(row: &mut EndpointRow) -> impl Iterator<Item = (Use, &mut Sealed)> {
     let secrets = row.former.iter_mut().map(|former| &mut former.secret).chain(used);
     let headers = row.headers.values_mut().map(|value| (Use::Header, value));
     let password = row.spec.password.iter_mut().map(|value| (Use::Password, value));
-    secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password)
+    let client = row.spec.options.oauth.iter_mut().flat_map(|oauth| &mut oauth.client_secret);
+    let client = client.map(|value| (Use::ClientSecret, value));
+    secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password).chain(client)
 }
 
 /// Returns the confidential values in the row of an endpoint.

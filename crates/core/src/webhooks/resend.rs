@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     command::{Changed, Refusal, WebhookReply},
+    counts::Before,
     dispatch::{DueItem, EndpointKey},
     endpoint::EndpointSpec,
     format2,
@@ -58,9 +59,10 @@ impl WebhookTx<'_> {
     ) -> Result<bool, RowsError> {
         let Some(payload_bytes) = row.payload_bytes else { return Ok(false) };
         if spec.polled {
-            self.offer(endpoint, state, message, before.as_ref());
+            self.offer(endpoint, state, (message, row), before.as_ref())?;
             return Ok(true);
         }
+        let counted = Before::of(before.as_ref(), row);
         let mut known = before.unwrap_or_else(|| {
             state.sequence = state.sequence.saturating_add(1);
             DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
@@ -86,7 +88,7 @@ impl WebhookTx<'_> {
         };
         let (asked_from, asked) = (known.asked_from.or(Some(known.status)), known.asked.saturating_add(1));
         let again = DeliveryRow { status: DeliveryStatus::Pending, due, place, asked_from, asked, ..known };
-        self.put(keys::delivery(endpoint, message), &again);
+        self.put_delivery((endpoint, message), counted, &again)?;
         Ok(true)
     }
 }

@@ -1,8 +1,8 @@
 //! Caches the decoded endpoints of applications, so that they aren't decoded again for each message.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Deref, sync::Arc};
 
-use super::rows::EndpointRow;
+use super::{filter::Filter, json_paths::Paths, rows::EndpointRow};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, EndpointId},
@@ -17,20 +17,36 @@ const CHUNK_ROWS: usize = 128;
 /// The cache. Call [`Subscribers::forget`] after changing an endpoint's row.
 #[derive(Debug, Default)]
 pub(crate) struct Subscribers {
-    by_app: BTreeMap<AppId, Arc<Vec<Subscriber>>>,
+    by_app: BTreeMap<AppId, Arc<AppSubscribers>>,
     /// How many endpoints are cached, over all applications. Each application adds one.
     endpoints: usize,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The endpoints of an application, by ascending id.
+#[derive(Debug, Default)]
+pub(super) struct AppSubscribers {
+    all: Vec<Subscriber>,
+    /// What their filters need of a payload.
+    pub paths: Paths,
+}
+
+impl Deref for AppSubscribers {
+    type Target = [Subscriber];
+
+    fn deref(&self) -> &[Subscriber] {
+        &self.all
+    }
+}
+
+#[derive(Debug)]
 pub(super) struct Subscriber {
     pub id: EndpointId,
     pub row: EndpointRow,
+    pub filter: Option<Filter>,
 }
 
 impl Subscribers {
-    /// By ascending id.
-    pub(super) fn of(&mut self, rows: &dyn ReadRows, app: AppId) -> Result<Arc<Vec<Subscriber>>, RowsError> {
+    pub(super) fn of(&mut self, rows: &dyn ReadRows, app: AppId) -> Result<Arc<AppSubscribers>, RowsError> {
         if let Some(known) = self.by_app.get(&app) {
             return Ok(known.clone());
         }
@@ -50,9 +66,9 @@ impl Subscribers {
     }
 }
 
-fn load(rows: &dyn ReadRows, app: AppId) -> Result<Vec<Subscriber>, RowsError> {
+fn load(rows: &dyn ReadRows, app: AppId) -> Result<AppSubscribers, RowsError> {
     let prefix = keys::rows_of_app(Kind::Endpoint, app);
-    let mut found = Vec::new();
+    let mut found = AppSubscribers::default();
     let mut after = None;
     loop {
         let chunk = rows.scan(Table::State, &prefix, after.as_deref(), CHUNK_ROWS)?;
@@ -60,7 +76,9 @@ fn load(rows: &dyn ReadRows, app: AppId) -> Result<Vec<Subscriber>, RowsError> {
         for (key, value) in chunk {
             let id = keys::ids(&key).nth(1).ok_or_else(|| corrupt(Table::State, &key, "not an endpoint's key"))?;
             let row: EndpointRow = decode(&key, &value)?;
-            found.push(Subscriber { id: EndpointId(id), row });
+            let filter = row.spec.options.parsed_filter();
+            filter.iter().for_each(|filter| filter.add_paths(&mut found.paths));
+            found.all.push(Subscriber { id: EndpointId(id), row, filter });
             after = Some(key);
         }
         if is_end {

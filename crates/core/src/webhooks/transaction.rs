@@ -30,6 +30,8 @@ pub(crate) struct WebhookTx<'a> {
     changes: usize,
     /// The size of rows that were read in order to remove them.
     read_bytes: usize,
+    /// The row [`keys::FIRST_COUNTED`], once it has been read.
+    pub(super) first_counted: Option<MessageId>,
 }
 
 /// An application and its id.
@@ -72,7 +74,7 @@ impl<'a> WebhookTx<'a> {
         touched: &'a mut Vec<Bytes>,
         subscribers: &'a mut Subscribers,
     ) -> WebhookTx<'a> {
-        WebhookTx { rows, now, shard, touched, subscribers, changes: 0, read_bytes: 0 }
+        WebhookTx { rows, now, shard, touched, subscribers, changes: 0, read_bytes: 0, first_counted: None }
     }
 
     pub(crate) fn reads(&self) -> &dyn Rows {

@@ -7,6 +7,7 @@ mod ahead;
 mod bans;
 mod billing;
 mod edits;
+mod endpoint_options;
 mod formats;
 mod histories;
 mod inboxes;

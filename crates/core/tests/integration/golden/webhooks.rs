@@ -72,6 +72,7 @@ fn endpoint_spec() -> EndpointSpec {
         ordering: Ordering::FifoByKey,
         retry_schedule_s: Some(vec![5, 300]),
         polled: false,
+        options: Default::default(),
     }
 }
 
@@ -110,6 +111,7 @@ fn actions() -> Vec<Action> {
     let (by_id, by_uid) = (AppRef::Id(app_id()), acme());
     let (endpoint, of_uid) = (EndpointRef::Id(endpoint_id()), EndpointRef::Uid(name("hook")));
     let full_patch = EndpointPatch {
+        options: Default::default(),
         uid: Some(Some(name("new"))),
         url: Some("https://ann:****@other.example".to_owned()),
         password: Some(sealed("p")),

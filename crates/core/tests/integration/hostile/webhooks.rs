@@ -528,6 +528,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
         ordering: Ordering::FifoByKey,
         retry_schedule_s: Some(vec![u32::MAX; RETRIES_MAX]),
         polled: false,
+        options: Default::default(),
     };
     let headers: Headers = (0..HEADERS_MAX)
         .map(|n| (format!("{n:0>32}"), sealed(&"v".repeat(HEADER_BYTES_MAX / HEADERS_MAX - 32))))

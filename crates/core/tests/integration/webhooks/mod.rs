@@ -3,9 +3,11 @@
 mod apps;
 mod endpoints;
 mod gate_events;
+mod histories;
 mod inboxes;
 mod lists;
 mod messages;
+mod options;
 mod ordering;
 mod outcomes;
 mod polling;

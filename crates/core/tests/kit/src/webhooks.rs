@@ -56,6 +56,7 @@ pub fn everything() -> EndpointSpec {
         ordering: Ordering::BestEffort,
         retry_schedule_s: None,
         polled: false,
+        options: Default::default(),
     }
 }
 

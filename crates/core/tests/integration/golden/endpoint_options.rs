@@ -1,0 +1,53 @@
+//! What format 7 adds for webhooks: the options of endpoints, and the counts of their deliveries.
+
+use onceward_core::{
+    codec::keys::Kind,
+    command::Command,
+    format::{Format, RaiseFormat},
+    query::Query,
+    webhooks::*,
+};
+
+use super::{assert_golden, bytes_of};
+use crate::kit::{Shard, as_others_read_it, webhooks::*};
+
+#[test]
+fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
+    let oauth = OAuth {
+        token_url: "https://login.example/token".to_owned(),
+        client_id: "shop".to_owned(),
+        client_secret: Some(sealed("secret")),
+        authenticates_in_body: true,
+        scopes: vec!["events".to_owned()],
+        audience: Some("api".to_owned()),
+    };
+    let (filter, template) = (Some(r#"{"a":1}"#.to_owned()), Some(r#"["{payload}"]"#.to_owned()));
+    let options = EndpointOptions { filter, template, preset: None, oauth: Some(Box::new(oauth)) };
+    let mut shard = Shard::with_acme();
+    shard.apply(RaiseFormat { to: Format::SEVEN }.into());
+    let key = shard.endpoint(EndpointSpec { options, ..everything() });
+    shard.publish(message(r#"{"a":1}"#));
+
+    let (app, endpoint) = (acme(), EndpointRef::Id(key.endpoint));
+    let query = WebhookQuery::ClientSecret { app: acme(), endpoint: endpoint.clone() };
+    let options = OptionsPatch { filter: Some(None), preset: Some(Some(Preset::Teams)), ..Default::default() };
+    let patch = EndpointPatch { options, ..Default::default() };
+    let action = Action::PatchEndpoint(PatchEndpoint { app, endpoint, patch, retention_us: 1 });
+    let command = as_others_read_it(Command::Webhook(Box::new(shard.webhook(action.clone()))));
+    assert_eq!([command.needs(), Query::Webhook(query.clone()).needs()], [Format::SEVEN; 2]);
+    let mut lines = vec![
+        ("Command", bytes_of(&command)),
+        ("Refusal", bytes_of(&shard.refused(action))),
+        ("Presets", bytes_of(&Preset::ALL)),
+        ("Use", bytes_of(&Use::ClientSecret)),
+        ("WebhookQuery", bytes_of(&query)),
+        ("WebhookAnswer", bytes_of(&shard.look(query))),
+    ];
+    for (row, value) in &shard.rows.state {
+        if matches!(Kind::of(row), Some(Kind::Endpoint | Kind::DeliveryCounts | Kind::FirstCounted)) {
+            lines.extend([("key", row.clone()), ("row", value.clone())]);
+        }
+    }
+    let lines = Vec::from_iter(lines.into_iter().map(|(name, it)| (name.to_owned(), it)));
+    assert_golden("format-7/endpoint_options.hex", &lines);
+}
