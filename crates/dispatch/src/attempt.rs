@@ -9,7 +9,7 @@ use onceward_core::{
     seams::{Clock, Entropy},
     time::ShardTime,
     webhooks::{
-        self, DeliveryOutcome, DueItem, EndpointKey, Inbox, MessageId, PendingDelivery, ReceivedRequest,
+        self, DeliveryOutcome, DueItem, EndpointKey, Event, Inbox, MessageId, OAuth, PendingDelivery, ReceivedRequest,
         ReceiverAnswer, Sealed, Secret, Target, Verdict,
     },
 };
@@ -26,10 +26,13 @@ use crate::{
     sender::{Answered, Exchange, Post, retry_after, text_of},
     signature::{SigningKey, sign},
     stats::Stats,
+    tokens::{Grant, Tokens},
     upstreams::{self, InboxEvent, Unanswered},
     vault::{Use, Vault, VaultError},
     verdict::{verdict, verdict_in_inbox},
 };
+
+const UNAUTHORIZED: u16 = 401;
 
 /// What all shards of a node share.
 pub(crate) struct Node {
@@ -38,6 +41,7 @@ pub(crate) struct Node {
     pub permits: Permits,
     pub stats: Stats,
     pub failing: Failing,
+    pub tokens: Tokens,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
 }
@@ -74,6 +78,8 @@ pub(crate) enum Ended {
 struct Found {
     target: Target,
     delivery: PendingDelivery,
+    /// It is read only for a template or a preset.
+    event: Option<Event>,
     omits_failed_probes: bool,
 }
 
@@ -82,6 +88,7 @@ struct Revealed {
     url: String,
     headers: Vec<(String, Bytes)>,
     keys: Vec<SigningKey>,
+    grant: Option<Box<Grant>>,
 }
 
 impl Revealed {
@@ -91,7 +98,12 @@ impl Revealed {
         let header = |(name, value): (&String, &Sealed)| Ok((name.clone(), vault.open(Use::Header, value)?));
         let password = target.password.as_ref().map(|password| vault.open(Use::Password, password)).transpose()?;
         let url = password.as_deref().and_then(|password| str::from_utf8(password).ok());
+        let client = target.options.oauth.as_deref().and_then(|client| Some((client, client.client_secret.as_ref()?)));
+        let grant = |(client, secret): (&OAuth, &Sealed)| {
+            Ok(Box::new(Grant::new(client, vault.open(Use::ClientSecret, secret)?, &target.url)))
+        };
         Ok(Revealed {
+            grant: client.map(grant).transpose()?,
             url: url.map_or_else(|| target.url.clone(), |password| webhooks::reveal_password(&target.url, password)),
             headers: target.headers.iter().map(header).collect::<Result<_, _>>()?,
             keys: target.secrets.iter().map(key).collect::<Result<_, _>>()?,
@@ -109,7 +121,14 @@ struct Ready {
 }
 
 enum Outgoing {
-    ToEndpoint { revealed: Revealed, message_id: String, signature: String },
+    ToEndpoint {
+        revealed: Revealed,
+        message_id: String,
+        signature: String,
+        body: Bytes,
+    },
+    /// The attempt fails without a request.
+    Nothing(Failure),
     ToUpstream(Inbox, ReceivedRequest),
 }
 
@@ -153,16 +172,41 @@ impl Node {
     }
 
     fn outgoing(&self, message: MessageId, found: &Found, wall_ms: u64) -> Result<Outgoing, String> {
-        let Found { target, delivery: PendingDelivery { payload, .. }, .. } = found;
+        let Found { target, delivery: PendingDelivery { payload, .. }, event, .. } = found;
         if let Some(inbox) = Inbox::of_url(&target.url) {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
             return Ok(Outgoing::ToUpstream(inbox, request));
         }
         let revealed = Revealed::of(target, &self.config.vault)
             .map_err(|why| format!("a secret of its endpoint can't be decrypted: {why}"))?;
+        let body = match event.as_ref().map_or_else(|| Ok(payload.clone()), |event| target.options.body(event, payload))
+        {
+            Ok(body) => body,
+            Err(why) => return Ok(Outgoing::Nothing(Failure::Template(why))),
+        };
         let message_id = message.to_string();
-        let signature = sign(&revealed.keys, &message_id, wall_ms / 1_000, payload);
-        Ok(Outgoing::ToEndpoint { revealed, message_id, signature })
+        let signature = sign(&revealed.keys, &message_id, wall_ms / 1_000, &body);
+        Ok(Outgoing::ToEndpoint { revealed, message_id, signature, body })
+    }
+
+    /// Posts with the endpoint's token. After a 401, it renews the token and posts once more.
+    async fn post_with_token(&self, post: &Post<'_>, grant: (EndpointKey, &Grant)) -> Answered {
+        let (began, mut rejected) = (Instant::now(), None);
+        let answered = loop {
+            let token = match self.tokens.get(&self.sender, grant, rejected.as_ref()).await {
+                Ok(token) => token,
+                Err(failure) => break Answered { failure: Some(failure), ..Answered::default() },
+            };
+            let (authorization, mut post) = (token.authorization(), post.clone());
+            post.headers.push(("authorization", authorization.as_bytes()));
+            let mut answered = self.sender.post(&post).await;
+            if answered.status != UNAUTHORIZED || rejected.is_some() {
+                token.mask(&mut answered);
+                break answered;
+            }
+            rejected = Some(token);
+        };
+        Answered { took: began.elapsed(), ..answered }
     }
 
     /// Also returns whether the upstream may have got the event.
@@ -194,7 +238,9 @@ impl Node {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, Outgoing::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
-            Outgoing::ToEndpoint { revealed, message_id, signature } => {
+            Outgoing::Nothing(failure) => (Answered { failure: Some(failure), ..Answered::default() }, false),
+            Outgoing::ToEndpoint { revealed, message_id, signature, body } => {
+                drop(delivery.payload);
                 let post = Post {
                     app: endpoint.app,
                     url: &revealed.url,
@@ -205,9 +251,13 @@ impl Node {
                     skipped: delivery.skipped,
                     trace: span.context(),
                     headers: revealed.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
-                    body: delivery.payload,
+                    body,
                 };
-                (self.sender.post(&post).await, true)
+                match &revealed.grant {
+                    // Boxed, because most attempts need none of it.
+                    Some(grant) => (Box::pin(self.post_with_token(&post, (endpoint, grant))).await, true),
+                    None => (self.sender.post(&post).await, true),
+                }
             }
             Outgoing::ToUpstream(inbox, request) => {
                 drop(delivery.payload);
@@ -289,7 +339,11 @@ fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<Fo
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
         let omits_failed_probes = now < delivery.item.at && webhooks::format5::omits_failed_probes(rows)?;
-        Ok(pending.map(|delivery| Found { target, delivery, omits_failed_probes }))
+        let event = match target.options.has_own_body() {
+            true => webhooks::event(rows, delivery.endpoint.app, delivery.item.message)?,
+            false => None,
+        };
+        Ok(pending.map(|delivery| Found { target, delivery, event, omits_failed_probes }))
     })
 }
 

@@ -26,7 +26,7 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// New connections notice that a receiver has moved to another address.
 pub const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// The most attempts in flight to an endpoint that answers.
+/// The most attempts in flight to an endpoint that answers, unless a setting says otherwise.
 pub const LANE_HEALTHY_MAX: usize = 32;
 /// The same for an endpoint that isn't known to answer. It grows by one with every success.
 pub const LANE_NEW_MAX: usize = 4;
@@ -43,8 +43,8 @@ pub const READ_AHEAD: usize = 64;
 /// After this many new messages, one that is sent again has its turn. So it is also sent to an endpoint that is always
 /// busy.
 pub const OVERTAKING_MAX: usize = 8;
-/// The most attempts to one endpoint that are in flight or not yet recorded.
-pub const LANE_UNRECORDED_MAX: usize = 288;
+/// The most attempts to one endpoint that have ended and are not yet recorded, while as many as allowed are in flight.
+pub const LANE_UNRECORDED_MAX: usize = 256;
 /// An idle endpoint is forgotten after this time. That is longer than the window of its rate limit, and long enough
 /// that most endpoints are still known when they get their next message.
 pub const LANE_IDLE: Duration = Duration::from_secs(60);
@@ -62,6 +62,14 @@ pub const RECALL_PAGE: usize = 32;
 pub const RECALL_PAUSE: Duration = Duration::from_millis(10);
 /// How many failures in a row it counts for each.
 pub const RECALLED_FAILURES_MAX: usize = 32;
+
+/// The OAuth tokens that a node keeps. Each has at most 16 KiB, and usually one.
+pub const TOKENS_MAX: usize = 10_000;
+/// A token is renewed after nine tenths of its life, but at most this long before it expires.
+pub const TOKEN_MARGIN_MAX: Duration = Duration::from_secs(60);
+/// How long a token is used if its server doesn't say, and how long at most.
+pub const TOKEN_LIFE_DEFAULT: Duration = Duration::from_secs(3_600);
+pub const TOKEN_LIFE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// The bytes of all payloads in flight. As many payloads of usual size fit as there are attempts, and large ones are
 /// limited. Only an application that has none in flight may exceed this, with one payload.

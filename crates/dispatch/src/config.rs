@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{guard::Guard, transport::Transport, upstreams::Upstreams, vault::Vault};
+use crate::{bounds::LANE_HEALTHY_MAX, guard::Guard, transport::Transport, upstreams::Upstreams, vault::Vault};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -20,6 +20,8 @@ pub struct DispatchConfig {
     /// How many attempts this node makes at once. Failing endpoints get at most half of them, and so does one
     /// application.
     pub in_flight_max: usize,
+    /// How many of them may go to one endpoint.
+    pub endpoint_in_flight_max: usize,
     pub guard: Guard,
     /// Deliveries carry `PREFIX-id`, `PREFIX-timestamp` and `PREFIX-signature` for each of them.
     pub header_prefixes: Vec<String>,
@@ -49,6 +51,7 @@ impl Default for DispatchConfig {
             disable_after: 5 * DAY,
             retention: 90 * DAY,
             in_flight_max: 1_024,
+            endpoint_in_flight_max: LANE_HEALTHY_MAX,
             guard: Guard::default(),
             header_prefixes: ["webhook", "svix"].map(str::to_owned).into(),
             transport: Transport::default(),

@@ -22,6 +22,7 @@ use crate::{
     resolve::Resolve,
     sender::{Exchange, Sender},
     stats::{DispatchStats, Stats},
+    tokens::Tokens,
 };
 
 /// An actor that dies at every start must not keep a core busy.
@@ -75,6 +76,7 @@ impl Dispatch {
             permits,
             stats: Stats::default(),
             failing: Failing::default(),
+            tokens: Tokens::default(),
             clock,
             entropy,
         });

@@ -39,6 +39,10 @@ pub enum Failure {
     /// The upstream of an inbox has not answered. Only operators read this.
     #[error("{0}")]
     Upstream(String),
+    #[error("nothing was sent, because the token URL gave no token: {0}")]
+    Token(String),
+    #[error("nothing was sent, because the template {0}")]
+    Template(String),
 }
 
 impl Failure {

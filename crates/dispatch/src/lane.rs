@@ -58,6 +58,7 @@ pub(crate) struct Lane {
     pub rates: Rates,
     /// The endpoint is that of an inbox, whose route sets its rate and its concurrency.
     pub inbox: Option<Inbox>,
+    /// The most attempts in flight.
     pub concurrency: usize,
     pub probes: Probes,
     pub throttle: Option<Throttle>,
@@ -71,7 +72,7 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    pub(crate) fn new(now: Instant) -> Lane {
+    pub(crate) fn new(now: Instant, concurrency: usize) -> Lane {
         Lane {
             ahead: Ahead::default(),
             marks: BTreeSet::new(),
@@ -84,12 +85,12 @@ impl Lane {
             closed: false,
             streak: 0,
             window: LANE_NEW_MAX,
-            pacing: Pacing::new(),
+            pacing: Pacing::new(concurrency),
             has_jobs: false,
             floor: None,
             rates: Rates::default(),
             inbox: None,
-            concurrency: LANE_HEALTHY_MAX,
+            concurrency,
             probes: Probes::new(now),
             throttle: None,
             used: now,
@@ -143,7 +144,8 @@ impl Lane {
             None if self.has_jobs => self.window.min(self.pacing.window()),
             None => self.window,
         };
-        let has_room = self.running.attempts < window && self.marks.len() < LANE_UNRECORDED_MAX;
+        let has_room = self.running.attempts < window.min(self.concurrency)
+            && self.marks.len() < self.concurrency + LANE_UNRECORDED_MAX;
         has_some && has_room && !self.closed && !self.held_back && self.not_before.is_none()
     }
 
@@ -225,7 +227,7 @@ impl Lane {
     pub(crate) fn learn(&mut self, succeeded: bool) {
         if succeeded {
             self.streak = 0;
-            self.window = (self.window.max(LANE_NEW_MAX) + 1).min(LANE_HEALTHY_MAX);
+            self.window = (self.window.max(LANE_NEW_MAX) + 1).min(self.concurrency.max(LANE_HEALTHY_MAX));
             return;
         }
         self.streak = self.streak.saturating_add(1);
@@ -309,7 +311,7 @@ mod tests {
     }
 
     fn touched() -> Lane {
-        let mut lane = Lane::new(Instant::now());
+        let mut lane = Lane::new(Instant::now(), LANE_HEALTHY_MAX);
         lane.touch();
         lane
     }
@@ -408,7 +410,7 @@ mod tests {
     fn it_sleeps_until_something_is_due_and_is_forgotten_when_nothing_was_for_a_while() {
         let now = Instant::now();
         let due = now + Duration::from_secs(300);
-        let mut lane = Lane::new(now);
+        let mut lane = Lane::new(now, LANE_HEALTHY_MAX);
         lane.note_due(due);
         assert_eq!((lane.next_look(), lane.may_start()), (Some(due), false));
         lane.pass_time(due);

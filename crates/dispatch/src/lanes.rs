@@ -46,7 +46,7 @@ impl Lanes {
     pub(crate) fn get_or_open(&mut self, endpoint: EndpointKey) -> &mut Lane {
         self.lanes.entry(endpoint).or_insert_with(|| {
             self.node.stats.lanes.add(1);
-            Lane::new(Instant::now())
+            Lane::new(Instant::now(), self.node.config.endpoint_in_flight_max)
         })
     }
 

@@ -11,7 +11,7 @@
 //! - [`permits`], [`shares`], [`throttle`], [`pacing`]: how many attempts at once, how they are shared, and how fast
 //! - [`sender`]: the POST, over [`connection`]s that are kept in a pool, to addresses that the [`guard`] allows;
 //!   [`transport`], how these are reached; [`spelling`], headers with capitals
-//! - [`signature`]: Standard Webhooks, with keys from the [`vault`]
+//! - [`signature`]: Standard Webhooks, with keys from the [`vault`]; [`tokens`], for receivers behind OAuth 2
 //! - [`upstreams`]: the events of inboxes, which gates sign and send; [`probes`] and [`backlogs`], those that wait
 
 mod ahead;
@@ -39,6 +39,7 @@ mod signature;
 mod spelling;
 mod stats;
 mod throttle;
+mod tokens;
 mod transport;
 mod unrecorded;
 mod upstreams;
@@ -53,7 +54,7 @@ pub use failure::Failure;
 pub use feed::{Feed, Recorded, Touched};
 pub use guard::{Cidr, Guard, Refused, UrlError};
 pub use resolve::{Resolve, SystemResolver};
-pub use sender::{Answered, Directive, Exchange, Post, Sender};
+pub use sender::{Answered, Directive, Exchange, Post, Sender, TokenRequest};
 pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
 pub use transport::{Proxy, Transport};

@@ -3,8 +3,6 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
-use crate::bounds::LANE_HEALTHY_MAX;
-
 /// How many attempts may wait for others.
 const WAITING: RangeInclusive<f64> = 2.0..=4.0;
 /// After this many attempts, it finds out again how quick the receiver is when it has little to do.
@@ -15,12 +13,13 @@ pub(crate) struct Pacing {
     /// The quickest attempt lately. `None`: not known yet.
     quickest: Option<Duration>,
     window: usize,
+    window_max: usize,
     attempts: u32,
 }
 
 impl Pacing {
-    pub(crate) fn new() -> Pacing {
-        Pacing { quickest: None, window: 1, attempts: 0 }
+    pub(crate) fn new(window_max: usize) -> Pacing {
+        Pacing { quickest: None, window: 1, window_max, attempts: 0 }
     }
 
     pub(crate) fn window(&self) -> usize {
@@ -31,13 +30,13 @@ impl Pacing {
     pub(crate) fn learn(&mut self, took: Duration, running: usize) {
         self.attempts += 1;
         if self.attempts >= ATTEMPTS {
-            *self = Pacing::new();
+            *self = Pacing::new(self.window_max);
         }
         let quickest = self.quickest.map_or(took, |quickest| quickest.min(took));
         self.quickest = Some(quickest);
         let waiting = running as f64 * (1.0 - quickest.as_secs_f64() / took.as_secs_f64().max(1e-9));
         if waiting < *WAITING.start() {
-            self.window = (self.window + 1).min(LANE_HEALTHY_MAX);
+            self.window = (self.window + 1).min(self.window_max);
         } else if waiting > *WAITING.end() {
             self.window = (self.window - 1).max(1);
         }
@@ -47,6 +46,7 @@ impl Pacing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bounds::LANE_HEALTHY_MAX;
 
     /// The window after many attempts. Each takes `own_ms`, and as many as `at_once` are worked on at the same time.
     fn settled(pacing: &mut Pacing, own_ms: u64, at_once: usize) -> usize {
@@ -60,8 +60,8 @@ mod tests {
 
     #[test]
     fn a_slow_receiver_gets_many_at_once_and_one_that_is_busy_gets_few() {
-        assert_eq!(settled(&mut Pacing::new(), 100, 1_000), LANE_HEALTHY_MAX);
-        let mut busy = Pacing::new();
+        assert_eq!(settled(&mut Pacing::new(LANE_HEALTHY_MAX), 100, 1_000), LANE_HEALTHY_MAX);
+        let mut busy = Pacing::new(LANE_HEALTHY_MAX);
         assert!((2..=8).contains(&settled(&mut busy, 1, 2)), "{busy:?}");
         assert_eq!(settled(&mut busy, 100, 1_000), LANE_HEALTHY_MAX, "it is slower now, and not busy any more");
     }

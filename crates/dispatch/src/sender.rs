@@ -44,6 +44,7 @@ use crate::{
 
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("Onceward/", env!("CARGO_PKG_VERSION")));
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
+const FORM: HeaderValue = HeaderValue::from_static("application/x-www-form-urlencoded");
 const WISH: HeaderName = HeaderName::from_static("webhook-delivery");
 const SEQUENCE: HeaderName = HeaderName::from_static("onceward-sequence");
 const SKIPPED: HeaderName = HeaderName::from_static("onceward-sequence-skipped");
@@ -79,6 +80,21 @@ pub struct Post<'p> {
     /// The endpoint's own headers. Those with reserved names are not sent.
     pub headers: Vec<(&'p str, &'p [u8])>,
     pub body: Bytes,
+}
+
+/// A request for an OAuth token. It contains a secret in clear, so it can't be printed.
+pub struct TokenRequest<'r> {
+    pub app: AppId,
+    pub url: &'r str,
+    pub authorization: Option<String>,
+    pub form: Bytes,
+}
+
+/// What is sent to a receiver, or to its token URL. Both pass the same guard, proxy and timeout.
+#[derive(Clone, Copy)]
+enum Call<'c> {
+    Delivery(&'c Post<'c>),
+    Token(&'c TokenRequest<'c>),
 }
 
 /// The result of an attempt.
@@ -121,11 +137,16 @@ impl Directive {
 /// Carries posts to receivers: over HTTP, or in memory for a simulation.
 pub trait Exchange: Send + Sync + 'static {
     fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered>;
+    fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, Answered>;
 }
 
 impl Exchange for Sender {
     fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered> {
         Box::pin(self.post(post))
+    }
+
+    fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, Answered> {
+        Box::pin(self.call(Call::Token(request)))
     }
 }
 
@@ -188,9 +209,13 @@ impl Sender {
     }
 
     pub async fn post(&self, post: &Post<'_>) -> Answered {
+        self.call(Call::Delivery(post)).await
+    }
+
+    async fn call(&self, call: Call<'_>) -> Answered {
         let began = Instant::now();
         let mut answered = Answered::default();
-        let ended = timeout_at(began + self.timeout, self.exchange(post, &mut answered)).await;
+        let ended = timeout_at(began + self.timeout, self.exchange(call, &mut answered)).await;
         answered.failure = match ended {
             Ok(Ok(())) => None,
             Ok(Err(failure)) => Some(failure),
@@ -201,8 +226,12 @@ impl Sender {
         answered
     }
 
-    async fn exchange(&self, post: &Post<'_>, answered: &mut Answered) -> Result<(), Failure> {
-        let url = Url::parse(post.url).map_err(|_| Failure::Url)?;
+    async fn exchange(&self, call: Call<'_>, answered: &mut Answered) -> Result<(), Failure> {
+        let (app, url, body, own_headers) = match call {
+            Call::Delivery(post) => (post.app, post.url, &post.body, &post.headers[..]),
+            Call::Token(request) => (request.app, request.url, &request.form, &[][..]),
+        };
+        let url = Url::parse(url).map_err(|_| Failure::Url)?;
         match url.scheme() {
             "https" => {}
             // The endpoint was created when http was still allowed.
@@ -211,16 +240,20 @@ impl Sender {
             _ => return Err(Failure::Url),
         }
         let origin = Origin::from(&url[..Position::BeforePath]);
-        let spelling = spelling(post.headers.iter().map(|(name, _)| *name)).await;
+        let spelling = spelling(own_headers.iter().map(|(name, _)| *name)).await;
         let make_request = || {
-            let mut request = request(&url, post, &self.names)?;
+            let mut request = request(&url, body)?;
+            *request.headers_mut() = match call {
+                Call::Delivery(post) => headers(&url, post, &self.names)?,
+                Call::Token(request) => token_headers(&url, request)?,
+            };
             *request.extensions_mut() = spelling.clone();
             Ok(request)
         };
         let mut request = make_request()?;
         if let Some(mut connection) = self.pool.take(&origin) {
             match connection.send(request).await {
-                Ok(response) => return self.read(post.app, origin, connection, response, answered).await,
+                Ok(response) => return self.read(app, origin, connection, response, answered).await,
                 // The receiver has closed an idle connection. If it got a part of the request, the repetition has the
                 // same id, and receivers must expect repetitions anyway.
                 Err(unanswered) if unanswered.without_answer => {
@@ -230,9 +263,9 @@ impl Sender {
             }
         }
         // Boxed, because handshakes take kilobytes that most attempts would only carry around.
-        let mut connection = Box::pin(self.connect(post.app, &url)).await?;
+        let mut connection = Box::pin(self.connect(app, &url)).await?;
         let response = connection.send(request).await.map_err(|unanswered| unanswered.failure)?;
-        self.read(post.app, origin, connection, response, answered).await
+        self.read(app, origin, connection, response, answered).await
     }
 
     /// Connects to an address of the URL that may be reached.
@@ -333,17 +366,28 @@ fn server_name(url: &Url) -> Result<ServerName<'static>, Failure> {
     })
 }
 
-fn request(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<Outgoing, Failure> {
+fn request(url: &Url, body: &Bytes) -> Result<Outgoing, Failure> {
     let target = &url[Position::BeforePath..Position::AfterQuery];
-    let mut request = Request::new(Full::new(post.body.clone()));
+    let mut request = Request::new(Full::new(body.clone()));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = target.parse::<Uri>().map_err(|_| Failure::Url)?;
-    *request.headers_mut() = headers(url, post, names)?;
     Ok(request)
 }
 
+fn value(text: &str) -> Result<HeaderValue, Failure> {
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::Url)
+}
+
+fn token_headers(url: &Url, request: &TokenRequest<'_>) -> Result<HeaderMap, Failure> {
+    let host = value(&url[Position::BeforeHost..Position::AfterPort])?;
+    let mut headers = HeaderMap::from_iter([(HOST, host), (CONTENT_TYPE, FORM), (ACCEPT, JSON), (USER_AGENT, AGENT)]);
+    if let Some(authorization) = &request.authorization {
+        headers.insert(AUTHORIZATION, value(authorization)?);
+    }
+    Ok(headers)
+}
+
 fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMap, Failure> {
-    let value = |text: &str| HeaderValue::from_bytes(text.as_bytes()).map_err(|_| Failure::Url);
     let mut headers = HeaderMap::with_capacity(5 + 3 * names.len() + post.headers.len());
     headers.insert(HOST, value(&url[Position::BeforeHost..Position::AfterPort])?);
     headers.insert(CONTENT_TYPE, JSON);

@@ -22,6 +22,7 @@ fn name(of: Use) -> &'static [u8] {
         Use::Header => b"header",
         Use::Password => b"password",
         Use::Receiving => b"receiving",
+        Use::ClientSecret => b"client secret",
     }
 }
 

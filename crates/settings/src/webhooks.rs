@@ -32,6 +32,9 @@ section! {
         retention_days: u32 = RETENTION_DAYS_DEFAULT as u32, in 1..=3_650;
         /// How many attempts this node makes at once. One application gets at most half of them.
         in_flight_max: u32 = 1_024, in 16..=65_536;
+        /// How many attempts one endpoint gets at once. With 32, a receiver that takes 250 ms gets 128 messages a second.
+        /// An endpoint also gets at most a fifth of `in_flight_max`.
+        endpoint_in_flight_max: u32 = 32, in 1..=1_024;
         /// How many messages the jobs of a shard send again in a second, at most.
         job_rate: u32 = Tuning::default().job_rate, in 1_000..=1_000_000;
         /// Ranges of addresses that webhooks may reach although they aren't public.
@@ -91,6 +94,7 @@ impl WebhookSettings {
             disable_after: Duration::from_millis(self.disable_after_ms),
             retention: self.retention(),
             in_flight_max: self.in_flight_max as usize,
+            endpoint_in_flight_max: self.endpoint_in_flight_max as usize,
             guard: Guard { allow: self.allow_private.0.clone(), https_only: self.https_only },
             header_prefixes: self.header_prefixes.0.clone(),
             transport,

@@ -526,6 +526,7 @@ fn create_endpoint(app: AppRef, url: &str) -> WebhookCall {
         ordering: onceward_core::webhooks::Ordering::BestEffort,
         retry_schedule_s: None,
         polled: false,
+        options: Default::default(),
     };
     let secret = Secret::new(SecretKind::Hmac, Sealed::Clear(vec![7; 24].into())).unwrap();
     let create = CreateEndpoint { app, uid: None, spec, headers: BTreeMap::new(), secret, retention_us: 1 };

@@ -96,4 +96,8 @@ impl Exchange for Receivers {
     fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered> {
         Box::pin(self.receive(post))
     }
+
+    fn request_token<'r>(&'r self, _: &'r onceward_dispatch::TokenRequest<'_>) -> BoxFuture<'r, Answered> {
+        unreachable!("no simulated endpoint has OAuth")
+    }
 }

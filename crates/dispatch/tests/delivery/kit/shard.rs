@@ -132,6 +132,7 @@ impl Shard {
             ordering: Ordering::BestEffort,
             retry_schedule_s: None,
             polled: false,
+            options: Default::default(),
         };
         let (uid, headers, secret) = (None, Headers::new(), secret(1));
         let create = CreateEndpoint { app: acme(), uid, spec, headers, secret, retention_us: 1 };

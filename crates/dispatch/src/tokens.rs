@@ -1,0 +1,145 @@
+//! The access tokens of endpoints with OAuth 2, by the client credentials grant of RFC 6749.
+//!
+//! All attempts to an endpoint share one token, and one request for it. Tokens are only in this node's memory, so a new
+//! leader asks for its own.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt, Shared};
+use onceward_core::webhooks::{EndpointKey, OAuth, origin};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::Instant;
+use url::form_urlencoded;
+
+use crate::{
+    bounds::{TOKEN_LIFE_DEFAULT, TOKEN_LIFE_MAX, TOKEN_MARGIN_MAX, TOKENS_MAX},
+    failure::Failure,
+    sender::{Answered, Exchange, TokenRequest, text_of},
+};
+
+const MASK: &str = "****";
+/// A shorter part of a secret may be an ordinary word.
+const MASKED_PART_MIN: usize = 8;
+const ERROR_CHARS_MAX: usize = 64;
+
+/// What a token is asked for with. A token serves only as long as all of this stays the same.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Grant {
+    client: OAuth,
+    /// It is decrypted.
+    secret: Bytes,
+    receiver_origin: String,
+}
+
+pub(crate) struct Token {
+    value: String,
+    renew_at: Instant,
+}
+
+type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, Failure>>>;
+
+#[derive(Default)]
+pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, (Grant, Fetch)>>);
+
+impl Tokens {
+    /// Returns the endpoint's token, and asks for one if there is none that is still good. `rejected` is one that the
+    /// receiver has refused.
+    pub(crate) async fn get(
+        &self,
+        sender: &Arc<dyn Exchange>,
+        (endpoint, grant): (EndpointKey, &Grant),
+        rejected: Option<&Arc<Token>>,
+    ) -> Result<Arc<Token>, Failure> {
+        let is_good =
+            |token: &Arc<Token>| Instant::now() < token.renew_at && rejected.is_none_or(|it| !Arc::ptr_eq(it, token));
+        let serves = |fetch: &Fetch| fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(is_good));
+        let fetch = {
+            let mut known = self.0.lock();
+            if !known.get(&endpoint).is_some_and(|(own, fetch)| own == grant && serves(fetch)) {
+                if known.len() >= TOKENS_MAX {
+                    known.retain(|_, (_, fetch)| serves(fetch));
+                    // A quarter goes at once, so that the next endpoints find room without this search.
+                    while known.len() > TOKENS_MAX / 4 * 3 {
+                        known.pop_first();
+                    }
+                }
+                let fetch = grant.clone().fetch(sender.clone(), endpoint).boxed().shared();
+                // The request ends in its time even if all attempts that wait for it are dropped.
+                tokio::spawn(fetch.clone().map(drop));
+                known.insert(endpoint, (grant.clone(), fetch));
+            }
+            known[&endpoint].1.clone()
+        };
+        fetch.await
+    }
+}
+
+impl Grant {
+    pub(crate) fn new(client: &OAuth, secret: Bytes, receiver_url: &str) -> Grant {
+        Grant { client: client.clone(), secret, receiver_origin: origin(receiver_url).to_owned() }
+    }
+
+    async fn fetch(self, sender: Arc<dyn Exchange>, endpoint: EndpointKey) -> Result<Arc<Token>, Failure> {
+        let (began, secret) = (Instant::now(), String::from_utf8_lossy(&self.secret));
+        let OAuth { token_url, client_id, authenticates_in_body, scopes, audience, .. } = &self.client;
+        let mut fields = vec![("grant_type", "client_credentials".to_owned())];
+        fields.extend((!scopes.is_empty()).then(|| ("scope", scopes.join(" "))));
+        fields.extend(audience.clone().map(|audience| ("audience", audience)));
+        let authorization = if *authenticates_in_body {
+            fields.extend([("client_id", client_id.clone()), ("client_secret", secret.to_string())]);
+            None
+        } else {
+            let [id, secret] =
+                [client_id.as_bytes(), &self.secret].map(|it| String::from_iter(form_urlencoded::byte_serialize(it)));
+            Some(format!("Basic {}", BASE64_STANDARD.encode(format!("{id}:{secret}"))))
+        };
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish().into();
+        let request = TokenRequest { app: endpoint.app, url: token_url, authorization, form };
+        let token = Token::of(sender.request_token(&request).await, began);
+        token.map(Arc::new).map_err(|why| Failure::Token(masked(&why, &secret)))
+    }
+}
+
+impl Token {
+    /// Reads the answer of a token URL. An error has nothing of it but its status and its member `error`.
+    fn of(answered: Answered, asked_at: Instant) -> Result<Token, String> {
+        if let Some(failure) = answered.failure {
+            return Err(failure.to_string());
+        }
+        let (status, body) = (answered.status, serde_json::from_str::<Value>(&answered.body).unwrap_or_default());
+        let is_printable = |text: &&str| !text.is_empty() && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        let value = body["access_token"].as_str().filter(is_printable);
+        let Some(value) = value.filter(|_| (200..300).contains(&status)) else {
+            return Err(match body["error"].as_str().filter(is_printable).filter(|it| it.len() <= ERROR_CHARS_MAX) {
+                Some(error) => format!("it answered {status} with the error {error}"),
+                None => format!("it answered {status} without an access_token"),
+            });
+        };
+        // Some servers write the number as a string.
+        let life_s = body["expires_in"].as_f64().or_else(|| body["expires_in"].as_str()?.parse().ok());
+        let life = life_s.and_then(|it| Duration::try_from_secs_f64(it).ok()).filter(|it| !it.is_zero());
+        let life = life.unwrap_or(TOKEN_LIFE_DEFAULT).min(TOKEN_LIFE_MAX);
+        Ok(Token { value: value.to_owned(), renew_at: asked_at + life - (life / 10).min(TOKEN_MARGIN_MAX) })
+    }
+
+    pub(crate) fn authorization(&self) -> String {
+        format!("Bearer {}", self.value)
+    }
+
+    /// Removes the token from an answer that echoes it.
+    pub(crate) fn mask(&self, answered: &mut Answered) {
+        // The cut may have gone through the token.
+        let body = answered.body.trim_end_matches(|char: char| answered.truncated && char.is_ascii_alphanumeric());
+        let (body, is_cut) = text_of(masked(body, &self.value).as_bytes());
+        (answered.body, answered.truncated) = (body, answered.truncated || is_cut);
+    }
+}
+
+/// Masks a secret, and its longer runs of letters and digits, which survive the escapes of JSON, HTML and URLs.
+fn masked(text: &str, secret: &str) -> String {
+    let parts = secret.split(|char: char| !char.is_ascii_alphanumeric()).filter(|part| part.len() >= MASKED_PART_MIN);
+    parts.fold(text.replace(secret, MASK), |text, part| text.replace(part, MASK))
+}
