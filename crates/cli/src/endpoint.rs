@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     client::{ApiRequest, Client},
+    endpoint_options::{Fields, OptionFlags, raw},
     escape::argument,
     failure::Failure,
     message::no_account,
@@ -17,6 +18,8 @@ use crate::{
     resend,
     target::Target,
 };
+
+const OPTIONS: [&str; 4] = ["filter", "template", "preset", "oauth"];
 
 #[derive(Subcommand)]
 pub enum EndpointCommand {
@@ -29,7 +32,19 @@ pub enum EndpointCommand {
         #[arg(long = "type", value_name = "EVENT_TYPE")]
         types: Vec<String>,
         #[command(flatten)]
+        options: Box<OptionFlags>,
+        #[command(flatten)]
         target: Target,
+    },
+    /// Changes the filter, the body or the OAuth client of an endpoint.
+    Set {
+        #[command(flatten)]
+        one: OneEndpoint,
+        #[command(flatten)]
+        options: Box<OptionFlags>,
+        /// Removes this option. Can be repeated.
+        #[arg(long, value_name = "OPTION", value_parser = OPTIONS)]
+        remove: Vec<String>,
     },
     /// Lists the endpoints of an account.
     List {
@@ -74,7 +89,12 @@ struct Secret {
 
 pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
     match command {
-        EndpointCommand::Add { account, url, types, target } => add(&account, &url, types, target).await,
+        EndpointCommand::Add { account, url, types, options, target } => {
+            let mut fields = options.fields()?;
+            fields.extend([("url", raw(url)), ("eventTypes", raw(Some(types).filter(|types| !types.is_empty())))]);
+            add(&account, &fields, target).await
+        }
+        EndpointCommand::Set { one, options, remove } => set(one, &options, &remove).await,
         EndpointCommand::List { account, reading, target } => {
             let client = target.client()?;
             reading.repeat(async |json| Ok((list(&client, &account, json).await?, ExitCode::SUCCESS))).await
@@ -110,13 +130,27 @@ async fn set_disabled(one: OneEndpoint, disabled: bool, done: &str) -> Result<Ex
     print(done).map(|()| ExitCode::SUCCESS)
 }
 
-async fn add(account: &str, url: &str, types: Vec<String>, target: Target) -> Result<ExitCode, Failure> {
+async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Result<ExitCode, Failure> {
+    let mut fields = options.fields()?;
+    for name in OPTIONS.into_iter().filter(|name| remove.iter().any(|it| it == name)) {
+        if fields.insert(name, raw(())).is_some() {
+            return Err(Failure::new(format!("give the {name} or remove it, but not both")));
+        }
+    }
+    if fields.is_empty() {
+        return Err(Failure::new("name what to change: --filter, --template, --preset, --oauth-token-url or --remove"));
+    }
+    let question = ApiRequest::new(Method::PATCH, &["api", "v1", "app", &one.account, "endpoint", &one.endpoint], None);
+    one.target.client()?.ask(&question.with_body(&fields)?).await?.succeeded()?;
+    print(&format!("changed the endpoint {}", one.endpoint)).map(|()| ExitCode::SUCCESS)
+}
+
+async fn add(account: &str, fields: &Fields, target: Target) -> Result<ExitCode, Failure> {
     let client = target.client()?;
     let application = ApiRequest::post(&["api", "v1", "app"], json!({ "name": account, "uid": account }));
     client.ask(&application.query("get_if_exists", true)).await?.succeeded()?;
-    let types = Some(types).filter(|types| !types.is_empty());
     let endpoints = ["api", "v1", "app", account, "endpoint"];
-    let endpoint = ApiRequest::post(&endpoints, json!({ "url": url, "eventTypes": types }));
+    let endpoint = ApiRequest::new(Method::POST, &endpoints, None).with_body(fields)?;
     let Endpoint { id, url, .. } = client.ask(&endpoint).await?.succeeded()?.parse()?;
     let secret = ApiRequest::get(&["api", "v1", "app", account, "endpoint", &id, "secret"]);
     let Secret { key } = client.ask(&secret).await?.succeeded()?.parse()?;

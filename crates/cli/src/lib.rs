@@ -13,6 +13,7 @@ pub mod client;
 mod configuration;
 mod dev;
 mod endpoint;
+mod endpoint_options;
 mod escape;
 mod event_type;
 pub mod failure;

@@ -7,12 +7,13 @@ use onceward_api::{
     bounds::WEBHOOKS_BODY_BYTES_MAX,
     webhooks::{
         call::{Owner, ask},
-        confidential::{open_header, open_secret},
+        confidential::{open_client_secret, open_header, open_secret},
         endpoint::{self, Described},
+        options::OptionsOut,
     },
 };
 use onceward_core::webhooks::{
-    AppRef, EndpointRef, EndpointView, Headers, Name, OPERATIONAL_TYPES, Page, PageIn, WebhookQuery,
+    AppRef, EndpointOptions, EndpointRef, EndpointView, Headers, Name, OPERATIONAL_TYPES, Page, PageIn, WebhookQuery,
     bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
 };
 use onceward_http::{json::RawObject, problem::Problem};
@@ -26,7 +27,7 @@ use crate::{
 
 const SECTION: Section = Section::OperationalEndpoints;
 const OWNER: AppRef = AppRef::Operational;
-pub const FIELDS: [&str; 9] = [
+pub const FIELDS: [&str; 13] = [
     "url",
     "description",
     "eventTypes",
@@ -36,6 +37,10 @@ pub const FIELDS: [&str; 9] = [
     "throttleRate",
     "retryScheduleSeconds",
     "metadata",
+    "filter",
+    "template",
+    "preset",
+    "oauth",
 ];
 
 pub async fn compare(
@@ -61,6 +66,13 @@ pub async fn compare(
             report.refuse(&at, "url", "must have no user or password; send them in the header Authorization");
             continue;
         }
+        let EndpointOptions { template, preset, oauth, .. } = &wanted.spec.options;
+        if template.is_some() && preset.is_some() {
+            report.refuse(&at, "template", "can't stand beside a preset");
+        }
+        if oauth.as_ref().is_some_and(|oauth| oauth.client_secret.is_none()) {
+            report.refuse(&at, "oauth.clientSecret", "is missing");
+        }
         report.checked(&at, endpoint::prepare(app, &Owner(OWNER), &mut wanted.spec, deadline()).await)?;
         let types = wanted.spec.event_types.iter().flatten().map(Name::as_str);
         let unknown = types.filter(|name| !OPERATIONAL_TYPES.contains(name));
@@ -68,7 +80,7 @@ pub async fn compare(
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = described(app, endpoint, wanted.secret.is_some(), deadline()).await?;
-            fields = Some(changes(&settings(&before), &settings(&wanted)));
+            fields = Some(changes(&settings(app, &before)?, &settings(app, &wanted)?));
         }
         report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { id, ..change }));
     }
@@ -100,11 +112,20 @@ async fn described(
         true => Some(open_secret(app, &ask(app, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?)?),
         false => None,
     };
-    Ok(Described { uid: None, spec: stored.spec.clone(), headers, secret })
+    let mut spec = stored.spec.clone();
+    if let Some(oauth) = &mut spec.options.oauth {
+        let query = WebhookQuery::ClientSecret { app: OWNER, endpoint: EndpointRef::Id(stored.id) };
+        oauth.client_secret = ask(app, query, deadline).await?;
+    }
+    Ok(Described { uid: None, spec, headers, secret })
 }
 
-fn settings(Described { spec, headers, secret: key, .. }: &Described) -> Value {
-    json!({
+fn settings(app: &App, Described { spec, headers, secret: key, .. }: &Described) -> Result<Value, Problem> {
+    let mut options = serde_json::to_value(OptionsOut::from(spec.options.clone())).unwrap_or_default();
+    if let Some(sealed) = spec.options.oauth.as_ref().and_then(|oauth| oauth.client_secret.as_ref()) {
+        options["oauth"]["clientSecret"] = secret(&open_client_secret(app, sealed)?);
+    }
+    Ok(json!({
         "url": spec.url,
         "description": spec.description,
         "eventTypes": spec.event_types.as_ref().map(|types| types.iter().map(Name::as_str).collect::<Value>()),
@@ -114,5 +135,9 @@ fn settings(Described { spec, headers, secret: key, .. }: &Described) -> Value {
         "throttleRate": spec.rate_limit,
         "retryScheduleSeconds": spec.retry_schedule_s,
         "metadata": spec.metadata,
-    })
+        "filter": options["filter"],
+        "template": options["template"],
+        "preset": options["preset"],
+        "oauth": options["oauth"],
+    }))
 }

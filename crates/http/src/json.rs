@@ -149,11 +149,24 @@ impl<'de> FromJson<'de> for RawObject {
     const WHAT: &'static str = "an object";
 
     fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Field<Self>, D::Error> {
+        Ok(match <Box<RawValue> as FromJson>::read(deserializer)? {
+            Field::Given(raw) if raw.get().starts_with('{') => Field::Given(RawObject(raw)),
+            Field::Given(_) => Field::Wrong(Cow::Borrowed("a list")),
+            Field::Wrong(what) => Field::Wrong(what),
+            _ => Field::Null,
+        })
+    }
+}
+
+/// An object or a list that is kept byte for byte.
+impl<'de> FromJson<'de> for Box<RawValue> {
+    const WHAT: &'static str = "an object or a list";
+
+    fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Field<Self>, D::Error> {
         let raw = Box::<RawValue>::deserialize(deserializer)?;
         Ok(match raw.get().as_bytes().first() {
-            Some(b'{') => Field::Given(RawObject(raw)),
+            Some(b'{' | b'[') => Field::Given(raw),
             Some(b'n') => Field::Null,
-            Some(b'[') => Field::Wrong(Cow::Borrowed("a list")),
             Some(b'"') => Field::Wrong(Cow::Borrowed("a string")),
             Some(b't' | b'f') => Field::Wrong(Cow::Borrowed("true or false")),
             _ => Field::Wrong(Cow::Borrowed("a number")),

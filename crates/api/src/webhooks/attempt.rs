@@ -17,7 +17,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, ask, change},
+    call::{At, Call, Owner, ask, ask_page, change},
     delivery::Status,
     described::{
         AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery,
@@ -115,13 +115,14 @@ fn list_query(mut parameters: Parameters, endpoint: Option<EndpointRef>) -> Resu
 
 async fn list(
     app: &App,
-    query: WebhookQuery,
+    query: impl Fn(AttemptFilter, PageIn) -> WebhookQuery,
     list: ListQuery,
     deadline: Deadline,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
     let Deadline(deadline) = deadline;
-    let owner = query.app().cloned().filter(|_| list.with_msg);
-    let mut found: Page<AttemptView> = ask(app, query, deadline).await?;
+    let query = |page| query(list.filter.clone(), page);
+    let owner = query(list.page).app().cloned().filter(|_| list.with_msg);
+    let mut found: Page<AttemptView> = ask_page(app, list.page, query, deadline).await?;
     if list.never {
         found = Page { items: Vec::new(), done: true, cursor: None };
     }
@@ -195,9 +196,9 @@ pub async fn list_attempts_of_message(
     mut parameters: Parameters,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
     let endpoint = parameters.parsed("endpoint_id", "an endpoint's id or uid", |value| EndpointRef::parse(value).ok());
-    let query = list_query(parameters, endpoint)?;
-    let (filter, page) = (query.filter.clone(), query.page);
-    list(&app, WebhookQuery::AttemptsOfMessage { app: owner, message, filter, page }, query, deadline).await
+    let query =
+        |filter, page| WebhookQuery::AttemptsOfMessage { app: owner.clone(), message: message.clone(), filter, page };
+    list(&app, query, list_query(parameters, endpoint)?, deadline).await
 }
 
 /// Lists the attempts to deliver messages to an endpoint, newest first.
@@ -234,9 +235,13 @@ pub async fn list_attempts_of_endpoint(
     deadline: Deadline,
     parameters: Parameters,
 ) -> Result<Json<ListBody<AttemptOut>>, Problem> {
-    let query = list_query(parameters, None)?;
-    let (filter, page) = (query.filter.clone(), query.page);
-    list(&app, WebhookQuery::AttemptsOfEndpoint { app: owner, endpoint, filter, page }, query, deadline).await
+    let query = |filter, page| WebhookQuery::AttemptsOfEndpoint {
+        app: owner.clone(),
+        endpoint: endpoint.clone(),
+        filter,
+        page,
+    };
+    list(&app, query, list_query(parameters, None)?, deadline).await
 }
 
 /// Returns an attempt.

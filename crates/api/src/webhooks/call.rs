@@ -11,8 +11,8 @@ use onceward_core::{
     operation::OtherReply,
     sha256::Sha256,
     webhooks::{
-        Action, AppId, AppRef, DeliveryAttemptId, EndpointRef, MessageRef, Missing, Name, RequestKey, WebhookAnswer,
-        WebhookQuery, WebhookReply,
+        Action, AppId, AppRef, DeliveryAttemptId, EndpointRef, MessageRef, Missing, Name, Page, PageIn, RequestKey,
+        WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
 use onceward_http::{
@@ -219,7 +219,11 @@ pub async fn change<R>(app: &App, action: Action, request: Option<RequestKey>, d
 where
     R: TryFrom<WebhookReply, Error = OtherReply>,
 {
-    let what = if matches!(action, Action::StartJob(_)) { "this filter" } else { ANY_UID };
+    let what = match action {
+        Action::StartJob(_) => "this filter",
+        _ if action.has_options() => "an endpoint's filter, template, preset or oauth",
+        _ => ANY_UID,
+    };
     check_format(app, what, action.format())?;
     match app.service.webhook(WebhookCall { action, request }, deadline).await? {
         WebhookReply::Refused(refusal) => Err(refused(refusal)),
@@ -235,5 +239,26 @@ where
     match app.service.webhook_query(query, deadline).await? {
         WebhookAnswer::NotFound(what) => Err(missing(what)),
         answer => Ok(answer.try_into()?),
+    }
+}
+
+/// Reads a page of a filtered list. A shard reads only so many rows at a time, so this goes on while nothing has
+/// matched, for half of the call's time.
+pub async fn ask_page<T>(
+    app: &App,
+    mut page: PageIn,
+    query: impl Fn(PageIn) -> WebhookQuery,
+    deadline: Instant,
+) -> Result<Page<T>, Problem>
+where
+    Page<T>: TryFrom<WebhookAnswer, Error = OtherReply>,
+{
+    let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+    loop {
+        let found: Page<T> = ask(app, query(page), deadline).await?;
+        if found.done || !found.items.is_empty() || Instant::now() >= until {
+            return Ok(found);
+        }
+        page.cursor = found.cursor;
     }
 }

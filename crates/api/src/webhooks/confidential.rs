@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use onceward_core::webhooks::{Headers, Sealed, Secret, split_password};
 use onceward_dispatch::{SigningKey, Use, VaultError};
 use onceward_http::problem::Problem;
@@ -24,6 +25,10 @@ pub fn seal_headers(app: &App, headers: BTreeMap<String, String>) -> Headers {
 pub fn open_header(app: &App, value: &Sealed) -> Result<String, Problem> {
     let value = app.vault.open(Use::Header, value).map_err(unreadable)?;
     Ok(String::from_utf8_lossy(&value).into_owned())
+}
+
+pub fn open_client_secret(app: &App, value: &Sealed) -> Result<Bytes, Problem> {
+    app.vault.open(Use::ClientSecret, value).map_err(unreadable)
 }
 
 pub fn seal_secret(app: &App, SigningKey { kind, key }: &SigningKey) -> Secret {

@@ -18,11 +18,12 @@ use onceward_dispatch::SigningKey;
 use onceward_http::{
     audit,
     call::Deadline,
-    json::{Elements, Field, Validator, object, read_tolerantly, shown},
+    json::{Elements, Field, Object, RawObject, Validator, object, read_tolerantly, shown},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
 use serde::Serialize;
+use serde_json::value::RawValue;
 use tokio::time::timeout;
 use url::Url;
 use utoipa::ToSchema;
@@ -34,6 +35,7 @@ use super::{
     described::{AppPath, EndpointPath, Invalid, IteratorQuery, LimitQuery, NoApp, NoEndpoint, RepeatWithKey},
     fields,
     fields::{Describes, HeadersIn, MetadataIn, Removable, SetIn, removable},
+    options::{self, OAuthBody, OptionsIn, OptionsOut},
     page::{ListBody, Parameters},
     secret, unprocessable,
 };
@@ -91,6 +93,17 @@ pub struct EndpointBody {
     /// `/api/v1/app/{app_id}/poller/{endpoint_id}`.
     #[schema(value_type = bool, required = false)]
     polling: Field<bool>,
+    /// The endpoint gets only messages whose payloads match, like `{"site": "north", "severity": {"$gte": 3}}`.
+    #[schema(value_type = Object, required = false)]
+    filter: Field<RawObject>,
+    /// An object or a list that is sent instead of the payload, like `{"text": "Order {payload.id} is paid"}`.
+    #[schema(value_type = serde_json::Value, required = false)]
+    template: Field<Box<RawValue>>,
+    /// `slack`, `discord` or `teams`: a chat message is sent instead of the payload.
+    #[schema(value_type = String, required = false)]
+    preset: Field<String>,
+    #[schema(value_type = OAuthBody, required = false)]
+    oauth: Field<Object<OAuthBody>>,
     /// Accepted, but has no effect.
     #[schema(value_type = u16, required = false, minimum = 1)]
     version: Field<u64>,
@@ -112,6 +125,10 @@ object!(EndpointBody {
     ordering,
     retry_schedule: "retryScheduleSeconds",
     polling,
+    filter,
+    template,
+    preset,
+    oauth,
     version,
 });
 
@@ -125,13 +142,13 @@ pub struct Described {
 
 /// Reads a URL and gives it its normal form: `HTTP://Example.com:80` is `http://example.com/`. What isn't a URL, or has
 /// spaces or control characters, stays as it is, and is refused by the guard.
-fn url(validator: &mut Validator, field: Field<String>, describes: Describes) -> Option<String> {
+pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, describes: Describes) -> Option<String> {
     const ALLOWED: &str = "a URL of 1 to 2048 bytes";
-    let text = describes.needed(field, |field| validator.text(field, || "url".to_owned(), URL_BYTES_MAX, ALLOWED))?;
+    let text = describes.needed(field, |field| validator.text(field, || path.to_owned(), URL_BYTES_MAX, ALLOWED))?;
     let is_clean = !text.contains(|char: char| char.is_control() || char.is_whitespace());
     let normal = Url::parse(&text).ok().filter(|_| is_clean).map_or(text, String::from);
     if normal.len() > URL_BYTES_MAX {
-        validator.refuse("url", format!("must be {ALLOWED}, also with its special characters encoded"));
+        validator.refuse(path, format!("must be {ALLOWED}, also with its special characters encoded"));
         return None;
     }
     Some(normal)
@@ -150,6 +167,12 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes
     let channels = |validator: &mut Validator, field| fields::labels(validator, field, "channels", check_channel);
     let metadata = |validator: &mut Validator, field| fields::metadata(validator, field, "metadata");
     let pauses = |validator: &mut Validator, field| fields::pauses(validator, field, "retryScheduleSeconds");
+    let options = OptionsIn {
+        filter: std::mem::take(&mut body.filter),
+        template: std::mem::take(&mut body.template),
+        preset: take(&mut body.preset),
+        oauth: std::mem::take(&mut body.oauth),
+    };
     EndpointPatch {
         uid: removable(take(&mut body.uid), |field| fields::uid(validator, field, "uid")),
         url: None,
@@ -171,6 +194,7 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes
         metadata: describes.kept(std::mem::take(&mut body.metadata), |field| metadata(validator, field)),
         ordering: describes.kept(take(&mut body.ordering), |field| ordering(validator, field)),
         retry_schedule_s: removable(std::mem::take(&mut body.retry_schedule), |field| pauses(validator, field)),
+        options: options::read(validator, options),
     }
 }
 
@@ -224,7 +248,7 @@ fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, 
     });
     let polled = polled.unwrap_or(kept.is_some_and(|kept| kept.polled));
     let given = std::mem::take(&mut body.url);
-    let url = if polled { Some(String::new()) } else { url(&mut validator, given, Describes::Whole) };
+    let url = if polled { Some(String::new()) } else { url(&mut validator, given, "url", Describes::Whole) };
     let read = read(&mut validator, &mut body, Describes::Whole);
     let headers = Describes::Whole.kept(body.headers, |field| fields::headers(&mut validator, field, "headers"));
     check_credentials(&mut validator, url.as_deref(), headers.iter().flat_map(BTreeMap::keys));
@@ -243,6 +267,7 @@ fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, 
             ordering: read.ordering.or(kept.map(|kept| kept.ordering)).unwrap_or_default(),
             retry_schedule_s: read.retry_schedule_s.unwrap_or_else(|| kept?.retry_schedule_s.clone()),
             polled,
+            options: read.options.over(kept.map(|kept| kept.options.clone()).unwrap_or_default()),
         },
         headers: headers.unwrap_or_default(),
         secret,
@@ -254,7 +279,7 @@ fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, 
 pub fn parse_patch(body: &[u8]) -> Result<EndpointPatch, Problem> {
     let mut validator = Validator::default();
     let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
-    let url = url(&mut validator, std::mem::take(&mut body.url), Describes::Change);
+    let url = url(&mut validator, std::mem::take(&mut body.url), "url", Describes::Change);
     let patch = read(&mut validator, &mut body, Describes::Change);
     if let Field::Given(headers) = body.headers {
         check_credentials(&mut validator, url.as_deref(), headers.all().iter().flatten().map(|(name, _)| name));
@@ -270,10 +295,10 @@ fn check_credentials<'n>(validator: &mut Validator, url: Option<&str>, headers: 
 
 /// Checks that webhooks may go to this URL. If its name takes long to resolve, it passes, so that there is time left to
 /// store the endpoint. The address is checked again before each connection anyway.
-async fn vet(app: &App, url: &str, deadline: tokio::time::Instant) -> Result<(), Problem> {
+pub(super) async fn vet(app: &App, url: &str, path: &str, deadline: tokio::time::Instant) -> Result<(), Problem> {
     let wait_max = deadline.saturating_duration_since(tokio::time::Instant::now()) / 4;
     let judged = timeout(wait_max, app.url_guard.vet(url)).await;
-    judged.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, "url", reason))
+    judged.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, path, reason))
 }
 
 /// With `webhooks.strict_event_types`, refuses event types that don't exist, because a misspelled one would never get a
@@ -307,6 +332,8 @@ pub struct EndpointOut {
     metadata: BTreeMap<String, String>,
     #[serde(flatten)]
     common: EndpointCommonOut,
+    #[serde(flatten)]
+    options: OptionsOut,
 }
 
 /// The fields of an endpoint that are also shown with its deliveries.
@@ -365,6 +392,7 @@ fn out(mut endpoint: EndpointView) -> EndpointOut {
     EndpointOut {
         id: endpoint.id.to_string(),
         metadata: std::mem::take(&mut endpoint.spec.metadata),
+        options: std::mem::take(&mut endpoint.spec.options).into(),
         common: common(endpoint),
     }
 }
@@ -468,11 +496,11 @@ pub async fn prepare(
         (spec.channels, spec.ordering, spec.polled) = (None, Ordering::BestEffort, false);
     }
     if !spec.polled {
-        vet(app, &spec.url, deadline).await?;
+        vet(app, &spec.url, "url", deadline).await?;
     }
     check_types(app, owner, spec.event_types.as_ref(), deadline).await?;
     spec.password = seal_password(app, &mut spec.url);
-    Ok(())
+    options::prepare(app, spec.options.oauth.as_deref_mut(), deadline).await
 }
 
 /// Returns an endpoint.
@@ -497,7 +525,7 @@ pub async fn get_endpoint(
 /// Replaces an endpoint, or creates it if the path names a new uid.
 ///
 /// An existing endpoint keeps its secret and its headers. If `User-Agent` begins with `svix-libs/`, it also keeps
-/// `ordering`, `retryScheduleSeconds` and `polling` where they are omitted.
+/// `ordering`, `retryScheduleSeconds`, `polling`, `filter`, `template`, `preset` and `oauth` where they are omitted.
 #[utoipa::path(
     put, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}", tag = "webhooks", operation_id = "v1.endpoint.update",
     request_body = EndpointBody,
@@ -568,11 +596,12 @@ pub async fn patch(
     deadline: tokio::time::Instant,
 ) -> Result<(EndpointView, bool), Problem> {
     if let Some(url) = &mut patch.url {
-        vet(app, url, deadline).await?;
+        vet(app, url, "url", deadline).await?;
         patch.password = seal_password(app, url);
         credentials::check_url(app, (&owner.0, &endpoint), url, deadline).await?;
     }
     check_types(app, &owner, patch.event_types.iter().flatten().next(), deadline).await?;
+    options::prepare(app, patch.options.oauth.as_mut().and_then(Option::as_deref_mut), deadline).await?;
     if owner.0 == AppRef::Operational {
         (patch.channels, patch.ordering) = (None, None);
     }

@@ -22,7 +22,7 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, ask, change},
+    call::{At, Call, Owner, ask, ask_page, change},
     delivery::Status,
     described::{
         AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
@@ -113,8 +113,11 @@ pub async fn list_endpoint_messages(
         2 => DeliveryStatus::Failed,
         _ => DeliveryStatus::Pending,
     });
-    let query = WebhookQuery::MessagesOfEndpoint { app: owner, endpoint, filter, status, with_payload, page };
-    let mut found: Page<EndpointMessageView> = ask(&app, query, deadline).await?;
+    let query = |page| {
+        let (app, endpoint, filter) = (owner.clone(), endpoint.clone(), filter.clone());
+        WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload, page }
+    };
+    let mut found: Page<EndpointMessageView> = ask_page(&app, page, query, deadline).await?;
     // Whether pending ones are being sent depends on the endpoint alone.
     found.items.retain(|message| {
         asked.is_none_or(|asked| asked == u32::from(Status::of(message.status, message.next_attempt_wall_ms).number))

@@ -30,7 +30,7 @@ use utoipa::ToSchema;
 use super::{
     app,
     app::AppBody,
-    call::{At, Call, Owner, ask, change},
+    call::{At, Call, Owner, ask, ask_page, change},
     described::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, MessagePath, NoApp},
     fields,
     fields::SetIn,
@@ -382,8 +382,8 @@ pub async fn list_messages(
     let filter = parameters.messages();
     let with_payload = parameters.flag("with_content", true);
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
-    let query = WebhookQuery::Messages { app: owner, filter, with_payload, page };
-    let found: Page<MessageView> = ask(&app, query, deadline).await?;
+    let query = |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload, page };
+    let found: Page<MessageView> = ask_page(&app, page, query, deadline).await?;
     let text = |id| MessageId(id).to_string();
     let out = |message| out(message, with_payload);
     Ok(Json(ListBody::new(found, page.backwards, text, |message| message.id.0, out)))

@@ -23,6 +23,7 @@ pub mod headers;
 pub mod health;
 pub mod job;
 pub mod message;
+pub mod options;
 mod page;
 pub mod poller;
 pub mod portal_access;
@@ -93,6 +94,7 @@ fn refused(refusal: Refusal) -> Problem {
             Code::Forbidden,
             "this application is the inbox of a gate: its events come only from their provider, and go only to the gate's upstream",
         ),
+        Refusal::Options(refusal) => options::refused(refusal),
         Refusal::NotRisen => Problem::unavailable("not applied: the upgrade has not reached this shard yet"),
         Refusal::RequestMismatch => {
             let message = "was used for another request; repeat that one, or choose a new key";

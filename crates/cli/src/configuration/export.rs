@@ -150,6 +150,10 @@ impl Export {
         let of_answers = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
         tidy(endpoint, &of_answers, &["description", "disabled", "metadata", "polling"]);
         endpoint.set("secret", Node::text(self.variable(&["endpoint", name, "secret"])));
+        if let Some(oauth) = endpoint.get_mut("oauth") {
+            tidy(oauth, &[], &["scopes"]);
+            oauth.set("clientSecret", Node::text(self.variable(&["endpoint", name, "client", "secret"])));
+        }
         let answer = self.get(&ApiRequest::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
         let shown = answer.get("headers").map(Node::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
         let sensitive =

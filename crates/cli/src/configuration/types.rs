@@ -18,6 +18,11 @@ const STRINGS: [&str; 8] =
 
 /// Reads a quoted number as a number, and a number in the place of a name as it is written.
 pub fn convert(node: &mut Node, at: &str) {
+    // A filter and a template are the user's own JSON.
+    let is_users = |field: &str| at.contains(&format!(".{field}.")) || at.contains(&format!(".{field}["));
+    if at.starts_with("operational_endpoints.") && (is_users("filter") || is_users("template")) {
+        return;
+    }
     let takes_string = || {
         let is_own = STRINGS.contains(&field_of(at)) || field_of(at) == "key";
         let is_free = at.starts_with("operational_endpoints.") && FREE_FIELDS.iter().any(|free| at.contains(free));

@@ -7,8 +7,9 @@ use onceward_http::{
 };
 use url::form_urlencoded;
 
-/// Enough for a hundred event types with the longest names, as they were shown and as they are sent.
-const FORM_BYTES_MAX: usize = 128 << 10;
+/// Enough for a hundred event types with the longest names, a filter and a template, as they were shown and as they are
+/// sent.
+const FORM_BYTES_MAX: usize = 384 << 10;
 
 /// The value of this field is another field with its value, written as a query.
 pub(super) const ENCODED: &str = "encoded";

@@ -8,7 +8,7 @@ mod form;
 mod frame;
 pub mod history;
 pub mod icon;
-mod json;
+pub mod json;
 pub mod text;
 pub mod ui;
 pub mod usage;

@@ -1,13 +1,17 @@
 //! The forms of the portal.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use onceward_api::webhooks::endpoint;
-use onceward_core::webhooks::EndpointView;
-use serde_json::{Map, Value, json};
+use onceward_core::{
+    limits::FieldError,
+    webhooks::{EndpointOptions, EndpointView, Preset},
+};
+use onceward_http::problem::Problem;
+use serde_json::{json, value::RawValue};
 
 use crate::page::Form;
 
@@ -26,7 +30,22 @@ impl Form {
             field("ordering", endpoint::name_of(endpoint.spec.ordering)),
             field("polling", if endpoint.spec.polled { "true" } else { "" }),
         ];
-        Form(texts.into_iter().chain(types).collect())
+        let EndpointOptions { filter, template, preset, oauth } = &endpoint.spec.options;
+        let options = [
+            field("filter", filter.as_deref().unwrap_or_default()),
+            field("template", template.as_deref().unwrap_or_default()),
+            field("preset", preset.map_or("", Preset::name)),
+        ];
+        let client = oauth.iter().flat_map(|it| {
+            [
+                field("oauth.tokenUrl", &it.token_url),
+                field("oauth.clientId", &it.client_id),
+                field("oauth.clientAuth", if it.authenticates_in_body { "body" } else { "basic" }),
+                field("oauth.scopes", &it.scopes.join(" ")),
+                field("oauth.audience", it.audience.as_deref().unwrap_or_default()),
+            ]
+        });
+        Form(texts.into_iter().chain(types).chain(options).chain(client).collect())
     }
 
     /// Whether the receiver reads its messages, so that there is no address.
@@ -39,21 +58,45 @@ impl Form {
     }
 
     /// The endpoint that the form describes, as the API takes it. It lacks the fields that are still as they were shown.
-    pub fn endpoint(&self) -> Vec<u8> {
-        let (mut fields, original) = (self.fields(), self.original().map(|it| it.fields()).unwrap_or_default());
-        fields.retain(|name, value| original.get(name) != Some(value));
-        Value::from(fields).to_string().into_bytes()
+    pub fn endpoint(&self) -> Result<Vec<u8>, Problem> {
+        let original = self.original().map(|it| it.fields()).unwrap_or_default();
+        object(self.fields().into_iter().filter(|(name, json)| original.get(name) != Some(json)))
     }
 
-    /// Without a chosen event type, the endpoint gets all.
-    fn fields(&self) -> Map<String, Value> {
+    /// The fields that a preview needs, as the API takes them.
+    pub fn previewed(&self) -> Result<Vec<u8>, Problem> {
+        object(
+            self.fields().into_iter().filter(|(name, _)| ["eventTypes", "filter", "template", "preset"].contains(name)),
+        )
+    }
+
+    /// Returns the JSON text of each field. Without a chosen event type, the endpoint gets all.
+    fn fields(&self) -> BTreeMap<&'static str, String> {
         let types = Some(BTreeSet::from_iter(self.all("eventTypes"))).filter(|types| !types.is_empty());
         // Browsers drop the line ends in an input, and replace NUL.
-        let text = |name: &str| json!(self.one(name).replace(['\r', '\n'], "").replace('\0', "\u{FFFD}").trim());
-        let mut fields = vec![("description", text("description")), ("eventTypes", json!(types))];
-        fields.extend((!self.polls()).then(|| ("url", text("url"))));
-        fields.extend((!self.one("ordering").is_empty()).then(|| ("ordering", text("ordering"))));
-        fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+        let text = |name: &str| self.one(name).replace(['\r', '\n'], "").replace('\0', "\u{FFFD}").trim().to_owned();
+        let optional = |name: &str| Some(text(name)).filter(|text| !text.is_empty());
+        let mut fields = vec![("description", json!(text("description"))), ("eventTypes", json!(types))];
+        fields.extend((!self.polls()).then(|| ("url", json!(text("url")))));
+        fields.extend(optional("ordering").map(|ordering| ("ordering", json!(ordering))));
+        // The form of an older node has none of the options.
+        fields.extend(self.has("preset").then(|| ("preset", json!(optional("preset")))));
+        let client = optional("oauth.tokenUrl").or(optional("oauth.clientId")).map(|_| {
+            json!({
+                "tokenUrl": optional("oauth.tokenUrl"),
+                "clientId": optional("oauth.clientId"),
+                "clientSecret": optional("oauth.clientSecret"),
+                "clientAuth": optional("oauth.clientAuth"),
+                "scopes": Vec::from_iter(self.one("oauth.scopes").split_whitespace()),
+                "audience": optional("oauth.audience"),
+            })
+        });
+        fields.extend(self.has("preset").then(|| ("oauth", json!(client))));
+        let typed = ["filter", "template"].into_iter().filter(|name| self.has(name)).map(|name| {
+            let json = self.one(name).trim().replace('\r', "");
+            (name, if json.is_empty() { "null".to_owned() } else { json })
+        });
+        fields.into_iter().map(|(name, value)| (name, value.to_string())).chain(typed).collect()
     }
 
     /// `hours` ago, in display time.
@@ -62,4 +105,13 @@ impl Form {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         now.saturating_sub(hours * HOUR_MS)
     }
+}
+
+/// Joins members into an object. Their texts stay as they were typed, so that numbers keep their digits.
+fn object(members: impl Iterator<Item = (&'static str, String)>) -> Result<Vec<u8>, Problem> {
+    let checked = members.map(|(name, json)| {
+        let fault = |error| FieldError { field: name.to_owned(), message: format!("must be JSON: {error}") };
+        Ok((name, RawValue::from_string(json).map_err(|error| Problem::invalid_fields(vec![fault(error)]))?))
+    });
+    Ok(serde_json::to_vec(&checked.collect::<Result<BTreeMap<_, _>, Problem>>()?).expect("it is JSON"))
 }

@@ -7,6 +7,7 @@
 pub mod deliveries;
 mod form;
 pub mod pages;
+mod preview;
 mod session;
 mod usage;
 
@@ -41,7 +42,12 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::Problem,
 };
-use pages::{ErrorPage, endpoint::EndpointPage, endpoint_form, page};
+use pages::{
+    ErrorPage,
+    endpoint::EndpointPage,
+    endpoint_form::{self, Outcome},
+    page,
+};
 use serde::Deserialize;
 use serde_json::json;
 use session::Session;
@@ -57,6 +63,7 @@ pub fn pages() -> Pages<App> {
         .route("/portal/sign-out", post(session::close), Change(Section::Cluster))
         .route("/portal/new", get(new_endpoint), Unaudited)
         .route("/portal/new", post(create_endpoint), Change(Section::Cluster))
+        .route("/portal/new/preview", post(preview_page), Unaudited)
         .route("/portal/event-types", get(event_types), Unaudited)
         .route("/portal/usage", get(usage_page), Unaudited)
         .route("/portal/endpoint/{endpoint}", get(endpoint_page), Secret(Section::Cluster))
@@ -65,6 +72,7 @@ pub fn pages() -> Pages<App> {
         .route("/portal/endpoint/{endpoint}/messages", get(messages_part), Unaudited)
         .route("/portal/endpoint/{endpoint}/edit", get(edit_page), Unaudited)
         .route("/portal/endpoint/{endpoint}/edit", post(edit), Change(Section::Cluster))
+        .route("/portal/endpoint/{endpoint}/edit/preview", post(preview_page), Unaudited)
         .route("/portal/endpoint/{endpoint}/{action}", post(act), Change(Section::Cluster))
         .route("/portal/endpoint/{endpoint}/message/{message}", get(message_page), Unaudited)
         .route("/portal/endpoint/{endpoint}/message/{message}/resend", post(resend), Change(Section::Cluster))
@@ -113,7 +121,7 @@ async fn new_endpoint(
     uri: Uri,
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
-    form_page(&app, &session, &uri, (&Form::default(), None), None, deadline).await
+    form_page(&app, &session, &uri, (&Form::default(), None), Outcome::None, deadline).await
 }
 
 async fn create_endpoint(
@@ -123,29 +131,44 @@ async fn create_endpoint(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let made = match endpoint::parse(&form.endpoint()) {
+    let made = match form.endpoint().and_then(|body| endpoint::parse(&body)) {
         Ok(described) => endpoint::create(&app, Owner(session.owner()), described, None, deadline).await,
         Err(problem) => Err(problem),
     };
     match made {
         Ok((endpoint, _)) => Ok(Redirect::to(&pages::endpoint_path(endpoint.id, "?done=created")).into_response()),
-        Err(problem) => form_page(&app, &session, &uri, (&form, None), Some(&problem), deadline).await,
+        Err(problem) => form_page(&app, &session, &uri, (&form, None), Outcome::Refused(problem), deadline).await,
     }
 }
 
-/// Shows the form of an endpoint, with what is wrong with it. It is sent to the path that it came from.
+async fn preview_page(
+    State(app): State<App>,
+    session: Session,
+    uri: Uri,
+    Deadline(deadline): Deadline,
+    form: Form,
+) -> Result<Response, ErrorPage> {
+    let outcome = preview::of(&app, session.owner(), &form, deadline).await;
+    let outcome = outcome.map_or_else(Outcome::Refused, Outcome::Previewed);
+    form_page(&app, &session, &uri, (&form, form.original().as_ref()), outcome, deadline).await
+}
+
+/// Shows the form of an endpoint, with what is wrong with it or with its preview. It is sent to the path that it came from.
 async fn form_page(
     app: &App,
     session: &Session,
     uri: &Uri,
     (form, original): (&Form, Option<&Form>),
-    problem: Option<&Problem>,
+    outcome: Outcome,
     deadline: Instant,
 ) -> Result<Response, ErrorPage> {
     let types = catalogue(app, session, deadline).await?;
     let title = endpoint_form::title(original);
-    let form = endpoint_form::content(&session.own(uri.path()), (form, original), &types, problem);
-    Ok((problem.map_or(StatusCode::OK, |problem| problem.status), page(Some(session), title, form)).into_response())
+    let path = uri.path().trim_end_matches("/preview");
+    let actions = [session.own(path), session.own(&format!("{path}/preview"))];
+    let form = endpoint_form::content(actions, (form, original), &types, &outcome);
+    let status = if let Outcome::Refused(problem) = outcome { problem.status } else { StatusCode::OK };
+    Ok((status, page(Some(session), title, form)).into_response())
 }
 
 /// The endpoint in a path.
@@ -170,7 +193,7 @@ async fn edit_page(
     Deadline(deadline): Deadline,
 ) -> Result<Response, ErrorPage> {
     let form = Form::of(&one_endpoint(&app, &session, &endpoint, deadline).await?);
-    form_page(&app, &session, &uri, (&form, Some(&form)), None, deadline).await
+    form_page(&app, &session, &uri, (&form, Some(&form)), Outcome::None, deadline).await
 }
 
 async fn edit(
@@ -181,7 +204,7 @@ async fn edit(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let changed = match endpoint::parse_patch(&form.endpoint()) {
+    let changed = match form.endpoint().and_then(|body| endpoint::parse_patch(&body)) {
         Ok(patch) => endpoint::patch(&app, Owner(session.owner()), named(&endpoint)?, patch, deadline).await,
         Err(problem) => Err(problem),
     };
@@ -192,7 +215,7 @@ async fn edit(
                 Some(original) => original,
                 None => Form::of(&one_endpoint(&app, &session, &endpoint, deadline).await?),
             };
-            form_page(&app, &session, &uri, (&form, Some(&original)), Some(&problem), deadline).await
+            form_page(&app, &session, &uri, (&form, Some(&original)), Outcome::Refused(problem), deadline).await
         }
     }
 }

@@ -6,7 +6,11 @@ use maud::{Markup, html};
 use onceward_core::webhooks::EventTypeView;
 use onceward_http::problem::Problem;
 
-use crate::page::{Form, ui};
+use super::endpoint_options;
+use crate::{
+    page::{Form, ui},
+    portal::preview::Previewed,
+};
 
 /// The orders of an endpoint, and what they are called here.
 const ORDERINGS: [(&str, &str); 3] = [
@@ -15,20 +19,39 @@ const ORDERINGS: [(&str, &str); 3] = [
     ("fifo_by_key", "FIFO for each ordering key"),
 ];
 
-/// `problem` says why the form was not accepted. A form without an `original` is for a new endpoint.
-pub fn content(
-    action: &str,
-    (form, original): (&Form, Option<&Form>),
-    types: &[EventTypeView],
-    problem: Option<&Problem>,
-) -> Markup {
-    let wrong = |field: &str| {
-        let errors = problem.into_iter().flat_map(|problem| &problem.errors);
+/// Why a form was not accepted.
+pub struct Faults<'p>(Option<&'p Problem>);
+
+impl Faults<'_> {
+    /// Returns what is wrong with a field. It completes "It …".
+    pub fn of(&self, field: &str) -> Option<String> {
+        let errors = self.0.into_iter().flat_map(|problem| &problem.errors);
         let of_field: Vec<&str> =
             errors.filter(|error| error.field.starts_with(field)).map(|error| error.message.as_str()).collect();
         Some(of_field.join("; ")).filter(|text| !text.is_empty())
-    };
-    let in_fields = ["url", "description", "eventTypes"].iter().any(|field| wrong(field).is_some());
+    }
+}
+
+/// What was done with a form before it is shown again.
+pub enum Outcome {
+    None,
+    Refused(Problem),
+    Previewed(Vec<Previewed>),
+}
+
+/// The form is sent to the first of `actions`, and to the second for a preview. Without an `original`, it is for a new
+/// endpoint.
+pub fn content(
+    [action, preview_action]: [String; 2],
+    (form, original): (&Form, Option<&Form>),
+    types: &[EventTypeView],
+    outcome: &Outcome,
+) -> Markup {
+    let problem = if let Outcome::Refused(problem) = outcome { Some(problem) } else { None };
+    let faults = Faults(problem);
+    let wrong = |field: &str| faults.of(field);
+    let in_fields =
+        ["url", "description", "eventTypes", "filter", "template", "oauth."].iter().any(|it| wrong(it).is_some());
     let mut unlisted = BTreeSet::from_iter(original.into_iter().chain([form]).flat_map(|it| it.all("eventTypes")));
     unlisted.retain(|name| types.iter().all(|listed| listed.name.as_str() != *name));
     let choices = types.iter().map(|it| (it.name.as_str(), it.spec.description.as_str()));
@@ -71,8 +94,15 @@ pub fn content(
                     p.hint #ordering-hint { "With FIFO, a message that fails holds up those behind it until you skip it." }
                 }
             }
-            div.buttons { a.button href="/portal" { "Cancel" } button.primary { "Save" } }
+            (endpoint_options::fields(form, &faults))
+            // The Enter key presses the first button.
+            div.buttons {
+                a.button href="/portal" { "Cancel" }
+                button.primary { "Save" }
+                button formaction={ (preview_action) "#preview" } formnovalidate { "Preview" }
+            }
         }
+        @if let Outcome::Previewed(all) = outcome { (endpoint_options::preview(all)) }
     }
 }
 
@@ -80,17 +110,24 @@ pub fn title(original: Option<&Form>) -> &'static str {
     if original.is_some() { "Edit endpoint" } else { "Add endpoint" }
 }
 
-fn field(name: &str, label: &str, hint: &str, value: &str, wrong: Option<String>) -> Markup {
-    let hint_id = format!("{name}-hint");
+pub(super) fn field(name: &str, label: &str, about: &str, value: &str, wrong: Option<String>) -> Markup {
+    let is_secret = name.ends_with("Secret");
     html! {
         div.field {
             label for=(name) { (label) }
-            input id=(name) name=(name) value=(value) aria-describedby=(hint_id) aria-invalid=(wrong.is_some())
+            input id=(name) name=(name) value=(value) aria-describedby={ (name) "-hint" } aria-invalid=(wrong.is_some())
+                type=[is_secret.then_some("password")] autocomplete=[is_secret.then_some("new-password")]
                 required[name == "url"] spellcheck="false";
-            p.hint id=(hint_id) {
-                @if let Some(wrong) = wrong { span.wrong { "It " (wrong) ". " } }
-                (hint)
-            }
+            (hint(name, about, wrong))
+        }
+    }
+}
+
+pub(super) fn hint(name: &str, about: &str, wrong: Option<String>) -> Markup {
+    html! {
+        p.hint id={ (name) "-hint" } {
+            @if let Some(wrong) = wrong { span.wrong { "It " (wrong) ". " } }
+            (about)
         }
     }
 }

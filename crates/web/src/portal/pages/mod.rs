@@ -2,6 +2,7 @@
 
 pub mod endpoint;
 pub mod endpoint_form;
+mod endpoint_options;
 pub mod endpoints;
 pub mod event_types;
 pub mod messages;

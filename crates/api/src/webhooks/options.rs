@@ -1,0 +1,212 @@
+//! Reads and writes the options of an endpoint: its filter, its template or preset, and its OAuth client.
+
+use bytes::Bytes;
+use onceward_core::webhooks::{
+    EndpointOptions, Filter, OAuth, OptionsPatch, OptionsRefusal, Preset, Sealed, Template, Use,
+    bounds::{APP_FILTER_TERMS_MAX, OAUTH_TEXT_BYTES_MAX},
+    has_credentials,
+};
+use onceward_http::{
+    json::{Elements, Field, Object, RawObject, Validator, object, shown},
+    problem::{Code, Problem, RequestPart},
+};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use super::{
+    endpoint::{url, vet},
+    fields::{Describes, removable},
+    unprocessable,
+};
+use crate::App;
+
+const SCOPES_MAX: usize = 32;
+const TOKEN_URL: &str = "oauth.tokenUrl";
+
+/// The client credentials grant of OAuth 2.
+#[derive(ToSchema)]
+#[schema(as = EndpointOAuthIn)]
+pub struct OAuthBody {
+    /// It must be an address that webhooks may reach.
+    #[schema(value_type = String, format = "uri", rename = "tokenUrl")]
+    token_url: Field<String>,
+    #[schema(value_type = String, max_length = 2048, rename = "clientId")]
+    client_id: Field<String>,
+    /// It is never shown. Omit it to keep the stored one, unless `tokenUrl` or the origin of `url` changes.
+    #[schema(value_type = String, required = false, max_length = 2048, rename = "clientSecret")]
+    client_secret: Field<String>,
+    /// Where the id and the secret are sent: `basic` (default) or `body`.
+    #[schema(value_type = String, required = false, rename = "clientAuth")]
+    client_auth: Field<String>,
+    #[schema(value_type = Vec<String>, required = false, max_items = 32)]
+    scopes: Field<Elements<String, SCOPES_MAX>>,
+    #[schema(value_type = String, required = false, max_length = 2048)]
+    audience: Field<String>,
+}
+
+object!(OAuthBody {
+    token_url: "tokenUrl",
+    client_id: "clientId",
+    client_secret: "clientSecret",
+    client_auth: "clientAuth",
+    scopes,
+    audience,
+});
+
+/// The members of an endpoint's body that have its options.
+pub(super) struct OptionsIn {
+    pub filter: Field<RawObject>,
+    pub template: Field<Box<RawValue>>,
+    pub preset: Field<String>,
+    pub oauth: Field<Object<OAuthBody>>,
+}
+
+/// A client's secret stays in clear until [`prepare`].
+pub(super) fn read(
+    validator: &mut Validator,
+    OptionsIn { filter, template, preset, oauth }: OptionsIn,
+) -> OptionsPatch {
+    OptionsPatch {
+        filter: removable(filter, |field| {
+            let filter = validator.required(field, || "filter".to_owned(), "an object")?;
+            let parsed = Filter::parse(filter.text()).map_err(|why| validator.refuse("filter", why));
+            parsed.ok().map(|_| filter.text().to_owned())
+        }),
+        template: removable(template, |field| {
+            let template = validator.required(field, || "template".to_owned(), "an object or a list")?;
+            let parsed = Template::parse(template.get()).map_err(|why| validator.refuse("template", why));
+            parsed.ok().map(|_| template.get().to_owned())
+        }),
+        preset: removable(preset, |field| one_of(validator, field, "preset", &Preset::ALL.map(|it| (it.name(), it)))),
+        oauth: removable(oauth, |field| {
+            let body = validator.required(field, || "oauth".to_owned(), "an object")?;
+            let body = validator.object(body, "oauth.");
+            client(validator, body).map(Box::new)
+        }),
+    }
+}
+
+fn client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
+    const _: () = assert!(OAUTH_TEXT_BYTES_MAX == 2_048);
+    let token_url = url(validator, body.token_url, TOKEN_URL, Describes::Whole);
+    if token_url.as_deref().is_some_and(has_credentials) {
+        validator.refuse(TOKEN_URL, "must have no user or password; give them as clientId and clientSecret");
+    }
+    let mut text = |field: Field<String>, name: &str| {
+        validator.text(field.or_digits(), || format!("oauth.{name}"), OAUTH_TEXT_BYTES_MAX, "a text of 1 to 2048 bytes")
+    };
+    let client_id = text(body.client_id, "clientId");
+    let secret = Describes::Whole.kept(body.client_secret, |field| text(field, "clientSecret"));
+    let audience = Describes::Whole.kept(body.audience, |field| text(field, "audience"));
+    let places = [("basic", false), ("body", true)];
+    let in_body =
+        Describes::Whole.kept(body.client_auth, |field| one_of(validator, field, "oauth.clientAuth", &places));
+    let scopes = Describes::Whole.kept(body.scopes, |field| scopes(validator, field));
+    Some(OAuth {
+        token_url: token_url?,
+        client_id: client_id?,
+        client_secret: secret.map(|secret| Sealed::Clear(Bytes::from(secret))),
+        authenticates_in_body: in_body.unwrap_or_default(),
+        scopes: scopes.unwrap_or_default(),
+        audience,
+    })
+}
+
+fn scopes(validator: &mut Validator, field: Field<Elements<String, SCOPES_MAX>>) -> Option<Vec<String>> {
+    const ALLOWED: &str = "a list of up to 32 scopes without spaces, with 2048 bytes in all";
+    let scope = |field| match field {
+        Field::<String>::Given(it) if !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_graphic()) => Some(it),
+        _ => None,
+    };
+    let all = validator.required(field, || "oauth.scopes".to_owned(), ALLOWED)?.all();
+    let all = all.and_then(|all| all.into_iter().map(scope).collect::<Option<Vec<_>>>());
+    let all = all.filter(|all| all.concat().len() <= OAUTH_TEXT_BYTES_MAX);
+    if all.is_none() {
+        validator.refuse("oauth.scopes", format!("must be {ALLOWED}"));
+    }
+    all
+}
+
+fn one_of<T: Copy>(validator: &mut Validator, field: Field<String>, path: &str, choices: &[(&str, T)]) -> Option<T> {
+    let allowed = Vec::from_iter(choices.iter().map(|(name, _)| format!("{name:?}"))).join(" or ");
+    let text = validator.required(field, || path.to_owned(), &allowed)?;
+    let found = choices.iter().find(|(name, _)| *name == text);
+    if found.is_none() {
+        validator.refuse(path, format!("must be {allowed}, not {:?}", shown(&text)));
+    }
+    found.map(|(_, choice)| *choice)
+}
+
+/// Vets the token URL, and encrypts the secret.
+pub(super) async fn prepare(app: &App, oauth: Option<&mut OAuth>, deadline: Instant) -> Result<(), Problem> {
+    let Some(oauth) = oauth else { return Ok(()) };
+    if let Some(Sealed::Clear(secret)) = &oauth.client_secret {
+        oauth.client_secret = Some(app.vault.seal(Use::ClientSecret, secret));
+    }
+    vet(app, &oauth.token_url, TOKEN_URL, deadline).await
+}
+
+pub fn refused(refusal: OptionsRefusal) -> Problem {
+    let (field, message) = match refusal {
+        OptionsRefusal::TemplateAndPreset => ("template", "can't stand beside a preset; set one of them to null"),
+        OptionsRefusal::Polled => {
+            ("polling", "sends no requests, so the endpoint can have no template, preset or oauth")
+        }
+        OptionsRefusal::NeedsClientSecret => (
+            "oauth.clientSecret",
+            "is needed for a new client, and again whenever the token URL or the origin of the endpoint's URL changes",
+        ),
+        OptionsRefusal::OtherCredentials => {
+            ("oauth", "can't stand beside credentials in the URL or an Authorization header; only one can be sent")
+        }
+        OptionsRefusal::TooManyTerms => {
+            let what = format!("at most {APP_FILTER_TERMS_MAX} members, operators and list values");
+            return Problem::new(Code::LimitReached, format!("the filters of an application may have {what} in all"));
+        }
+    };
+    unprocessable(RequestPart::Body, field, message)
+}
+
+/// The options that an endpoint lacks are omitted.
+#[derive(Serialize, ToSchema)]
+#[schema(as = EndpointOptionsOut)]
+pub struct OptionsOut {
+    #[schema(value_type = Option<Object>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    filter: Option<Box<RawValue>>,
+    #[schema(value_type = Option<serde_json::Value>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    template: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    preset: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    oauth: Option<OAuthOut>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = EndpointOAuthOut)]
+#[serde(rename_all = "camelCase")]
+pub struct OAuthOut {
+    token_url: String,
+    client_id: String,
+    client_auth: &'static str,
+    scopes: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    audience: Option<String>,
+}
+
+impl From<EndpointOptions> for OptionsOut {
+    fn from(EndpointOptions { filter, template, preset, oauth }: EndpointOptions) -> OptionsOut {
+        let [filter, template] = [filter, template].map(|text| RawValue::from_string(text?).ok());
+        let oauth = oauth.map(|it| OAuthOut {
+            token_url: it.token_url,
+            client_id: it.client_id,
+            client_auth: if it.authenticates_in_body { "body" } else { "basic" },
+            scopes: it.scopes,
+            audience: it.audience,
+        });
+        OptionsOut { filter, template, preset: preset.map(Preset::name), oauth }
+    }
+}

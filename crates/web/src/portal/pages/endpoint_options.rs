@@ -1,0 +1,90 @@
+//! The part of an endpoint's form that has its filter, its body and its OAuth client, and the preview of the first two.
+
+use maud::{Markup, html};
+
+use super::endpoint_form::{Faults, field, hint};
+use crate::{
+    page::{
+        Form,
+        json::json,
+        text::time,
+        ui::{self, Tone},
+    },
+    portal::preview::Previewed,
+};
+
+const PRESETS: [(&str, &str); 4] =
+    [("", "None"), ("slack", "Slack"), ("discord", "Discord"), ("teams", "Microsoft Teams")];
+const CLIENT_AUTHS: [(&str, &str); 2] = [("basic", "As Basic authentication"), ("body", "In the request's body")];
+
+pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
+    let is_used = |names: &[&str]| names.iter().any(|name| !form.one(name).is_empty() || faults.of(name).is_some());
+    let area = |name: &str, label: &str, about: &str| {
+        html! {
+            div.field {
+                label for=(name) { (label) }
+                textarea id=(name) name=(name) rows="4" spellcheck="false" aria-describedby={ (name) "-hint" }
+                    aria-invalid=(faults.of(name).is_some()) { (form.one(name)) }
+                (hint(name, about, faults.of(name)))
+            }
+        }
+    };
+    let select = |name: &str, label: &str, about: &str, choices: &[(&str, &str)]| {
+        html! {
+            div.field {
+                label for=(name) { (label) }
+                select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
+                    @for (value, label) in choices { option value=(value) selected[form.one(name) == *value] { (label) } }
+                }
+                (hint(name, about, faults.of(name)))
+            }
+        }
+    };
+    let text = |name: &str, label: &str, about: &str| field(name, label, about, form.one(name), faults.of(name));
+    html! {
+        details.fold open[is_used(&["filter"])] {
+            summary { "Filter by payload" }
+            (area("filter", "Filter", r#"Only matching messages are sent. For example, {"site": "north", "severity": {"$gte": 3}}."#))
+        }
+        @if !form.polls() {
+            details.fold open[is_used(&["preset", "template"])] {
+                summary { "Send another body" }
+                (select("preset", "Chat message", "Each event becomes a message in the channel of this webhook URL.", &PRESETS))
+                (area("template", "Template", r#"Or write your own JSON, like {"text": "Order {payload.order.id} is paid"}. It can also name {event.type}, {event.id} and {event.time}."#))
+            }
+            details.fold open[is_used(&["oauth", "oauth.tokenUrl", "oauth.clientId"])] {
+                summary { "Authenticate with OAuth 2" }
+                (text("oauth.tokenUrl", "Token URL", "For the client credentials grant. To stop using OAuth, empty this and the client ID."))
+                (text("oauth.clientId", "Client ID", ""))
+                (text("oauth.clientSecret", "Client secret", "It is never shown again. Leave it empty to keep the stored one."))
+                (select("oauth.clientAuth", "Send the ID and the secret", "", &CLIENT_AUTHS))
+                (text("oauth.scopes", "Scopes", "Optional. Separate them with spaces."))
+                (text("oauth.audience", "Audience", "Optional."))
+            }
+        }
+    }
+}
+
+pub fn preview(all: &[Previewed]) -> Markup {
+    let list = html! {
+        @if all.is_empty() { p.quiet { "There are no messages of these event types yet." } }
+        @for (place, Previewed { message, is_matched, body }) in all.iter().enumerate() {
+            details.fold open[all.iter().position(|it| it.is_matched) == Some(place)] {
+                summary {
+                    @match (is_matched, body) {
+                        (false, _) => (ui::badge(Tone::Warning, "Filtered out")),
+                        (true, Ok(_)) => (ui::badge(Tone::Info, "Would be sent")),
+                        (true, Err(_)) => (ui::badge(Tone::Bad, "Would fail")),
+                    }
+                    span.mono { (message.event_type.as_str()) }
+                    span.quiet { (time(message.created_wall_ms)) }
+                }
+                @match body {
+                    Ok(body) => (json(body)),
+                    Err(why) => p.wrong { "The template " (why) "." },
+                }
+            }
+        }
+    };
+    html! { div.narrow #preview { (ui::card("Preview", html! { span.quiet { "Nothing is saved yet." } }, list)) } }
+}

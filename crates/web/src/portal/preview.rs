@@ -1,0 +1,44 @@
+//! Shows what a filter and a template would do with the application's latest messages, before they are saved.
+
+use onceward_api::{
+    App,
+    webhooks::{call::ask_page, endpoint},
+};
+use onceward_core::webhooks::{
+    AppRef, EndpointOptions, Event, Filter, MessageFilter, MessageView, OptionsRefusal, Page, PageIn, WebhookQuery,
+};
+use onceward_http::problem::Problem;
+use tokio::time::Instant;
+
+use crate::page::Form;
+
+const MESSAGES_SHOWN: u32 = 10;
+
+pub struct Previewed {
+    pub message: MessageView,
+    pub is_matched: bool,
+    /// An error completes "the template …".
+    pub body: Result<Vec<u8>, String>,
+}
+
+/// Tries the form on the latest messages of its event types.
+pub async fn of(app: &App, owner: AppRef, form: &Form, deadline: Instant) -> Result<Vec<Previewed>, Problem> {
+    let patch = endpoint::parse_patch(&form.previewed()?)?;
+    let options = patch.options.over(EndpointOptions::default());
+    if options.template.is_some() && options.preset.is_some() {
+        return Err(onceward_api::webhooks::options::refused(OptionsRefusal::TemplateAndPreset));
+    }
+    let filter = MessageFilter { event_types: patch.event_types.flatten().map(Vec::from_iter), ..Default::default() };
+    let page = PageIn { cursor: None, backwards: false, descending: true, limit: MESSAGES_SHOWN };
+    let query = |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload: true, page };
+    let found: Page<MessageView> = ask_page(app, page, query, deadline).await?;
+    let filter = options.filter.as_ref().and_then(|text| Filter::parse(text).ok());
+    let previewed = |mut message: MessageView| {
+        let payload = message.payload.take()?;
+        let event = Event { id: message.id, event_type: message.event_type.clone(), wall_ms: message.created_wall_ms };
+        let is_matched = filter.as_ref().is_none_or(|filter| filter.matches_payload(&payload));
+        let body = if is_matched { options.body(&event, &payload) } else { Ok(payload) };
+        Some(Previewed { message, is_matched, body: body.map(Vec::from) })
+    };
+    Ok(found.items.into_iter().filter_map(previewed).collect())
+}
