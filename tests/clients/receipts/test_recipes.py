@@ -25,7 +25,7 @@ def site(postgres, started):
     database = postgres("django")
     database.manage("django", "shell", "--no-imports", "-c", USERS.format(["annabel", "bob", "eve"]))
     login = recipe("A login with a growing lockout", language="python")
-    policy = recipe("A login with a growing lockout", language="sh").split()[1:]
+    policy = recipe("A login with a growing lockout", language="sh").partition(">")[0].split()[1:]
     subprocess.run([os.environ["ONCEWARD_BIN"], *policy, "--url", os.environ["ONCEWARD_NODES"].split()[0]], check=True)
     paths = "urlpatterns = [path('pay', pay), path('login', login), path('bare', LoginView.as_view())]"
     return started(App("django", database, RECIPE=recipe("A payment") + login + paths))
