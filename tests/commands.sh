@@ -69,9 +69,16 @@ try_receiver() {
       command curl -sS -X POST "localhost:4001/api/v1/app/shop_1/msg/$message/endpoint/main/resend" >>"$TMPDIR/resent"
     done
   done
-  local count
-  count=$(wc -l <"$TMPDIR/received")
-  { [ "$count" -ge 3 ] && [ "$(cut -d ' ' -f 1 "$TMPDIR/received")" = "$(seq "$count")" ]; } || fail "$(cat "$TMPDIR/received")"
+  # A message that comes while the endpoint is disabled leaves a gap in the numbers.
+  run 0 "onceward endpoint disable shop_1 main"
+  run 0 "onceward message send shop_1 order.created '{\"order\": 21}'"
+  run 0 "onceward endpoint enable shop_1 main"
+  run 0 "onceward message send shop_1 order.created '{\"order\": 22}'"
+  for _ in {1..120}; do
+    ! grep -q "'order': 22" "$TMPDIR/received" || return 0
+    sleep 0.5
+  done
+  fail "$(cat "$TMPDIR/received")"
 }
 
 # Gives the repository an empty directory for its local cluster, and one for the link of scripts/run.

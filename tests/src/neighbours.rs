@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     sync::{
-        Arc, Mutex,
+        Arc, LazyLock, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -47,6 +47,8 @@ const SLOW_ENDPOINTS: usize = 90;
 const SLOW: Duration = Duration::from_secs(5);
 /// The size of one of its messages: almost the longest payload.
 const PAYLOAD_BYTES: usize = 250 << 10;
+/// So many endpoints with the largest filter have all the terms that an application may have.
+const FILTERED_ENDPOINTS: usize = 20;
 /// How many calls the hostile account makes at once.
 const AT_ONCE: usize = 64;
 
@@ -65,16 +67,19 @@ pub enum Worst {
     WrongTokens,
     /// Connections without a request, more than a node accepts.
     IdleSockets,
+    /// Messages to endpoints with the costliest filters and templates.
+    CostlyEndpoints,
 }
 
 impl Worst {
-    pub const ALL: [Worst; 6] = [
+    pub const ALL: [Worst; 7] = [
         Worst::DeniedChecks,
         Worst::EmptyFilters,
         Worst::HugeBodies,
         Worst::SlowEndpoints,
         Worst::WrongTokens,
         Worst::IdleSockets,
+        Worst::CostlyEndpoints,
     ];
 
     pub fn name(self) -> &'static str {
@@ -85,6 +90,7 @@ impl Worst {
             Worst::SlowEndpoints => "fan-out to slow endpoints",
             Worst::WrongTokens => "wrong tokens",
             Worst::IdleSockets => "idle sockets",
+            Worst::CostlyEndpoints => "costliest filters and templates",
         }
     }
 
@@ -95,6 +101,7 @@ impl Worst {
             Worst::EmptyFilters => 100,
             Worst::HugeBodies => 20,
             Worst::SlowEndpoints => 3,
+            Worst::CostlyEndpoints => 10,
             Worst::IdleSockets => 400,
         }
     }
@@ -260,6 +267,9 @@ struct Tools {
     read: String,
     endpoint: String,
     slow: String,
+    /// Two more, with the same endpoints. Those of the second have filters and templates.
+    plain: String,
+    costly: String,
     payload: String,
     huge: Vec<u8>,
     /// How many orders the normal account has had so far.
@@ -301,6 +311,15 @@ impl Hostile {
             api.webhooks("POST", &format!("/app/{slow}/endpoint"), &body).await.expect_status(201);
         }
 
+        let (plain, costly) = (name(), name());
+        for (app, mut body) in [(&plain, json!({})), (&costly, costliest_options())] {
+            api.create_app(app).await;
+            body["url"] = receiver.url("/quick").into();
+            for _ in 0..FILTERED_ENDPOINTS {
+                api.webhooks("POST", &format!("/app/{app}/endpoint"), &body).await.expect_status(201);
+            }
+        }
+
         let guessers =
             apis.iter().map(|api| Api::of_stranger(api.url.clone(), "a-guess-of-a-token", NORMAL_ADDRESS)).collect();
         let huge = format!(
@@ -314,6 +333,8 @@ impl Hostile {
             read,
             endpoint,
             slow,
+            plain,
+            costly,
             payload: "x".repeat(PAYLOAD_BYTES),
             huge: huge.into_bytes(),
             orders: normal.orders.clone(),
@@ -328,9 +349,12 @@ impl Hostile {
         done
     }
 
-    /// Sends as many requests for this long, but harmless ones.
-    pub async fn behave(&self, rate: u32, length: Duration) -> BTreeMap<u16, usize> {
-        self.steadily(rate, length, |tools, number| async move {
+    /// Sends as many requests as this attack for this long, but harmless ones.
+    pub async fn behave(&self, worst: Worst, length: Duration) -> BTreeMap<u16, usize> {
+        self.steadily(worst.rate(), length, |tools, number| async move {
+            if worst == Worst::CostlyEndpoints {
+                return status(tools.api(number).try_publish(&tools.plain, &DEEP_MESSAGE).await);
+            }
             let check = json!({ "checks": [{ "policy": "plenty", "key": format!("mallory-{}", number % 100) }] });
             status(tools.api(number).try_check(&check).await)
         })
@@ -398,6 +422,7 @@ impl Tools {
                 let message: Value = json!({ "eventType": "e", "payload": { "text": self.payload } });
                 status(api.try_publish(&self.slow, &message.to_string()).await)
             }
+            Worst::CostlyEndpoints => status(api.try_publish(&self.costly, &DEEP_MESSAGE).await),
             Worst::WrongTokens => status(self.guessers[number % self.guessers.len()].try_get("/v1/policies").await),
             Worst::IdleSockets => {
                 if self.sockets.lock().expect("nobody panics with it").len() < self.apis.len() * (CONNECTIONS_MAX + 32)
@@ -409,6 +434,24 @@ impl Tools {
             }
         }
     }
+}
+
+/// Wraps a value into so many objects with the member `a`.
+fn nested(value: Value, depth: usize) -> Value {
+    (0..depth).fold(value, |value, _| json!({ "a": value }))
+}
+
+/// A payload of 10 KB, all of it as deep as a filter and a template can reach.
+static DEEP_MESSAGE: LazyLock<String> = LazyLock::new(|| {
+    let members = Value::from_iter((0..1_000).map(|n| (format!("m{n}"), n)));
+    json!({ "eventType": "e", "payload": nested(members, 7) }).to_string()
+});
+
+/// The filter has 100 terms, which all have to be judged. The template has 100 placeholders and nearly 16 KiB.
+fn costliest_options() -> Value {
+    let filter = nested((0..93).map(|n| (format!("m{n}"), n)).collect(), 7);
+    let placeholders = (0..99).map(|n| format!("{}{{payload.a.a.a.a.a.a.a.m{n}}}", "x".repeat(125)));
+    json!({ "filter": filter, "template": Vec::from_iter(placeholders.chain(["={payload}".to_owned()])) })
 }
 
 async fn idle_socket(url: &str) -> Option<TcpStream> {

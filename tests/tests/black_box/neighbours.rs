@@ -33,7 +33,7 @@ async fn a_hostile_account_takes_nothing_from_a_normal_one_in_any_mechanism() {
             Worst::DeniedChecks => *status == 429,
             Worst::EmptyFilters => *status == 200,
             Worst::HugeBodies => (400..500).contains(status),
-            Worst::SlowEndpoints => *status == 202,
+            Worst::SlowEndpoints | Worst::CostlyEndpoints => *status == 202,
             Worst::WrongTokens => *status == 401,
             Worst::IdleSockets => *status == 0,
         });

@@ -61,7 +61,7 @@ pub async fn neighbours(options: &Options) {
         // Harmless and hostile accounts take turns, so that both run under the same conditions.
         for _ in 0..turns {
             let other = hostile.clone();
-            let harmless = runtime.spawn(async move { other.behave(worst.rate(), turn).await });
+            let harmless = runtime.spawn(async move { other.behave(worst, turn).await });
             beside_harmless.work(&normal, turn).await;
             harmless.await.expect("it does not panic");
             let other = hostile.clone();

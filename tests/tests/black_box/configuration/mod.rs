@@ -212,6 +212,26 @@ async fn a_file_has_shadows_and_bans_and_leaves_a_key_banned() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_has_the_options_of_an_operational_endpoint() {
+    let cluster = start().await;
+    let mut shell = Shell::new(&cluster);
+    let file = r#"
+operational_endpoints:
+  ops:
+    url: http://127.0.0.1:9/
+    filter: {data: {limit: "5", key: 7}}
+    template: {text: "{event.type}"}
+    oauth: {tokenUrl: "http://127.0.0.1:9/token", clientId: 12, clientSecret: "${CLIENT_SECRET}"}
+"#;
+    shell.set("CLIENT_SECRET", "first-4711").with(file, "apply", 0);
+    assert_eq!(shell.with(file, "apply", 0), NO_DIFFERENCE);
+    let stored = cluster.api(1).get("/api/v1/operational-webhook/endpoint/ops").await.json();
+    assert_eq!(stored["filter"], json!({ "data": { "limit": "5", "key": 7 } }));
+    assert!(shell.set("CLIENT_SECRET", "second-4711").with(file, "apply", 0).contains("oauth.clientSecret"));
+    assert!(shell.run("export", 0).0.contains("OPS_CLIENT_SECRET"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_schema_accepts_a_file_and_finds_a_misspelled_field() {
     require!(PYTHON);
     let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;

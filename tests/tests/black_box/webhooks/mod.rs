@@ -10,6 +10,7 @@ mod deliveries;
 mod formats;
 mod messages;
 mod neighbours;
+mod options;
 mod ordering;
 mod outages;
 mod portal;

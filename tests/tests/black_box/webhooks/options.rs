@@ -1,0 +1,237 @@
+//! An endpoint can have a filter, a body of its receiver's choice, and OAuth 2.
+
+use std::{collections::BTreeSet, process::Stdio, time::Duration};
+
+use onceward_tests::{
+    client::Api,
+    receiver::{Behaviour, Receiver},
+};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    process::Command,
+};
+
+use super::{SOON, cluster, schedule, until};
+use crate::{
+    WAIT_MAX, command,
+    scripts::{JAVASCRIPT, installed, works},
+};
+
+const ENDPOINT: &str = "/app/shop/endpoint/e";
+
+fn answer(status: u16, body: Value) -> Behaviour {
+    Behaviour::AnswerWith { status, headers: Vec::new(), body: body.to_string().into_bytes() }
+}
+
+/// Returns what is stored of the first attempt of a new message.
+async fn first_attempt(api: &Api) -> (u64, String) {
+    let message = api.publish("shop", "e", &json!({})).await;
+    let attempt = api.wait_attempts("shop", &message.id, 1, SOON).await.remove(0);
+    (attempt["responseStatusCode"].as_u64().unwrap(), attempt["response"].as_str().unwrap().to_owned())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deliveries_pass_a_real_oauth_server_while_tokens_expire_and_the_leader_is_killed() {
+    require!(JAVASCRIPT);
+    let mut script = Command::new("node");
+    script.arg("sdk/oauth_server.mjs").arg(installed(JAVASCRIPT)).stdout(Stdio::piped()).kill_on_drop(true);
+    let mut server = script.spawn().unwrap();
+    let url = BufReader::new(server.stdout.take().unwrap()).lines().next_line().await.unwrap().unwrap();
+    let key = json!([{ "id": 1, "secret": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=" }]);
+    let builder = cluster().data_shards(1).set("webhooks.keys", toml::Value::try_from(key).unwrap());
+    let mut cluster = builder.set("webhooks.retry_schedule_ms", schedule(&[500; 20])).start().await;
+    cluster.api(1).create_app("shop").await;
+    for place in ["basic", "body"] {
+        let oauth = json!({
+            "tokenUrl": format!("{url}/token"), "clientId": format!("shop:{place}"), "clientAuth": place,
+            "clientSecret": "a secret+with/%&=:", "scopes": ["events", "audit"],
+        });
+        let endpoint = json!({ "url": format!("{url}/hook"), "oauth": oauth });
+        let made = cluster.api(1).webhooks("POST", "/app/shop/endpoint", &endpoint).await.expect_status(201);
+        assert!(!made.body.contains("a secret"), "{made:?}");
+    }
+    let seen = async |what: &str| {
+        let all: Value = reqwest::Client::builder()
+            .no_proxy()
+            .build()
+            .unwrap()
+            .get(format!("{url}/seen"))
+            .send()
+            .await
+            .unwrap()
+            .json()
+            .await
+            .unwrap();
+        let names = |client: &str| {
+            BTreeSet::from_iter(all[client][what].as_object().into_iter().flatten().map(|it| it.0.clone()))
+        };
+        ["shop:basic", "shop:body"].map(names)
+    };
+    let (leader, mut sent) = (cluster.leader_of_shard(1).await, BTreeSet::new());
+    let api = cluster.api(leader % 3 + 1);
+    for tokens in [2, 5] {
+        until("tokens expire", WAIT_MAX, async || {
+            for _ in 0..3 {
+                let published = api.try_publish("shop", r#"{"eventType": "e", "payload": {}}"#).await;
+                sent.extend(
+                    published.ok().filter(|it| it.status == 202).map(|it| it.json()["id"].as_str().unwrap().to_owned()),
+                );
+            }
+            seen("tokens").await.iter().all(|all| all.len() >= tokens)
+        })
+        .await;
+        if tokens == 2 {
+            cluster.kill(leader);
+        }
+    }
+    until("all messages arrive", WAIT_MAX, async || seen("messages").await.iter().all(|all| all.is_superset(&sent)))
+        .await;
+    cluster.start(leader);
+    cluster.wait_all_ready().await;
+    cluster.assert_equal_state().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_is_shared_renewed_once_and_never_stored() {
+    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[])).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    api.create_app("shop").await;
+    let client = |path: &str| json!({ "tokenUrl": receiver.url(path), "clientId": "id", "audience": "a b" });
+    let mut endpoint = json!({ "url": receiver.url("/hook"), "oauth": client("/token") });
+    assert!(api.webhooks("PUT", ENDPOINT, &endpoint).await.expect_status(422).body.contains("clientSecret"));
+    endpoint["oauth"]["clientSecret"] = "s3cret".into();
+    api.webhooks("PUT", ENDPOINT, &endpoint).await.expect_status(201);
+
+    receiver.behave("/token", answer(410, json!({ "error": "invalid_client", "error_description": "private" })));
+    let failure =
+        "nothing was sent, because the token URL gave no token: it answered 410 with the error invalid_client";
+    assert_eq!(first_attempt(&api).await, (0, failure.to_owned()));
+    let asked = &receiver.deliveries("/token")[0];
+    assert_eq!(
+        (asked.header("authorization"), asked.text()),
+        ("Basic aWQ6czNjcmV0", "grant_type=client_credentials&audience=a+b")
+    );
+
+    let token = |name: &str| answer(200, json!({ "access_token": format!("{name}/abcdefgh12"), "expires_in": "3600" }));
+    receiver.script("/token", [token("first"), token("second"), token("third"), token("fourth")]);
+    futures::future::join_all((0..20).map(|_| first_attempt(&api))).await;
+    assert_eq!((receiver.count("/hook"), receiver.count("/token")), (20, 2));
+    receiver
+        .script("/hook", [Behaviour::Answer(401), answer(200, json!("Bearer second/abcdefgh12 second%2Fabcdefgh12"))]);
+    assert_eq!(first_attempt(&api).await, (200, "\"Bearer **** second%2F****\"".to_owned()));
+    receiver.script("/hook", [Behaviour::Answer(401), Behaviour::Answer(401)]);
+    assert_eq!((first_attempt(&api).await.0, receiver.count("/token")), (401, 4));
+
+    // Neither the secret nor a token goes to another server without the secret.
+    let other = Receiver::start().await;
+    for change in [json!({ "url": other.url("/hook") }), json!({ "oauth": client("/other") })] {
+        assert!(api.webhooks("PATCH", ENDPOINT, &change).await.expect_status(422).body.contains("clientSecret"));
+    }
+    api.webhooks("PATCH", ENDPOINT, &json!({ "url": receiver.url("/moved") })).await.expect_status(200);
+    let header = json!({ "headers": { "Authorization": "x" } });
+    api.webhooks("PUT", &format!("{ENDPOINT}/headers"), &header).await.expect_status(422);
+    endpoint["url"] = other.url("/hook").into();
+    api.webhooks("PATCH", ENDPOINT, &endpoint).await.expect_status(200);
+    first_attempt(&api).await;
+    assert_eq!(other.deliveries("/hook")[0].header("authorization"), "Bearer fourth/abcdefgh12");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_url_passes_the_guard_of_receivers() {
+    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.allow_private", vec!["127.0.0.1/32"]).start().await;
+    cluster.api(1).create_app("shop").await;
+    let oauth = json!({ "tokenUrl": "http://127.0.0.2:9/", "clientId": "id", "clientSecret": "s" });
+    let refusal =
+        cluster.api(1).webhooks("PUT", ENDPOINT, &json!({ "url": "http://127.0.0.1:9/", "oauth": oauth })).await;
+    assert!(refusal.expect_status(422).body.contains("tokenUrl"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrected_template_repairs_a_message_after_a_crash_and_an_sdk_leaves_it_alone() {
+    let mut cluster = cluster().data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[300; 30])).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    api.create_app("shop").await;
+    let more = json!({ "uid": "e", "template": vec!["{payload}"; 50], "filter": { "order": { "$gt": 0 } } });
+    let endpoint = api.create_endpoint("shop", &receiver, "/", more).await;
+    api.publish("shop", "paid", &json!({ "order": 0 })).await;
+    let payload = json!({ "order": 17, "note": "x".repeat(2_000) });
+    let message = api.publish("shop", "paid", &payload).await;
+    let failed = api.wait_attempts("shop", &message.id, 1, SOON).await;
+    assert!(failed[0]["response"].as_str().unwrap().contains("the template makes more than"), "{failed:?}");
+    let template = r#"{"text": "Order {payload.order} is {event.type}"}"#;
+    assert_eq!(command(&cluster, 2, &["endpoint", "set", "shop", "e", "--template", template]).0, 0);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    let delivery = receiver.wait("/", 1, WAIT_MAX).await.remove(0);
+    assert_eq!((delivery.text(), delivery.sequence()), (r#"{"text":"Order 17 is paid"}"#, 1));
+    assert!(delivery.is_signed_with(&endpoint.secret));
+    assert_eq!(api.webhooks_get(&format!("/app/shop/msg/{}", message.id)).await.json()["payload"], payload);
+
+    let (path, body) = (format!("/api/v1{ENDPOINT}"), json!({ "url": receiver.url("/") }).to_string());
+    for (agent, is_kept) in [("svix-libs/1.99.1/python", true), ("curl", false)] {
+        let headers = [("content-type", "application/json"), ("user-agent", agent)];
+        let put = api.send("PUT", &path, &headers, body.clone().into_bytes()).await.unwrap().expect_status(200).json();
+        assert_eq!([put.get("template").is_some(), put.get("filter").is_some()], [is_kept; 2]);
+    }
+    for wrong in [json!({ "polling": true, "template": {} }), json!({ "url": receiver.url("/"), "preset": "irc" })] {
+        api.webhooks("POST", "/app/shop/endpoint", &wrong).await.expect_status(422);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quotas_threshold_reaches_a_chat() {
+    let cluster = cluster().nodes(1).data_shards(1).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    let chat = json!({ "url": receiver.url("/"), "preset": "slack", "filter": { "data": { "policy": "calls" } } });
+    api.webhooks("POST", "/operational-webhook/endpoint", &chat).await.expect_status(201);
+    let quota = json!({ "algorithm": "calendar", "rate": "1/month", "notify_at": [80], "timeout_ms": 2000 });
+    api.settle_policy("calls", quota).await;
+    api.check("calls", "<!channel>").await.expect_status(200);
+    let delivery = receiver.wait("/", 1, SOON).await.remove(0);
+    assert!(
+        delivery.text().contains("key: &lt;!channel&gt;") && delivery.text().contains(": 80"),
+        "{}",
+        delivery.text()
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_setting_says_how_many_deliveries_an_endpoint_gets_at_once() {
+    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.endpoint_in_flight_max", 50).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    api.create_app("shop").await;
+    api.create_endpoint("shop", &receiver, "/", json!({})).await;
+    // Each success allows one more.
+    let hangs = Behaviour::Slow(Duration::from_secs(600), 200);
+    receiver.script("/", vec![Behaviour::Answer(200); 100].into_iter().chain([hangs]));
+    let payload = json!({});
+    futures::future::join_all((0..200).map(|_| api.publish("shop", "e", &payload))).await;
+    assert_eq!(receiver.wait("/", 150, SOON).await.len(), 150);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_options_of_endpoints_wait_for_the_end_of_the_upgrade() {
+    let cluster = cluster().nodes(1).data_shards(1).set("node.max_format", 6).start().await;
+    let api = cluster.api(1);
+    api.create_app("shop").await;
+    api.webhooks("PUT", ENDPOINT, &json!({ "polling": true, "filter": { "a": 1 } })).await.expect_status(409);
+    api.webhooks("PUT", ENDPOINT, &json!({ "polling": true, "filter": null })).await.expect_status(201);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hookdecks_matcher_agrees_on_generated_filters() {
+    require!(JAVASCRIPT);
+    let mut script = Command::new("node");
+    script.arg("sdk/filters.mjs").arg(installed(JAVASCRIPT));
+    works(script, &mut cluster().nodes(1).data_shards(1).start().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_portal_previews_a_filter_and_a_template_in_a_browser() {
+    require!(JAVASCRIPT, "chromium");
+    let mut script = Command::new("node");
+    script.arg("sdk/portal_options.mjs").arg(installed(JAVASCRIPT));
+    works(script, &mut cluster().nodes(1).data_shards(1).start().await).await;
+}
