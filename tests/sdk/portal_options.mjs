@@ -33,12 +33,20 @@ try {
 
   await fill("Endpoint URL", "http://127.0.0.1:9/hook");
   await page.getByLabel("Endpoint URL").press("Enter");
+  await page.getByText("All events that match its filter").waitFor();
   await page.getByRole("link", { name: "Edit" }).click();
   const [{ id, filter, oauth }] = await stored();
   assert.deepEqual([filter, oauth.clientId], [{ severity: { $gte: 3 } }, "plant"]);
   assert.match(await page.getByLabel("Template").inputValue(), /12345678901234567890/);
   assert.doesNotMatch(await page.content(), /the-secret/);
   await everybodyCanUse({ "portal-options": page.url() }, await page.context().cookies());
+
+  // An endpoint with channels gets only their messages.
+  await done("PATCH", `/api/v1/app/plant/endpoint/${id}`, { channels: ["a", "b"] });
+  for (const channels of [["a", "b"], ["b"], ["c"]]) await done("POST", "/api/v1/app/plant/msg", { eventType: "alarm", channels, payload: { severity: channels.length + 1 } });
+  await press("Preview");
+  await page.locator("#preview").waitFor();
+  assert.deepEqual(await page.locator("#preview .badge").allTextContents(), ["Filtered out", "Would be sent"]);
 
   // A save changes only what the person has changed, and another origin needs the secret.
   await done("PATCH", `/api/v1/app/plant/endpoint/${id}`, { template: { other: 1 } });

@@ -36,7 +36,7 @@ pub enum EndpointCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Changes the filter, the body or the OAuth client of an endpoint.
+    /// Changes the filter, the body or the OAuth client of an endpoint. What you don't name stays.
     Set {
         #[command(flatten)]
         one: OneEndpoint,
@@ -80,6 +80,8 @@ struct Endpoint {
     url: String,
     disabled: bool,
     event_types: Option<Vec<String>>,
+    filter: Option<Value>,
+    oauth: Option<Value>,
 }
 
 #[derive(Deserialize)]
@@ -90,7 +92,7 @@ struct Secret {
 pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
     match command {
         EndpointCommand::Add { account, url, types, options, target } => {
-            let mut fields = options.fields()?;
+            let mut fields = options.fields(None)?;
             fields.extend([("url", raw(url)), ("eventTypes", raw(Some(types).filter(|types| !types.is_empty())))]);
             add(&account, &fields, target).await
         }
@@ -131,17 +133,18 @@ async fn set_disabled(one: OneEndpoint, disabled: bool, done: &str) -> Result<Ex
 }
 
 async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Result<ExitCode, Failure> {
-    let mut fields = options.fields()?;
+    let (client, path) = (one.target.client()?, ["api", "v1", "app", &one.account, "endpoint", &one.endpoint]);
+    let stored: Endpoint = client.ask(&ApiRequest::get(&path)).await?.succeeded()?.parse()?;
+    let mut fields = options.fields(stored.oauth)?;
     for name in OPTIONS.into_iter().filter(|name| remove.iter().any(|it| it == name)) {
         if fields.insert(name, raw(())).is_some() {
             return Err(Failure::new(format!("give the {name} or remove it, but not both")));
         }
     }
     if fields.is_empty() {
-        return Err(Failure::new("name what to change: --filter, --template, --preset, --oauth-token-url or --remove"));
+        return Err(Failure::new("name what to change: --filter, --template, --preset, --oauth-… or --remove"));
     }
-    let question = ApiRequest::new(Method::PATCH, &["api", "v1", "app", &one.account, "endpoint", &one.endpoint], None);
-    one.target.client()?.ask(&question.with_body(&fields)?).await?.succeeded()?;
+    client.ask(&ApiRequest::new(Method::PATCH, &path, None).with_body(&fields)?).await?.succeeded()?;
     print(&format!("changed the endpoint {}", one.endpoint)).map(|()| ExitCode::SUCCESS)
 }
 
@@ -180,6 +183,7 @@ async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, F
     }
     let rows = endpoints.into_iter().map(|endpoint| {
         let types = endpoint.event_types.map_or("all".to_owned(), |types| types.join(", "));
+        let types = if endpoint.filter.is_some() { types + " (filtered)" } else { types };
         let state = if endpoint.disabled { "disabled" } else { "enabled" };
         [endpoint.id, endpoint.url, state.to_owned(), types]
     });

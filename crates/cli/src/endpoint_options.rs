@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use clap::Args;
 use serde::Serialize;
 use serde_json::{
-    json,
+    Value, json,
     value::{RawValue, to_raw_value},
 };
 
@@ -29,25 +29,25 @@ pub struct OptionFlags {
     #[arg(long, value_parser = ["slack", "discord", "teams"])]
     preset: Option<String>,
     /// Gets an access token here, with the client's secret from ONCEWARD_OAUTH_SECRET.
-    #[arg(long, value_name = "URL", requires = "oauth_client_id")]
+    #[arg(long, value_name = "URL")]
     oauth_token_url: Option<String>,
-    /// The id of the OAuth client.
-    #[arg(long, value_name = "ID", requires = "oauth_token_url")]
+    /// The id of the OAuth client. To replace only its secret, give the id again.
+    #[arg(long, value_name = "ID")]
     oauth_client_id: Option<String>,
     /// Where the client's id and secret are sent. Default: basic.
-    #[arg(long, value_parser = ["basic", "body"], requires = "oauth_token_url")]
+    #[arg(long, value_parser = ["basic", "body"])]
     oauth_client_auth: Option<String>,
-    /// A scope of the token. Can be repeated.
-    #[arg(long = "oauth-scope", value_name = "SCOPE", requires = "oauth_token_url")]
+    /// A scope of the token. Can be repeated. '' removes all.
+    #[arg(long = "oauth-scope", value_name = "SCOPE")]
     oauth_scopes: Vec<String>,
-    /// The audience of the token.
-    #[arg(long, value_name = "AUDIENCE", requires = "oauth_token_url")]
+    /// The audience of the token. '' removes it.
+    #[arg(long, value_name = "AUDIENCE")]
     oauth_audience: Option<String>,
 }
 
 impl OptionFlags {
-    /// Returns the options that are given.
-    pub fn fields(&self) -> Result<Fields, Failure> {
+    /// Returns the options that are given. The OAuth client keeps the stored members that no flag names.
+    pub fn fields(&self, stored_oauth: Option<Value>) -> Result<Fields, Failure> {
         let mut fields = Fields::new();
         for (name, given) in [("filter", &self.filter), ("template", &self.template)] {
             if let Some(given) = given {
@@ -55,15 +55,21 @@ impl OptionFlags {
             }
         }
         fields.extend(self.preset.as_ref().map(|preset| ("preset", raw(preset))));
-        if let Some(token_url) = &self.oauth_token_url {
-            let oauth = json!({
-                "tokenUrl": token_url,
-                "clientId": self.oauth_client_id,
-                "clientSecret": std::env::var(SECRET_VARIABLE).ok(),
-                "clientAuth": self.oauth_client_auth,
-                "scopes": Vec::from_iter(self.oauth_scopes.iter().flat_map(|scopes| scopes.split_whitespace())),
-                "audience": self.oauth_audience,
-            });
+        let scopes = Vec::from_iter(self.oauth_scopes.iter().flat_map(|scopes| scopes.split_whitespace()));
+        let text = |flag: &Option<String>| flag.as_ref().map(|text| json!(Some(text).filter(|it| !it.is_empty())));
+        let given = [
+            ("tokenUrl", text(&self.oauth_token_url)),
+            ("clientId", text(&self.oauth_client_id)),
+            ("clientAuth", text(&self.oauth_client_auth)),
+            ("scopes", (!self.oauth_scopes.is_empty()).then(|| json!(scopes))),
+            ("audience", text(&self.oauth_audience)),
+        ];
+        if given.iter().any(|(_, value)| value.is_some()) {
+            let mut oauth = stored_oauth.unwrap_or_default();
+            oauth["clientSecret"] = json!(std::env::var(SECRET_VARIABLE).ok());
+            for (name, value) in given.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+                oauth[name] = value;
+            }
             fields.insert("oauth", raw(oauth));
         }
         Ok(fields)

@@ -34,6 +34,7 @@ pub struct Id(#[serde(with = "serde_bytes")] [u8; ID_LEN]);
 impl Id {
     pub const LEN: usize = ID_LEN;
     pub(crate) const ZERO: Id = Id([0; ID_LEN]);
+    pub(crate) const MAX: Id = Id([u8::MAX; ID_LEN]);
 
     pub(crate) fn new(at: ShardTime, counter: u32, shard: ShardId, nonce: Nonce) -> Id {
         let mut bytes = [0; ID_LEN];

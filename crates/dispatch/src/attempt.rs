@@ -26,7 +26,7 @@ use crate::{
     sender::{Answered, Exchange, Post, retry_after, text_of},
     signature::{SigningKey, sign},
     stats::Stats,
-    tokens::{Grant, Tokens},
+    tokens::{Grant, NoToken, Tokens},
     upstreams::{self, InboxEvent, Unanswered},
     vault::{Use, Vault, VaultError},
     verdict::{verdict, verdict_in_inbox},
@@ -195,7 +195,9 @@ impl Node {
         let answered = loop {
             let token = match self.tokens.get(&self.sender, grant, rejected.as_ref()).await {
                 Ok(token) => token,
-                Err(failure) => break Answered { failure: Some(failure), ..Answered::default() },
+                Err(NoToken { failure, retry_after }) => {
+                    break Answered { failure: Some(failure), retry_after, ..Answered::default() };
+                }
             };
             let (authorization, mut post) = (token.authorization(), post.clone());
             post.headers.push(("authorization", authorization.as_bytes()));

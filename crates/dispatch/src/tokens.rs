@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
-use onceward_core::webhooks::{EndpointKey, OAuth, origin};
+use onceward_core::webhooks::{EndpointKey, OAuth, bounds::ANSWER_BYTES_MAX, origin};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -39,7 +39,14 @@ pub(crate) struct Token {
     renew_at: Instant,
 }
 
-type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, Failure>>>;
+type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, NoToken>>>;
+
+/// Why a token URL gave no token, and how long it asks to be left alone.
+#[derive(Clone)]
+pub(crate) struct NoToken {
+    pub failure: Failure,
+    pub retry_after: Option<Duration>,
+}
 
 #[derive(Default)]
 pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, (Grant, Fetch)>>);
@@ -52,7 +59,7 @@ impl Tokens {
         sender: &Arc<dyn Exchange>,
         (endpoint, grant): (EndpointKey, &Grant),
         rejected: Option<&Arc<Token>>,
-    ) -> Result<Arc<Token>, Failure> {
+    ) -> Result<Arc<Token>, NoToken> {
         let is_good =
             |token: &Arc<Token>| Instant::now() < token.renew_at && rejected.is_none_or(|it| !Arc::ptr_eq(it, token));
         let serves = |fetch: &Fetch| fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(is_good));
@@ -82,7 +89,7 @@ impl Grant {
         Grant { client: client.clone(), secret, receiver_origin: origin(receiver_url).to_owned() }
     }
 
-    async fn fetch(self, sender: Arc<dyn Exchange>, endpoint: EndpointKey) -> Result<Arc<Token>, Failure> {
+    async fn fetch(self, sender: Arc<dyn Exchange>, endpoint: EndpointKey) -> Result<Arc<Token>, NoToken> {
         let (began, secret) = (Instant::now(), String::from_utf8_lossy(&self.secret));
         let OAuth { token_url, client_id, authenticates_in_body, scopes, audience, .. } = &self.client;
         let mut fields = vec![("grant_type", "client_credentials".to_owned())];
@@ -98,8 +105,10 @@ impl Grant {
         };
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish().into();
         let request = TokenRequest { app: endpoint.app, url: token_url, authorization, form };
-        let token = Token::of(sender.request_token(&request).await, began);
-        token.map(Arc::new).map_err(|why| Failure::Token(masked(&why, &secret)))
+        let answered = sender.request_token(&request).await;
+        let retry_after = answered.retry_after;
+        let token = Token::of(answered, began).map(Arc::new);
+        token.map_err(|why| NoToken { failure: Failure::Token(masked(&why, &secret)), retry_after })
     }
 }
 
@@ -115,6 +124,7 @@ impl Token {
         let Some(value) = value.filter(|_| (200..300).contains(&status)) else {
             return Err(match body["error"].as_str().filter(is_printable).filter(|it| it.len() <= ERROR_CHARS_MAX) {
                 Some(error) => format!("it answered {status} with the error {error}"),
+                None if answered.truncated => format!("it answered {status} with more than {ANSWER_BYTES_MAX} bytes"),
                 None => format!("it answered {status} without an access_token"),
             });
         };

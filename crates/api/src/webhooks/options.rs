@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use onceward_core::webhooks::{
     EndpointOptions, Filter, OAuth, OptionsPatch, OptionsRefusal, Preset, Sealed, Template, Use,
-    bounds::{APP_FILTER_TERMS_MAX, OAUTH_TEXT_BYTES_MAX},
+    bounds::{APP_FILTER_TERMS_MAX, OAUTH_TEXT_BYTES_MAX, TEMPLATE_DEPTH_MAX},
     has_credentials,
 };
 use onceward_http::{
@@ -11,7 +11,7 @@ use onceward_http::{
     problem::{Code, Problem, RequestPart},
 };
 use serde::Serialize;
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
@@ -71,13 +71,13 @@ pub(super) fn read(
     OptionsPatch {
         filter: removable(filter, |field| {
             let filter = validator.required(field, || "filter".to_owned(), "an object")?;
-            let parsed = Filter::parse(filter.text()).map_err(|why| validator.refuse("filter", why));
-            parsed.ok().map(|_| filter.text().to_owned())
+            let parsed = Filter::parse(filter.text()).and_then(|_| readable(filter.text()));
+            parsed.map_err(|why| validator.refuse("filter", why)).ok().map(|()| filter.text().to_owned())
         }),
         template: removable(template, |field| {
             let template = validator.required(field, || "template".to_owned(), "an object or a list")?;
-            let parsed = Template::parse(template.get()).map_err(|why| validator.refuse("template", why));
-            parsed.ok().map(|_| template.get().to_owned())
+            let parsed = Template::parse(template.get()).and_then(|_| readable(template.get()));
+            parsed.map_err(|why| validator.refuse("template", why)).ok().map(|()| template.get().to_owned())
         }),
         preset: removable(preset, |field| one_of(validator, field, "preset", &Preset::ALL.map(|it| (it.name(), it)))),
         oauth: removable(oauth, |field| {
@@ -85,6 +85,23 @@ pub(super) fn read(
             let body = validator.object(body, "oauth.");
             client(validator, body).map(Box::new)
         }),
+    }
+}
+
+/// A customer's JSON is part of the endpoint's, so the provider's programs must be able to parse it.
+fn readable(json: &str) -> Result<(), String> {
+    fn depth(value: &Value) -> usize {
+        match value {
+            Value::Array(elements) => 1 + elements.iter().map(depth).max().unwrap_or(0),
+            Value::Object(members) => 1 + members.values().map(depth).max().unwrap_or(0),
+            _ => 0,
+        }
+    }
+    match serde_json::from_str(json) {
+        Ok(value) if depth(&value) <= TEMPLATE_DEPTH_MAX => Ok(()),
+        _ => Err(format!(
+            "must have at most {TEMPLATE_DEPTH_MAX} levels, only whole characters, and only numbers below 1e308"
+        )),
     }
 }
 

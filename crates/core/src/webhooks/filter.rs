@@ -27,8 +27,10 @@ enum Condition {
     Not(Box<Condition>),
     Member(Vec<u8>, Box<Condition>),
     Exists(bool),
-    /// Whether the value is one of these must be as the flag says.
+    /// The value is a scalar. Whether it is one of these must be as the flag says.
     Among(Vec<Scalar>, bool),
+    /// The value is anything else, even an object or an array.
+    Differs(Scalar),
     Compares(Scalar, fn(Ordering) -> bool),
 }
 
@@ -68,6 +70,7 @@ impl Filter {
 impl Condition {
     fn holds(&self, value: &Found<'_>) -> bool {
         let order = |other: &Scalar| value.scalar()?.compare(other);
+        let equals = |other: &Scalar| order(other) == Some(Ordering::Equal);
         match self {
             Condition::All(conditions) => conditions.iter().all(|it| it.holds(value)),
             Condition::Any(conditions) => conditions.iter().any(|it| it.holds(value)),
@@ -78,7 +81,8 @@ impl Condition {
                 None => matches!(**condition, Condition::Exists(false)),
             },
             Condition::Exists(is_wanted) => *is_wanted,
-            Condition::Among(all, is_wanted) => all.iter().any(|it| order(it) == Some(Ordering::Equal)) == *is_wanted,
+            Condition::Among(all, is_wanted) => value.scalar().is_some() && all.iter().any(equals) == *is_wanted,
+            Condition::Differs(other) => !equals(other),
             Condition::Compares(other, holds) => order(other).is_some_and(holds),
         }
     }
@@ -88,7 +92,7 @@ impl Condition {
             Condition::All(all) | Condition::Any(all) => all.iter().for_each(|it| it.add_paths(paths)),
             Condition::Not(condition) => condition.add_paths(paths),
             Condition::Member(name, condition) => condition.add_paths(paths.add(name)),
-            Condition::Exists(_) | Condition::Among(..) | Condition::Compares(..) => {}
+            Condition::Exists(_) | Condition::Among(..) | Condition::Differs(_) | Condition::Compares(..) => {}
         }
     }
 }
@@ -143,7 +147,7 @@ impl Parser {
         let condition = match operator {
             "$eq" | "$neq" => {
                 let value = Scalar::of(text).ok_or_else(|| needs("a number, a string, true, false or null"))?;
-                Condition::Among(vec![value], operator == "$eq")
+                if operator == "$eq" { Condition::Among(vec![value], true) } else { Condition::Differs(value) }
             }
             "$in" | "$nin" => Condition::Among(self.list(operator, text, |_, it| ordered(it))?, operator == "$in"),
             "$gt" => Condition::Compares(ordered(text)?, Ordering::is_gt),

@@ -24,7 +24,7 @@ pub(super) const CLOCKS_DIFFER_MS: u64 = 60_000;
 /// An attempt gets its id when it ends. With OAuth, it has up to four requests, and each may take two minutes.
 const ATTEMPT_MS_MAX: u64 = 4 * 120_000;
 
-pub(super) const ALL_IDS: Range<Id> = Id::ZERO..Id::first_at(ShardTime(u64::MAX));
+pub(super) const ALL_IDS: Range<Id> = Id::ZERO..Id::MAX;
 
 /// Returns a range with the ids of all messages of the filter's time.
 pub(super) fn messages(rows: &dyn ReadRows, app: AppId, filter: &MessageFilter) -> Result<Range<Id>, RowsError> {

@@ -71,6 +71,10 @@ impl Template {
         while let Some(at) = rest.find(['{', '}']) {
             let (brace, after) = rest[at..].split_at(1);
             fixed.push_str(&escaped(&rest[..at]));
+            let doubled = after.strip_prefix('{').map(str::trim_start);
+            if brace == "{" && doubled.is_some_and(|it| it.starts_with("payload.") || it.starts_with("event.")) {
+                return Err("must have single braces around a placeholder, like {payload.id}".to_owned());
+            }
             if brace == "}" || after.starts_with('{') {
                 fixed.push_str(brace);
                 rest = after.strip_prefix(brace).unwrap_or(after);

@@ -148,7 +148,11 @@ async fn preview_page(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    let outcome = preview::of(&app, session.owner(), &form, deadline).await;
+    let channels = match uri.path().strip_prefix("/portal/endpoint/").and_then(|rest| rest.split('/').next()) {
+        Some(endpoint) => one_endpoint(&app, &session, endpoint, deadline).await?.spec.channels,
+        None => None,
+    };
+    let outcome = preview::of(&app, session.owner(), &form, channels, deadline).await;
     let outcome = outcome.map_or_else(Outcome::Refused, Outcome::Previewed);
     form_page(&app, &session, &uri, (&form, form.original().as_ref()), outcome, deadline).await
 }

@@ -1,5 +1,7 @@
 //! Shows what a filter and a template would do with the application's latest messages, before they are saved.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use onceward_api::{
     App,
     webhooks::{call::ask_page, endpoint},
@@ -21,17 +23,28 @@ pub struct Previewed {
     pub body: Result<Vec<u8>, String>,
 }
 
-/// Tries the form on the latest messages of its event types.
-pub async fn of(app: &App, owner: AppRef, form: &Form, deadline: Instant) -> Result<Vec<Previewed>, Problem> {
+/// Tries the form on the latest messages of its event types and of the endpoint's channels.
+pub async fn of(
+    app: &App,
+    owner: AppRef,
+    form: &Form,
+    channels: Option<BTreeSet<String>>,
+    deadline: Instant,
+) -> Result<Vec<Previewed>, Problem> {
     let patch = endpoint::parse_patch(&form.previewed()?)?;
     let options = patch.options.over(EndpointOptions::default());
     if options.template.is_some() && options.preset.is_some() {
         return Err(onceward_api::webhooks::options::refused(OptionsRefusal::TemplateAndPreset));
     }
-    let filter = MessageFilter { event_types: patch.event_types.flatten().map(Vec::from_iter), ..Default::default() };
-    let page = PageIn { cursor: None, backwards: false, descending: true, limit: MESSAGES_SHOWN };
-    let query = |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload: true, page };
-    let found: Page<MessageView> = ask_page(app, page, query, deadline).await?;
+    let (event_types, mut latest) = (patch.event_types.flatten().map(Vec::from_iter), BTreeMap::new());
+    for channel in channels.map_or(vec![None], |all| all.into_iter().map(Some).collect()) {
+        let filter = MessageFilter { event_types: event_types.clone(), channel, ..Default::default() };
+        let page = PageIn { cursor: None, backwards: false, descending: true, limit: MESSAGES_SHOWN };
+        let query =
+            |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload: true, page };
+        let found: Page<MessageView> = ask_page(app, page, query, deadline).await?;
+        latest.extend(found.items.into_iter().map(|message| (message.id, message)));
+    }
     let filter = options.filter.as_ref().and_then(|text| Filter::parse(text).ok());
     let previewed = |mut message: MessageView| {
         let payload = message.payload.take()?;
@@ -40,5 +53,5 @@ pub async fn of(app: &App, owner: AppRef, form: &Form, deadline: Instant) -> Res
         let body = if is_matched { options.body(&event, &payload) } else { Ok(payload) };
         Some(Previewed { message, is_matched, body: body.map(Vec::from) })
     };
-    Ok(found.items.into_iter().filter_map(previewed).collect())
+    Ok(latest.into_values().rev().take(MESSAGES_SHOWN as usize).filter_map(previewed).collect())
 }

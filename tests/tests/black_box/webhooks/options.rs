@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
+use jiff::Timestamp;
 use onceward_tests::{
     client::Api,
     receiver::{Behaviour, Receiver},
@@ -135,6 +136,45 @@ async fn a_token_is_shared_renewed_once_and_never_stored() {
     api.webhooks("PATCH", ENDPOINT, &endpoint).await.expect_status(200);
     first_attempt(&api).await;
     assert_eq!(other.deliveries("/hook")[0].header("authorization"), "Bearer fourth/abcdefgh12");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_url_can_ask_for_a_pause_and_its_answer_has_a_limit() {
+    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[1])).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    api.create_app("shop").await;
+    let oauth = json!({ "tokenUrl": receiver.url("/token"), "clientId": "id", "clientSecret": "s" });
+    api.create_endpoint("shop", &receiver, "/", json!({ "uid": "e", "oauth": oauth })).await;
+    let headers = vec![("retry-after".to_owned(), "600".to_owned())];
+    receiver.behave("/token", Behaviour::AnswerWith { status: 429, headers, body: vec![b' '; 20_000] });
+    assert!(first_attempt(&api).await.1.ends_with("it answered 429 with more than 16384 bytes"));
+    let message = &api.webhooks_get(&format!("{ENDPOINT}/msg")).await.json()["data"][0];
+    let [published, next] =
+        ["timestamp", "nextAttempt"].map(|it| message[it].as_str().unwrap().parse::<Timestamp>().unwrap());
+    assert!(next.duration_since(published).as_secs() >= 599, "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_line_changes_only_what_it_names_and_can_list_all_that_is_accepted() {
+    let cluster = cluster().nodes(1).data_shards(1).start().await;
+    let (api, url) = (cluster.api(1), "http://127.0.0.1:9/");
+    api.create_app("shop").await;
+    let oauth = json!({ "tokenUrl": url, "clientId": "id", "clientSecret": "s", "scopes": ["a"], "audience": "b" });
+    api.webhooks("PUT", ENDPOINT, &json!({ "url": url, "oauth": oauth })).await.expect_status(201);
+    let set = |flag: &str, value: &str| command(&cluster, 1, &["endpoint", "set", "shop", "e", flag, value]).0;
+    assert_eq!([set("--oauth-client-auth", "body"), set("--oauth-audience", "")], [0, 0]);
+    let kept = json!({ "tokenUrl": url, "clientId": "id", "clientAuth": "body", "scopes": ["a"] });
+    assert_eq!(api.webhooks_get(ENDPOINT).await.json()["oauth"], kept);
+
+    let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
+    assert_eq!([set("--template", &nested(32)), set("--filter", r#"{"a": 1}"#)], [0, 0]);
+    for wrong in [&nested(33), &nested(200), r#"["{{ payload.a }}"]"#] {
+        assert_ne!(set("--template", wrong), 0, "{wrong}");
+    }
+    for wrong in [r#"{"a": "\ud83d"}"#, r#"{"a": 1e999}"#] {
+        assert_ne!(set("--filter", wrong), 0, "{wrong}");
+    }
+    assert!(command(&cluster, 1, &["endpoint", "list", "shop"]).1.contains("all (filtered)"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -37,6 +37,8 @@ fn a_filter_compares_values_and_never_their_spelling_or_another_type() {
         (r#"{"n": {"$gt": 1}}"#, r#"{"n": 1e999}"#, true),
         (r#"{"n": null}"#, r#"{"n": 1, "n": null}"#, true),
         (r#"{"a": {"0": 1}}"#, r#"{"a": [1]}"#, false),
+        (r#"{"a": {"$nin": ["x"]}}"#, r#"{"a": ["x"]}"#, false),
+        (r#"{"a": {"$neq": null}}"#, r#"{"a": {}}"#, true),
         ("{}", r#"{"a": 1}"#, true),
     ] {
         assert_eq!(
