@@ -107,14 +107,14 @@ impl Grant {
         let request = TokenRequest { app: endpoint.app, url: token_url, authorization, form };
         let answered = sender.request_token(&request).await;
         let retry_after = answered.retry_after;
-        let token = Token::of(answered, began).map(Arc::new);
-        token.map_err(|why| NoToken { failure: Failure::Token(masked(&why, &secret)), retry_after })
+        let token = Token::of(answered, began, &secret).map(Arc::new);
+        token.map_err(|why| NoToken { failure: Failure::Token(why), retry_after })
     }
 }
 
 impl Token {
     /// Reads the answer of a token URL. An error has nothing of it but its status and its member `error`.
-    fn of(answered: Answered, asked_at: Instant) -> Result<Token, String> {
+    fn of(answered: Answered, asked_at: Instant, secret: &str) -> Result<Token, String> {
         if let Some(failure) = answered.failure {
             return Err(failure.to_string());
         }
@@ -123,7 +123,7 @@ impl Token {
         let value = body["access_token"].as_str().filter(is_printable);
         let Some(value) = value.filter(|_| (200..300).contains(&status)) else {
             return Err(match body["error"].as_str().filter(is_printable).filter(|it| it.len() <= ERROR_CHARS_MAX) {
-                Some(error) => format!("it answered {status} with the error {error}"),
+                Some(error) => format!("it answered {status} with the error {}", masked(error, secret)),
                 None if answered.truncated => format!("it answered {status} with more than {ANSWER_BYTES_MAX} bytes"),
                 None => format!("it answered {status} without an access_token"),
             });
