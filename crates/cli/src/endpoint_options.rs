@@ -28,10 +28,10 @@ pub struct OptionFlags {
     /// Sends a chat message instead of the payload.
     #[arg(long, value_parser = ["slack", "discord", "teams"])]
     preset: Option<String>,
-    /// Gets an access token here, with the client's secret from ONCEWARD_OAUTH_SECRET.
-    #[arg(long, value_name = "URL")]
+    /// Gets an access token here. Give --oauth-client-id with it.
+    #[arg(long, value_name = "URL", requires = "oauth_client_id")]
     oauth_token_url: Option<String>,
-    /// The id of the OAuth client. To replace only its secret, give the id again.
+    /// The id of the OAuth client. Only with this flag, its secret is taken from ONCEWARD_OAUTH_SECRET.
     #[arg(long, value_name = "ID")]
     oauth_client_id: Option<String>,
     /// Where the client's id and secret are sent. Default: basic.
@@ -66,7 +66,7 @@ impl OptionFlags {
         ];
         if given.iter().any(|(_, value)| value.is_some()) {
             let mut oauth = stored_oauth.unwrap_or_default();
-            oauth["clientSecret"] = json!(std::env::var(SECRET_VARIABLE).ok());
+            oauth["clientSecret"] = json!(self.oauth_client_id.as_ref().and(std::env::var(SECRET_VARIABLE).ok()));
             for (name, value) in given.into_iter().filter_map(|(name, value)| Some((name, value?))) {
                 oauth[name] = value;
             }

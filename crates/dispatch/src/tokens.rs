@@ -21,8 +21,8 @@ use crate::{
 };
 
 const MASK: &str = "****";
-/// A shorter part of a secret may be an ordinary word.
-const MASKED_PART_MIN: usize = 8;
+/// A shorter part of a token may be an ordinary word.
+const TELLING_RUN_MIN: usize = 8;
 const ERROR_CHARS_MAX: usize = 64;
 
 /// What a token is asked for with. A token serves only as long as all of this stays the same.
@@ -41,7 +41,7 @@ pub(crate) struct Token {
 
 type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, NoToken>>>;
 
-/// Why a token URL gave no token, and how long it asks to be left alone.
+/// Why a token URL gave no token, and how long it asks the attempt to wait.
 #[derive(Clone)]
 pub(crate) struct NoToken {
     pub failure: Failure,
@@ -122,8 +122,13 @@ impl Token {
         let is_printable = |text: &&str| !text.is_empty() && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         let value = body["access_token"].as_str().filter(is_printable);
         let Some(value) = value.filter(|_| (200..300).contains(&status)) else {
-            return Err(match body["error"].as_str().filter(is_printable).filter(|it| it.len() <= ERROR_CHARS_MAX) {
-                Some(error) => format!("it answered {status} with the error {}", masked(error, secret)),
+            // Anything but a code like `invalid_client` may be an echo of the request.
+            let is_code = |text: &&str| {
+                (1..=ERROR_CHARS_MAX).contains(&text.len())
+                    && text.bytes().all(|it| it.is_ascii_alphabetic() || it == b'_')
+            };
+            return Err(match body["error"].as_str().filter(is_code) {
+                Some(error) => format!("it answered {status} with the error {}", error.replace(secret, MASK)),
                 None if answered.truncated => format!("it answered {status} with more than {ANSWER_BYTES_MAX} bytes"),
                 None => format!("it answered {status} without an access_token"),
             });
@@ -139,17 +144,13 @@ impl Token {
         format!("Bearer {}", self.value)
     }
 
-    /// Removes the token from an answer that echoes it.
+    /// Removes the token from an answer that echoes it. The longest run of its letters and digits survives the escapes of
+    /// JSON, HTML and URLs. If that is still there, nothing of the answer is kept.
     pub(crate) fn mask(&self, answered: &mut Answered) {
-        // The cut may have gone through the token.
-        let body = answered.body.trim_end_matches(|char: char| answered.truncated && char.is_ascii_alphanumeric());
-        let (body, is_cut) = text_of(masked(body, &self.value).as_bytes());
+        let body = answered.body.replace(&self.value, MASK);
+        let run = self.value.split(|char: char| !char.is_ascii_alphanumeric()).max_by_key(|run| run.len());
+        let is_escaped = run.is_some_and(|run| run.len() >= TELLING_RUN_MIN && body.contains(run));
+        let (body, is_cut) = text_of(if is_escaped { MASK } else { &body }.as_bytes());
         (answered.body, answered.truncated) = (body, answered.truncated || is_cut);
     }
-}
-
-/// Masks a secret, and its longer runs of letters and digits, which survive the escapes of JSON, HTML and URLs.
-fn masked(text: &str, secret: &str) -> String {
-    let parts = secret.split(|char: char| !char.is_ascii_alphanumeric()).filter(|part| part.len() >= MASKED_PART_MIN);
-    parts.fold(text.replace(secret, MASK), |text, part| text.replace(part, MASK))
 }

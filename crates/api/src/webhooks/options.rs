@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use onceward_core::webhooks::{
     EndpointOptions, Filter, OAuth, OptionsPatch, OptionsRefusal, Preset, Sealed, Template, Use,
-    bounds::{APP_FILTER_TERMS_MAX, OAUTH_TEXT_BYTES_MAX, TEMPLATE_DEPTH_MAX},
+    bounds::{APP_FILTER_TERMS_MAX, OAUTH_TEXT_BYTES_MAX},
     has_credentials,
 };
 use onceward_http::{
@@ -90,19 +90,9 @@ pub(super) fn read(
 
 /// A customer's JSON is part of the endpoint's, so the provider's programs must be able to parse it.
 fn readable(json: &str) -> Result<(), String> {
-    fn depth(value: &Value) -> usize {
-        match value {
-            Value::Array(elements) => 1 + elements.iter().map(depth).max().unwrap_or(0),
-            Value::Object(members) => 1 + members.values().map(depth).max().unwrap_or(0),
-            _ => 0,
-        }
-    }
-    match serde_json::from_str(json) {
-        Ok(value) if depth(&value) <= TEMPLATE_DEPTH_MAX => Ok(()),
-        _ => Err(format!(
-            "must have at most {TEMPLATE_DEPTH_MAX} levels, only whole characters, and only numbers below 1e308"
-        )),
-    }
+    serde_json::from_str::<Value>(json)
+        .map(drop)
+        .map_err(|error| format!("must be JSON that any program can read: {error}"))
 }
 
 fn client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {

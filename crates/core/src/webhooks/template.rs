@@ -5,7 +5,7 @@
 //! as JSON or escaped for a string, so no payload can change the document's structure.
 
 use super::{
-    bounds::{PATH_DEPTH_MAX, PLACEHOLDERS_MAX, RENDERED_EXTRA_BYTES_MAX, TEMPLATE_BYTES_MAX},
+    bounds::{PATH_DEPTH_MAX, PLACEHOLDERS_MAX, RENDERED_EXTRA_BYTES_MAX, TEMPLATE_BYTES_MAX, TEMPLATE_DEPTH_MAX},
     json_paths::Paths,
     options::Event,
 };
@@ -41,9 +41,9 @@ impl Template {
         if text.len() > TEMPLATE_BYTES_MAX {
             return Err(format!("must have at most {TEMPLATE_BYTES_MAX} bytes"));
         }
-        let mut template = Template::default();
+        let (mut template, mut depth) = (Template::default(), 0);
         while let Some(start) = text.find('"') {
-            template.pieces.push(Piece::Json(text[..start].split_whitespace().collect()));
+            template.add_structure(&text[..start], &mut depth)?;
             let mut strings = serde_json::Deserializer::from_str(&text[start..]).into_iter::<String>();
             let string = strings.next().and_then(Result::ok).ok_or("must have only strings of whole characters")?;
             text = &text[start + strings.byte_offset()..];
@@ -52,11 +52,23 @@ impl Template {
                 false => template.add_string(&string)?,
             }
         }
-        template.pieces.push(Piece::Json(text.split_whitespace().collect()));
+        template.add_structure(text, &mut depth)?;
         if template.pieces.iter().filter(|piece| !matches!(piece, Piece::Json(_))).count() > PLACEHOLDERS_MAX {
             return Err(format!("must have at most {PLACEHOLDERS_MAX} placeholders"));
         }
         Ok(template)
+    }
+
+    /// Adds the JSON between two strings, and counts its brackets.
+    fn add_structure(&mut self, json: &str, depth: &mut usize) -> Result<(), String> {
+        for byte in json.bytes() {
+            *depth = (*depth + usize::from(b"[{".contains(&byte))).saturating_sub(b"]}".contains(&byte).into());
+            if *depth > TEMPLATE_DEPTH_MAX {
+                return Err(format!("must have at most {TEMPLATE_DEPTH_MAX} levels"));
+            }
+        }
+        self.pieces.push(Piece::Json(json.split_whitespace().collect()));
+        Ok(())
     }
 
     fn add_string(&mut self, mut rest: &str) -> Result<(), String> {
@@ -72,7 +84,7 @@ impl Template {
             let (brace, after) = rest[at..].split_at(1);
             fixed.push_str(&escaped(&rest[..at]));
             let doubled = after.strip_prefix('{').map(str::trim_start);
-            if brace == "{" && doubled.is_some_and(|it| it.starts_with("payload.") || it.starts_with("event.")) {
+            if brace == "{" && doubled.is_some_and(|it| it.starts_with("payload") || it.starts_with("event.")) {
                 return Err("must have single braces around a placeholder, like {payload.id}".to_owned());
             }
             if brace == "}" || after.starts_with('{') {

@@ -108,6 +108,8 @@ async fn a_token_is_shared_renewed_once_and_never_stored() {
     let failure =
         "nothing was sent, because the token URL gave no token: it answered 410 with the error invalid_client";
     assert_eq!(first_attempt(&api).await, (0, failure.to_owned()));
+    receiver.behave("/token", answer(400, json!({ "error": "bad Basic aWQ6czNjcmV0" })));
+    assert!(first_attempt(&api).await.1.ends_with("it answered 400 without an access_token"));
     let asked = &receiver.deliveries("/token")[0];
     assert_eq!(
         (asked.header("authorization"), asked.text()),
@@ -117,12 +119,14 @@ async fn a_token_is_shared_renewed_once_and_never_stored() {
     let token = |name: &str| answer(200, json!({ "access_token": format!("{name}/abcdefgh12"), "expires_in": "3600" }));
     receiver.script("/token", [token("first"), token("second"), token("third"), token("fourth")]);
     futures::future::join_all((0..20).map(|_| first_attempt(&api))).await;
-    assert_eq!((receiver.count("/hook"), receiver.count("/token")), (20, 2));
-    receiver
-        .script("/hook", [Behaviour::Answer(401), answer(200, json!("Bearer second/abcdefgh12 second%2Fabcdefgh12"))]);
-    assert_eq!(first_attempt(&api).await, (200, "\"Bearer **** second%2F****\"".to_owned()));
+    assert_eq!((receiver.count("/hook"), receiver.count("/token")), (20, 3));
+    let echoes = ["Bearer second/abcdefgh12", "Bearer%20second%2Fabcdefgh12"].map(|echo| answer(200, json!(echo)));
+    receiver.script("/hook", [Behaviour::Answer(401)].into_iter().chain(echoes));
+    for stored in ["\"Bearer ****\"", "****"] {
+        assert_eq!(first_attempt(&api).await, (200, stored.to_owned()));
+    }
     receiver.script("/hook", [Behaviour::Answer(401), Behaviour::Answer(401)]);
-    assert_eq!((first_attempt(&api).await.0, receiver.count("/token")), (401, 4));
+    assert_eq!((first_attempt(&api).await.0, receiver.count("/token")), (401, 5));
 
     // Neither the secret nor a token goes to another server without the secret.
     let other = Receiver::start().await;
@@ -157,7 +161,8 @@ async fn a_token_url_can_ask_for_a_pause_and_its_answer_has_a_limit() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_command_line_changes_only_what_it_names_and_can_list_all_that_is_accepted() {
     let cluster = cluster().nodes(1).data_shards(1).start().await;
-    let (api, url) = (cluster.api(1), "http://127.0.0.1:9/");
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    let url = receiver.url("/");
     api.create_app("shop").await;
     let oauth = json!({ "tokenUrl": url, "clientId": "id", "clientSecret": "s", "scopes": ["a"], "audience": "b" });
     api.webhooks("PUT", ENDPOINT, &json!({ "url": url, "oauth": oauth })).await.expect_status(201);
@@ -165,10 +170,21 @@ async fn the_command_line_changes_only_what_it_names_and_can_list_all_that_is_ac
     assert_eq!([set("--oauth-client-auth", "body"), set("--oauth-audience", "")], [0, 0]);
     let kept = json!({ "tokenUrl": url, "clientId": "id", "clientAuth": "body", "scopes": ["a"] });
     assert_eq!(api.webhooks_get(ENDPOINT).await.json()["oauth"], kept);
+    // The variable may still have the secret of another customer.
+    let mut set_scope = Command::new(onceward_tests::node::binary());
+    set_scope.args(["endpoint", "set", "shop", "e", "--oauth-scope", "c", "--url", &api.url]);
+    assert!(set_scope.env("ONCEWARD_OAUTH_SECRET", "other").output().await.unwrap().status.success());
+    first_attempt(&api).await;
+    assert_eq!(
+        receiver.deliveries("/")[0].text(),
+        "grant_type=client_credentials&scope=c&client_id=id&client_secret=s"
+    );
 
     let nested = |levels: usize| "[".repeat(levels) + &"]".repeat(levels);
     assert_eq!([set("--template", &nested(32)), set("--filter", r#"{"a": 1}"#)], [0, 0]);
-    for wrong in [&nested(33), &nested(200), r#"["{{ payload.a }}"]"#] {
+    for wrong in
+        [&nested(33), &format!(r#"{{"a": {}, "a": 1}}"#, nested(40)), r#"["{{ payload.a }}"]"#, r#"["{{payload}}"]"#]
+    {
         assert_ne!(set("--template", wrong), 0, "{wrong}");
     }
     for wrong in [r#"{"a": "\ud83d"}"#, r#"{"a": 1e999}"#] {
