@@ -346,16 +346,16 @@ fn too_large(max: usize) -> Problem {
 }
 
 /// These bytes, counted in the budget for large bodies until they are dropped.
-pub fn counted(bytes: Bytes, room: OwnedSemaphorePermit) -> Bytes {
+pub fn counted(bytes: Bytes, room: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Counted { bytes, _room: room })
 }
 
-struct Counted {
+struct Counted<R> {
     bytes: Bytes,
-    _room: OwnedSemaphorePermit,
+    _room: R,
 }
 
-impl AsRef<[u8]> for Counted {
+impl<R> AsRef<[u8]> for Counted<R> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }

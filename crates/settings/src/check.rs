@@ -134,6 +134,11 @@ fn check_nodes(settings: &Settings, errors: &mut Vec<InvalidSetting>) {
         let (min, max) = MOVE_BYTES_PER_S.into_inner();
         errors.push(InvalidSetting(format!("cluster.restore_bytes_per_s must be from {min} to {max}, not {pace}")));
     }
+    if let Some(bytes) = settings.gates.max_buffered_bytes.filter(|bytes| !crate::gates::BUFFERED_BYTES.contains(bytes))
+    {
+        let (min, max) = crate::gates::BUFFERED_BYTES.into_inner();
+        errors.push(InvalidSetting(format!("gates.max_buffered_bytes must be from {min} to {max}, not {bytes}")));
+    }
     let replicas = settings.cluster.replicas;
     if !REPLICA_COUNTS.map(u16::from).contains(&replicas) {
         errors.push(InvalidSetting(format!("cluster.replicas must be 3 or 5, not {replicas}")));

@@ -3,10 +3,11 @@
 use std::{
     fmt,
     net::{IpAddr, SocketAddr},
+    ops::RangeInclusive,
     path::PathBuf,
 };
 
-use onceward_core::gates::bounds::CALL_MS_MAX;
+use onceward_core::{gates::bounds::CALL_MS_MAX, idempotency::bounds::BODY_BYTES_MAX};
 use toml::Value;
 use url::{Host, Url};
 
@@ -29,11 +30,23 @@ section! {
         /// How many requests with an idempotency key are worked on at once. A further one gets 503. As many calls with
         /// slots or estimates go on after their clients have left, and a further one is cut off.
         max_open_calls: u32 = 1_024, in 1..=65_536;
+        /// How many bytes of the responses to such requests may be in memory at once, also after their calls.
+        max_buffered_bytes: Option<u64> = None;
         /// The largest body of a request with an idempotency key, or with a limit by a part of its body. It is in
         /// memory until the API has answered.
         max_body_bytes: u32 = 1 << 20, in 1_024..=1 << 22;
         /// How long a stopping node waits for APIs to answer requests with keys or leases.
         stop_timeout_ms: u32 = 30_000, in 0..=CALL_MS_MAX as u32;
+    }
+}
+
+/// Each call reserves the size of the largest response that is stored.
+pub(crate) const BUFFERED_BYTES: RangeInclusive<u64> = BODY_BYTES_MAX as u64..=1 << 40;
+
+impl GateSettings {
+    /// Returns `max_buffered_bytes`, or by default what `max_open_calls` reserve.
+    pub fn buffered_bytes(&self) -> u64 {
+        self.max_buffered_bytes.unwrap_or(u64::from(self.max_open_calls) * BUFFERED_BYTES.start())
     }
 }
 

@@ -103,6 +103,7 @@ struct Passage {
     scheme: &'static str,
     /// Places for requests with keys.
     open_calls: Arc<Semaphore>,
+    responses: keyed::ResponseBudget,
     calls: TaskTracker,
     leases: Leases,
 }
@@ -132,7 +133,8 @@ impl Gatekeeper {
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
         let calls = TaskTracker::new();
         let leases = Leases::new(calls.clone(), gateway.settings.max_open_calls as usize);
-        Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, calls, leases }))
+        let responses = keyed::ResponseBudget::new(gateway.settings.buffered_bytes());
+        Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, responses, calls, leases }))
     }
 
     /// Waits for the calls that the node makes to APIs for requests with keys or leases. Nobody else could end them.
@@ -411,6 +413,11 @@ impl Passage {
                 "not applied: too many requests with idempotency keys are open on this node",
             ));
         };
+        let Some(reservation) = self.responses.reserve() else {
+            return Err(Problem::unavailable(
+                "not applied: the responses to requests with idempotency keys take all of gates.max_buffered_bytes",
+            ));
+        };
         let (client, answer) = oneshot::channel();
         let span = Span::part("attempt", SpanKind::Internal);
         self.calls.spawn(
@@ -421,7 +428,8 @@ impl Passage {
             .in_current_span(),
         );
         // It is only dropped without an answer if it panicked.
-        answer.await.unwrap_or_else(|_| Err(CallError::Lost.into()))
+        let response = answer.await.unwrap_or_else(|_| Err(CallError::Lost.into()))?;
+        Ok(reservation.spend_on(response).await)
     }
 
     /// Passes a request on that has no key. Both bodies stream.

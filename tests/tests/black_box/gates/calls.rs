@@ -15,7 +15,7 @@ use onceward_tests::{
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
 
-use super::{WAIT_MAX, cluster};
+use super::{WAIT_MAX, cluster, upstream::Upstream, wire::response};
 use crate::fixed;
 
 const USER: (&str, &str) = ("x-api-key", "key of ann");
@@ -213,4 +213,28 @@ async fn a_node_that_stops_waits_for_its_calls() {
     let retry = post(&gates[1], "/payments", "k", "1").await.unwrap().expect_status(201);
     assert_eq!(retry.header("idempotent-replayed"), Some("true"));
     assert_eq!(api.count("/payments"), 1);
+}
+
+#[tokio::test]
+async fn without_room_for_its_response_a_key_is_refused_before_the_call() {
+    let cluster = cluster().nodes(1).set("gates.max_buffered_bytes", 256 << 10).start().await;
+    let (upstream, gate) = (Upstream::start().await, cluster.gates().remove(0));
+    let spec = json!({ "upstream": upstream.url, "account": "{header.x-api-key|hash}", "routes": payments() });
+    cluster.api(1).try_json("PUT", "/v1/gates/shop", &spec).await.unwrap().expect_status(201);
+    upstream.hold("/payments");
+    let (first, ()) = tokio::join!(post(&gate, "/payments", "first", "1"), async {
+        let mut call = upstream.held().await;
+        assert!(
+            post(&gate, "/payments", "second", "1")
+                .await
+                .unwrap()
+                .expect_status(503)
+                .body
+                .contains("max_buffered_bytes")
+        );
+        call.write(&response(201, &[], &"x".repeat(250_000))).await;
+    });
+    assert_eq!((first.unwrap().body.len(), upstream.count("/payments")), (250_000, 1));
+    let is_replayed = async || post(&gate, "/payments", "first", "1").await.unwrap().status == 201;
+    crate::until("there is room again", WAIT_MAX, is_replayed).await;
 }

@@ -61,12 +61,13 @@ impl ApiAnswer {
     /// Reads the body, unless it turns out to be a stream or too large to keep. That may take `timeout`.
     pub async fn read(response: Response, timeout: Duration) -> Result<ApiAnswer, CallError> {
         let (head, body) = response.into_parts();
-        let has_length = body.size_hint().exact().is_some();
+        let length = body.size_hint().exact();
+        let (has_length, read) =
+            (length.is_some(), BytesMut::with_capacity(length.unwrap_or(0).min(BODY_BYTES_MAX as u64) as usize));
         let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default().trim();
         let is_stream = !has_length && STREAMS.iter().any(|stream| kind.eq_ignore_ascii_case(stream));
-        let mut answer =
-            ApiAnswer { status: head.status, headers: head.headers, read: BytesMut::new(), rest: Some(body) };
+        let mut answer = ApiAnswer { status: head.status, headers: head.headers, read, rest: Some(body) };
         if !is_stream {
             let until = Instant::now() + if has_length { timeout } else { STREAM_AFTER };
             match timeout_at(until, answer.read_on(None)).await {

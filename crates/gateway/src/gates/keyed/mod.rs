@@ -2,6 +2,7 @@
 //! retries get its answer.
 
 mod answer;
+mod budget;
 mod event;
 mod fingerprint;
 mod relay;
@@ -14,6 +15,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
     response::Response,
 };
+pub use budget::ResponseBudget;
 use bytes::Bytes;
 pub use fingerprint::Fingerprints;
 use onceward_core::{
