@@ -9,6 +9,8 @@ use itertools::Itertools;
 use onceward_core::cluster::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::window::STALLED_MS;
+
 /// The round trip of a link that doesn't answer.
 pub(super) const NEVER_MS: u16 = u16::MAX;
 /// A faster round trip is no reason for a change. Two of them fit into the default timeout of a check.
@@ -38,7 +40,7 @@ pub(crate) struct Health {
     /// It has not been up and well for long, so no shards are spread to it.
     pub is_on_probation: bool,
     pub drops_log_lines: bool,
-    /// It has exited before because of a table file that it still has.
+    /// It has found damage in this file, and still has the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_file: Option<String>,
 }
@@ -101,6 +103,11 @@ impl LinkMap {
             better.partition(|it| self.says(*it, |it| it.declines_shards));
         // A leader without space is worse than a slow one, and better than none.
         if willing.is_empty() && own_ms == NEVER_MS { declining } else { willing }
+    }
+
+    /// Returns whether a call hangs between any two nodes that are up.
+    pub(super) fn has_stalled_link(&self) -> bool {
+        self.0.keys().array_combinations().any(|[a, b]| self.most_ms(*a, *b) >= STALLED_MS)
     }
 
     pub(crate) fn carries_only_heartbeats(&self, a: NodeId, b: NodeId) -> bool {

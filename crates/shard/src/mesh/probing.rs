@@ -1,7 +1,8 @@
 //! Times a call on each lane to each other member, again and again, and draws the map from that.
 //!
-//! The probe on the control lane asks for gossip. The one on the snapshot lane is larger than a packet, so if large
-//! packets vanish, it blocks no lane that calls need.
+//! The probe on the control lane asks for gossip. The one on the snapshot lane may be larger than a packet, so if
+//! large packets vanish, it blocks no lane that calls need. The peers get such a probe in turn, so that idle traffic
+//! doesn't grow with the square of the nodes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,6 +33,8 @@ use crate::{
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// More than a jumbo frame, and less than TCP's first window.
 static PADDING: [u8; 9_216] = [0; _];
+/// While no link stalls, one peer gets a large probe at one of this many looks.
+const LOOKS_PER_LARGE_PROBE: u64 = 3;
 /// The connections to a node are closed when this many probes wait on its control lane. If only its answers are lost,
 /// heartbeats would otherwise go on arriving there, and prevent an election.
 const UNANSWERED_MAX: usize = 8;
@@ -147,14 +150,22 @@ impl Prober {
     fn send(&mut self) {
         let unheard = self.peers.iter().filter(|(_, peer)| peer.lanes[&Lane::Control].ms() >= millis(LOOK_EVERY));
         let wanted = wire::encode(&unheard.map(|(node, _)| *node).collect::<Vec<_>>());
-        for (&to, peer) in &mut self.peers {
+        let turn = self.looks % (LOOKS_PER_LARGE_PROBE * self.peers.len().max(1) as u64);
+        // A detour or a new leader may have to use any link, so all must be known then.
+        let are_all_large = self.context.mesh.map.load().has_stalled_link();
+        for (index, (&to, peer)) in (0..).zip(&mut self.peers) {
+            let control_ms = peer.lanes[&Lane::Control].last_ms;
             for (&lane, probes) in &mut peer.lanes {
-                let is_due = probes.waiting.is_empty() && (self.looks.is_multiple_of(2) || probes.last_ms >= SLOW_MS);
+                let has_turn = lane == Lane::Snapshot && turn == index * LOOKS_PER_LARGE_PROBE;
+                let is_due = probes.waiting.is_empty()
+                    && (has_turn || self.looks.is_multiple_of(2) || probes.last_ms >= SLOW_MS);
+                // A small probe must not hide what a large one has found.
+                let is_large = has_turn || are_all_large || probes.last_ms >= control_ms.saturating_add(SLOW_MS);
                 let (method, body) = match lane {
                     Lane::Control => (Method::Gossip, wanted.clone()),
                     _ if !is_due => continue,
-                    Lane::Snapshot => (Method::Ping, Bytes::from_static(&PADDING)),
-                    Lane::Data | Lane::Log => (Method::Ping, Bytes::new()),
+                    Lane::Snapshot if is_large => (Method::Ping, Bytes::from_static(&PADDING)),
+                    Lane::Snapshot | Lane::Data | Lane::Log => (Method::Ping, Bytes::new()),
                 };
                 let request =
                     Request { lane, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };

@@ -6,7 +6,7 @@ const LOOKS: usize = 6;
 /// A link takes at least as long as it did at this many of the looks.
 const LOOKS_TO_COUNT: usize = 4;
 /// A link that is this slow at the last look is no alternative to another, whatever it was before.
-const STALLED_MS: u16 = 450;
+pub(super) const STALLED_MS: u16 = 450;
 /// A lane that is this slow doesn't work: it is the default deadline of a call.
 const FAULTY_MS: u16 = 2_000;
 
