@@ -19,6 +19,8 @@ replicas: 3
 dataShards: 8
 # The replicas of each data shard: 3 or 5. After the installation, only `onceward replicas` changes the number.
 shardReplicas: 3
+# A node whose volume is lost or damaged replaces its data without `onceward replace`.
+selfHealing: false
 
 # More settings for all nodes, as TOML. The chart sets node.id, node.data_dir, cluster.nodes, the addresses to listen
 # on, the secret of the peers, and what other values of this file stand for.

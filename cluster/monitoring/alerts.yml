@@ -52,6 +52,18 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, and it refuses writes that need space."
 
+      - alert: OncewardDiskDamaged
+        expr: onceward_disk_damaged > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged file, and must be replaced. `onceward status` names the file."
+
+      - alert: OncewardNodeHealed
+        expr: max(onceward_nodes_healed) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A node had to heal itself within the last day, so its disk may be failing. `onceward status` names it."
+
       - alert: OncewardDiskSlow
         expr: onceward_disk_slow > 0 or histogram_quantile(0.9, rate(onceward_log_fsync_seconds_bucket[5m])) > 0.1
         for: 5m

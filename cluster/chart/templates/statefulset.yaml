@@ -53,6 +53,9 @@ spec:
             - { name: ONCEWARD_PEERS__SECRET_FILE, value: /etc/onceward/secrets/peers.secret }
             - { name: ONCEWARD_CLUSTER__DATA_SHARDS, value: "{{ int .Values.dataShards }}" }
             - { name: ONCEWARD_CLUSTER__REPLICAS, value: "{{ int .Values.shardReplicas }}" }
+            {{- if .Values.selfHealing }}
+            - { name: ONCEWARD_CLUSTER__SELF_HEALING, value: "true" }
+            {{- end }}
             {{- if .Values.gates.enabled }}
             - { name: ONCEWARD_GATES__LISTEN, value: "{{ $any }}:8000" }
             {{- end }}

@@ -34,7 +34,8 @@ pub struct ClusterBody {
     /// Conflicts between this node's settings and the cluster.
     warnings: Vec<String>,
     /// What needs an operator: what a restored cluster holds back, a wrong quota date, a stalled move, a zone that a
-    /// shard depends on, slow links, a log that nobody reads, or a setting that differs between nodes.
+    /// shard depends on, slow links, a damaged file, a replacement, a healing, a log that nobody reads, or a setting
+    /// that differs between nodes.
     notices: Vec<String>,
     /// A sentence for each link that fails although both its nodes are up.
     broken_links: Vec<String>,
@@ -84,6 +85,9 @@ pub struct ClusterNodeBody {
     /// A warning if its disk is far slower than the other nodes' disks.
     #[serde(skip_serializing_if = "Option::is_none")]
     slow_disk: Option<String>,
+    /// A file in which it has found damage.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    damaged_file: Option<String>,
     /// Its Onceward version. Null if it isn't reachable.
     version: Option<String>,
     /// The newest storage format it supports. Null if it isn't reachable.
@@ -138,6 +142,7 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         ready: node.not_ready.as_ref().map(Option::is_none),
         detail: node.not_ready.flatten(),
         slow_disk: node.slow_disk,
+        damaged_file: node.damaged_file,
         version: node.build.map(|build| build.name()),
         max_format: node.build.map(|build| build.max_format.0),
         wall_clock_offset_ms: node.wall_clock_offset_ms,
@@ -231,6 +236,7 @@ pub struct ReplacementBody {
         (status = 200, description = "the replacement is awaited, or already in progress", body = ReplacementBody),
         (status = 400, description = "invalid_request"),
         (status = 404, description = "not_found: no such node"),
+        (status = 409, description = "conflict: the other nodes that are up are no majority in some shard"),
         NotApplied,
         SafeToRepeat,
     )
@@ -240,25 +246,48 @@ pub async fn replace_node(
     Deadline(deadline): Deadline,
     PathSegments(id): PathSegments<String>,
 ) -> Result<Json<ReplacementBody>, Problem> {
-    let NodeId(node) = node_id(&id)?;
-    match app.service.replace(NodeId(node), deadline).await? {
+    let node = node_id(&id)?;
+    let refused = |why| Problem::new(Code::Conflict, format!("node {node} must keep its data directory: {why}"));
+    let body = replacement_body(node, app.service.replace(node, deadline).await?.map_err(refused)?)?;
+    warn!(%node, "the node may come back with an empty data directory");
+    Ok(body)
+}
+
+/// Cancels a replacement, so that an empty data directory is refused again.
+#[utoipa::path(
+    delete, path = "/v1/cluster/nodes/{id}/replace", tag = "cluster", params(("id" = u16, Path)),
+    responses(
+        (status = 200, description = "no replacement is awaited any more", body = ReplacementBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such node"),
+        (status = 409, description = "conflict: the empty data directory has been admitted already"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn cancel_replacement(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    PathSegments(id): PathSegments<String>,
+) -> Result<Json<ReplacementBody>, Problem> {
+    let node = node_id(&id)?;
+    replacement_body(node, app.service.cancel_replacement(node, deadline).await?)
+}
+
+fn replacement_body(node: NodeId, reply: NodeReply) -> Result<Json<ReplacementBody>, Problem> {
+    match reply {
         NodeReply::Recorded(record) => {
-            warn!(node, "the node may come back with an empty data directory");
-            Ok(Json(ReplacementBody {
-                id: node,
-                state: match record.replace {
-                    ReplaceState::No => "in_service",
-                    ReplaceState::Awaited => "awaited",
-                    ReplaceState::Filling => "filling",
-                },
-                generation: record.entry.generation.0,
-            }))
+            let state = match record.replace {
+                ReplaceState::No => "in_service",
+                ReplaceState::Awaited => "awaited",
+                ReplaceState::Filling => "filling",
+            };
+            Ok(Json(ReplacementBody { id: node.0, state, generation: record.entry.generation.0 }))
         }
         NodeReply::NotFound => Err(Problem::not_found(format!("there is no node {node}"))),
-        NodeReply::NotAwaited(_) => Err(Problem::new(
-            Code::Conflict,
-            "the node came back with another data directory than the one that was let in",
-        )),
+        NodeReply::NotAwaited(_) => {
+            Err(Problem::new(Code::Conflict, format!("node {node} has come back with a new data directory already")))
+        }
     }
 }
 

@@ -27,6 +27,7 @@ pub fn routes(app: &App) -> Routes {
         health::metrics => Right::Metrics, Unaudited;
         cluster::cluster => Unbound(Right::Cluster), Unaudited;
         cluster::replace_node => Unbound(Right::Cluster), Change(Section::Cluster);
+        cluster::cancel_replacement => Unbound(Right::Cluster), Change(Section::Cluster);
         cluster::finish_upgrade => Unbound(Right::Cluster), Change(Section::Cluster);
         date::set_date => Unbound(Right::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
         layout::join_node => Unbound(Right::Cluster), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Enough accounts that each shard has many.
-const ACCOUNTS: u32 = 1_000;
+pub const ACCOUNTS: u32 = 1_000;
 /// The length of a SHA-256 in hexadecimal.
 const FINGERPRINT_BYTES: usize = 64;
 /// The default length of a stored body.
@@ -33,11 +33,12 @@ pub fn run_id() -> u64 {
 pub struct Run {
     pub id: u64,
     pub body_bytes: usize,
+    pub accounts: u32,
 }
 
 impl Run {
     pub fn new(options: &Options) -> Run {
-        Run { id: run_id(), body_bytes: options.body_bytes }
+        Run { id: run_id(), body_bytes: options.body_bytes, accounts: ACCOUNTS }
     }
 }
 
@@ -51,7 +52,7 @@ pub struct Record {
 
 impl Record {
     pub fn new(run: Run, number: u32) -> Record {
-        let (account, key) = (format!("account-{}", number % ACCOUNTS), format!("{:x}-{number:09}", run.id));
+        let (account, key) = (format!("account-{}", number % run.accounts), format!("{:x}-{number:09}", run.id));
         Record { account, key, number, body_bytes: run.body_bytes }
     }
 
@@ -159,6 +160,8 @@ pub fn take(counter: &Cell<u32>) -> u32 {
 pub enum Pattern {
     /// Keys that nobody took yet.
     New,
+    /// The same, with this lifetime.
+    Expiring { ttl_ms: u64 },
     /// Keys that are drawn evenly from the first `count`, which [`make`] has completed.
     Completed { count: u32, seed: u64 },
     /// The same keys as on all other connections, in the same order. A `begin` waits for the one that got the key.
@@ -169,6 +172,9 @@ impl Pattern {
     pub fn requests(self, run: Run, numbers: Rc<Cell<u32>>) -> Box<dyn Requests> {
         match self {
             Pattern::New => Box::new(Pairs::new(run, move || Some((take(&numbers), String::new())))),
+            Pattern::Expiring { ttl_ms } => {
+                Box::new(Pairs::new(run, move || Some((take(&numbers), format!(",\"ttl_ms\":{ttl_ms}")))))
+            }
             Pattern::Completed { count, seed } => {
                 let mut draw = Draw::new(seed);
                 Box::new(Pairs::new(run, move || Some((draw.below(count), String::new()))))

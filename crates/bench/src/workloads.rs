@@ -244,7 +244,7 @@ mod tests {
         let leaders = [1, 2, 3, 1, 2, 3, 1, 2];
         for placement in [Placement::Key, Placement::PolicyAndKey] {
             let sent = |workload: Workload| {
-                let run = Run { id: 0, body_bytes: 0 };
+                let run = Run { id: 0, body_bytes: 0, accounts: 1 };
                 let keys =
                     Keys { first: 1_000_000, count: 1_000_000, run, numbers: counter(), leaders: leaders.to_vec() };
                 let mut requests = workload.requests(&OnlyKeys(placement), &keys, 3).unwrap();

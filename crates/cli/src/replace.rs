@@ -7,19 +7,26 @@ use hyper::Method;
 
 use crate::{client::ApiRequest, failure::Failure, output::print, target::Target};
 
-/// The token needs the right `cluster`.
+/// The token needs the right `cluster`. It is refused unless the other nodes that are up are a majority in each shard.
 #[derive(Args)]
 pub struct ReplaceArgs {
     /// The node that lost its disk.
     #[arg(value_name = "NODE_ID", value_parser = clap::value_parser!(u16).range(1..))]
     node: u16,
+    /// Takes the replacement back, unless the node has come back empty already.
+    #[arg(long)]
+    cancel: bool,
     #[command(flatten)]
     target: Target,
 }
 
-pub async fn run(ReplaceArgs { node, target }: ReplaceArgs) -> Result<ExitCode, Failure> {
-    let question = ApiRequest::new(Method::POST, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
+pub async fn run(ReplaceArgs { node, cancel, target }: ReplaceArgs) -> Result<ExitCode, Failure> {
+    let (method, done) = match cancel {
+        true => (Method::DELETE, "keeps its data directory"),
+        false => (Method::POST, "can come back: start it with an empty data directory"),
+    };
+    let question = ApiRequest::new(method, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
     let answer = target.client()?.ask(&question).await?.succeeded()?;
-    print(&format!("node {node} can come back: start it with an empty data directory. {}", answer.text))?;
+    print(&format!("node {node} {done}. {}", answer.text))?;
     Ok(ExitCode::SUCCESS)
 }

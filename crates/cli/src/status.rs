@@ -13,8 +13,8 @@ use crate::{
     target::Target,
 };
 
-/// The exit status is 1 if a node is unreachable or not ready, a disk is slow, a link is broken, a shard has no leader,
-/// or the settings contradict the cluster.
+/// The exit status is 1 if a node is unreachable or not ready, a disk is slow, a file is damaged, a link is broken, a
+/// shard has no leader, or the settings contradict the cluster.
 #[derive(Args)]
 pub struct StatusArgs {
     #[command(flatten)]
@@ -65,6 +65,7 @@ pub struct Node {
     /// Why it is not ready.
     detail: Option<String>,
     slow_disk: Option<String>,
+    damaged_file: Option<String>,
     version: Option<String>,
     pub max_format: Option<u16>,
     wall_clock_offset_ms: Option<i64>,
@@ -130,7 +131,9 @@ fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
-    let healthy = up == cluster.nodes.len() && leaderless.is_empty() && problems.is_empty();
+    // A notice has named the file.
+    let is_damaged = cluster.nodes.iter().any(|node| node.damaged_file.is_some());
+    let healthy = up == cluster.nodes.len() && !is_damaged && leaderless.is_empty() && problems.is_empty();
     Ok((text, if healthy { ExitCode::SUCCESS } else { ExitCode::from(EXIT_NO) }))
 }
 

@@ -115,6 +115,7 @@ struct Applying {
 #[derive(Debug, Default)]
 struct Work {
     us: AtomicU64,
+    expiry_us: AtomicU64,
     engine_reads: AtomicU64,
 }
 
@@ -122,6 +123,8 @@ struct Work {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ApplyStats {
     pub time: Duration,
+    /// This is the part of that time that `Expire` commands have taken.
+    pub expiry_time: Duration,
     /// This counts the reads that missed the shard's own memory and went to the engine, and possibly to the disk.
     pub engine_reads: u64,
 }
@@ -186,6 +189,7 @@ impl ReplicaState {
     pub(crate) fn apply_stats(&self) -> ApplyStats {
         ApplyStats {
             time: Duration::from_micros(self.work.us.load(Ordering::Relaxed)),
+            expiry_time: Duration::from_micros(self.work.expiry_us.load(Ordering::Relaxed)),
             engine_reads: self.work.engine_reads.load(Ordering::Relaxed),
         }
     }
@@ -196,6 +200,10 @@ impl ReplicaState {
 
     pub(crate) fn applied_index_changes(&self) -> watch::Receiver<u64> {
         self.applied_index.subscribe()
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.rows.store().integrity().damaged_file().is_some()
     }
 
     pub(crate) fn room(&self) -> &Room {
@@ -312,7 +320,13 @@ impl ReplicaState {
         let replies = match &batch {
             Some(batch) => {
                 self.expect_whole().map_err(|error| fatal(error.to_string()))?;
-                let applied = machine.apply(rows, batch);
+                let mut expiring_since: Option<Instant> = None;
+                let applied = machine.apply_timed(rows, batch, &mut || match expiring_since.take() {
+                    None => expiring_since = Some(Instant::now()),
+                    Some(since) => {
+                        _ = self.work.expiry_us.fetch_add(since.elapsed().as_micros() as u64, Ordering::Relaxed)
+                    }
+                });
                 let replies = applied.map_err(|error| {
                     self.broken.store(true, Ordering::Release);
                     fatal(error.to_string())

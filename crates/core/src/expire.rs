@@ -41,6 +41,8 @@ pub(crate) fn expire(
         let wanted = (limit - done).min(CHUNK_ROWS) as usize;
         let filed = rows.scan(Table::Expiry, &[], None, wanted)?;
         let last_chunk = filed.len() < wanted;
+        let due = filed.iter().map_while(|(key, _)| keys::parse_due(key).filter(|(due, _)| *due <= up_to));
+        rows.read_ahead(&Vec::from_iter(due.map(|(_, row)| row)));
         for (key, _) in filed {
             let (due, row) = keys::parse_due(&key).ok_or_else(|| corrupt(Table::Expiry, &key, "no due time"))?;
             if due > up_to {

@@ -125,6 +125,8 @@ pub enum Capability {
     Bans,
     /// Nodes tell each other which keys they have refused, and a peek can ask for the plan that has counted a key.
     Support,
+    /// The system shard lets a node replace its data directory without an operator.
+    SelfHealing,
 }
 
 impl Capability {
@@ -182,7 +184,8 @@ impl Capability {
             | Capability::DeliveryCounts
             | Capability::Shadows
             | Capability::Bans
-            | Capability::Support => Format::SEVEN,
+            | Capability::Support
+            | Capability::SelfHealing => Format::SEVEN,
         }
     }
 }

@@ -55,6 +55,17 @@ impl Machine {
 
     /// Applies the commands of one entry in order, at its stamp; one reply each.
     pub fn apply(&mut self, rows: &mut dyn Rows, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
+        self.apply_timed(rows, batch, &mut || ())
+    }
+
+    /// Works like [`Machine::apply`], and calls `around_expire` before and after each `Expire`. So a caller that has a
+    /// clock can tell what expiry costs.
+    pub fn apply_timed(
+        &mut self,
+        rows: &mut dyn Rows,
+        batch: &EntryBatch,
+        around_expire: &mut dyn FnMut(),
+    ) -> Result<Vec<Reply>, RowsError> {
         let before = match self.clock {
             Some(clock) => clock,
             None => read_clock(rows)?,
@@ -68,11 +79,11 @@ impl Machine {
             Format::NEWEST.store(rows);
         }
         if self.shard.is_system() {
-            return batch.commands.iter().map(|command| self.apply_one(rows, now, command)).collect();
+            return batch.commands.iter().map(|command| self.apply_one(rows, now, command, around_expire)).collect();
         }
         self.limits.begin_entry(rows, batch.term, now)?;
-        let replies =
-            batch.commands.iter().map(|command| self.apply_one(rows, now, command)).collect::<Result<_, _>>()?;
+        let replies = batch.commands.iter().map(|command| self.apply_one(rows, now, command, around_expire));
+        let replies = replies.collect::<Result<_, _>>()?;
         if self.format < Format::NEWEST {
             self.format = Format::of(rows)?;
         }
@@ -80,7 +91,13 @@ impl Machine {
         Ok(replies)
     }
 
-    fn apply_one(&mut self, rows: &mut dyn Rows, now: ShardTime, command: &Command) -> Result<Reply, RowsError> {
+    fn apply_one(
+        &mut self,
+        rows: &mut dyn Rows,
+        now: ShardTime,
+        command: &Command,
+        around_expire: &mut dyn FnMut(),
+    ) -> Result<Reply, RowsError> {
         if !command.belongs_on(self.shard) {
             return Ok(Reply::Misrouted);
         }
@@ -108,7 +125,12 @@ impl Machine {
             Command::CopyPolicies(command) => {
                 Reply::CopyPolicies { synced_revision: command.apply(&mut self.limits_tx(rows, now))? }
             }
-            Command::Expire { up_to, limit } => Reply::Expire { removed: self.expire(rows, now, *up_to, *limit)? },
+            Command::Expire { up_to, limit } => {
+                around_expire();
+                let removed = self.expire(rows, now, *up_to, *limit)?;
+                around_expire();
+                Reply::Expire { removed }
+            }
             Command::RunPieces => {
                 self.webhook_tx(rows, now).run_pieces()?;
                 Reply::RunPieces

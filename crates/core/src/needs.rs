@@ -101,6 +101,7 @@ impl CheckItem {
 impl SystemCommand {
     fn needs(&self) -> Format {
         match self {
+            Self::GrantPermit(_) => Capability::SelfHealing.format(),
             Self::PutPolicyIf { .. } => Capability::ConditionalPolicies.format(),
             Self::PutPolicy { spec, .. } if spec.is_shadow => Capability::Shadows.format(),
             Self::PutPolicy { spec, .. } if spec.ban_ms > 0 => Capability::Bans.format(),

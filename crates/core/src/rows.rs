@@ -50,6 +50,9 @@ pub trait ReadRows {
 pub trait Rows: ReadRows {
     fn put(&mut self, table: Table, key: Bytes, value: Bytes);
     fn delete(&mut self, table: Table, key: Bytes);
+
+    /// Hints that these rows of [`Table::State`] are about to be read, so that a disk can fetch them in parallel.
+    fn read_ahead(&self, _keys: &[Bytes]) {}
 }
 
 /// The decoded row at `key` of [`Table::State`].

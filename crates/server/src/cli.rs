@@ -3,6 +3,7 @@
 use std::{
     io::{self, Write},
     net::SocketAddr,
+    os::unix::process::CommandExt,
     path::PathBuf,
     process::ExitCode,
     time::Duration,
@@ -14,8 +15,8 @@ use onceward_cli::local::LocalArgs;
 use onceward_core::cluster::NodeId;
 use onceward_settings as settings;
 use onceward_settings::{Override, Settings, Sources};
-use onceward_shard::{Founded, OsEntropy, found};
-use onceward_storage::{RocksStore, StoreOptions};
+use onceward_shard::{FoundError, Founded, OsEntropy, found};
+use onceward_storage::{RocksStore, StorageError, StoreOptions};
 use onceward_tasks::{os, stderr};
 use rustix::{
     fs::Mode,
@@ -217,6 +218,7 @@ fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
     let outcome = runtime.block_on(process::run(sources, settings));
     // Usually, the last task closes the store.
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
+    let outcome = outcome.and_then(|stopped| if stopped == process::Stopped::ToHeal { Err(restart()) } else { Ok(()) });
     if let Err(failure) = &outcome {
         stderr::write(format!("onceward: {failure}\n"));
     }
@@ -226,13 +228,34 @@ fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
     signal_hook::low_level::exit(outcome.map_or_else(|failure| failure.exit_code(), |()| 0).into())
 }
 
+/// Runs the program again in this process, so that a node needs no supervisor to heal. It returns only if that fails.
+fn restart() -> Failure {
+    stderr::flush();
+    let error = match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    Failure::Fatal(format!("start the node again, so that it heals itself. It could not do that by itself: {error}"))
+}
+
 fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
     let options =
         StoreOptions { accepts_loss: settings.node.accept_old_copy, ..node::store_options(&settings.storage) };
     let (dir, data_shards) = (&settings.node.data_dir, settings.cluster.data_shards);
-    let store = RocksStore::open(dir, &options).map_err(|error| Failure::Start(error.to_string()))?;
-    let Founded { cluster_id, data_shards, is_new } = found(NodeId(settings.node.id), &store, data_shards, &OsEntropy)
-        .map_err(|error| Failure::Start(format!("{}: {error}", dir.display())))?;
+    let founded =
+        RocksStore::open(dir, &options).map(|store| found(NodeId(settings.node.id), &store, data_shards, &OsEntropy));
+    let Founded { cluster_id, data_shards, is_new } = match founded {
+        // `init` may run before every start, and must not keep a node from healing.
+        Err(error @ StorageError::Corrupt { .. })
+        | Ok(Err(FoundError::Storage(error @ StorageError::Corrupt { .. })))
+            if settings.cluster.self_healing =>
+        {
+            eprintln!("onceward: the data directory is left as it is, because a start may heal it: {error}");
+            return Ok(());
+        }
+        Err(error) => return Err(Failure::Start(error.to_string())),
+        Ok(founded) => founded.map_err(|error| Failure::Start(format!("{}: {error}", dir.display())))?,
+    };
     if !is_new {
         eprintln!("onceward: the data directory already belongs to this cluster, which has {data_shards} data shards");
     }

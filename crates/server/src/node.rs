@@ -21,35 +21,37 @@ use crate::descriptors::Budget;
 /// Called once if the node cannot go on.
 type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
-/// The configuration of a node that uses this machine's disk, network and clocks. This opens the data directory. Errors
-/// name the setting or the file.
-pub async fn config(
-    settings: &Settings,
-    security: Security,
-    budget: &Budget,
-    on_fatal: OnFatal,
-) -> Result<NodeConfig, String> {
+pub async fn open_store(settings: &Settings, budget: &Budget) -> Result<RocksStore, StorageError> {
+    let dir = settings.node.data_dir.clone();
+    let options = StoreOptions {
+        open_files_max: budget.table_files,
+        accepts_loss: settings.node.accept_old_copy,
+        verify_every: Some(Duration::from_secs(settings.storage.verify_every_s.into())),
+        ..store_options(&settings.storage)
+    };
+    let opened = spawn_blocking(move || RocksStore::open(&dir, &options)).await;
+    opened.map_err(|error| StorageError::Failed {
+        place: settings.node.data_dir.display().to_string(),
+        detail: error.to_string(),
+    })?
+}
+
+pub fn network(settings: &Settings, security: Security) -> TcpConfig {
+    let peers = settings.nodes().into_iter().map(|node| (NodeId(node.id), node.peer_address)).collect();
+    TcpConfig { listen: settings.peers.listen, peers, security, timing: Default::default() }
+}
+
+pub fn max_format(settings: &Settings) -> Format {
+    settings.node.max_format.map_or(Format::NEWEST, Format)
+}
+
+/// The configuration of a node that uses this machine's disk, network and clocks.
+pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fatal: OnFatal) -> NodeConfig {
     let peers = settings
         .nodes()
         .into_iter()
         .map(|node| (NodeId(node.id), PeerConfig { peer_address: node.peer_address, http_address: node.http_address }));
     let peers: BTreeMap<_, _> = peers.collect();
-    let network = TcpConfig {
-        listen: settings.peers.listen,
-        peers: peers.iter().map(|(node, peer)| (*node, peer.peer_address.clone())).collect(),
-        security,
-        timing: Default::default(),
-    };
-    let opened = {
-        let dir = settings.node.data_dir.clone();
-        let options = StoreOptions {
-            open_files_max: budget.table_files,
-            accepts_loss: settings.node.accept_old_copy,
-            ..store_options(&settings.storage)
-        };
-        spawn_blocking(move || RocksStore::open(&dir, &options)).await.map_err(|error| error.to_string())?
-    };
-    let store = opened.map_err(|error| error.to_string())?;
     if let Some(StorageError::Corrupt { place, detail }) = store.loss() {
         warn!("acknowledged writes are lost, and node.accept_old_copy accepts that: {place}: {detail}");
     }
@@ -60,29 +62,30 @@ pub async fn config(
     let store = on_its_disk(Arc::new(store));
     // Releases up to format 3 write snapshots there while they send them, and leave them behind at a crash.
     drop(std::fs::remove_dir_all(settings.node.data_dir.join("snapshots")));
-    Ok(NodeConfig {
+    NodeConfig {
         node: NodeId(settings.node.id),
         peers,
         log_writer: log_writer(store.clone(), on_fatal.clone()),
         store,
-        network: Arc::new(network),
+        network: Arc::new(network(settings, security)),
         tuning: Tuning {
             waiters_max: settings.http.max_in_flight.div_ceil(2) as usize,
             min_free_bytes: settings.storage.min_free_bytes,
             job_rate: settings.webhooks.job_rate,
             retention_us: settings.webhooks.retention_us(),
-            max_format: settings.node.max_format.map_or(Format::NEWEST, Format),
+            max_format: max_format(settings),
             accepts_old_copy: settings.node.accept_old_copy,
             zone: settings.node.zone.clone().unwrap_or_default(),
             replicas: settings.cluster.replicas as u8,
             restore_bytes_per_s: settings.cluster.restore_pace(),
+            heals_every: settings.cluster.heals_every(),
             common: common_settings(settings),
             ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)
         },
         clock: clock(),
         entropy: Arc::new(OsEntropy),
         on_fatal,
-    })
+    }
 }
 
 /// Any node may deliver to any endpoint, and answer any Envoy.
@@ -92,6 +95,7 @@ fn common_settings(settings: &Settings) -> CommonSettings {
     }
     let (webhooks, envoy) = (&settings.webhooks, &settings.envoy);
     let values = [
+        ("cluster.self_healing", settings.cluster.self_healing.to_string()),
         ("webhooks.allow_private", in_any_order(&webhooks.allow_private.0)),
         ("webhooks.disable_after_ms", webhooks.disable_after_ms.to_string()),
         ("webhooks.header_prefixes", in_any_order(&webhooks.header_prefixes.0)),

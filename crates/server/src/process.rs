@@ -31,7 +31,7 @@ use crate::{
     descriptors::Budget,
     dispatch,
     dispatch::Deliveries,
-    node,
+    healing, node,
     traces::Traces,
 };
 
@@ -54,24 +54,40 @@ impl Failure {
     }
 }
 
+/// Why a node has stopped in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stopped {
+    BySignal,
+    /// It has given its damaged files up, and must start again.
+    ToHeal,
+}
+
 fn at_start(error: impl std::fmt::Display) -> Failure {
     Failure::Start(error.to_string())
 }
 
 /// Runs a node until it is told to stop.
-pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure> {
+pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Failure> {
     let mut stop_signals = StopSignals::new().map_err(at_start)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(at_start)?;
     settings.warnings().iter().chain(onceward_tls::warnings()).for_each(|warning| warn!("{warning}"));
     onceward_cli::DEBUG_BUILD_WARNING.iter().for_each(|warning| warn!("{warning}"));
     let schedule = Schedule::new(&settings).map_err(Failure::Start)?;
     let budget = Budget::apply(&mut settings);
+    let security = node::security(&settings.peers).map_err(Failure::Start)?;
+    // This may wait for long. Meanwhile, clients must be refused at once, so no listener is bound yet.
+    let opened = match settings.cluster.self_healing {
+        true => tokio::select! {
+            store = healing::open_store(&settings, &security, &budget) => Some(store.map_err(Failure::Start)?),
+            () = stop_signals.next() => return Ok(Stopped::BySignal),
+        },
+        false => None,
+    };
     let listener = Listener::bind(&settings.http).await.map_err(at_start)?;
     let gate_listener = Listener::bind_gates(&settings).await.map_err(at_start)?;
     let envoy_listener = Listener::bind_envoy(&settings).await.map_err(at_start)?;
     let client = KeyPair::load("webhooks", &settings.webhooks.cert, &settings.webhooks.key).map_err(Failure::Start)?;
     let transport = dispatch::transport(&settings.webhooks, client.clone(), &budget).map_err(Failure::Start)?;
-    let security = node::security(&settings.peers).map_err(Failure::Start)?;
     let listeners = [Some(&listener), gate_listener.as_ref(), envoy_listener.as_ref()].into_iter().flatten();
     let pairs = listeners.flat_map(Listener::key_pairs).cloned().chain(client);
     let mut watched: Vec<Watched> = pairs.map(Watched::key_pair).collect();
@@ -90,13 +106,16 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
         let _ = fatal.send(what);
     });
     let starting = async {
-        let config = node::config(&settings, security, &budget, on_fatal.clone()).await.map_err(Failure::Start)?;
-        Node::start(config).await.map_err(at_start)
+        let store = match opened {
+            Some(store) => store,
+            None => node::open_store(&settings, &budget).await.map_err(at_start)?,
+        };
+        Node::start(node::config(&settings, security, store, on_fatal.clone())).await.map_err(at_start)
     };
     let node = tokio::select! {
         node = starting => node?,
         Some(what) = died.recv() => return Err(Failure::Fatal(what)),
-        () = stop_signals.next() => return Ok(()),
+        () = stop_signals.next() => return Ok(Stopped::BySignal),
     };
 
     let traces = Traces::start(&settings).map_err(Failure::Start)?;
@@ -129,24 +148,25 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<(), Failure
     info!(node = settings.node.id, http = %address, peers = %settings.peers.listen, version = env!("CARGO_PKG_VERSION"), "the node has started");
 
     let mut keys = Box::pin(node.expect_keys().fuse());
-    loop {
+    let stopped = loop {
         tokio::select! {
             Some(what) = died.recv() => return Err(Failure::Fatal(what)),
             compared = &mut keys => compared.map_err(Failure::Start)?,
-            () = stop_signals.next() => break,
+            () = stop_signals.next() => break Stopped::BySignal,
+            () = node.has_set_aside() => break Stopped::ToHeal,
             _ = hangup.recv() => {
                 hung_up.notify_one();
                 reload(&sources, &doors.frontend);
             }
         }
-    }
+    };
     drop(keys);
     let ending = async {
         end(&doors.frontend, &node, &deliveries, &gatekeeper, stop, serving).await;
         traces.stop().await;
     };
     tokio::select! {
-        () = ending => Ok(()),
+        () = ending => Ok(stopped),
         Some(what) = died.recv() => Err(Failure::Fatal(what)),
         () = stop_signals.next() => Err(Failure::Fatal("told to stop twice: ending without an orderly stop".to_owned())),
     }

@@ -12,7 +12,7 @@ mod schema;
 mod tokens;
 mod webhooks;
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, time::Duration};
 
 pub use backup::BackupSettings;
 pub use check::SettingsError;
@@ -171,6 +171,10 @@ section! {
         move_bytes_per_s: u64 = 32 << 20, in MOVE_BYTES_PER_S;
         /// The same for a restored cluster that is not ready yet.
         restore_bytes_per_s: Option<u64> = None;
+        /// A node that has lost its data directory, or has found damage in it, is replaced without an operator.
+        self_healing: bool = false;
+        /// The least time between two such replacements of one node.
+        self_healing_every_s: u32 = 86_400, in 1..=31_536_000;
         /// The nodes of the founding, including this one. A node that joins names only itself. If it is empty, this
         /// node is a cluster of its own.
         nodes: Vec<NodeAddress> = Vec::new();
@@ -180,6 +184,11 @@ section! {
 const MOVE_BYTES_PER_S: std::ops::RangeInclusive<u64> = 64 << 10..=16 << 30;
 
 impl ClusterSettings {
+    /// Returns the least time between two healings of a node, if nodes heal themselves.
+    pub fn heals_every(&self) -> Option<Duration> {
+        self.self_healing.then(|| Duration::from_secs(self.self_healing_every_s.into()))
+    }
+
     /// Returns the pace that the operator has chosen for restores. The packages' file states every default, so the
     /// default of `move_bytes_per_s` is no such choice.
     pub fn restore_pace(&self) -> Option<u64> {
@@ -220,6 +229,8 @@ section! {
         memtable_bytes: u64 = 32 << 20, in 8 << 20..=16 << 30;
         /// If less than this is free on the disk, the node refuses writes that need space. With 0 it never does.
         min_free_bytes: u64 = 1 << 30, in 0..=1 << 44;
+        /// How often the node reads all its files to find damage.
+        verify_every_s: u32 = 604_800, in 1..=31_536_000;
     }
 }
 

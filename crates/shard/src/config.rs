@@ -1,6 +1,6 @@
 //! The configuration that a node starts with, and the errors that keep it from starting.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use onceward_consensus::{
     ConsensusError, KEEP_BYTES, KEEP_ENTRIES, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES, Timing,
@@ -88,6 +88,8 @@ pub struct Tuning {
     pub replicas: u8,
     /// The pace at which a restored cluster copies its shards. Without one, it copies several at a time.
     pub restore_bytes_per_s: Option<u64>,
+    /// The least time between two healings of one node. Without it, no node heals itself.
+    pub heals_every: Option<Duration>,
     pub common: crate::CommonSettings,
 }
 
@@ -121,6 +123,7 @@ impl Default for Tuning {
             zone: String::new(),
             replicas: REPLICATION_FACTOR as u8,
             restore_bytes_per_s: None,
+            heals_every: None,
             common: crate::CommonSettings::default(),
         }
     }

@@ -16,6 +16,7 @@ use crate::{
     background::blocking,
     config::StartError,
     context::MemberContext,
+    healing,
     layout::{following, planning, reshaping},
     membership::{formats, identity::Membership, known_layout, local_node::LocalNode, serving::Serving},
     mesh::probing,
@@ -65,10 +66,11 @@ pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Opt
     serving.run().await?;
     node.background.spawn(probing::run(node.clone(), context.clone()));
     node.background.spawn(measuring::run(context, node.config.log_writer.clone(), store.place()));
-    node.background.spawn(leaderships::run(serving.router.clone()));
+    node.background.spawn(leaderships::run(serving.router.clone(), store));
     node.background.spawn(reshaping::run(serving.router.clone()));
     node.background.spawn(formats::follow(serving.router.clone(), node.config.store.clone()));
     node.background.spawn(planning::run(node.clone(), serving.router.clone()));
+    node.background.spawn(healing::run(node.clone(), serving.router.clone()));
     node.background.spawn(following::run(node.clone(), serving));
     node.entered.set(()).expect("a node becomes a member once");
     Ok(())

@@ -32,6 +32,7 @@ mod findings;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod hashing;
+mod healing;
 mod layout;
 mod membership;
 mod mesh;
@@ -60,6 +61,7 @@ pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 #[cfg(feature = "faults")]
 pub use faulty_clock::{ClockFaults, FaultyClock};
 pub use hashing::StateHashStatus;
+pub use healing::setting_aside::await_order;
 pub use membership::founding::{FoundError, found};
 pub use membership::{formats::Upgrade, founding::Founded};
 pub use membership::{

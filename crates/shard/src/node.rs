@@ -96,6 +96,11 @@ impl Node {
         status::expect_keys_of_most(&serving.router).await
     }
 
+    /// Waits until the node has given its damaged store up. It must then be stopped and started again.
+    pub async fn has_set_aside(&self) {
+        self.local.has_set_aside.wait().await;
+    }
+
     /// Sets how this node answers [`crate::ClusterCalls::ask_all`]. Only the first call counts.
     pub fn answer_with(&self, answer: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
         let _ = self.local.answer.set(Box::new(answer));

@@ -415,7 +415,7 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
 
     cluster.lose_disk(4).await;
     assert!(!cluster.nodes[&4].readiness().ready);
-    cluster.nodes[&2].replace(NodeId(4), deadline()).await.unwrap();
+    cluster.nodes[&2].replace(NodeId(4), deadline()).await.unwrap().unwrap();
     cluster.wait_ready().await;
     let serving = cluster.nodes[&4].serving().unwrap();
     let MemberContext { me, manifest, .. } = serving.router.context.as_ref();
@@ -446,7 +446,7 @@ async fn five_nodes_serve_everything_and_one_that_only_follows_the_system_shard_
 async fn a_replacement_that_leads_removes_its_predecessor_itself() {
     let mut cluster = Cluster::start(3).await;
     cluster.lose_disk(3).await;
-    cluster.nodes[&1].replace(NodeId(3), deadline()).await.unwrap();
+    cluster.nodes[&1].replace(NodeId(3), deadline()).await.unwrap().unwrap();
     cluster.wait_ready().await;
     let shard = |node| cluster.nodes[&node].serving().unwrap().router.local(ShardId(1)).unwrap();
     let (predecessor, by) = (MemberId::new(NodeId(3), Generation(0)), Instant::now() + WAIT_MAX);

@@ -91,6 +91,9 @@ pub struct NodeStats {
     pub disk_free_bytes: Option<u64>,
     /// The disk is nearly full, and commands that add data are refused.
     pub disk_is_low: bool,
+    pub disk_is_damaged: bool,
+    /// How many nodes have healed themselves within the last day.
+    pub nodes_healed: u64,
     /// These are far slower than those of the other nodes.
     pub disk_is_slow: bool,
     pub links_are_slow: bool,

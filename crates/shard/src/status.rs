@@ -12,6 +12,7 @@ use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
 use onceward_core::layout::{Layout, Role};
 use onceward_core::restore::Restored;
+use onceward_core::system::ReplaceState;
 use onceward_transport::{Build, CallError, Lane, Request};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
@@ -22,6 +23,7 @@ use crate::{
     common_settings::{CommonSettings, differences, lacking_keys},
     context::MemberContext,
     hashing::{Hashes, StateHashStatus},
+    healing,
     layout::stalls,
     membership::{formats, local_node::LocalNode, replacing},
     protocol::wire::{self, Method, Probed},
@@ -43,8 +45,8 @@ pub struct ClusterStatus {
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
     /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
-    /// zone that a shard depends on, slow links, a damaged file, a log that nobody reads, or a setting that differs
-    /// between nodes.
+    /// zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a log that nobody reads, or a
+    /// setting that differs between nodes.
     pub notices: Vec<String>,
     /// A sentence for each link that fails although both its nodes are up.
     pub broken_links: Vec<String>,
@@ -68,6 +70,7 @@ pub struct NodeStatus {
     pub not_ready: Option<Option<String>>,
     /// If its disk is far slower than the others', this sentence says so.
     pub slow_disk: Option<String>,
+    pub damaged_file: Option<String>,
     /// Its wall clock minus this node's, to within the round trip.
     pub wall_clock_offset_ms: Option<i64>,
 }
@@ -245,9 +248,12 @@ fn notices(router: &Router) -> Vec<String> {
     let damaged = map.0.iter().filter_map(|(node, health)| {
         let file = health.damaged_file.as_ref()?;
         Some(format!(
-            "Node {node} has met damage in {file}, and exits when it reads that again: use `onceward replace`."
+            "Node {node} has damage in {file}, and exits if it reads that. It must heal itself, or be replaced with \
+             `onceward replace {node}`."
         ))
     });
+    let healed = healing::healed_lately(router).into_iter();
+    let healed = healed.map(|node| format!("Node {node} had to heal itself within the last day: check its disk."));
     held_back(router)
         .into_iter()
         .map(str::to_owned)
@@ -256,7 +262,27 @@ fn notices(router: &Router) -> Vec<String> {
         .chain(map.slow_links())
         .chain(unread)
         .chain(damaged)
+        .chain(replacements(router))
+        .chain(healed)
         .collect()
+}
+
+/// No sentence may begin with "Node N is awaited", because the chart's scripts take that for a node that joins.
+fn replacements(router: &Router) -> impl Iterator<Item = String> {
+    replacing::member_records(router).into_iter().filter_map(|record| {
+        let node = record.entry.id;
+        Some(match record.replace {
+            ReplaceState::No => return None,
+            ReplaceState::Awaited if record.healing.permit.is_some() => {
+                format!("Node {node} has the permit to heal itself.")
+            }
+            ReplaceState::Awaited => format!(
+                "The replacement of node {node} is pending: start it with an empty data directory, or use `onceward \
+                 replace {node} --cancel`."
+            ),
+            ReplaceState::Filling => format!("Node {node} is being replaced, and gets its data."),
+        })
+    })
 }
 
 /// Returns the answer of a node, if it gives one in time.
@@ -366,6 +392,7 @@ async fn node_status(node: &LocalNode, context: &MemberContext, entry: &NodeEntr
         build: formats::build_of(context, entry.id).filter(|_| probed.is_some()),
         not_ready,
         slow_disk: context.speeds.why_slow(entry.id, Part::Disk),
+        damaged_file: context.mesh.map.load().0.get(&entry.id).and_then(|health| health.damaged_file.clone()),
         wall_clock_offset_ms: probed.as_ref().map(|(_, offset_ms)| *offset_ms),
     }
 }

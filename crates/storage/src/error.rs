@@ -46,6 +46,14 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Returns whether a file that should be there is missing or can't be read from its disk. A lack of rights, memory
+    /// or descriptors is no damage.
+    pub(crate) fn is_damage(error: &io::Error) -> bool {
+        use io::ErrorKind::{InvalidData, InvalidFilename, InvalidInput, IsADirectory, NotADirectory, NotFound};
+        matches!(error.kind(), InvalidData | InvalidFilename | InvalidInput | IsADirectory | NotADirectory | NotFound)
+            || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
+    }
+
     /// Builds the error for a failed file system operation on `path`.
     pub(crate) fn io(path: &Path, action: &str, error: &io::Error) -> Self {
         StorageError::Failed { place: path.display().to_string(), detail: format!("{action}: {error}") }

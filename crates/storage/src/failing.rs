@@ -11,7 +11,7 @@ use bytes::Bytes;
 use onceward_core::format::Format;
 use onceward_core::rows::Row;
 
-use crate::{Family, StorageError, Store, StoreStats, StoreView, WriteSet};
+use crate::{Family, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet};
 
 /// These are the faults to inject into a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -108,8 +108,12 @@ impl Store for FailingStore {
         self.store.record_loss(detail)
     }
 
-    fn damaged_file(&self) -> Option<&str> {
-        self.store.damaged_file()
+    fn integrity(&self) -> &dyn Integrity {
+        self.store.integrity()
+    }
+
+    fn read_ahead(&self, family: Family, keys: &[Vec<u8>]) {
+        self.store.read_ahead(family, keys);
     }
 
     fn keep_reserve(&self) -> Result<(), StorageError> {

@@ -8,6 +8,7 @@ mod durations;
 mod error;
 #[cfg(feature = "faults")]
 mod failing;
+mod integrity;
 pub mod keys;
 pub mod limits;
 mod memory;
@@ -15,6 +16,7 @@ mod private;
 mod reserve;
 mod rocks;
 mod room;
+pub mod set_aside;
 mod snapshot;
 mod stand_in;
 mod state;
@@ -30,6 +32,7 @@ pub use durations::Durations;
 pub use error::StorageError;
 #[cfg(feature = "faults")]
 pub use failing::{DiskFaults, FailingStore};
+pub use integrity::Integrity;
 pub use memory::MemoryStore;
 pub use rocks::{RocksStore, StoreOptions};
 pub use room::Room;

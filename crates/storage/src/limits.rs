@@ -102,3 +102,6 @@ pub const LOG_SWELLING_BYTES_MAX: u64 = 8 << 20;
 /// By default, the engine keeps at most this many table files open. Each costs a few kilobytes of memory besides its
 /// cached blocks.
 pub const OPEN_FILES_MAX: u32 = 256;
+
+/// More flushes and compactions at once would only compete for the disk.
+pub const BACKGROUND_JOBS_MAX: u64 = 16;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use onceward_core::rows::Row;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Family, Op, StorageError, Store, StoreStats, StoreView, Visitor, WriteSet};
+use crate::{Family, Integrity, Op, StorageError, Store, StoreStats, StoreView, Visitor, WriteSet};
 
 /// These are the rows of one family. Views share them, so a write copies them while a view exists.
 type Rows = Arc<BTreeMap<Bytes, Bytes>>;
@@ -36,6 +36,8 @@ struct Disk {
     /// This many more writes and syncs succeed. `None` means that there is no limit.
     operations_left: Option<u64>,
     fail_sync: bool,
+    is_damaged: bool,
+    is_set_aside: bool,
     writes: u64,
     syncs: u64,
     bytes_written: u64,
@@ -56,7 +58,8 @@ impl MemoryStore {
         let disk = self.lock();
         let mut rows = disk.durable.clone();
         disk.unsynced.iter().take(kept).for_each(|set| rows.apply(set));
-        let survivor = Disk { durable: rows.clone(), rows, ..Disk::default() };
+        let Disk { is_damaged, is_set_aside, .. } = *disk;
+        let survivor = Disk { durable: rows.clone(), rows, is_damaged, is_set_aside, ..Disk::default() };
         MemoryStore { disk: Arc::new(Mutex::new(survivor)) }
     }
 
@@ -64,6 +67,16 @@ impl MemoryStore {
     pub fn crash_seeded(&self, seed: u64) -> MemoryStore {
         let choices = self.unsynced() as u64 + 1;
         self.crash_keeping((xxh3_64(&seed.to_be_bytes()) % choices) as usize)
+    }
+
+    /// Marks the disk as damaged. All rows can still be read.
+    pub fn damage(&self) {
+        self.lock().is_damaged = true;
+    }
+
+    /// Returns whether the next process should get an empty disk.
+    pub fn is_set_aside(&self) -> bool {
+        self.lock().is_set_aside
     }
 
     /// Returns the number of writes since the last sync.
@@ -86,7 +99,38 @@ impl MemoryStore {
     }
 }
 
+impl Integrity for MemoryStore {
+    fn damaged_file(&self) -> Option<String> {
+        self.lock().is_damaged.then(|| "a simulated file".to_owned())
+    }
+
+    fn begin_verifying(&self) -> u64 {
+        0
+    }
+
+    fn has_verified(&self, _round: u64) -> bool {
+        !self.lock().is_damaged
+    }
+
+    fn expect_room_for_copy(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn set_aside(&self) -> Result<(), StorageError> {
+        self.lock().is_set_aside = true;
+        Ok(())
+    }
+
+    fn delete_set_aside(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+}
+
 impl Store for MemoryStore {
+    fn integrity(&self) -> &dyn Integrity {
+        self
+    }
+
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         Ok(self.lock().rows.of(family).get(key).cloned())
     }

@@ -16,7 +16,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use crate::{
     RocksStore, StorageError, StoreOptions, private,
     rocks::{copy_with_new_frame, is_data_file},
-    unfinished,
+    set_aside, unfinished,
     wal::{mark, opening::LOSS_FILE},
 };
 
@@ -34,20 +34,16 @@ pub fn open_stand_in(
     let failed = |error| StorageError::io(original, "reading the data directory", &error);
     let original = original.canonicalize().map_err(failed)?;
     unfinished::refuse(&original)?;
-    let Some(manifest) =
-        newest_manifest(&original).map_err(failed)?.or_else(|| original.join("CURRENT").exists().then(String::new))
-    else {
+    if manifest(&original).map_err(failed)?.is_none() {
         let detail = "this is no data directory of a node".to_owned();
         return Err(StorageError::Failed { place: original.display().to_string(), detail });
-    };
+    }
     let lock = File::open(original.join("LOCK")).ok();
     if lock.as_ref().is_some_and(|lock| fcntl_lock(lock, FlockOperation::NonBlockingLockShared).is_err()) {
         return Err(StorageError::Locked { dir: original });
     }
     private::open(dir)?;
-    // The original's own `CURRENT` replaces this one.
-    fs::write(dir.join("CURRENT"), manifest + "\n")
-        .and_then(|()| fill(&original, dir, true))
+    fill(&original, dir)
         .map_err(|error| StorageError::io(&original, &format!("copying to {}", dir.display()), &error))?;
     Ok((RocksStore::open_copy(dir, options)?, OriginalLock { _file: lock }))
 }
@@ -59,7 +55,7 @@ pub fn open_sound_tables(stand_in: &Path, dir: &Path) -> Result<RocksStore, Stor
     let (stand_in, sound) = (stand_in.canonicalize().map_err(failed)?, dir.join("sound"));
     private::open(dir)?;
     private::open(&sound)?;
-    fill(&stand_in, dir, true).and_then(|()| fill(&stand_in, &sound, false)).map_err(failed)?;
+    fill(&stand_in, dir).and_then(|()| link(&stand_in, &sound, false)).map_err(failed)?;
     // A repair forgets the blob files, so it only serves to find the damage.
     RocksStore::repair(&sound)?;
     let open = || RocksStore::open_copy(dir, &StoreOptions { accepts_loss: true, ..StoreOptions::default() });
@@ -70,14 +66,30 @@ pub fn open_sound_tables(stand_in: &Path, dir: &Path) -> Result<RocksStore, Stor
     open()
 }
 
-fn newest_manifest(dir: &Path) -> io::Result<Option<String>> {
-    let names = fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    Ok(names.filter(|name| name.starts_with("MANIFEST-")).max_by_key(|name| (name.len(), name.clone())))
+/// Returns the manifest that `CURRENT` names, or else the newest one. `None` means that the directory has neither.
+fn manifest(dir: &Path) -> io::Result<Option<String>> {
+    let entries = entries(dir)?;
+    let current = entries.iter().find(|entry| entry.file_name() == "CURRENT");
+    let current = current.map(|file| fs::read_to_string(file.path()).unwrap_or_default().trim_end().to_owned());
+    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
+    let rank = |name: &String| (Some(name) == current.as_ref(), name.len(), name.clone());
+    Ok(names.filter(|name| name.starts_with("MANIFEST-")).max_by_key(rank).or(current))
 }
 
-fn fill(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
-    for entry in fs::read_dir(original)? {
-        let entry = entry?;
+/// Lists a data directory, with the files that an interrupted start has set aside.
+fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
+    fs::read_dir(dir)?.chain(fs::read_dir(dir.join(set_aside::MOVING)).into_iter().flatten()).collect()
+}
+
+/// Makes `dir` a store with the contents of `original`.
+fn fill(original: &Path, dir: &Path) -> io::Result<()> {
+    link(original, dir, true)?;
+    fs::write(dir.join("CURRENT"), manifest(original)?.unwrap_or_default() + "\n")
+}
+
+/// Links the data files. With `is_whole`, it also copies the logs and the manifests.
+fn link(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
+    for entry in entries(original)? {
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
         if is_data_file(&name) {
@@ -89,7 +101,7 @@ fn fill(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
             || is_whole
                 && (name.ends_with(".log")
                     || name.starts_with("MANIFEST-")
-                    || ["CURRENT", mark::FILE, LOSS_FILE].contains(&&*name))
+                    || [mark::FILE, LOSS_FILE].contains(&&*name))
         {
             // This takes no permissions along, because the original may be read-only.
             io::copy(&mut File::open(from)?, &mut File::create(to)?)?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use onceward_core::format::Format;
 use onceward_core::rows::{Row, Table};
 
-use crate::{StorageError, WriteSet};
+use crate::{Integrity, StorageError, WriteSet};
 
 /// A family is one of the separate key spaces of a node's store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,6 +67,9 @@ pub trait Store: Send + Sync + 'static {
         self.get(family, key).ok()
     }
 
+    /// Hints that these rows are about to be read.
+    fn read_ahead(&self, _family: Family, _keys: &[Vec<u8>]) {}
+
     /// Returns at most `limit` rows of `from..to` in key order. It stops after the row that brings the keys and values
     /// to `bytes_max` bytes, so a range that has rows yields at least one.
     fn scan(
@@ -124,10 +127,7 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns a file in which an earlier process has met damage.
-    fn damaged_file(&self) -> Option<&str> {
-        None
-    }
+    fn integrity(&self) -> &dyn Integrity;
 
     /// Estimates how many bytes the rows of `from..to` take on disk.
     fn size_of(&self, _family: Family, _from: &[u8], _to: &[u8]) -> u64 {

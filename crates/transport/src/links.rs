@@ -336,6 +336,9 @@ pub trait Doorkeeper: Send + Sync + 'static {
     /// Whether to talk to an authenticated peer. The text of a refusal is sent to the peer, and both sides log it.
     fn admit(&self, peer: &Hello) -> Result<(), String>;
 
+    /// This authenticated peer has answered at the address of its node. It is told before [`Doorkeeper::admit`] is asked.
+    fn answered(&self, _peer: &Hello) {}
+
     /// The latest start of a peer that this node has seen.
     fn start_seen(&self, _of: NodeId) -> Option<Start> {
         None

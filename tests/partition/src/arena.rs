@@ -75,6 +75,7 @@ pub struct ArenaOptions {
     pub fault: Option<String>,
     /// The build that founds a mixed cluster.
     pub old: Option<Old>,
+    pub self_healing: bool,
     /// Settings of all nodes, by their dotted names.
     pub settings: Vec<(String, toml::Value)>,
 }
@@ -88,6 +89,7 @@ pub struct Arena {
 struct Inner {
     nodes: u16,
     data_shards: u16,
+    self_healing: bool,
     host: IpAddr,
     clients: Vec<Api>,
     direct: Vec<Api>,
@@ -173,6 +175,9 @@ impl Arena {
         for (name, value) in options.settings {
             builder = builder.set(&name, value);
         }
+        if options.self_healing {
+            builder = builder.set("cluster.self_healing", true).set("cluster.self_healing_every_s", 1);
+        }
         for node in 1..=options.nodes {
             if let Some(fault) = &options.fault {
                 builder = builder.env(node, FAULT_VARIABLE, fault);
@@ -193,6 +198,7 @@ impl Arena {
         let inner = Inner {
             nodes: options.nodes,
             data_shards: options.data_shards,
+            self_healing: options.self_healing,
             host: host.into(),
             clients: cluster.clients(),
             direct: cluster.apis(),
@@ -542,6 +548,18 @@ impl Arena {
         }
     }
 
+    /// Starts a node that may exit again, unless it runs.
+    pub(crate) async fn supervise(&self, node: u16) {
+        self.expect_exit(node);
+        if self.wait_exit(node, Duration::ZERO).await {
+            self.launch(&mut *self.inner.cluster.lock().await, node);
+        }
+    }
+
+    pub(crate) fn is_self_healing(&self) -> bool {
+        self.inner.self_healing
+    }
+
     pub(crate) async fn wipe(&self, node: u16) {
         self.inner.cluster.lock().await.node(node).wipe();
     }
@@ -563,6 +581,11 @@ impl Arena {
 
 /// Clocks and disks.
 impl Arena {
+    /// Damages the directory of a stopped node.
+    pub(crate) async fn damage(&self, node: u16, damage: Damage) {
+        damage.inflict(&self.inner.cluster.lock().await.node(node).data_dir);
+    }
+
     /// Damages the directory of a stopped node and starts it. Returns whether it exits and names a damaged file.
     pub(crate) async fn refuses(&self, node: u16, damage: Damage) -> bool {
         let (files, logged) = {

@@ -72,6 +72,10 @@ struct Arguments {
     /// Like --old, but the old nodes run this build with node.max_format set to this format.
     #[arg(long, value_name = "FORMAT", value_parser = old_format, conflicts_with = "old")]
     old_format: Option<u16>,
+    /// Sets cluster.self_healing. Nodes that are wiped or damaged must then come back by themselves, while nodes are
+    /// killed.
+    #[arg(long, conflicts_with_all = ["old", "old_format"])]
+    self_healing: bool,
 }
 
 #[derive(Subcommand)]
@@ -225,8 +229,22 @@ fn tell(finished: &Finished, dir: &Path) -> Outcome {
 }
 
 fn options(arguments: Arguments) -> Result<Options, String> {
-    let Arguments { command: _, nemesis, order, time, seed, nodes, workload, rate, net, out, fault, old, old_format } =
-        arguments;
+    let Arguments {
+        command: _,
+        nemesis,
+        order,
+        time,
+        seed,
+        nodes,
+        workload,
+        rate,
+        net,
+        out,
+        fault,
+        old,
+        old_format,
+        self_healing,
+    } = arguments;
     let kinds: Vec<Kind> = nemesis::parse(&nemesis, nodes, old.is_some() || old_format.is_some())?;
     let seed = seed.unwrap_or_else(|| getrandom::u32().map(u64::from).unwrap_or_default());
     Ok(Options {
@@ -247,6 +265,7 @@ fn options(arguments: Arguments) -> Result<Options, String> {
         out: out.unwrap_or_else(|| PathBuf::from("partition-runs").join(format!("{}-{seed}", now()))),
         fault,
         old: old.map(Old::Program).or(old_format.map(Old::Format)),
+        self_healing,
     })
 }
 

@@ -472,6 +472,7 @@ impl Mutation {
             out: out.join(name),
             fault: with_fault.then(|| self.fault.to_owned()),
             old: self.old_format.map(Old::Format),
+            self_healing: false,
         }
     }
 

@@ -26,6 +26,8 @@ pub struct Options {
     pub fault: Option<String>,
     /// The build that founds the cluster, if the run is mixed.
     pub old: Option<Old>,
+    /// Nodes that lose their disk or are damaged get no help from an operator.
+    pub self_healing: bool,
 }
 
 /// A choice, and the words of the command line for it, without spaces.
@@ -64,10 +66,11 @@ impl Options {
         };
         format!(
             "scripts/partition --nemesis {} --order {order} --time {}s --seed {seed} --nodes {nodes} --workload {} --rate \
-             {rate} --net {net}{fault}{old}",
+             {rate} --net {net}{fault}{old}{}",
             nemesis.words,
             time.as_secs(),
             workload.words,
+            if self.self_healing { " --self-healing" } else { "" },
         )
     }
 

@@ -299,6 +299,7 @@ fn arena_options(options: &Options) -> ArenaOptions {
         net: options.net,
         fault: options.fault.clone(),
         old: options.old.clone(),
+        self_healing: options.self_healing,
         settings: settings
             .into_iter()
             .map(|(name, value)| (name.to_owned(), value))

@@ -36,6 +36,8 @@ pub enum Order {
     },
     /// Ends the process, and puts an empty disk in the place of the machine's.
     LoseDisk,
+    /// Lets the node find damage on its disk.
+    Damage,
     Freeze,
     Thaw,
     WallOffset {
@@ -154,6 +156,7 @@ where
         nodes: (1..=options.nodes).map(NodeId).collect(),
         data_shards: options.data_shards,
         replicas: options.replicas,
+        self_healing: options.self_healing,
         on_failure: {
             let failures = failures.clone();
             Arc::new(move |what| failures.lock().push(what))
@@ -203,6 +206,7 @@ pub struct Options {
     pub nodes: u16,
     pub data_shards: u16,
     pub replicas: u8,
+    pub self_healing: bool,
     pub calendar: Calendar,
     /// Returns the first panic in this process, even if something caught it.
     pub panics: fn() -> Option<String>,
@@ -218,6 +222,10 @@ impl Cluster {
         self.machines.iter_mut().for_each(Machine::step);
         if self.controls.world.now_ms().is_multiple_of(LOOK_EVERY_MS) {
             self.look_who_leads();
+            for machine in self.machines.iter_mut().filter(|machine| machine.restarts_to_heal()) {
+                machine.crash(false);
+                self.controls.start(machine);
+            }
         }
     }
 
@@ -245,6 +253,7 @@ impl Cluster {
                 Order::Start => self.controls.start(machine),
                 Order::Crash { power_loss } => machine.crash(power_loss),
                 Order::LoseDisk => machine.lose_disk(),
+                Order::Damage => machine.damage(),
                 Order::Freeze => machine.freeze(),
                 Order::Thaw => machine.thaw(),
                 Order::WallOffset { ms } => {

@@ -57,6 +57,7 @@ pub struct ClusterContext {
     pub nodes: Vec<NodeId>,
     pub data_shards: u16,
     pub replicas: u8,
+    pub self_healing: bool,
     /// Called with a description of something that must never happen.
     pub on_failure: Arc<dyn Fn(String) + Send + Sync>,
 }
@@ -199,10 +200,22 @@ impl Machine {
         self.disk = MemoryStore::new();
     }
 
+    pub fn damage(&self) {
+        self.disk.damage();
+    }
+
+    /// Returns whether the process has given its disk up, and is about to start again.
+    pub fn restarts_to_heal(&self) -> bool {
+        self.is_up() && self.frozen_ms.is_none() && self.disk.is_set_aside()
+    }
+
     /// Starts a process.
     pub fn start(&mut self) {
         if self.process.is_some() {
             return;
+        }
+        if self.disk.is_set_aside() {
+            self.disk = MemoryStore::new();
         }
         self.starts += 1;
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -255,6 +268,7 @@ impl Machine {
                 snapshot_every_entries: SNAPSHOT_EVERY_ENTRIES,
                 keep_bytes: KEEP_BYTES,
                 replicas: self.context.replicas,
+                heals_every: self.context.self_healing.then_some(Duration::from_secs(86_400)),
                 ..Tuning::default()
             },
             clock: self.clock.clone(),

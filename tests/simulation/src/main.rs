@@ -67,6 +67,9 @@ struct Options {
     /// End no seed with faults that last. That phase takes most of its seed's time.
     #[arg(long, conflicts_with = "liveness")]
     no_liveness: bool,
+    /// Set cluster.self_healing. In each seed, a node loses its disk or is damaged, and no operator helps.
+    #[arg(long, conflicts_with = "liveness")]
+    self_healing: bool,
     /// Stop at the first seed that fails.
     #[arg(long)]
     stop_at_failure: bool,
@@ -98,12 +101,13 @@ impl Options {
         let fault = self.fault.as_ref().map(|fault| format!("--fault={fault}"));
         let workload = self.workload.map(|workload| format!("--workload={}", workload.name()));
         let liveness = self.liveness.then_some("--liveness").or(self.no_liveness.then_some("--no-liveness"));
-        fault.into_iter().chain(workload).chain(liveness.map(str::to_owned))
+        let flags = liveness.into_iter().chain(self.self_healing.then_some("--self-healing"));
+        fault.into_iter().chain(workload).chain(flags.map(str::to_owned))
     }
 
     fn phases(&self, seed: u64) -> run::Phases {
         let is_drawn = !self.no_liveness && Draw::new(seed, "phases").chance(25);
-        run::Phases { torment: !self.liveness, liveness: self.liveness || is_drawn }
+        run::Phases { torment: !self.liveness, self_healing: self.self_healing, liveness: self.liveness || is_drawn }
     }
 }
 

@@ -20,6 +20,7 @@ const DRIFT_EVERY: u64 = 100;
 /// A node that crashes never answers.
 const REPLACE_ASK_MAX: Duration = Duration::from_secs(5);
 const REPLACE_ASK_EVERY: Duration = Duration::from_millis(100);
+const HEALED_ASK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
@@ -98,6 +99,34 @@ pub async fn torment(controls: Controls, mut draw: Draw, until: tokio::time::Ins
             ],
         }));
     }
+}
+
+/// Wipes or damages one disk `within` this time, and waits until its node has another one. No operator helps.
+pub async fn spoil_disk(controls: Controls, mut draw: Draw, within: Duration) {
+    controls.has_lost_disk.store(true, Ordering::Relaxed);
+    sleep(Duration::from_millis(draw.below(within.as_millis() as u64))).await;
+    let (from_us, node, is_lost) = (controls.world.now_us(), *draw.pick(&controls.nodes), draw.chance(40));
+    if is_lost {
+        controls.order(node, Order::LoseDisk);
+        controls.order(node, Order::Start);
+    } else {
+        controls.order(node, Order::Damage);
+    }
+    loop {
+        if let Some(answer) = controls.ask(node, "GET", "/metrics".to_owned(), String::new()).await
+            && answer.await.is_ok_and(|(_, metrics)| metrics.contains("\nonceward_nodes_healed 1"))
+        {
+            break;
+        }
+        sleep(HEALED_ASK_EVERY).await;
+    }
+    controls.recorder.record(Record::Nemesis(Nemesis {
+        from_us,
+        until_us: controls.world.now_us(),
+        name: if is_lost { "lost-disk" } else { "damaged-disk" }.to_owned(),
+        target: format!("node {node}"),
+        effects: vec![Effect { name: "nodes_healed".to_owned(), count: 1 }],
+    }));
 }
 
 /// A random length. Most are about as long as an election, and some are so long that connections die.

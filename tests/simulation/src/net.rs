@@ -320,7 +320,10 @@ impl Net {
         let Some(caller) = caller else { return };
         let Some(callee) = callee.filter(|_| !blocked) else { return self.dial_later(way) };
         let (from, to) = (caller.doorkeeper.hello(), callee.doorkeeper.hello());
-        let admitted = callee.doorkeeper.admit(&from).and_then(|()| caller.doorkeeper.admit(&to));
+        let admitted = callee.doorkeeper.admit(&from).and_then(|()| {
+            caller.doorkeeper.answered(&to);
+            caller.doorkeeper.admit(&to)
+        });
         let up = {
             let mut state = self.state.lock();
             let State { connections, epochs, .. } = &mut *state;

@@ -70,6 +70,8 @@ const LEVEL_MAX: Duration = Duration::from_secs(20);
 pub struct Phases {
     /// Nemeses come and go.
     pub torment: bool,
+    /// Meanwhile, a node has to heal itself.
+    pub self_healing: bool,
     /// Faults last, as [`liveness`] describes.
     pub liveness: bool,
 }
@@ -117,6 +119,7 @@ pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> 
         nodes,
         data_shards: u16::try_from(draw.between(1, 3)).expect("few"),
         replicas: if phases.liveness && nodes == 5 && draw.chance(50) { 5 } else { 3 },
+        self_healing: phases.self_healing,
         calendar: Calendar::new(seed, nodes, has_quotas),
         panics: crate::panics::first,
     };
@@ -168,7 +171,7 @@ async fn scenario(
     let mut clients = work(&load, only).await;
     let not_ready = |node| format!("node {node} is not ready {READY_MAX:?} after the healing");
     if phases.torment {
-        torment(&controls, seed).await?;
+        torment(&controls, seed, phases.self_healing).await?;
     }
     if phases.liveness {
         all_ready(&controls).await.map_err(not_ready)?;
@@ -189,9 +192,12 @@ async fn scenario(
 }
 
 /// Disturbs the cluster as the seed decides, and then heals it.
-async fn torment(controls: &Controls, seed: u64) -> Result<(), String> {
+async fn torment(controls: &Controls, seed: u64, self_healing: bool) -> Result<(), String> {
     let until = Instant::now() + TORMENT;
     let mut hands = JoinSet::new();
+    if self_healing {
+        hands.spawn(nemesis::spoil_disk(controls.clone(), Draw::new(seed, "disk"), TORMENT / 2));
+    }
     for hand in 0..HANDS {
         hands.spawn(nemesis::torment(controls.clone(), Draw::new(seed, &format!("hand {hand}")), until));
     }

@@ -22,7 +22,7 @@ async fn begin(api: &Api, key: u32) -> Answer {
     post(api, "/v1/idempotency/begin", body).await
 }
 
-async fn pay(api: &Api, keys: Range<u32>) {
+pub async fn pay(api: &Api, keys: Range<u32>) {
     pay_with(api, keys, 200).await;
 }
 
@@ -36,7 +36,7 @@ async fn pay_with(api: &Api, keys: Range<u32>, status: u16) {
     }
 }
 
-async fn assert_paid(api: &Api, keys: Range<u32>) {
+pub async fn assert_paid(api: &Api, keys: Range<u32>) {
     for key in keys {
         assert_eq!(begin(api, key).await.json()["response"]["status"], 200, "key {key}");
     }
@@ -76,7 +76,7 @@ fn table_of(node: &Node, family: &str) -> PathBuf {
 }
 
 /// Flips a bit so far into the newest file that has responses, and returns its name.
-fn damage_rows(node: &Node, percent: usize) -> String {
+pub fn damage_rows(node: &Node, percent: usize) -> String {
     flip_bit(values_of(node, "state"), percent)
 }
 
@@ -94,6 +94,14 @@ fn flip_bit(table: PathBuf, percent: usize) -> String {
     bytes[at] ^= 1;
     fs::write(&table, bytes).unwrap();
     table.display().to_string()
+}
+
+/// Makes the whole directory unreadable.
+fn lose_manifests(node: &Node) {
+    let files = fs::read_dir(&node.data_dir).unwrap().flatten();
+    files
+        .filter(|file| file.file_name().to_string_lossy().starts_with("MANIFEST-"))
+        .for_each(|file| fs::remove_file(file.path()).unwrap());
 }
 
 /// Stops a cluster, damages it, and starts a node on what `recover` makes of it. Returns what that has said, too.
@@ -205,7 +213,7 @@ async fn recover_takes_each_row_from_a_replica_that_can_read_it() {
         };
         let in_other_files = |old: &mut Cluster| {
             fs::remove_file(table_of(old.node(1), "state")).unwrap();
-            fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+            lose_manifests(old.node(2));
             fs::remove_file(old.node(3).data_dir.join("CURRENT")).unwrap();
         };
         for damage in [in_other_blocks, in_other_files] {
@@ -278,7 +286,7 @@ async fn a_stale_replica_neither_hides_newer_keys_nor_gives_them_its_responses()
         old.wait_ready(1).await;
         let damage = |old: &mut Cluster| {
             damage_rows(old.node(1), 40);
-            fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+            lose_manifests(old.node(2));
         };
         let (new, _) = recovered(old, &[], damage).await;
         for key in 0..60 {
@@ -314,7 +322,7 @@ async fn keys_come_from_the_newest_replica_and_its_lost_webhooks_from_a_stale_on
     old.kill(1);
     old.kill(2);
     fs::remove_file(table_of(old.node(1), "state")).unwrap();
-    fs::write(old.node(2).data_dir.join("CURRENT"), "MANIFEST-0\n").unwrap();
+    lose_manifests(old.node(2));
     let (new, _) = recover(old, id.as_str().unwrap(), &[]);
     assert_paid(&new.api(1), 0..50).await;
     new.api(1).get("/api/v1/app/shop").await.expect_status(200);

@@ -37,6 +37,7 @@ mod failure_modes;
 mod gate_clients;
 mod gates;
 mod growing;
+mod healing;
 mod hostile_bodies;
 mod http_edge;
 mod idempotency;

@@ -38,6 +38,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("GET", "/openapi.json", Token),
     ("GET", "/v1/cluster", Unbound("cluster")),
     ("POST", "/v1/cluster/nodes/{id}/replace", Unbound("cluster")),
+    ("DELETE", "/v1/cluster/nodes/{id}/replace", Unbound("cluster")),
     ("POST", "/v1/cluster/nodes/{id}/join", Unbound("cluster")),
     ("POST", "/v1/cluster/nodes/{id}/drain", Unbound("cluster")),
     ("POST", "/v1/cluster/drain", Unbound("cluster")),

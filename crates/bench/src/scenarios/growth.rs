@@ -123,7 +123,8 @@ async fn expire(cluster: &Cluster, messages: u32, settled_after: Duration) -> (D
     (expired.1, shrunk.1)
 }
 
-fn sizes(cluster: &Cluster) -> String {
+/// Returns the cells with the peak memory and the disk space.
+pub fn sizes(cluster: &Cluster) -> String {
     format!("{} | {}", most(cluster, peak_resident_bytes) >> 20, disk_mb(cluster))
 }
 

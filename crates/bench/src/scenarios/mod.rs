@@ -17,6 +17,7 @@ mod receiver;
 mod records;
 mod report;
 mod slow_disk;
+mod sustained;
 mod webhooks;
 
 use anyhow::Context;
@@ -48,6 +49,9 @@ pub enum Scenario {
     /// Creates --records completed records: the disk space and the memory that they take. Then all expire at once,
     /// under load
     Records,
+    /// Completes keys that live for --seconds, at full speed and for ten times that long: whether the lateness of expiry,
+    /// the disk and the memory level off
+    Sustained,
     /// Creates --buckets buckets and --records records, then kills every node with -9: how long until each is ready
     /// again
     Restart,
@@ -93,6 +97,7 @@ impl Scenario {
             Scenario::SlowDisk => slow_disk::slow_disk(options).await?,
             Scenario::Receipts => receipts::receipts(options, connections).await?,
             Scenario::Records => records::records(&target().await?, options).await,
+            Scenario::Sustained => sustained::sustained(options, connections).await?,
             Scenario::Restart => cluster::restart(&mut target().await?, options).await,
             Scenario::Backup => backup::backup(&mut target().await?, options).await,
             Scenario::Moves => moves::moves(&mut target().await?, options).await?,

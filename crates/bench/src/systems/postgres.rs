@@ -148,7 +148,7 @@ impl Running for Postgres {
     fn idempotency(&self, pattern: Pattern, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
         match pattern {
             Pattern::New => Some(Box::new(Pairs { run, numbers, number: 0, begun: false, request: Vec::new() })),
-            Pattern::Completed { .. } | Pattern::Shared => None,
+            Pattern::Expiring { .. } | Pattern::Completed { .. } | Pattern::Shared => None,
         }
     }
 }

@@ -92,6 +92,10 @@ impl SlowDisk {
 }
 
 impl Store for SlowDisk {
+    fn integrity(&self) -> &dyn onceward_storage::Integrity {
+        self.disk.integrity()
+    }
+
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         let _not_stalled = (family == Family::State).then(|| {
             self.reads_begun.fetch_add(1, Ordering::SeqCst);

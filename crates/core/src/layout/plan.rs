@@ -115,6 +115,17 @@ impl Layout {
                 && self.next_move(&all_well).is_none())
     }
 
+    /// Returns the shards in which `node` votes, and in which the `live` other nodes are no majority. During a move, both
+    /// the old and the new voters need one.
+    pub fn shards_that_need(&self, node: NodeId, live: &BTreeSet<NodeId>) -> Vec<ShardId> {
+        let needs = |shard: ShardId, moving: Role| {
+            let voters = || self.shard(shard).with_role(Role::Voter).chain(self.shard(shard).with_role(moving));
+            let left = voters().filter(|voter| *voter != node && live.contains(voter)).count();
+            voters().any(|voter| voter == node) && left <= voters().count() / 2
+        };
+        self.shard_ids().filter(|shard| needs(*shard, Role::Leaving) || needs(*shard, Role::Joining)).collect()
+    }
+
     /// Returns the zones without which a shard would have no majority, each with those shards.
     pub fn vital_zones(&self) -> BTreeMap<&str, Vec<ShardId>> {
         let mut vital = BTreeMap::<_, Vec<_>>::new();

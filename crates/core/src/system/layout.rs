@@ -18,7 +18,7 @@ pub(super) fn put(rows: &mut dyn Rows, next: &Layout) -> Result<bool, RowsError>
     for (id, node) in &next.nodes {
         let known = read::<NodeRecord>(rows, &keys::node(*id))?;
         if known.is_none_or(|known| known.entry.generation < node.entry.generation) {
-            nodes::record(rows, NodeRecord { entry: node.entry.clone(), replace: ReplaceState::No });
+            nodes::record(rows, NodeRecord::new(node.entry.clone(), ReplaceState::No));
         }
     }
     Ok(true)

@@ -6,6 +6,7 @@ mod domains;
 mod format5;
 mod gate_set;
 mod gates;
+mod healing;
 mod layout;
 mod nodes;
 mod owners;
@@ -19,6 +20,7 @@ pub use gate_set::{GateSet, gates_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;
 pub use gates::{Gate, GatePage, GateReply, GatesHead};
 pub(crate) use gates::{gates, head as gates_head};
+pub use healing::{GrantPermit, Healing, NoPermit, PERMIT_US, Permit};
 pub(crate) use layout::layout;
 pub(crate) use nodes::nodes;
 pub use nodes::{NodeRecord, NodeReply, ReplaceState};
@@ -107,6 +109,8 @@ pub enum SystemCommand {
         spec: PolicySpec,
         condition: Condition,
     },
+    /// From format 7 on.
+    GrantPermit(GrantPermit),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,7 +153,8 @@ impl SystemCommand {
                 SystemReply::Done
             }
             SystemCommand::BeginReplace { node } => SystemReply::Node(nodes::begin_replace(rows, *node)?),
-            SystemCommand::AdmitReplacement { entry } => SystemReply::Node(nodes::admit_replacement(rows, entry)?),
+            SystemCommand::AdmitReplacement { entry } => SystemReply::Node(nodes::admit_replacement(rows, entry, now)?),
+            SystemCommand::GrantPermit(command) => SystemReply::Node(command.apply(rows, now)?),
             SystemCommand::FinishReplace { node, generation } => {
                 SystemReply::Node(nodes::finish_replace(rows, *node, *generation)?)
             }

@@ -2,16 +2,32 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Healing;
 use crate::{
     cluster::{Generation, Manifest, NodeEntry, NodeId},
     codec::{self, keys, keys::Kind},
     rows::{ReadRows, Rows, RowsError, Table, read},
+    time::ShardTime,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub entry: NodeEntry,
     pub replace: ReplaceState,
+    /// From format 7 on.
+    #[serde(default, skip_serializing_if = "Healing::is_unused")]
+    pub healing: Healing,
+}
+
+impl NodeRecord {
+    pub fn new(entry: NodeEntry, replace: ReplaceState) -> NodeRecord {
+        NodeRecord { entry, replace, healing: Healing::default() }
+    }
+
+    /// Returns the record in another state, without a permit to heal.
+    fn in_state(self, replace: ReplaceState) -> NodeRecord {
+        NodeRecord { replace, healing: Healing { permit: None, ..self.healing }, ..self }
+    }
 }
 
 /// The progress of a node's replacement, from the lost disk until it votes again.
@@ -40,7 +56,7 @@ pub(super) fn record_manifest(rows: &mut dyn Rows, manifest: &Manifest) -> Resul
     }
     rows.put(Table::State, keys::MANIFEST.clone(), codec::encode(manifest));
     for entry in &manifest.nodes {
-        record(rows, NodeRecord { entry: entry.clone(), replace: ReplaceState::No });
+        record(rows, NodeRecord::new(entry.clone(), ReplaceState::No));
     }
     Ok(())
 }
@@ -48,22 +64,33 @@ pub(super) fn record_manifest(rows: &mut dyn Rows, manifest: &Manifest) -> Resul
 /// Allowed even while a replacement is being filled, because that may lose its disk too.
 pub(super) fn begin_replace(rows: &mut dyn Rows, node: NodeId) -> Result<NodeReply, RowsError> {
     let Some(found) = read::<NodeRecord>(rows, &keys::node(node))? else { return Ok(NodeReply::NotFound) };
-    Ok(record(rows, NodeRecord { replace: ReplaceState::Awaited, ..found }))
+    Ok(record(rows, found.in_state(ReplaceState::Awaited)))
 }
 
 /// Assigns the generation and ignores that of `entry`.
-pub(super) fn admit_replacement(rows: &mut dyn Rows, entry: &NodeEntry) -> Result<NodeReply, RowsError> {
+pub(super) fn admit_replacement(
+    rows: &mut dyn Rows,
+    entry: &NodeEntry,
+    now: ShardTime,
+) -> Result<NodeReply, RowsError> {
     let Some(found) = read::<NodeRecord>(rows, &keys::node(entry.id))? else { return Ok(NodeReply::NotFound) };
     let known = found.entry.incarnation == entry.incarnation;
     Ok(match (found.replace, known) {
         (ReplaceState::No | ReplaceState::Filling, true) => NodeReply::Recorded(found),
         (ReplaceState::No | ReplaceState::Filling, false) => NodeReply::NotAwaited(found),
-        // The replacement was requested again, but this directory was already admitted. It keeps its generation.
-        (ReplaceState::Awaited, true) => record(rows, NodeRecord { replace: ReplaceState::Filling, ..found }),
+        // The directory that the node already has keeps its generation. This is how a replacement is cancelled.
+        (ReplaceState::Awaited, true) => record(rows, found.in_state(ReplaceState::Filling)),
+        (ReplaceState::Awaited, false) if found.healing.permit.is_some_and(|it| !it.allows(entry.incarnation, now)) => {
+            NodeReply::NotAwaited(found)
+        }
         (ReplaceState::Awaited, false) => {
             let generation = Generation(found.entry.generation.0.saturating_add(1));
             let entry = NodeEntry { generation, ..entry.clone() };
-            record(rows, NodeRecord { entry, replace: ReplaceState::Filling })
+            let used_at = found.healing.permit.map(|_| now).or(found.healing.used_at);
+            record(
+                rows,
+                NodeRecord { entry, replace: ReplaceState::Filling, healing: Healing { permit: None, used_at } },
+            )
         }
     })
 }
@@ -77,7 +104,7 @@ pub(super) fn finish_replace(
     if found.entry.generation != generation || found.replace == ReplaceState::Awaited {
         return Ok(NodeReply::NotAwaited(found));
     }
-    Ok(record(rows, NodeRecord { replace: ReplaceState::No, ..found }))
+    Ok(record(rows, found.in_state(ReplaceState::No)))
 }
 
 pub(super) fn record(rows: &mut dyn Rows, record: NodeRecord) -> NodeReply {

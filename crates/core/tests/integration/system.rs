@@ -2,8 +2,10 @@
 //! once.
 
 use onceward_core::{
+    audit::{Actor, AuditQuery, Cursor, Event},
     cluster::{Generation, Manifest, NodeEntry, NodeId},
     command::{Command, Reply},
+    format::{Format, RaiseFormat},
     limits::{Policy, PolicyName},
     query::{Answer, Query, answer},
     system::*,
@@ -189,7 +191,7 @@ fn a_node_comes_back_under_the_next_generation_and_every_step_can_be_repeated() 
     let admit = || SystemCommand::AdmitReplacement { entry: entry(2, 99) };
     let recorded = |incarnation, generation, replace| {
         let generation = Generation(generation);
-        NodeReply::Recorded(NodeRecord { entry: NodeEntry { generation, ..entry(2, incarnation) }, replace })
+        NodeReply::Recorded(NodeRecord::new(NodeEntry { generation, ..entry(2, incarnation) }, replace))
     };
 
     assert!(matches!(node(&mut shard, admit()), NodeReply::NotAwaited(_)));
@@ -212,6 +214,61 @@ fn a_node_comes_back_under_the_next_generation_and_every_step_can_be_repeated() 
     let Answer::Nodes(nodes) = ask(&shard, Query::Nodes) else { panic!() };
     assert_eq!(nodes.iter().map(|node| node.entry.incarnation).collect::<Vec<_>>(), [11, 99]);
     assert_eq!(node(&mut shard, SystemCommand::BeginReplace { node: NodeId(3) }), NodeReply::NotFound);
+}
+
+const DAY_US: u64 = 86_400_000_000;
+
+pub fn permit(node: u16, former: u128, incarnation: u128) -> SystemCommand {
+    let event = Box::new(Event {
+        wall_ms: 1,
+        node: NodeId(1),
+        request_id: String::new(),
+        actor: Actor::Anybody,
+        client: String::new(),
+        method: "HEAL".to_owned(),
+        path: String::new(),
+        about: Vec::new(),
+        status: Some(200),
+    });
+    SystemCommand::GrantPermit(GrantPermit { node: NodeId(node), former, incarnation, every_us: DAY_US, event })
+}
+
+#[test]
+fn permits_to_heal_are_granted_one_at_a_time_for_one_directory_and_once_a_day() {
+    let mut shard = Shard::system();
+    let manifest =
+        Manifest { cluster_id: 1, data_shards: 8, nodes: vec![entry(1, 11), entry(2, 22)], format: Format::SEVEN };
+    apply(&mut shard, SystemCommand::RecordManifest { manifest });
+    shard.apply(RaiseFormat { to: Format::SEVEN }.into());
+    let admit = |id, incarnation| SystemCommand::AdmitReplacement { entry: entry(id, incarnation) };
+    let finish = |id, generation| SystemCommand::FinishReplace { node: NodeId(id), generation: Generation(generation) };
+    let steps = [
+        (0, permit(2, 21, 98), false),
+        (0, permit(2, 22, 98), true),
+        (0, permit(2, 22, 98), true),
+        (0, permit(1, 11, 97), false),
+        (0, admit(2, 99), false),
+        (PERMIT_US, admit(2, 98), false),
+        // A permit that was not used doesn't count against the day.
+        (0, permit(2, 22, 99), true),
+        (0, admit(2, 99), true),
+        (0, permit(1, 11, 97), false),
+        (0, finish(2, 2), true),
+        (DAY_US - 1, permit(2, 99, 100), false),
+        (1, permit(2, 99, 100), true),
+        // An operator's replacement takes any directory, and no permit narrows it.
+        (0, SystemCommand::BeginReplace { node: NodeId(2) }, true),
+        (0, permit(2, 99, 100), false),
+        (PERMIT_US, admit(2, 101), true),
+        (0, finish(2, 3), true),
+        (0, permit(1, 11, 97), true),
+    ];
+    for (step, (after_us, command, is_accepted)) in steps.into_iter().enumerate() {
+        shard.now += after_us;
+        assert_eq!(matches!(node(&mut shard, command), NodeReply::Recorded(_)), is_accepted, "step {step}");
+    }
+    let audited = ask(&shard, Query::Audit(AuditQuery { section: None, from: Cursor::NEWEST, limit: 10 }));
+    assert!(matches!(&audited, Answer::Audit(page) if page.0.len() == 4), "{audited:?}");
 }
 
 #[test]

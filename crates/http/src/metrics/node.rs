@@ -90,6 +90,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
             "1 while the disk counts as far slower than those of the other nodes",
             u64::from(stats.disk_is_slow),
         ),
+        (
+            "disk_damaged",
+            "1 while the data directory has a file in which damage was found",
+            u64::from(stats.disk_is_damaged),
+        ),
     ];
     let gauges = [
         ("commands_queued", "Commands that are waiting for a log entry now", stats.commands_queued),
@@ -124,6 +129,7 @@ pub fn registry(stats: &NodeStats) -> Registry {
             "Links of the cluster that fail although both their nodes are up, by direction",
             stats.links_broken,
         ),
+        ("nodes_healed", "Nodes of the cluster that had to heal themselves within the last day", stats.nodes_healed),
         ("log_kept_bytes", "Bytes of the logs of this node's replicas", stats.log_kept_bytes),
         ("shards_led", "Shards that this node leads now", stats.shards_led),
         ("store_memtable_bytes", "Memory for rows not yet in table files", store.memtable_bytes),

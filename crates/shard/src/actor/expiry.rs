@@ -1,73 +1,87 @@
-//! How many due rows one `Expire` command handles, and how soon the next one follows.
+//! How many due rows one step of expiry handles, and how soon the next step follows.
 //!
-//! The longer the first due row has been waiting, the faster rows are removed, so expiry keeps up with any load. But it
-//! takes at most a fifth of a shard's time, and no single entry takes long.
+//! The later the first due row is, the more rows a second are handled, and the larger a share of the shard's time they
+//! may take: from a fifth up to half. Removing a row takes less time than making it, so with half of the time, expiry
+//! keeps up with whatever the other half accepts.
 
 use std::time::Duration;
 
+use onceward_core::{command::Command, time::ShardTime};
 use tokio::time::Instant;
 
-/// Rows handled per second, plus as many again for each second that the first row is late.
+/// Rows handled per second while expiry is on time. That grows with the square of the seconds that it is late.
 const ROWS_PER_S: u32 = 240;
-/// The interval of `Expire` commands while one can take all the rows that it should.
+/// The interval of steps while one can take all the rows that it should.
 const EVERY: Duration = Duration::from_millis(100);
-/// Rows of one `Expire`. This many apply within a few milliseconds, unless each needs a read from disk.
-const ROWS_MAX: u32 = 1_024;
+/// Rows of one `Expire` command, and of one step.
+const COMMAND_ROWS_MAX: u32 = 1_024;
+const ROWS_MAX: u32 = 16 * COMMAND_ROWS_MAX;
 const ROWS_MIN: u32 = 24;
-/// If one took longer than this to apply, the next has half as many rows, because requests wait behind it.
-const APPLY_MAX: Duration = Duration::from_millis(20);
-/// How much longer it rests than the last entry took.
-const REST_FACTOR: u32 = 4;
+/// Requests wait behind a step, so it should apply within the first of these times. If the entries around it take so
+/// long that expiry wouldn't get its share, it may take up to the second.
+const STEP_TIME: Duration = Duration::from_millis(20);
+const STEP_TIME_MAX: Duration = Duration::from_millis(200);
+/// The share of the shard's time while expiry is on time, and from [`VERY_LATE`] on.
+const SHARE_MIN: f64 = 0.2;
+const SHARE_MAX: f64 = 0.5;
+const VERY_LATE: Duration = Duration::from_secs(30);
+
+/// Returns the commands of a step. Each one has its own bound on the work that its rows cause.
+pub(crate) fn commands(up_to: ShardTime, rows: u32) -> Vec<Command> {
+    let firsts = (0..rows).step_by(COMMAND_ROWS_MAX as usize);
+    firsts.map(|first| Command::Expire { up_to, limit: (rows - first).min(COMMAND_ROWS_MAX) }).collect()
+}
 
 pub(crate) struct Pace {
     rows_max: u32,
-    under_way: Option<Begun>,
+    under_way: Option<Step>,
     rests_until: Instant,
 }
 
-struct Begun {
-    at: Instant,
+struct Step {
+    began: Instant,
+    rows: u32,
     /// The interval until the next one.
     every: Duration,
-    /// The total time that the shard had spent applying entries by then.
-    applied_for: Duration,
+    share: f64,
+    /// The total time that the shard had spent on applying `Expire` commands before it.
+    spent_before: Duration,
 }
 
 impl Pace {
     pub(crate) fn new(now: Instant) -> Pace {
-        Pace { rows_max: ROWS_MAX, under_way: None, rests_until: now }
+        Pace { rows_max: COMMAND_ROWS_MAX, under_way: None, rests_until: now }
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
         self.under_way.is_some()
     }
 
-    /// How long to wait before the next one.
+    /// How long to wait before the next step.
     pub(crate) fn rest(&self, now: Instant) -> Duration {
         self.rests_until.saturating_duration_since(now)
     }
 
-    /// Begins an `Expire`, whose first due row is `late`, and returns how many rows it may handle. `applied_for` is the
-    /// total time that the shard has spent applying entries.
-    pub(crate) fn begin(&mut self, late: Duration, now: Instant, applied_for: Duration) -> u32 {
-        let rows_per_s = ROWS_PER_S * (1 + late.as_secs().min(3_600) as u32);
-        let rows = (EVERY.as_millis() as u32 * rows_per_s / 1_000).min(self.rows_max);
+    /// Begins a step whose first due row is `late`, and returns how many rows it may handle. `spent` is the total time
+    /// that the shard has spent on applying `Expire` commands.
+    pub(crate) fn begin(&mut self, late: Duration, now: Instant, spent: Duration) -> u32 {
+        let rows_per_s = ROWS_PER_S * (1 + late.as_secs().min(1_000) as u32).pow(2);
+        let rows = (rows_per_s / (1_000 / EVERY.as_millis() as u32)).min(self.rows_max);
         let every = Duration::from_secs(rows.into()) / rows_per_s;
-        self.under_way = Some(Begun { at: now, every, applied_for });
+        let share = SHARE_MIN + (SHARE_MAX - SHARE_MIN) * late.div_duration_f64(VERY_LATE).min(1.0);
+        self.under_way = Some(Step { began: now, rows, every, share, spent_before: spent });
         rows
     }
 
-    /// Ends the `Expire` and returns how long to wait before the next one.
-    pub(crate) fn end(&mut self, now: Instant, applied_for: Duration) -> Duration {
-        let Some(begun) = self.under_way.take() else { return EVERY };
-        self.rows_max = match applied_for.saturating_sub(begun.applied_for) > APPLY_MAX {
-            true => (self.rows_max / 2).max(ROWS_MIN),
-            false => (self.rows_max * 2).min(ROWS_MAX),
-        };
-        let took = now - begun.at;
-        let rest = begun.every.saturating_sub(took).max(took * REST_FACTOR);
-        self.rests_until = now + rest;
-        rest
+    /// Ends the step, and returns how long to wait before the next one.
+    pub(crate) fn end(&mut self, now: Instant, spent: Duration) -> Duration {
+        let Some(Step { began, rows, every, share, spent_before }) = self.under_way.take() else { return EVERY };
+        let (took, own) = (now - began, spent.saturating_sub(spent_before));
+        let allowed = took.saturating_sub(own).mul_f64(share / (1.0 - share)).clamp(STEP_TIME, STEP_TIME_MAX);
+        let fitting = f64::from(rows) * allowed.div_duration_f64(own);
+        self.rows_max = (fitting as u32).clamp(ROWS_MIN, (2 * rows).min(ROWS_MAX));
+        self.rests_until = began + every.max(own.div_f64(share));
+        self.rest(now)
     }
 }
 
@@ -75,37 +89,50 @@ impl Pace {
 mod tests {
     use super::*;
 
-    const QUICK: Duration = Duration::from_millis(1);
+    /// Runs ten minutes of a shard with `due` rows. While it doesn't expire rows, it applies entries that take `entry`,
+    /// and each `row` of that time makes another row due. Removing one takes as long. Returns how late expiry is in the
+    /// end, its share of the time, and its longest step.
+    fn run(mut due: f64, entry: Duration, row: Duration) -> (Duration, f64, Duration) {
+        let start = Instant::now();
+        let (mut pace, mut now, mut spent, mut longest) = (Pace::new(start), start, Duration::ZERO, Duration::ZERO);
+        let mut late = Duration::ZERO;
+        while now - start < Duration::from_secs(600) {
+            // At half of the time, a row comes due in twice the time of a row.
+            late = row.mul_f64(2.0 * due);
+            let rows = due.min(pace.begin(late, now, spent).into());
+            let own = row.mul_f64(rows);
+            // A step waits for the entry in flight, and shares the next one.
+            (now, spent, longest) =
+                (now + 2 * entry + own, spent + own, if spent.is_zero() { longest } else { longest.max(own) });
+            let rest = pace.end(now, spent);
+            (now, due) = (now + rest, due - rows + (2 * entry + rest).div_duration_f64(row));
+        }
+        (late, spent.div_duration_f64(now - start), longest)
+    }
 
     #[test]
-    fn the_later_expiry_is_the_more_it_does_but_it_rests_longer_than_it_works() {
-        let now = Instant::now();
-        for (late_s, rows_per_s) in [(0, 240), (1, 480), (40, 9_840), (99, 24_000), (999, 240_000)] {
-            let mut pace = Pace::new(now);
-            let rows = pace.begin(Duration::from_secs(late_s), now, Duration::ZERO);
-            let rest = pace.end(now, Duration::ZERO);
-            assert!(rows <= ROWS_MAX && rest <= EVERY, "{rows} rows every {rest:?}");
-            assert_eq!((f64::from(rows) / rest.as_secs_f64()).round() as u64, rows_per_s, "{late_s} s late");
-        }
-        let mut pace = Pace::new(now);
-        for (took_ms, rest_ms) in [(3, 97), (70, 280)] {
-            pace.begin(Duration::ZERO, now, Duration::ZERO);
-            let ended = now + Duration::from_millis(took_ms);
-            assert_eq!(pace.end(ended, Duration::ZERO), Duration::from_millis(rest_ms));
-            assert_eq!(pace.rest(ended), Duration::from_millis(rest_ms));
+    fn expiry_keeps_up_with_a_shard_that_is_always_busy_and_takes_at_most_half_of_its_time() {
+        for (entry_ms, row_us) in [(1, 2), (5, 30), (30, 5), (64, 1_000), (100, 100)] {
+            let (late, share, _) = run(0.0, Duration::from_millis(entry_ms), Duration::from_micros(row_us));
+            assert!(late < 2 * VERY_LATE && share <= SHARE_MAX + 0.01, "{entry_ms} ms, {row_us} µs: {late:?}, {share}");
         }
     }
 
     #[test]
-    fn entries_that_apply_slowly_shrink_and_grow_again() {
-        let (now, late) = (Instant::now(), Duration::from_secs(u64::MAX / 2));
-        let mut pace = Pace::new(now);
-        let mut rows = |took| {
-            let rows = pace.begin(late, now, QUICK);
-            pace.end(now, QUICK + took);
-            rows
-        };
-        assert_eq!([APPLY_MAX * 2; 8].map(&mut rows), [1_024, 512, 256, 128, 64, 32, 24, 24]);
-        assert_eq!([QUICK; 7].map(&mut rows), [24, 48, 96, 192, 384, 768, 1_024]);
+    fn a_backlog_delays_quick_entries_only_briefly() {
+        for row_us in [2, 100, 800] {
+            let (_, _, longest) = run(1e9, Duration::from_millis(1), Duration::from_micros(row_us));
+            assert!(longest <= STEP_TIME, "{row_us} µs: {longest:?}");
+        }
+    }
+
+    #[test]
+    fn expiry_that_is_on_time_takes_a_fifth_of_the_time_at_most() {
+        let now = Instant::now();
+        for (own_ms, rest_ms) in [(3, 97), (70, 280)] {
+            let (mut pace, own) = (Pace::new(now), Duration::from_millis(own_ms));
+            assert_eq!(pace.begin(Duration::ZERO, now, Duration::ZERO), 24);
+            assert_eq!((pace.end(now + own, own).as_secs_f64() * 1e3).round() as u64, rest_ms);
+        }
     }
 }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
+use futures::future::join_all;
 use onceward_consensus::{ConsensusError, Group, Leadership, Moved, ProposeError};
 use onceward_core::{
     cluster::{MemberId, NodeId, ShardId},
@@ -102,7 +103,7 @@ pub(crate) enum Message {
     ClockRecovered,
     /// Look for rows that expire and for pieces that are due.
     Scan,
-    /// The `Expire` under way was resolved.
+    /// The `Expire` commands under way were resolved.
     Expired,
     /// The same for `RunPieces`.
     RanPieces,
@@ -193,9 +194,12 @@ impl Shard {
         self.hand_over_closed(nodes).await
     }
 
-    /// Hands a closed shard to one of these nodes. One that is slow or badly linked gets it only if no other can.
+    /// Hands a closed shard to one of these nodes. One that is slow, badly linked or damaged gets it only if no other
+    /// can.
     pub(crate) async fn hand_over_closed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
-        match self.group.handover_to(&(&self.fit_to_lead(nodes) - &self.context.speeds.slow())).await {
+        let mut preferred = &self.fit_to_lead(nodes) - &self.context.speeds.slow();
+        preferred.retain(|node| !self.context.mesh.map.load().says(*node, |health| health.damaged_file.is_some()));
+        match self.group.handover_to(&preferred).await {
             Err(ConsensusError::Unavailable(_)) => self.group.handover_to(nodes).await,
             handed => handed,
         }
@@ -208,15 +212,26 @@ impl Shard {
 
     /// Returns the nodes that could lead the shard far better than this one.
     pub(crate) fn better_leaders(&self, node: NodeId) -> BTreeSet<NodeId> {
-        let (map, layout) = (self.context.mesh.map.load(), self.context.layout());
-        // A node that is being replaced is up, but its voter is gone.
+        let map = self.context.mesh.map.load();
+        let in_set = |set: BTreeSet<MemberId>| map.better_leaders(node, &self.nodes_of(&set), set.len() / 2 + 1);
+        self.group.voter_sets().into_iter().flat_map(in_set).collect()
+    }
+
+    /// Returns the other voters that are not known to be damaged, and that would keep the shard.
+    pub(crate) fn sound_leaders(&self) -> BTreeSet<NodeId> {
+        let map = self.context.mesh.map.load();
+        let is_sound = |node: &NodeId| {
+            *node != self.context.me.node && !map.says(*node, |it| it.damaged_file.is_some() || it.declines_shards)
+        };
+        self.fit_to_lead(&self.group.voter_sets().iter().flat_map(|set| self.nodes_of(set)).filter(is_sound).collect())
+    }
+
+    /// Leaves out a node that is being replaced. It is up, but its voter is gone.
+    fn nodes_of(&self, voters: &BTreeSet<MemberId>) -> Vec<NodeId> {
+        let layout = self.context.layout();
         let exists =
             |voter: &&MemberId| layout.nodes.get(&voter.node).is_some_and(|it| it.entry.generation <= voter.generation);
-        let in_set = |set: BTreeSet<MemberId>| {
-            let voters: Vec<NodeId> = set.iter().filter(exists).map(|voter| voter.node).collect();
-            map.better_leaders(node, &voters, set.len() / 2 + 1)
-        };
-        self.group.voter_sets().into_iter().flat_map(in_set).collect()
+        voters.iter().filter(exists).map(|voter| voter.node).collect()
     }
 
     /// The leader, if this replica heard from it within the lease.
@@ -293,6 +308,10 @@ impl Shard {
     /// An estimate of the rows that a command will write. A published message writes rows for each endpoint of its
     /// application.
     fn rows_estimate(&self, command: &Command) -> usize {
+        // Expiry has its own pace. If it took turns with the callers' large commands, many callers could starve it.
+        if matches!(command, Command::Expire { .. }) {
+            return 0;
+        }
         let endpoints = command.publishes_to().map_or(0, |app| {
             let found = self.group.read(|rows| endpoints_of(rows, &app));
             // If the row can't be read, applying the command will report that.
@@ -431,7 +450,7 @@ impl Actor for ShardActor {
                 state.scan(&myself)?;
             }
             Message::Expired => {
-                let rest = state.expiry.end(Instant::now(), state.shard.group.apply_stats().time);
+                let rest = state.expiry.end(Instant::now(), state.shard.group.apply_stats().expiry_time);
                 state.next_scan.within(rest, &myself);
             }
             Message::RanPieces => {
@@ -540,8 +559,8 @@ impl ShardActorState {
             && self.may_begin(due, now, self.expiry.rest(Instant::now()), myself)
         {
             let late = Duration::from_micros(now.since_us(due));
-            let limit = self.expiry.begin(late, Instant::now(), self.shard.group.apply_stats().time);
-            self.execute_own(Command::Expire { up_to: now, limit }, Nudge::new(myself, Message::Expired));
+            let rows = self.expiry.begin(late, Instant::now(), self.shard.group.apply_stats().expiry_time);
+            self.execute_own(expiry::commands(now, rows), Nudge::new(myself, Message::Expired));
         }
         Ok(())
     }
@@ -552,19 +571,21 @@ impl ShardActorState {
             && self.may_begin(due, now, self.pieces.rest(Instant::now()), myself)
         {
             self.pieces.begin(Instant::now());
-            self.execute_own(Command::RunPieces, Nudge::new(myself, Message::RanPieces));
+            self.execute_own(vec![Command::RunPieces], Nudge::new(myself, Message::RanPieces));
         }
         Ok(())
     }
 
-    /// Executes a command for which no caller waits.
-    fn execute_own(&self, command: Command, then: Nudge) {
+    /// Executes commands for which no caller waits.
+    fn execute_own(&self, commands: Vec<Command>, then: Nudge) {
         let shard = self.shard.clone();
         tokio::spawn(async move {
-            let outcome = shard.execute(command, Instant::now() + PROPOSAL_TIMEOUT).await;
-            debug!(shard = %shard.id, ?outcome, "handled what was due");
-            if let Outcome::Applied(Reply::Expire { removed }) = outcome {
-                shard.context.stats.rows_expired.add(removed.into());
+            let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+            for outcome in join_all(commands.into_iter().map(|command| shard.execute(command, deadline))).await {
+                debug!(shard = %shard.id, ?outcome, "handled what was due");
+                if let Outcome::Applied(Reply::Expire { removed }) = outcome {
+                    shard.context.stats.rows_expired.add(removed.into());
+                }
             }
             drop(then);
         });

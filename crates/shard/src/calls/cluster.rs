@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::Served;
 use crate::{
+    healing,
     layout::{orders, stalls},
     membership::{
         formats::{self, Upgrade},
@@ -39,8 +40,11 @@ pub trait ClusterCalls {
     /// The cluster as this node sees it. With `state_hash` it also hashes every replica here; if that takes long, the
     /// hashes are missing and a later call returns them.
     fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus>;
-    /// Allows `node` to come back with an empty data directory, because it lost its disk.
-    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply>;
+    /// Allows `node` to come back with an empty data directory, because it lost its disk. The inner error says which
+    /// shards need the node for their majority.
+    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, Result<NodeReply, String>>;
+    /// Takes that back, unless the empty directory has come.
+    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply>;
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
     fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>>;
     /// Sends one command to the leader of a shard.
@@ -77,14 +81,20 @@ impl ClusterCalls for Node {
         })
     }
 
-    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, Result<NodeReply, String>> {
         Box::pin(async move {
             let serving = self.serving()?;
             let reply = replacing::begin(&serving.router, node, deadline).await?;
             // It may be connected with its empty directory already. Only a new connection lets it in.
-            self.local.links().drop_connections_of(node);
+            if reply.is_ok() {
+                self.local.links().drop_connections_of(node);
+            }
             Ok(reply)
         })
+    }
+
+    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+        Box::pin(async move { replacing::cancel(&self.serving()?.router, node, deadline).await })
     }
 
     fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>> {
@@ -157,7 +167,9 @@ impl ClusterCalls for Node {
         stats.disk_free_bytes = self.local.disk.free_bytes();
         stats.build = Some(Build::own(self.local.config.tuning.max_format));
         stats.disk_is_low = self.local.disk.is_low();
+        stats.disk_is_damaged = self.local.config.store.integrity().damaged_file().is_some();
         if let Some(serving) = self.local.serving.load().as_ref() {
+            stats.nodes_healed = healing::healed_lately(&serving.router).len() as u64;
             stats.format = Some(serving.router.cluster_format());
             let is_slow = |part| serving.router.context.speeds.why_slow(self.local.config.node, part).is_some();
             (stats.disk_is_slow, stats.links_are_slow) = (is_slow(Part::Disk), is_slow(Part::Links));

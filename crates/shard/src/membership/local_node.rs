@@ -18,6 +18,7 @@ use crate::{
     config::{NodeConfig, StartError},
     disk::Disk,
     hashing::Hashing,
+    healing::witnesses::{Handshakes, Verifications},
     membership::{
         identity::{Identity, Membership},
         known_layout,
@@ -48,6 +49,10 @@ pub(crate) struct LocalNode {
     /// Held while the node becomes a member, so that this happens only once.
     pub entering: tokio::sync::Mutex<()>,
     pub hashing: Hashing,
+    pub handshakes: Handshakes,
+    pub verifications: Verifications,
+    /// Set once the store will be empty at the next start.
+    pub has_set_aside: SetOnce<()>,
     pub background: Arc<Background>,
     /// What keeps this node from founding its cluster.
     pub founding_waits: Mutex<Option<String>>,
@@ -73,6 +78,9 @@ impl LocalNode {
             left: AtomicBool::new(false),
             entering: tokio::sync::Mutex::default(),
             hashing: Hashing::default(),
+            handshakes: Handshakes::default(),
+            verifications: Verifications::default(),
+            has_set_aside: SetOnce::new(),
             background: Arc::default(),
             founding_waits: Mutex::default(),
             answer: OnceLock::new(),

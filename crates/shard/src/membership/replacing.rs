@@ -1,11 +1,13 @@
-//! Brings a node back that lost its disk. An operator asks for it; the node is admitted under a new generation, gets
-//! its data as a learner, and becomes a voter where its predecessor was one.
+//! Brings a node back that lost its disk. An operator or [`healing`](crate::healing) asks for it. The node is
+//! admitted under a new generation, gets its data as a learner, and becomes a voter where its predecessor was one.
 //!
 //! Every node runs this loop; what it does depends on which shards it leads. Repeating a step does no harm.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::future::join_all;
+use itertools::Itertools;
 use onceward_core::{
     cluster::{MemberId, NodeEntry, NodeId, ShardId},
     layout::Layout,
@@ -15,7 +17,7 @@ use onceward_core::{
 use onceward_transport::{Lane, Request};
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout_at},
 };
 use tracing::{info, warn};
 
@@ -34,7 +36,7 @@ const CARE_INTERVAL: Duration = Duration::from_secs(1);
 /// While a cluster is founded, its nodes wait for each other. So a node looks more often in its first seconds.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
 const FOUNDING_TIME: Duration = Duration::from_secs(5);
-const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node registry on this node's replica of the system shard. Empty until it was first written.
 pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
@@ -43,13 +45,66 @@ pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
     answer.ok().and_then(|answer| answer.try_into().ok()).unwrap_or_default()
 }
 
-/// An operator reports that the node lost its disk.
-pub(crate) async fn begin(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
-    let manifest = &router.context.manifest;
+/// The same without the nodes that were drained.
+pub(crate) fn member_records(router: &Router) -> Vec<NodeRecord> {
+    let layout = router.context.layout();
+    registry(router).into_iter().filter(|record| layout.nodes.contains_key(&record.entry.id)).collect()
+}
+
+/// Returns the members besides `without` that answer from the directory that the cluster knows, and that have all their
+/// votes. One whose replacement is pending may be emptied at any moment, so it doesn't count.
+pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without: NodeId) -> BTreeSet<NodeId> {
+    let (context, layout) = (&router.context, router.context.layout().with_registry(records));
+    let is_live = async |entry: &NodeEntry| {
+        let is_in_service = match records.iter().find(|record| record.entry.id == entry.id) {
+            Some(record) if record.replace == ReplaceState::Filling => is_filled(router, &layout, record).await,
+            record => record.is_none_or(|record| record.replace == ReplaceState::No),
+        };
+        let answers = async || {
+            let probed = wire::probe(context.links.as_ref(), entry.id).await;
+            probed.is_some_and(|probed| probed.incarnation == entry.incarnation)
+        };
+        (is_in_service && (entry.id == context.me.node || answers().await)).then_some(entry.id)
+    };
+    let others = layout.nodes.values().map(|node| &node.entry).filter(|entry| entry.id != without);
+    join_all(Vec::from_iter(others).into_iter().map(is_live)).await.into_iter().flatten().collect()
+}
+
+/// Fails unless the `live` nodes are a majority in each shard in which `node` votes.
+pub(crate) fn expect_majorities(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
+    let layout = router.context.layout();
+    let shards = layout.shards_that_need(node, live);
+    if shards.is_empty() {
+        return Ok(());
+    }
+    let absent = layout.nodes.keys().filter(|other| **other != node && !live.contains(other));
+    let absent = absent.map(|other| format!("; node {other} is down or being replaced")).join("");
+    Err(format!("shards {} have no majority without node {node}{absent}", shards.iter().join(", ")))
+}
+
+/// An operator reports that the node lost its disk. The inner error says why the cluster can't do without the node.
+pub(crate) async fn begin(
+    router: &Router,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<Result<NodeReply, String>, ServiceError> {
     // The registry also has the nodes that were drained.
     if !router.context.layout().nodes.contains_key(&node) {
-        return Ok(NodeReply::NotFound);
+        return Ok(Ok(NodeReply::NotFound));
     }
+    let live = timeout_at(deadline, live_nodes(router, &registry(router), node)).await;
+    let late = |_| ServiceError::Unavailable {
+        reason: "the other nodes did not answer in time".to_owned(),
+        retry_after_ms: 1_000,
+    };
+    match expect_majorities(router, node, &live.map_err(late)?) {
+        Ok(()) => await_empty_directory(router, node, deadline).await.map(Ok),
+        Err(why) => Ok(Err(why)),
+    }
+}
+
+async fn await_empty_directory(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
+    let manifest = &router.context.manifest;
     let reply = ask(router, SystemCommand::BeginReplace { node }, deadline).await?;
     if reply != NodeReply::NotFound {
         return Ok(reply);
@@ -58,6 +113,29 @@ pub(crate) async fn begin(router: &Router, node: NodeId, deadline: Instant) -> R
     let record = SystemCommand::RecordManifest { manifest: manifest.clone() };
     router.submit(ShardId::SYSTEM, record, deadline).await.into_result()?;
     ask(router, SystemCommand::BeginReplace { node }, deadline).await
+}
+
+/// Lets the node keep the directory that the cluster knows, unless another one was admitted already.
+pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
+    let records: Vec<NodeRecord> = router.query(ShardId::SYSTEM, Query::Nodes, deadline).await.into_result()?;
+    let layout = router.context.layout().with_registry(&records);
+    let found = records.into_iter().find(|record| record.entry.id == node && layout.nodes.contains_key(&node));
+    let Some(mut record) = found else { return Ok(NodeReply::NotFound) };
+    if record.replace == ReplaceState::Awaited {
+        record = match ask(router, SystemCommand::AdmitReplacement { entry: record.entry }, deadline).await? {
+            NodeReply::Recorded(record) => record,
+            other => return Ok(other),
+        };
+    } else if record.replace == ReplaceState::Filling {
+        return Ok(NodeReply::NotAwaited(record));
+    }
+    // If this can't be told now, the leader of the system shard finishes later.
+    if record.replace == ReplaceState::Filling
+        && timeout_at(deadline, is_filled(router, &layout, &record)).await == Ok(true)
+    {
+        return ask(router, SystemCommand::FinishReplace { node, generation: record.entry.generation }, deadline).await;
+    }
+    Ok(NodeReply::Recorded(record))
 }
 
 async fn ask(router: &Router, command: SystemCommand, deadline: Instant) -> Result<NodeReply, ServiceError> {

@@ -50,7 +50,7 @@ impl Gossip {
     }
 
     /// Returns the nodes that have just asked this one.
-    pub(super) fn askers(&self) -> Vec<NodeId> {
+    pub(crate) fn askers(&self) -> Vec<NodeId> {
         self.asked_at.lock().iter().filter(|(_, at)| at.elapsed() < ANSWER_LASTS).map(|(node, _)| *node).collect()
     }
 

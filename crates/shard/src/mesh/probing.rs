@@ -108,7 +108,7 @@ impl Prober {
         self.looks += 1;
         self.peers.retain(|node, _| others.contains(node));
         let links: BTreeMap<_, _> = others.into_iter().map(|to| (to, self.look_at(to, load_ms))).collect();
-        let damaged_file = self.node.config.store.damaged_file().map(str::to_owned);
+        let damaged_file = self.node.config.store.integrity().damaged_file();
         if damaged_file.is_some() || !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
             mesh.note_unfit();
         }

@@ -16,6 +16,7 @@ use super::{PeerPort, STOPPED};
 use crate::{
     background::blocking,
     entering::enter,
+    healing::setting_aside::UNOPENED,
     membership::{identity::Identity, known_layout, local_node::LocalNode},
     protocol::wire::{self, Adopt},
     routing::router::Router,
@@ -62,6 +63,10 @@ impl Doorkeeper for PeerPort {
         }
     }
 
+    fn answered(&self, peer: &Hello) {
+        self.node.upgrade().inspect(|node| node.handshakes.note(*peer));
+    }
+
     fn start_seen(&self, of: NodeId) -> Option<Start> {
         self.node.upgrade()?.starts.seen(of)
     }
@@ -106,6 +111,9 @@ fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), String> {
     let awaited = records.iter().any(|record| record.entry.id == node && record.replace == ReplaceState::Awaited);
     match peer.cluster_id {
         None if awaited => Ok(()),
+        None if peer.incarnation == UNOPENED => Err(format!(
+            "node {node} has a damaged data directory, and no permit to heal itself yet: see `onceward status`"
+        )),
         None => Err(format!(
             "node {node} comes with an empty data directory, but the cluster knows it with another one. If its disk is \
              lost, `onceward replace {node}` (POST /v1/cluster/nodes/{node}/replace) brings it back; otherwise give it \

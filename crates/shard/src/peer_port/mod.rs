@@ -28,6 +28,7 @@ use self::{
 };
 use crate::{
     actor::clock,
+    healing::{setting_aside, witnesses},
     layout::{stalls, survey},
     membership::{formats, local_node::LocalNode, replacing, serving::Serving},
     mesh::detours,
@@ -98,6 +99,11 @@ impl Handler for PeerPort {
                     formats::mark(&node, wire::decode(&request.body).map_err(invalid)?).await.map_err(invalid)?;
                     Ok(Bytes::new())
                 }
+                Some(Method::Witness) => match wire::decode(&request.body) {
+                    Ok(question) => Ok(wire::encode(&witnesses::answer(&node, &question))),
+                    Err(why) => Err(Refusal::new(RefusalCode::Invalid, why)),
+                },
+                Some(Method::SetAside) => setting_aside::obey(node, request).await,
                 Some(Method::Adopt) => adopt(&node, request).await,
                 Some(Method::Ask) => match node.answer.get() {
                     Some(answer) => Ok(answer(&request.body)),

@@ -77,6 +77,10 @@ pub(crate) enum Method {
     Relay,
     /// A call of a third node: `Relayed` → what the call in it answers.
     Relayed,
+    /// From format 7 on, what the receiver knows that bears on a node's healing: `Question` → `Answer`.
+    Witness,
+    /// From format 7 on, the receiver gives its damaged directory up: `SetAside` → nothing.
+    SetAside,
 }
 
 impl Method {
@@ -85,7 +89,7 @@ impl Method {
     }
 
     pub(crate) fn from_code(code: u8) -> Option<Method> {
-        const ALL: [Method; 25] = [
+        const ALL: [Method; 27] = [
             Method::Forward,
             Method::Query,
             Method::Clock,
@@ -111,6 +115,8 @@ impl Method {
             Method::Gossip,
             Method::Relay,
             Method::Relayed,
+            Method::Witness,
+            Method::SetAside,
         ];
         ALL.into_iter().find(|method| method.code() == code)
     }
@@ -284,8 +290,17 @@ pub(crate) async fn ask<T: DeserializeOwned>(links: &dyn Links, node: NodeId, me
 }
 
 pub(crate) async fn call(links: &dyn Links, node: NodeId, method: Method) -> Result<bytes::Bytes, CallError> {
-    let (method, body) = (method.code(), bytes::Bytes::new());
-    let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
+    call_with(links, node, method, bytes::Bytes::new()).await
+}
+
+pub(crate) async fn call_with(
+    links: &dyn Links,
+    node: NodeId,
+    method: Method,
+    body: bytes::Bytes,
+) -> Result<bytes::Bytes, CallError> {
+    let request =
+        Request { lane: Lane::Control, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
     links.call(node, request).await
 }
 
@@ -476,6 +491,17 @@ mod tests {
             "golden/format-6/mesh.txt",
             bodies.map(|(it, body)| (format!("{} {it:?}", it.code()), body)).into(),
         );
+    }
+
+    #[test]
+    fn format_7_adds_healing() {
+        use crate::healing::{setting_aside::SetAside, witnesses};
+        let named = [
+            ("question", encode(&witnesses::Question { about: NodeId(2), verify_for: Some(3) })),
+            ("answer", encode(&witnesses::Answer { hears_it: true, is_damaged: false, has_verified: true })),
+            ("set-aside", encode(&SetAside { incarnation: 3, is_dry_run: true })),
+        ];
+        assert_golden("golden/format-7/healing.txt", named.map(|(name, body)| (name.to_owned(), body)).into());
     }
 
     #[test]

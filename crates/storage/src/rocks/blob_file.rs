@@ -49,7 +49,8 @@ impl BlobFile {
         let detail = match fs::metadata(&file) {
             Ok(found) if found.len() == expected => return Ok(()),
             Ok(found) => format!("it has {} bytes instead of {expected}", found.len()),
-            Err(error) => error.to_string(),
+            Err(error) if StorageError::is_damage(&error) => error.to_string(),
+            Err(error) => return Err(StorageError::io(&file, "reading the size", &error)),
         };
         Err(StorageError::Corrupt { place: file.display().to_string(), detail })
     }

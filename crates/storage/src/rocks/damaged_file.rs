@@ -12,6 +12,8 @@ use super::blob_file::{self, Records};
 const FILE: &str = "DAMAGED";
 /// The name of a blob file that was not found within [`SEARCH_MAX`].
 const SOME_BLOB: &str = "*.blob";
+/// The name of a table file that the engine's error doesn't name.
+const SOME_TABLE: &str = "*.sst";
 /// The node is about to exit, and one of its shards may wait meanwhile.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 
@@ -25,21 +27,19 @@ pub(super) fn named_in(detail: &str) -> Option<&str> {
     detail.split(['/', ' ', ':']).find(|word| is_data_file(word))
 }
 
-/// Notes the file that an error of the engine names, if it names one and the disk still works.
-pub(super) fn note(dir: &Path, detail: &str) {
-    if let Some(name) = named_in(detail) {
-        drop(fs::write(dir.join(FILE), name));
-    }
+/// Returns the file that a corruption is in, and notes it if the disk still works.
+pub(super) fn note(dir: &Path, detail: &str) -> PathBuf {
+    let name = named_in(detail).unwrap_or(SOME_TABLE);
+    drop(fs::write(dir.join(FILE), name));
+    dir.join(name)
 }
 
-/// Returns the noted file, unless the engine has replaced it.
-pub(super) fn noted(dir: &Path) -> Option<String> {
-    let file = dir.join(fs::read_to_string(dir.join(FILE)).ok()?);
-    may_exist(&file).then(|| file.display().to_string())
+pub(super) fn noted(dir: &Path) -> Option<PathBuf> {
+    Some(dir.join(fs::read_to_string(dir.join(FILE)).ok()?))
 }
 
 pub(super) fn may_exist(file: &Path) -> bool {
-    file.is_file() || file.ends_with(SOME_BLOB)
+    file.is_file() || file.ends_with(SOME_BLOB) || file.ends_with(SOME_TABLE)
 }
 
 /// Searches for a damaged blob file, which the engine doesn't name. The oldest files come first, because the newest may

@@ -1,7 +1,7 @@
 //! The open database, which the store shares with its background threads.
 
 use std::path::{Path, PathBuf};
-use std::sync::{OnceLock, PoisonError, RwLock};
+use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
 
 use rocksdb::{ColumnFamily, DB, DBPinnableSlice, FlushOptions, Range, ReadOptions, WriteBatch, properties};
 
@@ -15,7 +15,8 @@ pub(super) struct Database {
     pub on_failure: OnceLock<OnFatal>,
     pub deleted: Deleted,
     pub blob_sizes: BlobSizes,
-    damaged_blob: OnceLock<PathBuf>,
+    damaged: Mutex<Option<PathBuf>>,
+    damaged_blob: Mutex<Option<PathBuf>>,
     /// Writes share this lock, and [`Database::rewrite`] holds it alone.
     writing: RwLock<()>,
 }
@@ -28,7 +29,8 @@ impl Database {
             db,
             dir: dir.to_owned(),
             on_failure: OnceLock::new(),
-            damaged_blob: OnceLock::new(),
+            damaged: Mutex::new(damaged_file::noted(dir)),
+            damaged_blob: Mutex::default(),
             writing: RwLock::default(),
         }
     }
@@ -39,21 +41,42 @@ impl Database {
 
     /// Converts an error, and reports it.
     pub(super) fn error(&self, error: &rocksdb::Error) -> StorageError {
+        let error = self.describe(error);
+        let Some(on_failure) = self.on_failure.get() else { return error };
+        let error = self.note_damage(error);
+        on_failure(error.clone());
+        error
+    }
+
+    /// Converts an error, and adds the name of a damaged blob file.
+    pub(super) fn describe(&self, error: &rocksdb::Error) -> StorageError {
         let mut error = storage_error(&self.dir, error);
         if let StorageError::Corrupt { detail, .. } = &mut error
             && damaged_file::named_in(detail).is_none()
             && detail.to_lowercase().contains("blob")
         {
-            let file = self.damaged_blob.get_or_init(|| damaged_file::find_blob(&self.dir));
+            // The search is slow, so its result is kept.
+            let mut found = self.damaged_blob.lock().unwrap_or_else(PoisonError::into_inner);
+            found.take_if(|file| !damaged_file::may_exist(file));
+            let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir));
             *detail = format!("{detail} in {}", file.display());
         }
-        if let Some(on_failure) = self.on_failure.get() {
-            if let StorageError::Corrupt { detail, .. } = &error {
-                damaged_file::note(&self.dir, detail);
-            }
-            on_failure(error.clone());
+        error
+    }
+
+    /// Marks the store as damaged if that is what the error says.
+    pub(super) fn note_damage(&self, error: StorageError) -> StorageError {
+        if let StorageError::Corrupt { detail, .. } = &error {
+            let file = damaged_file::note(&self.dir, detail);
+            *self.damaged.lock().unwrap_or_else(PoisonError::into_inner) = Some(file);
         }
         error
+    }
+
+    /// Returns the last file in which damage was found, unless the engine has deleted it.
+    pub(super) fn damaged_file(&self) -> Option<PathBuf> {
+        let file = self.damaged.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        file.filter(|file| damaged_file::may_exist(file))
     }
 
     pub(super) fn write(&self, set: &WriteSet) -> Result<(), StorageError> {

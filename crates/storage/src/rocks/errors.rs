@@ -14,6 +14,16 @@ pub(super) type Warnings = Arc<Mutex<Vec<String>>>;
 /// This many warnings are kept. A failed open logs two or three, and the first of them names the file.
 const WARNINGS_MAX: usize = 4;
 
+/// The engine calls some files that it can't open corrupt. With these causes, nothing is wrong with their contents.
+const NO_DAMAGE: [&str; 6] = [
+    "Permission denied",
+    "Operation not permitted",
+    "Too many open files",
+    "No space left on device",
+    "Disk quota exceeded",
+    "Cannot allocate memory",
+];
+
 /// Returns a logger that passes the engine's warnings on to `tracing` and keeps the first ones.
 pub(super) fn logger(warnings: &Warnings) -> InfoLogger {
     let warnings = Arc::clone(warnings);
@@ -49,6 +59,9 @@ pub(super) fn storage_error(dir: &Path, error: &rocksdb::Error) -> StorageError 
     let detail = error.to_string();
     let place = dir.display().to_string();
     match error.kind() {
+        _ if NO_DAMAGE.iter().any(|cause| detail.contains(cause)) && !is_lock_failure(&detail) => {
+            StorageError::Failed { place, detail }
+        }
         ErrorKind::Corruption => StorageError::Corrupt { place, detail },
         ErrorKind::IOError if is_lock_failure(&detail) => StorageError::Locked { dir: dir.to_owned() },
         ErrorKind::IOError if is_lost_file(&detail) => StorageError::Corrupt { place, detail },

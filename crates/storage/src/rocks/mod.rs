@@ -12,8 +12,10 @@ mod errors;
 mod free_space;
 mod hint;
 mod options;
+mod read_ahead;
 mod reclaimer;
 mod relocation;
+mod verifier;
 mod view;
 
 use std::collections::BTreeSet;
@@ -37,6 +39,7 @@ use self::{
     free_space::FreeSpace,
     options::{WITH_BLOBS, database_options, family_options},
     reclaimer::Reclaimer,
+    verifier::Verifier,
     view::{RocksView, page, page_back},
 };
 use crate::error::OnFatal;
@@ -46,16 +49,19 @@ use crate::wal::{
     marker::{Engine, Marker},
     opening,
 };
-use crate::{Family, FamilyStats, StorageError, Store, StoreStats, StoreView, WriteSet, private, unfinished, version};
+use crate::{
+    Family, FamilyStats, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet, private, set_aside,
+    unfinished, version,
+};
 
 /// This is a [`Store`] in its own directory. Dropping it syncs and closes it.
 pub struct RocksStore {
     /// A copy has none.
     reclaimer: Option<Reclaimer>,
+    verifier: Option<Verifier>,
     marker: Marker,
     engine: Arc<Database>,
     loss: Option<StorageError>,
-    damaged_file: Option<String>,
     /// A read with these options fails if it needs the disk.
     cached_only: ReadOptions,
     format: Mutex<Format>,
@@ -74,6 +80,7 @@ impl RocksStore {
     /// an error.
     pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
         unfinished::refuse(dir)?;
+        set_aside::finish(dir)?;
         RocksStore::open_unguarded(dir, options)
     }
 
@@ -86,6 +93,7 @@ impl RocksStore {
             store.engine.stop_compressing_log();
         }
         store.reclaimer = Some(Reclaimer::start(store.engine.clone(), store.space.clone()));
+        store.verifier = options.verify_every.map(|every| Verifier::start(store.engine.clone(), every));
         Ok(store)
     }
 
@@ -143,10 +151,10 @@ impl RocksStore {
         cached_only.set_read_tier(ReadTier::BlockCache);
         Ok(RocksStore {
             reclaimer: None,
+            verifier: None,
             marker: Marker::start(dir.to_owned(), engine.clone()),
             engine,
             loss,
-            damaged_file: damaged_file::noted(dir),
             cached_only,
             format: Mutex::new(format),
             reserve,
@@ -192,6 +200,32 @@ impl RocksStore {
 
     fn error(&self, error: rocksdb::Error) -> StorageError {
         self.engine.error(&error)
+    }
+}
+
+impl Integrity for RocksStore {
+    fn damaged_file(&self) -> Option<String> {
+        self.engine.damaged_file().map(|file| file.display().to_string())
+    }
+
+    fn begin_verifying(&self) -> u64 {
+        self.verifier.as_ref().map_or(0, Verifier::begin_round)
+    }
+
+    fn has_verified(&self, round: u64) -> bool {
+        self.verifier.as_ref().is_some_and(|verifier| verifier.has_ended(round))
+    }
+
+    fn expect_room_for_copy(&self) -> Result<(), StorageError> {
+        set_aside::expect_room(&self.engine.dir, self.space.watermark_bytes)
+    }
+
+    fn set_aside(&self) -> Result<(), StorageError> {
+        set_aside::begin(&self.engine.dir)
+    }
+
+    fn delete_set_aside(&self) -> Result<(), StorageError> {
+        set_aside::delete(&self.engine.dir)
     }
 }
 
@@ -276,8 +310,12 @@ impl Store for RocksStore {
         opening::record_loss(dir, detail).map_err(|error| StorageError::io(dir, "recording a loss", &error))
     }
 
-    fn damaged_file(&self) -> Option<&str> {
-        self.damaged_file.as_deref().filter(|file| damaged_file::may_exist(Path::new(file)))
+    fn integrity(&self) -> &dyn Integrity {
+        self
+    }
+
+    fn read_ahead(&self, family: Family, keys: &[Vec<u8>]) {
+        read_ahead::read_ahead(&self.engine, family, keys);
     }
 
     fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {

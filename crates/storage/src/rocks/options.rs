@@ -1,12 +1,14 @@
 //! The options with which RocksDB is opened.
 
+use std::{thread::available_parallelism, time::Duration};
+
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Options};
 
 use super::errors::{Warnings, logger};
 use crate::Family;
 use crate::limits::{
-    BLOB_ENTRY_BYTES_MIN, BLOB_ROW_BYTES_MIN, BLOCK_CACHE_BYTES_DEFAULT, MEMTABLE_BYTES_DEFAULT, OPEN_FILES_MAX,
-    WAL_BYTES_MAX, WAL_BYTES_MIN,
+    BACKGROUND_JOBS_MAX, BLOB_ENTRY_BYTES_MIN, BLOB_ROW_BYTES_MIN, BLOCK_CACHE_BYTES_DEFAULT, MEMTABLE_BYTES_DEFAULT,
+    OPEN_FILES_MAX, WAL_BYTES_MAX, WAL_BYTES_MIN,
 };
 
 /// The families whose large values go to blob files, where compactions don't rewrite them.
@@ -26,6 +28,8 @@ pub struct StoreOptions {
     pub open_files_max: u32,
     /// Whether to open a directory that has lost acknowledged writes. [`RocksStore::loss`] then says what it lacks.
     pub accepts_loss: bool,
+    /// How often the store verifies all its files. Without this, it never does.
+    pub verify_every: Option<Duration>,
 }
 
 impl StoreOptions {
@@ -42,6 +46,16 @@ impl StoreOptions {
         if self.min_free_bytes == 0 { 0 } else { 2 * self.wal_bytes() }
     }
 
+    /// Returns how many flushes and compactions may run at once: one for every two cores. Each may write as much as the
+    /// write-ahead logs hold before it frees anything, and all of that must fit into the watermark beside those logs.
+    fn background_jobs(&self, cores: usize) -> i32 {
+        let fitting = match self.min_free_bytes {
+            0 => u64::MAX,
+            bytes => (bytes / self.wal_bytes()).saturating_sub(1),
+        };
+        (cores as u64 / 2).min(fitting).clamp(2, BACKGROUND_JOBS_MAX) as i32
+    }
+
     fn memtable_bytes(&self) -> usize {
         self.memtable_bytes.min(self.wal_bytes() as usize)
     }
@@ -55,6 +69,7 @@ impl Default for StoreOptions {
             min_free_bytes: 0,
             open_files_max: OPEN_FILES_MAX,
             accepts_loss: false,
+            verify_every: None,
         }
     }
 }
@@ -82,7 +97,7 @@ pub(super) fn database_options(sizes: &StoreOptions, warnings: &Warnings) -> Opt
     // Without this, the engine would read from every table file at startup.
     options.set_skip_stats_update_on_db_open(true);
     options.set_max_open_files(i32::try_from(sizes.open_files_max).unwrap_or(i32::MAX));
-    options.set_max_background_jobs(2);
+    options.set_max_background_jobs(sizes.background_jobs(available_parallelism().map_or(1, usize::from)));
     // A scan reads each blob file from its start to its end, a value at a time. So it needs the kernel's readahead.
     options.set_advise_random_on_open(false);
     // Table files are written evenly instead of in bursts that a sync of the log would wait for.
@@ -137,4 +152,13 @@ pub(super) fn family_options(family: Family, cache: &Cache, sizes: &StoreOptions
         options.set_min_blob_size(BLOB_ENTRY_BYTES_MIN);
     }
     options
+}
+
+#[test]
+fn background_jobs_grow_with_the_cores_as_far_as_the_watermark_allows() {
+    let jobs = |min_free_bytes| {
+        [1, 4, 8, 16, 128]
+            .map(|cores| StoreOptions { min_free_bytes, ..StoreOptions::default() }.background_jobs(cores))
+    };
+    assert_eq!([0, 1 << 30, 1 << 20].map(jobs), [[2, 2, 4, 8, 16], [2, 2, 4, 7, 7], [2; 5]]);
 }

@@ -4,7 +4,6 @@
 //! family once enough of it was deleted to pay for that, and [empties](super::relocation) blob files. Until then, it
 //! only reads counters.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -13,7 +12,7 @@ use std::time::{Duration, Instant};
 use rocksdb::properties;
 
 use super::{
-    blob_file, damaged_file,
+    blob_file,
     database::Database,
     free_space::FreeSpace,
     options::WITH_BLOBS,
@@ -34,8 +33,7 @@ pub(super) struct Reclaimer(Option<(Sender<()>, JoinHandle<()>)>);
 impl Reclaimer {
     pub(super) fn start(engine: Arc<Database>, space: Arc<FreeSpace>) -> Reclaimer {
         let (open, closes) = channel();
-        let damaged = damaged_file::noted(&engine.dir);
-        let worker = Worker { engine, space, damaged, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
+        let worker = Worker { engine, space, closes, blob_bytes: [u64::MAX; 2], relocations: <_>::default() };
         let thread = thread::Builder::new().name("reclaimer".to_owned()).spawn(move || _ = worker.run());
         Reclaimer(Some((open, thread.expect("a process that has just started can start a thread"))))
     }
@@ -54,8 +52,6 @@ impl Drop for Reclaimer {
 struct Worker {
     engine: Arc<Database>,
     space: Arc<FreeSpace>,
-    /// The file in which an earlier process has met damage.
-    damaged: Option<String>,
     closes: Receiver<()>,
     /// The size of the rows' blob files at the last two looks. Files are deleted a moment after that size changes.
     blob_bytes: [u64; 2],
@@ -64,21 +60,22 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) -> Option<()> {
-        // Reading a damaged file would end the process again after each start. Compactions read no blob files.
-        while self.damaged_file().is_some_and(|file| file.ends_with(".sst")) && !self.space.is_short() {
-            self.rest(ROUND_PAUSE)?;
-        }
         let (mut pause, mut was_short) = (LOOK_EVERY, false);
         loop {
             self.rest(std::mem::replace(&mut pause, LOOK_EVERY))?;
-            let is_short = self.space.is_short();
+            let (is_short, damaged) = (self.space.is_short(), self.engine.damaged_file());
+            // Reading a damaged file would end the process. Compactions read no blob files.
+            if damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref())) && !is_short {
+                was_short = false;
+                continue;
+            }
             for family in [Family::RaftLog, Family::State, Family::Expiry] {
                 // Overwritten rows are not counted, so a disk that fills up gets one compaction in any case.
                 if is_short && !was_short || self.pays_to_compact(family, is_short) {
                     pause = ROUND_PAUSE;
                     self.compact(family)?;
                 }
-                if (self.damaged_file().is_none() || is_short) && self.relocate(family, is_short)? {
+                if (damaged.is_none() || is_short) && self.relocate(family, is_short)? {
                     pause = ROUND_PAUSE;
                     self.compact(family)?;
                 }
@@ -113,15 +110,11 @@ impl Worker {
     }
 
     fn remove_damaged_blob_if_unused(&self) {
-        let number = self.damaged.as_ref().and_then(|file| blob_file::number(Path::new(file)));
+        let number = self.engine.damaged_file().and_then(|file| blob_file::number(&file));
         let mut used = WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family));
         if let Some(number) = number.filter(|number| used.all(|file| file.number != *number)) {
             blob_file::remove_if_unfinished(&self.engine.dir, number);
         }
-    }
-
-    fn damaged_file(&self) -> Option<&str> {
-        self.damaged.as_deref().filter(|file| damaged_file::may_exist(Path::new(file)))
     }
 
     /// Returns whether it has emptied any blob file.

@@ -208,6 +208,13 @@ impl Rows for ShardState {
     fn delete(&mut self, table: Table, key: Bytes) {
         self.unshared.set(table, self.arena.keep(key), None);
     }
+
+    fn read_ahead(&self, keys: &[Bytes]) {
+        let prefix = keys::state_prefix(self.shard(), self.head.generation);
+        self.rows
+            .store()
+            .read_ahead(Family::State, &Vec::from_iter(keys.iter().map(|key| [&prefix[..], key].concat())));
+    }
 }
 
 /// Deletes the rows of every generation but one, in one write set, if there are any.

@@ -46,14 +46,17 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
         // Another process is writing these logs. The engine will report that when it tries to take the lock.
         return Ok(None);
     }
-    let failed = |error| StorageError::io(dir, "checking the write-ahead logs", &error);
+    let failed = |error| match StorageError::is_damage(&error) {
+        true => corrupt(dir, format!("checking the write-ahead logs: {error}")),
+        false => StorageError::io(dir, "checking the write-ahead logs", &error),
+    };
     if !dir.join("CURRENT").exists() {
         return forget(dir).map(|()| None).map_err(failed);
     }
     let name = Manifest::current(dir).map_err(failed)?;
-    let manifest = Manifest::read(dir, &name).map_err(|error| match error.kind() {
-        io::ErrorKind::PermissionDenied => failed(error),
-        _ => corrupt(&dir.join("CURRENT"), format!("it names {name:?}, which can't be read: {error}")),
+    let manifest = Manifest::read(dir, &name).map_err(|error| match StorageError::is_damage(&error) {
+        false => failed(error),
+        true => corrupt(&dir.join("CURRENT"), format!("it names {name:?}, which can't be read: {error}")),
     })?;
     let mark = Mark::read(dir);
     let logs = Log::read_all(dir, &manifest, mark.as_ref()).map_err(failed)?;

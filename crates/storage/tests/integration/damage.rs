@@ -1,12 +1,15 @@
 //! Whatever happens to a file, a store either has all that it has synced, or fails with the file's name.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use onceward_core::format::Format;
-use onceward_storage::{Family, RocksStore, StorageError, Store, StoreOptions, WriteSet, open_stand_in};
+use onceward_storage::{
+    Family, Integrity, RocksStore, StorageError, Store, StoreOptions, WriteSet, open_stand_in, set_aside,
+};
 use tempfile::tempdir;
 
 use crate::engine::{append, count, killed, newest, open};
@@ -183,7 +186,7 @@ fn a_read_that_meets_damage_reports_it_whatever_its_caller_does() {
         let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
         store.report_to(Arc::new(move |error| report.send(error).unwrap()));
         assert_eq!(count_all(store).unwrap_err(), reported.try_recv().unwrap());
-        assert_eq!(open(dir.path()).unwrap().damaged_file(), table.to_str());
+        assert_eq!(open(dir.path()).unwrap().damaged_file().as_deref(), table.to_str());
     }
 }
 
@@ -238,5 +241,102 @@ fn damage_at_either_end_of_a_blob_file_costs_a_recovery_only_the_rows_there() {
         let found = (0..10).filter_map(|key| Some((key, store.get(Family::State, &[key]).ok()??)));
         assert_eq!(found.inspect(|(key, found)| assert!(*found == value(*key))).count(), expected);
         assert!(fs::read(&file).unwrap() == bytes);
+    }
+}
+
+fn until(what: &str, holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < Duration::from_secs(60), "{what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn verifying(dir: &Path, every_s: u64) -> RocksStore {
+    let options = StoreOptions { verify_every: Some(Duration::from_secs(every_s)), ..StoreOptions::default() };
+    RocksStore::open(dir, &options).unwrap()
+}
+
+#[test]
+fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
+    for (extension, offset, every_s) in [("sst", 5, 1), ("blob", 500, 1), ("blob", 500, 604_800)] {
+        let dir = tempdir().unwrap();
+        write_and_close(dir.path());
+        let (store, (report, reported)) = (verifying(dir.path(), every_s), mpsc::channel());
+        store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+        let sound = store.begin_verifying();
+        until("a sound store is verified", || store.has_verified(sound));
+        let file = newest(dir.path(), extension);
+        let byte = fs::read(&file).unwrap()[offset];
+        fs::File::options().write(true).open(&file).unwrap().write_all_at(&[byte ^ 1], offset as u64).unwrap();
+        // No round is due for a week, unless one is asked for.
+        let asked = (every_s > 1).then(|| store.begin_verifying());
+        until("the damage is found", || store.damaged_file().as_deref() == file.to_str());
+        assert!(asked.is_none_or(|round| !store.has_verified(round)) && reported.try_recv().is_err());
+        drop(store);
+        assert_eq!(open(dir.path()).unwrap().damaged_file().as_deref(), file.to_str());
+    }
+}
+
+#[test]
+fn verification_goes_on_after_a_restart() {
+    let dir = tempdir().unwrap();
+    let (store, mut set) = (open(dir.path()).unwrap(), WriteSet::new());
+    store.raise_format(Format::NEWEST).unwrap();
+    (0..4_000_u32).for_each(|index| set.put(Family::State, index.to_be_bytes(), noise(index.into(), 8_000)));
+    store.write(&set).unwrap();
+    store.compact(Family::State);
+    drop(store);
+    let file = newest(dir.path(), "blob");
+    let mut bytes = fs::read(&file).unwrap();
+    let at = bytes.len() - 1_000;
+    bytes[at] ^= 1;
+    let (store, position) = (verifying(dir.path(), 604_800), dir.path().join("VERIFIED"));
+    until("the round begins", || position.exists());
+    drop(store);
+    fs::write(&file, bytes).unwrap();
+    // The round began within this week, so no other one would.
+    let store = verifying(dir.path(), 604_800);
+    until("the damage at the end is found", || store.damaged_file().is_some());
+}
+
+#[test]
+fn wherever_a_crash_interrupts_setting_the_files_aside_all_rows_can_be_recovered_and_the_store_opens_empty() {
+    let original = tempdir().unwrap();
+    write_and_close(original.path());
+    let rows_in = |dir: &Path| {
+        let scratch = tempdir().unwrap();
+        open_stand_in(dir, scratch.path(), &StoreOptions::default()).and_then(|(store, _)| count_all(store))
+    };
+    let names = fs::read_dir(original.path()).unwrap().map(|entry| entry.unwrap().file_name());
+    let names = Vec::from_iter(names.filter(|name| name != "LOCK"));
+    for moved in 0..=names.len() {
+        let dir = tempdir().unwrap();
+        let dir = dir.path();
+        names.iter().for_each(|name| _ = fs::copy(original.path().join(name), dir.join(name)).unwrap());
+        fs::write(dir.join("notes.txt"), "").unwrap();
+        set_aside::begin(dir).unwrap();
+        names[..moved]
+            .iter()
+            .for_each(|name| fs::rename(dir.join(name), dir.join("damaged.moving").join(name)).unwrap());
+        assert_eq!(rows_in(dir), Ok(600), "{moved}");
+        assert_eq!(open(dir).and_then(count_all), Ok(0), "{moved}");
+        assert_eq!(rows_in(&dir.join("damaged-1")), Ok(600), "{moved}");
+        assert_eq!(fs::read_dir(dir.join("damaged-1")).unwrap().count(), names.len(), "{names:?}");
+        open(dir).unwrap().delete_set_aside().unwrap();
+        assert!(!dir.join("damaged-1").exists() && dir.join("notes.txt").exists());
+    }
+}
+
+#[test]
+fn a_stand_in_has_all_rows_whatever_has_become_of_current() {
+    let dir = tempdir().unwrap();
+    write_and_close(dir.path());
+    for text in ["", "\n", "MANIFEST-0", "\0\0\0\0"] {
+        fs::write(dir.path().join("CURRENT"), text).unwrap();
+        let scratch = tempdir().unwrap();
+        let opened = open_stand_in(dir.path(), scratch.path(), &StoreOptions::default());
+        assert_eq!(opened.and_then(|(store, _)| count_all(store)), Ok(600), "{text:?}");
+        assert!(matches!(open(dir.path()), Err(StorageError::Corrupt { .. })), "{text:?}");
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use onceward_core::{cluster::ShardId, format::Format};
-use onceward_storage::{Family, RocksStore, Store, StoreOptions, WriteSet, keys, limits::RECLAIM_BYTES};
+use onceward_storage::{Family, Integrity, RocksStore, Store, StoreOptions, WriteSet, keys, limits::RECLAIM_BYTES};
 use tempfile::tempdir;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 

@@ -1,4 +1,5 @@
-//! Nemeses of membership: a node loses its disk or a part of it, and is replaced while the cluster serves.
+//! Nemeses of membership: a node loses its disk or a part of it, and is replaced while the cluster serves,
+//! by an operator or by itself.
 
 use std::time::Duration;
 
@@ -10,6 +11,10 @@ use super::turn::{Bite, Turn};
 
 /// How long a replacement may take on a busy machine. The state of every shard must be sent.
 const REPLACED_MAX: Duration = Duration::from_secs(60);
+/// The time for healing after the last kill. A node that keeps exiting needs several starts.
+const HEALED_MAX: Duration = Duration::from_secs(90);
+/// How many processes are killed while a node heals.
+const KILLS: usize = 3;
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
 pub async fn replace_node(turn: &mut Turn) -> Bite {
@@ -39,6 +44,9 @@ async fn replace(turn: &mut Turn, damage: Option<Damage>) -> Bite {
     if !sound {
         return Turn::bite(format!("node {node}: not replaced, because the others did not serve"), []);
     }
+    if turn.arena.is_self_healing() {
+        return heal(turn, node, damage).await;
+    }
     let led = match damage {
         Some(damage) => {
             expect_refusal(turn, node, damage).await;
@@ -60,7 +68,44 @@ async fn replace(turn: &mut Turn, damage: Option<Damage>) -> Bite {
     Turn::bite(format!("node {node}"), [("nodes_replaced", u64::from(asked && ready))])
 }
 
-async fn expect_refusal(turn: &Turn, node: u16, damage: Damage) {
+/// Only starts the node again whenever it exits. Meanwhile, any node may be killed.
+async fn heal(turn: &mut Turn, node: u16, damage: Option<Damage>) -> Bite {
+    let arena = turn.arena.clone();
+    if let Some(damage) = damage {
+        stop_for(turn, node, damage).await;
+        arena.damage(node, damage).await;
+    } else {
+        arena.kill(&[node]).await;
+        arena.wipe(node).await;
+    }
+    let supervise = async || {
+        arena.supervise(node).await;
+        while !arena.is_ready(node).await {
+            sleep(ASK_EVERY).await;
+            arena.supervise(node).await;
+        }
+    };
+    for _ in 0..KILLS {
+        // If the node has healed by then, the kill tests what it has become.
+        let _ = timeout(turn.draw_ms(300, 5_000), supervise()).await;
+        let killed = turn.draw_node();
+        arena.kill(&[killed]).await;
+        sleep(turn.draw_ms(0, 2_000)).await;
+        if killed != node {
+            arena.start_node(killed).await;
+        }
+    }
+    let is_healed = timeout(HEALED_MAX, supervise()).await.is_ok();
+    if !is_healed {
+        arena.give_up(format!("after {damage:?}, node {node} did not heal itself within {HEALED_MAX:?}"));
+    }
+    arena.start_node(node).await;
+    turn.undone().await;
+    Turn::bite(format!("node {node}"), [("nodes_healed", u64::from(is_healed))])
+}
+
+/// Stops the node, with the files that the damage is meant for.
+async fn stop_for(turn: &Turn, node: u16, damage: Damage) {
     if damage == Damage::TableBitsFlipped {
         // A start makes table files from the logs.
         turn.arena.terminate(node).await;
@@ -68,6 +113,10 @@ async fn expect_refusal(turn: &Turn, node: u16, damage: Damage) {
         turn.arena.wait_ready(node).await;
     }
     turn.arena.terminate(node).await;
+}
+
+async fn expect_refusal(turn: &Turn, node: u16, damage: Damage) {
+    stop_for(turn, node, damage).await;
     if !turn.arena.refuses(node, damage).await {
         turn.arena.note_wrong(format!("after {damage:?}, node {node} did not exit with the file's name and a way out"));
     }

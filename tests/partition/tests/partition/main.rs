@@ -81,6 +81,7 @@ fn combined() -> Options {
         out: out().join("combined"),
         fault: None,
         old: None,
+        self_healing: false,
     }
 }
 

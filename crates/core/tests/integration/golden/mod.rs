@@ -9,6 +9,7 @@ mod billing;
 mod edits;
 mod endpoint_options;
 mod formats;
+mod healing;
 mod histories;
 mod inboxes;
 mod ledger;
@@ -164,7 +165,7 @@ fn replies() -> Vec<Reply> {
         Refusal::CostExceedsBurst { policy: policy_name.clone(), key: key.clone(), cost: 9, burst: 5 },
         Refusal::RequestIdReused { policy: policy_name.clone(), key, admitted_cost: 2 },
     ];
-    let record = |replace| NodeRecord { entry: entry(), replace };
+    let record = |replace| NodeRecord::new(entry(), replace);
     let mut replies = vec![Reply::Check(CheckReply::Decided(decision.clone()))];
     replies.extend(refusals.clone().map(|refusal| Reply::Check(CheckReply::Refused(refusal))));
     replies.extend([
@@ -327,7 +328,7 @@ fn queries_and_their_answers() {
         Answer::Policies { policies: vec![policy()], more: true },
         Answer::PolicyChanges { from: 5, to: 7, changes: vec![change], head: 9 },
         Answer::SyncedRevision(7),
-        Answer::Nodes(vec![NodeRecord { entry: entry(), replace: ReplaceState::No }]),
+        Answer::Nodes(vec![NodeRecord::new(entry(), ReplaceState::No)]),
         Answer::Clock { clock: ShardTime(3), next_due: None },
         Answer::Misrouted,
     ];

@@ -146,6 +146,7 @@ fn system_command() -> impl Strategy<Value = SystemCommand> {
         number().prop_map(|through| SystemCommand::ForgetDeletedPolicies { through }),
         manifest.prop_map(|manifest| SystemCommand::RecordManifest { manifest }),
         (0_u16..3).prop_map(|node| SystemCommand::BeginReplace { node: NodeId(node) }),
+        (entry(), entry()).prop_map(|(old, new)| crate::system::permit(old.id.0, old.incarnation, new.incarnation)),
         entry().prop_map(|entry| SystemCommand::AdmitReplacement { entry }),
         (0_u16..3, any::<u32>()).prop_map(|(node, generation)| SystemCommand::FinishReplace {
             node: NodeId(node),

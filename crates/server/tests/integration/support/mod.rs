@@ -476,6 +476,7 @@ impl ClusterCalls for Fake {
                 build: Some(Build { version: [0, 1, 0], max_format: Format::TWO }),
                 not_ready: None,
                 slow_disk: None,
+                damaged_file: None,
                 id: NodeId(1),
                 http_address: "127.0.0.1:4001".to_owned(),
                 peer_address: "127.0.0.1:4101".to_owned(),
@@ -495,7 +496,7 @@ impl ClusterCalls for Fake {
         }))
     }
 
-    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, Result<NodeReply, String>> {
         self.call(format!("replace {node}"), deadline, |script| {
             script.policies.clone()?;
             let entry = NodeEntry {
@@ -505,8 +506,14 @@ impl ClusterCalls for Fake {
                 http_address: String::new(),
                 peer_address: String::new(),
             };
-            let record = NodeRecord { entry, replace: ReplaceState::Awaited };
-            Ok(if script.exists { NodeReply::Recorded(record) } else { NodeReply::NotFound })
+            let record = NodeRecord::new(entry, ReplaceState::Awaited);
+            Ok(Ok(if script.exists { NodeReply::Recorded(record) } else { NodeReply::NotFound }))
+        })
+    }
+
+    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+        self.call(format!("cancel the replacement of {node}"), deadline, |script| {
+            script.policies.clone().map(|_| NodeReply::NotFound)
         })
     }
 

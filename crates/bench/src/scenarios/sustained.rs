@@ -1,0 +1,46 @@
+//! The scenario of idempotency keys that come at full speed for much longer than they live.
+
+use std::time::Instant;
+
+use anyhow::Context;
+
+use super::{growth::sizes, report};
+use crate::{
+    generator::Load,
+    idempotency::{ACCOUNTS, Pattern, Run, counter},
+    measuring::wait,
+    options::Options,
+    systems::onceward::{Target, Variant},
+};
+
+const LIFETIMES: u32 = 10;
+
+pub async fn sustained(options: &Options, connections: usize) -> anyhow::Result<()> {
+    // One account has one shard, which then has all the load.
+    for accounts in [1, ACCOUNTS] {
+        let target = Target::reach(options, Variant::Usual).await?;
+        let cluster = target.own().context("it needs a cluster of its own, without --url")?;
+        report::heading(
+            "sustained",
+            &format!("keys of {accounts} accounts that live {} s; the most of any node", options.seconds),
+        );
+        println!("| lifetimes | keys/s | expiry is late by s | peak MiB of memory | MB on disk |");
+        println!("|---|---|---|---|---|");
+        let (run, keys) = (Run { accounts, ..Run::new(options) }, counter());
+        let pattern = Pattern::Expiring { ttl_ms: options.seconds * 1_000 };
+        let load = Load::start(&target.addresses, (0..connections).map(|_| pattern.requests(run, keys.clone())));
+        load.connected().await;
+        load.begin_measuring();
+        for lifetime in 1..=LIFETIMES {
+            let (before, began, mut late_s) = (keys.get(), Instant::now(), 0.0_f64);
+            load.during(wait(options.length())).await;
+            let rate = f64::from(keys.get() - before) / began.elapsed().as_secs_f64();
+            for api in &target.apis {
+                late_s = late_s.max(load.during(api.metric("onceward_expiry_late_seconds")).await);
+            }
+            println!("| {lifetime} | {rate:.0} | {late_s:.1} | {} |", sizes(cluster));
+        }
+        report::line("all keys", load.stop().await.summary());
+    }
+    Ok(())
+}

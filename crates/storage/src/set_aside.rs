@@ -1,0 +1,100 @@
+//! Moves the files of a damaged store into a subdirectory, so that its node starts empty and `recover` can still read
+//! them.
+//!
+//! [`begin`] creates the directory `damaged.moving`. Whoever opens the store next moves the files into it, and renames
+//! it to `damaged-N`. A crash at any point leaves `damaged.moving`, so the next start goes on. No store is ever opened
+//! with a part of its files.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{FlockOperation, fcntl_lock};
+
+use crate::{StorageError, reserve::free_bytes};
+
+pub(crate) const MOVING: &str = "damaged.moving";
+const MOVED_PREFIX: &str = "damaged-";
+/// The files of a store that have no number in their name. `LOCK` and the reserve stay where they are.
+const NAMED_FILES: [&str; 9] =
+    ["CURRENT", "IDENTITY", "VERSION", "SYNCED", "LOST_WRITES", "DAMAGED", "DELETED", "BLOB_SIZES", "VERIFIED"];
+
+/// Decides that the store in `dir` is set aside. It may be open.
+pub fn begin(dir: &Path) -> Result<(), StorageError> {
+    fs::create_dir_all(dir.join(MOVING)).and_then(|()| sync(dir)).map_err(|error| failed(dir, &error))
+}
+
+/// Fails unless the disk can hold the store in `dir` a second time. A node takes a snapshot only while twice its
+/// watermark stays free.
+pub fn expect_room(dir: &Path, min_free_bytes: u64) -> Result<(), StorageError> {
+    let files = store_files(dir).map_err(|error| failed(dir, &error))?;
+    let bytes: u64 = files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
+    let (free_bytes, wanted_bytes) = (free_bytes(dir)?, bytes.saturating_add(min_free_bytes.saturating_mul(2)));
+    if free_bytes >= wanted_bytes {
+        return Ok(());
+    }
+    let detail =
+        format!("no room for a second copy of the data: {free_bytes} bytes are free, and it takes {wanted_bytes}");
+    Err(StorageError::Failed { place: dir.display().to_string(), detail })
+}
+
+/// Returns the subdirectories with stores that were set aside.
+pub fn directories(dir: &Path) -> Vec<PathBuf> {
+    let is_moved = |name: &str| name.strip_prefix(MOVED_PREFIX).is_some_and(is_number);
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_str().is_some_and(is_moved)).map(|entry| entry.path()).collect()
+}
+
+pub(crate) fn delete(dir: &Path) -> Result<(), StorageError> {
+    let delete =
+        |moved: &PathBuf| fs::remove_dir_all(moved).map_err(|error| StorageError::io(moved, "deleting", &error));
+    directories(dir).iter().try_for_each(delete)
+}
+
+/// Moves the files if [`begin`] has asked for that.
+pub(crate) fn finish(dir: &Path) -> Result<(), StorageError> {
+    let moving = dir.join(MOVING);
+    if !moving.exists() {
+        return Ok(());
+    }
+    let lock = File::options().write(true).open(dir.join("LOCK"));
+    if lock.as_ref().is_ok_and(|lock| fcntl_lock(lock, FlockOperation::NonBlockingLockExclusive).is_err()) {
+        return Err(StorageError::Locked { dir: dir.to_owned() });
+    }
+    let mut names = (1_u32..).map(|number| dir.join(format!("{MOVED_PREFIX}{number}")));
+    let moved = names.find(|name| !name.exists()).expect("a directory has fewer entries");
+    let move_all = || {
+        store_files(dir)?.iter().try_for_each(|file| fs::rename(file.path(), moving.join(file.file_name())))?;
+        sync(&moving).and_then(|()| sync(dir))?;
+        fs::rename(&moving, &moved).and_then(|()| sync(dir))
+    };
+    move_all().map_err(|error| failed(dir, &error))?;
+    tracing::warn!(dir = %moved.display(), "the damaged files are set aside until the node is whole again");
+    Ok(())
+}
+
+/// A data directory may also have files of other programs.
+fn store_files(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
+    let is_ours = |name: &str| match (name.split_once('.'), name.split_once('-')) {
+        (_, Some(("MANIFEST" | "OPTIONS", _))) => true,
+        (Some((number, "sst" | "blob" | "log" | "dbtmp")), _) => is_number(number),
+        _ => NAMED_FILES.contains(&name),
+    };
+    let mut entries = fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+    entries.retain(|entry| entry.file_name().to_str().is_some_and(is_ours));
+    Ok(entries)
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse::<u64>().is_ok()
+}
+
+fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+fn failed(dir: &Path, error: &io::Error) -> StorageError {
+    StorageError::io(dir, "setting the damaged files aside", error)
+}

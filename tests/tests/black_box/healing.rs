@@ -1,0 +1,213 @@
+//! A damaged node is noticed and leads no shard. With `cluster.self_healing`, a node that is damaged or has lost its disk
+//! comes back without a person, unless that could cost the last good copy.
+
+use std::{collections::BTreeSet, ffi::OsString, fs};
+
+use onceward_tests::{
+    cluster::{Builder, Cluster},
+    damage::Damage,
+};
+
+use crate::{
+    WAIT_MAX, command,
+    damage::{assert_paid, damage_rows, pay},
+    until,
+};
+
+fn healing() -> Builder {
+    Cluster::builder().set("cluster.self_healing", true)
+}
+
+/// Returns a stopped cluster that has the keys up to 40 in table files, and their responses in blob files. A new replica
+/// needs a snapshot.
+async fn stopped(builder: Builder) -> Cluster {
+    let builder = builder.data_shards(2).set("raft.snapshot_entries", 100).set("raft.snapshot_bytes", 16 << 10);
+    let mut cluster = builder.start().await;
+    pay(&cluster.api(1), 0..40).await;
+    cluster.assert_equal_state().await;
+    cluster.stop_all().await;
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    cluster.stop_all().await;
+    cluster
+}
+
+/// Damages a response on a stopped node, which will look for that at once. Returns the file.
+fn rot(cluster: &mut Cluster, node: u16) -> String {
+    cluster.set(node, "storage.verify_every_s", 1);
+    damage_rows(cluster.node(node), 50)
+}
+
+/// Waits until the status that a node prints has this text, and returns the exit status with all of it.
+async fn told(cluster: &Cluster, node: u16, text: &str) -> (i32, String) {
+    let mut status = (0, String::new());
+    until(text, WAIT_MAX, async || {
+        status = command(cluster, node, &["status"]);
+        status.1.contains(text)
+    })
+    .await;
+    status
+}
+
+fn names(cluster: &mut Cluster, node: u16) -> BTreeSet<OsString> {
+    fs::read_dir(&cluster.node(node).data_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect()
+}
+
+fn has_moved_files(cluster: &mut Cluster, node: u16) -> bool {
+    names(cluster, node).iter().any(|name| name.to_string_lossy().starts_with("damaged"))
+}
+
+/// Starts the node whenever it has exited, as a supervisor does, until it is whole. Another node is then killed, so that
+/// every majority needs this one.
+async fn assert_heals(cluster: &mut Cluster, node: u16) {
+    let (other, healed) = (node % 3 + 1, format!("Node {node} had to heal itself"));
+    until(&healed, WAIT_MAX, async || {
+        if !cluster.node(node).is_running() {
+            cluster.start(node);
+        }
+        let (status, said) = command(cluster, other, &["status"]);
+        status == 0 && said.contains(&healed) && !said.contains("being replaced") && !has_moved_files(cluster, node)
+    })
+    .await;
+    assert!(cluster.api(other).metric("onceward_nodes_healed").await >= 1.0);
+    cluster.assert_equal_state().await;
+    cluster.kill(other);
+    assert_paid(&cluster.api(node), 0..40).await;
+    cluster.start(other);
+    cluster.wait_all_ready().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_node_says_so_and_lets_the_sound_one_refill_a_third() {
+    let mut cluster = stopped(Cluster::builder()).await;
+    let file = rot(&mut cluster, 1);
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    let (status, said) = told(&cluster, 2, &file).await;
+    assert!(status == 1 && said.starts_with("3 of 3 nodes are up"), "{said}");
+    assert!(cluster.api(1).is_ready().await);
+    assert_eq!(
+        [cluster.api(1).metric("onceward_disk_damaged").await, cluster.api(2).metric("onceward_disk_damaged").await],
+        [1.0, 0.0]
+    );
+
+    // The damaged node alone has the newest log.
+    cluster.kill(2);
+    pay(&cluster.api(3), 40..44).await;
+    cluster.kill(3);
+    cluster.node(3).wipe();
+    cluster.start(2);
+    until("node 3 may come back", WAIT_MAX, async || command(&cluster, 2, &["replace", "3"]).0 == 0).await;
+    cluster.start(3);
+    cluster.wait_ready(3).await;
+    until("node 1 leads nothing", WAIT_MAX, async || cluster.api(1).metric("onceward_shards_led").await == 0.0).await;
+    assert_paid(&cluster.api(3), 0..44).await;
+    assert!(cluster.node(1).is_running() && !has_moved_files(&mut cluster, 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replacement_must_leave_a_majority_and_can_be_cancelled_until_the_new_node_has_come() {
+    let mut cluster = Cluster::builder().data_shards(2).start().await;
+    pay(&cluster.api(1), 0..4).await;
+    cluster.kill(3);
+    let (status, said) = command(&cluster, 1, &["replace", "2"]);
+    assert!(status != 0 && said.contains("no majority without node 2; node 3 is down"), "{said}");
+    cluster.start(3);
+    cluster.wait_all_ready().await;
+
+    until("the wrong node is named", WAIT_MAX, async || command(&cluster, 1, &["replace", "2"]).0 == 0).await;
+    told(&cluster, 3, "The replacement of node 2 is pending").await;
+    assert_ne!(command(&cluster, 3, &["replace", "1"]).0, 0);
+    for _ in 0..2 {
+        let (status, said) = command(&cluster, 3, &["replace", "2", "--cancel"]);
+        assert!(status == 0 && said.contains("in_service"), "{said}");
+    }
+    cluster.kill(2);
+    cluster.node(2).wipe();
+    let logged = cluster.node(2).log().len();
+    cluster.start(2);
+    cluster.node(2).wait_log(logged, "onceward replace 2", WAIT_MAX).await;
+    until("node 2 may come back", WAIT_MAX, async || command(&cluster, 1, &["replace", "2"]).0 == 0).await;
+    cluster.wait_ready(2).await;
+    assert_paid(&cluster.api(2), 0..4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_heals_itself_once_a_day() {
+    let mut cluster = stopped(healing()).await;
+    cluster.node(1).wipe();
+    // The chart does this before each start of the first node.
+    cluster.node(1).init();
+    cluster.start_all();
+    assert_heals(&mut cluster, 1).await;
+    let (_, audited) = command(&cluster, 2, &["audit"]);
+    assert_eq!(audited.matches("HEAL").count(), 1, "{audited}");
+
+    cluster.kill(1);
+    cluster.node(1).wipe();
+    cluster.start(1);
+    told(&cluster, 2, "Node 1 can't heal itself yet: it has just done so").await;
+    assert_eq!(command(&cluster, 2, &["replace", "1"]).0, 0);
+    cluster.wait_ready(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
+    let mut cluster = stopped(healing()).await;
+    rot(&mut cluster, 2);
+    cluster.start_all();
+    let process = cluster.node(2).pid();
+    assert_heals(&mut cluster, 2).await;
+    assert_eq!(cluster.node(2).pid(), process, "it needs no supervisor");
+    // The first one doesn't open, and the second one exits at each start.
+    for (node, damage) in [(1, Damage::LogPageZeroed), (3, Damage::TableBitsFlipped)] {
+        pay(&cluster.api(2), 100 * u32::from(node)..100 * u32::from(node) + 10).await;
+        cluster.assert_equal_state().await;
+        cluster.node(node).stop().await;
+        damage.inflict(&cluster.node(node).data_dir);
+        cluster.node(node).init();
+        assert_heals(&mut cluster, node).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
+    let mut cluster = stopped(healing()).await;
+    // Node 2 has had its weekly round, so it finds its damage only because it is asked to look.
+    cluster.start_all();
+    let position = cluster.node(2).data_dir.join("VERIFIED");
+    until("node 2 has begun its round", WAIT_MAX, async || position.exists()).await;
+    cluster.wait_all_ready().await;
+    cluster.stop_all().await;
+    let files = [rot(&mut cluster, 1), damage_rows(cluster.node(2), 50)];
+    cluster.start_all();
+    for node in [1, 2] {
+        told(&cluster, 3, &format!("Node {node} can't heal itself yet: too many of the other nodes are damaged")).await;
+    }
+    pay(&cluster.api(3), 40..50).await;
+    assert!(files.iter().all(|file| fs::exists(file).unwrap()));
+
+    // Nor does one that can't run any more.
+    cluster.node(1).stop().await;
+    Damage::LogsDeleted.inflict(&cluster.node(1).data_dir);
+    let before = names(&mut cluster, 1);
+    cluster.start(1);
+    told(&cluster, 3, "Node 2 can't heal itself yet: shards 0, 1, 2 have no majority").await;
+    told(&cluster, 3, "Node 1 can't heal itself yet: too many of the other nodes are damaged").await;
+    assert!(names(&mut cluster, 1) == before && !has_moved_files(&mut cluster, 2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_node_waits_for_the_upgrade_and_for_room() {
+    let mut cluster = stopped(healing().set("node.max_format", 6)).await;
+    rot(&mut cluster, 2);
+    // Twice this is more than the disk has, and once is less.
+    let disk = rustix::fs::statvfs(cluster.dir()).unwrap();
+    cluster.set(2, "storage.min_free_bytes", (disk.f_bavail * disk.f_frsize / 4 * 3) as i64);
+    cluster.ids().for_each(|node| cluster.set(node, "node.max_format", 7));
+    cluster.start_all();
+    told(&cluster, 1, "Node 2 can't heal itself yet: that needs `onceward upgrade finish`").await;
+    until("the upgrade ends", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
+    told(&cluster, 1, "no room for a second copy").await;
+    assert!(cluster.node(2).is_running() && !has_moved_files(&mut cluster, 2));
+}
