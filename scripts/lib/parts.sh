@@ -15,6 +15,7 @@ NEEDS_RELEASE='binary(black_box) & (
 SLOW='test(/^(clients::(scenarios|packages::the_client_for|receipts::every)|docs::the_(examples|first|other)|openapi)/)
   | test(/^(console::(a_person_(finds|creates)|only|overrides|the_audit)|languages::(a_gate|generated))/)
   | test(/^(damage::(a_damaged_table|a_wrong_bit|recover_takes)|gate_clients::the_(export|official_sdks_of_providers))/)
+  | test(/^healing::a_node_heals_itself_whether/)
   | test(/model::|configuration::outages|a_month_is_closed|with_the_app_down|the_space_of_expired|needs_only_the_keyboard/)
   | test(/a_job_sends_all|all_nodes_ten_times|a_restore_keeps_to_a_pace|a_node_that_is_given_more/)'
 

@@ -28,10 +28,6 @@ impl Campaigns {
         self.stands_back.store(stands_back, Ordering::Relaxed);
     }
 
-    pub(crate) fn stands_back(&self) -> bool {
-        self.stands_back.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn resign(&self, term: u64) {
         *self.resigned() = Some((term, Instant::now()));
     }
@@ -44,7 +40,7 @@ impl Campaigns {
     pub(crate) fn delay(&self, term: u64, timing: &Timing) -> Duration {
         let resigned = self.resigned().filter(|(resigned, _)| resigned + 1 == term);
         let rest = resigned.map(|(_, at)| (RESIGNED_TIMEOUTS * timing.election_max).saturating_sub(at.elapsed()));
-        rest.max(self.stands_back().then_some(timing.election_max)).unwrap_or_default()
+        rest.max(self.stands_back.load(Ordering::Relaxed).then_some(timing.election_max)).unwrap_or_default()
     }
 
     fn resigned(&self) -> MutexGuard<'_, Option<(u64, Instant)>> {

@@ -309,11 +309,6 @@ impl RaftNetworkV2<Types> for Member {
         let SnapshotRows::In(state) = snapshot.snapshot else {
             return Err(StreamingError::Unreachable(Unreachable::from_string("the rows are not in a state yet")));
         };
-        // A snapshot reads every row, and damage ends the process. A voter may need one before it can take over.
-        let is_voter = snapshot.meta.last_membership.voter_ids().any(|voter| member(voter) == self.target);
-        if !is_voter && self.network.campaigns.stands_back() && state.is_damaged() {
-            return Err(StreamingError::Unreachable(Unreachable::from_string("a sound replica is about to lead")));
-        }
         self.network.lagging.sent(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         // A voter that lags may be needed for the majority, and so may a replacement.
         let votes = snapshot.meta.last_membership.voter_ids().any(|voter| member(voter).node == self.target.node);

@@ -202,10 +202,6 @@ impl ReplicaState {
         self.applied_index.subscribe()
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.rows.store().integrity().damaged_file().is_some()
-    }
-
     pub(crate) fn room(&self) -> &Room {
         &self.room
     }

@@ -44,9 +44,9 @@ section! {
 pub(crate) const BUFFERED_BYTES: RangeInclusive<u64> = BODY_BYTES_MAX as u64..=1 << 40;
 
 impl GateSettings {
-    /// Returns `max_buffered_bytes`, or by default what `max_open_calls` reserve.
+    /// Returns `max_buffered_bytes`, or by default so much that the half that one account gets admits `max_open_calls`.
     pub fn buffered_bytes(&self) -> u64 {
-        self.max_buffered_bytes.unwrap_or(u64::from(self.max_open_calls) * BUFFERED_BYTES.start())
+        self.max_buffered_bytes.unwrap_or(2 * u64::from(self.max_open_calls) * BUFFERED_BYTES.start())
     }
 }
 

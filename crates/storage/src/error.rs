@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{io, sync::Arc};
 
-/// Every error except [`StorageError::Snapshot`] and [`StorageError::NoRoom`] is fatal to the process. This crate never
-/// retries or skips a failed operation.
+/// Every error except [`StorageError::Snapshot`] and [`StorageError::NoRoom`] is fatal to the process, unless it is
+/// damage that only a copy or a verification has met. This crate never retries or skips a failed operation.
 ///
 /// The type is `Clone` because a failed write is reported to every caller whose data was in it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

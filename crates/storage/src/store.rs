@@ -174,7 +174,8 @@ pub trait StoreView: Send {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError>;
 
-    /// Visits the rows of `from..to` in key order, until the first error of `visit`, which is returned.
+    /// Visits the rows of `from..to` in key order, until the first error of `visit`, which is returned. This is for
+    /// copies of a whole shard. Damage fails it and marks the store, but is not fatal.
     fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut Visitor<'_>) -> Result<(), StorageError>;
 }
 

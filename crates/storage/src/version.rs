@@ -22,8 +22,8 @@ const ROCKSDB: &str = "CURRENT";
 
 /// Returns the format of a directory. A new one gets format 2, because its node may join a cluster of that format.
 pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
-    let text = match fs::read_to_string(dir.join(FILE)) {
-        Ok(text) => text,
+    let text = match fs::read(dir.join(FILE)) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound && dir.join(ROCKSDB).exists() => return Ok(Format::ONE),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return write(dir, Format::TWO).map(|()| Format::TWO),
         Err(error) => return Err(StorageError::io(dir, "reading the version", &error)),
@@ -32,6 +32,11 @@ pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
         FORMAT_2 => Some(Format::TWO),
         text => text.rsplit_once(", format ").and_then(|(_, number)| number.parse().ok()).map(Format),
     };
+    // Every release writes either a format or only its version.
+    if format.is_none() && !text.trim().split('.').all(|part| part.parse::<u16>().is_ok()) {
+        let detail = format!("it is marked \"{}\", which no version writes", text.trim().escape_debug());
+        return Err(StorageError::Corrupt { place: dir.join(FILE).display().to_string(), detail });
+    }
     let other =
         || StorageError::OtherVersion { dir: dir.to_owned(), found: text.trim().escape_debug().to_string(), own: OWN };
     format.filter(|format| (Format::TWO..=Format::NEWEST).contains(format)).ok_or_else(other)
@@ -71,6 +76,12 @@ mod tests {
             fs::write(&file, text).unwrap();
             let refused = open(dir).unwrap_err().to_string();
             assert!(refused.contains(&format!("is marked \"{text}\"")), "{refused}");
+        }
+        for (text, is_damage) in
+            [("0.5.0, fnrmat 7", true), ("\0\0", true), ("0.7.0, format 99", false), ("0.0.9", false)]
+        {
+            fs::write(&file, text).unwrap();
+            assert_eq!(matches!(open(dir), Err(StorageError::Corrupt { .. })), is_damage, "{text}");
         }
         fs::remove_file(&file).unwrap();
         assert_eq!(open(dir).unwrap(), Format::ONE);

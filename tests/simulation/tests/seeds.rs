@@ -47,6 +47,14 @@ fn some_seeds_are_clean() {
 }
 
 #[test]
+fn in_each_seed_a_node_heals_itself_while_others_fail() {
+    let (out, seeds) = (tempfile::tempdir().expect("a directory can be made"), if is_long() { "200" } else { "16" });
+    let output = simulate(&["--self-healing", "--no-liveness", "--seeds", seeds], out.path(), None);
+    let text = text(&output);
+    assert!(output.status.success() && text.contains(" damaged-disk ") && text.contains(" lost-disk "), "{text}");
+}
+
+#[test]
 fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     let out = tempfile::tempdir().expect("a directory can be made");
     let output = simulate(&["--seeds", if is_long() { "200" } else { "40" }], out.path(), None);

@@ -32,6 +32,21 @@ async fn stopped(builder: Builder) -> Cluster {
     cluster
 }
 
+/// The same, but no node will verify its files by itself for a week.
+async fn stopped_after_verifying(builder: Builder) -> Cluster {
+    let mut cluster = stopped(builder).await;
+    cluster.start_all();
+    for node in cluster.ids() {
+        let position = cluster.node(node).data_dir.join("VERIFIED");
+        // The position is MessagePack's nil, before a checksum.
+        let has_ended = async || fs::read(&position).is_ok_and(|bytes| bytes.iter().rev().nth(4) == Some(&0xc0));
+        until("the weekly round has ended", WAIT_MAX, has_ended).await;
+    }
+    cluster.wait_all_ready().await;
+    cluster.stop_all().await;
+    cluster
+}
+
 /// Damages a response on a stopped node, which will look for that at once. Returns the file.
 fn rot(cluster: &mut Cluster, node: u16) -> String {
     cluster.set(node, "storage.verify_every_s", 1);
@@ -106,6 +121,19 @@ async fn a_damaged_node_says_so_and_lets_the_sound_one_refill_a_third() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_find_their_damage_only_while_they_refill_a_third_go_on_serving() {
+    let mut cluster = stopped_after_verifying(healing()).await;
+    let files = [1, 2].map(|node| damage_rows(cluster.node(node), 50));
+    cluster.node(3).wipe();
+    cluster.start_all();
+    for file in files {
+        told(&cluster, 1, &file).await;
+    }
+    pay(&cluster.api(1), 40..60).await;
+    assert!([1, 2].into_iter().all(|node| cluster.node(node).is_running()));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_must_leave_a_majority_and_can_be_cancelled_until_the_new_node_has_come() {
     let mut cluster = Cluster::builder().data_shards(2).start().await;
     pay(&cluster.api(1), 0..4).await;
@@ -159,6 +187,8 @@ async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
     let process = cluster.node(2).pid();
     assert_heals(&mut cluster, 2).await;
     assert_eq!(cluster.node(2).pid(), process, "it needs no supervisor");
+    let (_, audited) = command(&cluster, 2, &["audit"]);
+    assert!(audited.matches("HEAL").count() == 1 && audited.contains("damage in"), "{audited}");
     // The first one doesn't open, and the second one exits at each start.
     for (node, damage) in [(1, Damage::LogPageZeroed), (3, Damage::TableBitsFlipped)] {
         pay(&cluster.api(2), 100 * u32::from(node)..100 * u32::from(node) + 10).await;
@@ -172,18 +202,15 @@ async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
-    let mut cluster = stopped(healing()).await;
-    // Node 2 has had its weekly round, so it finds its damage only because it is asked to look.
-    cluster.start_all();
-    let position = cluster.node(2).data_dir.join("VERIFIED");
-    until("node 2 has begun its round", WAIT_MAX, async || position.exists()).await;
-    cluster.wait_all_ready().await;
-    cluster.stop_all().await;
+    let mut cluster = stopped_after_verifying(healing()).await;
+    // Node 2 finds its damage only because it is asked to look.
     let files = [rot(&mut cluster, 1), damage_rows(cluster.node(2), 50)];
     cluster.start_all();
     for node in [1, 2] {
         told(&cluster, 3, &format!("Node {node} can't heal itself yet: too many of the other nodes are damaged")).await;
     }
+    let (status, said) = command(&cluster, 3, &["replace", "3"]);
+    assert!(status != 0 && said.contains("are damaged or down"), "{said}");
     pay(&cluster.api(3), 40..50).await;
     assert!(files.iter().all(|file| fs::exists(file).unwrap()));
 
@@ -210,4 +237,11 @@ async fn a_damaged_node_waits_for_the_upgrade_and_for_room() {
     until("the upgrade ends", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
     told(&cluster, 1, "no room for a second copy").await;
     assert!(cluster.node(2).is_running() && !has_moved_files(&mut cluster, 2));
+
+    cluster.node(2).stop().await;
+    until("node 2 is not told of", WAIT_MAX, async || !command(&cluster, 1, &["status"]).1.contains("no room")).await;
+    Damage::LogsDeleted.inflict(&cluster.node(2).data_dir);
+    cluster.start(2);
+    told(&cluster, 1, "no room for a second copy").await;
+    assert!(!has_moved_files(&mut cluster, 2));
 }

@@ -126,6 +126,16 @@ impl Layout {
         self.shard_ids().filter(|shard| needs(*shard, Role::Leaving) || needs(*shard, Role::Joining)).collect()
     }
 
+    /// Returns the shards in which `node` votes, and none of the `others` does.
+    pub fn shards_only_on(&self, node: NodeId, others: &BTreeSet<NodeId>) -> Vec<ShardId> {
+        let votes = |shard: ShardId, node: NodeId| {
+            self.shard(shard).on(node).is_some_and(|it| matches!(it.role, Role::Voter | Role::Leaving))
+        };
+        self.shard_ids()
+            .filter(|shard| votes(*shard, node) && !others.iter().any(|other| votes(*shard, *other)))
+            .collect()
+    }
+
     /// Returns the zones without which a shard would have no majority, each with those shards.
     pub fn vital_zones(&self) -> BTreeMap<&str, Vec<ShardId>> {
         let mut vital = BTreeMap::<_, Vec<_>>::new();

@@ -65,7 +65,7 @@ impl NoPermit {
     }
 }
 
-/// Grants a permit in the place of the node's earlier one, and audits that. The sender has made sure that the other
+/// Grants a permit in the place of the node's earlier one, and audits the first one of a healing. The sender has made sure that the other
 /// nodes can do without this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantPermit {
@@ -89,11 +89,11 @@ impl GrantPermit {
         if found.entry.incarnation != self.former || NoPermit::of(&found, &members, self.every_us, now).is_some() {
             return Ok(NodeReply::NotAwaited(found));
         }
-        if found.healing.permit.is_some_and(|permit| permit.allows(self.incarnation, now)) {
-            return Ok(NodeReply::Recorded(found));
+        // The empty directory that follows a damaged one belongs to the same healing.
+        if found.healing.permit.is_none() {
+            AuditCommand { section: Section::Cluster, event: self.event.clone(), replaces: None, is_resent: false }
+                .apply(rows)?;
         }
-        AuditCommand { section: Section::Cluster, event: self.event.clone(), replaces: None, is_resent: false }
-            .apply(rows)?;
         let permit = Some(Permit { incarnation: self.incarnation, until: now.plus_us(PERMIT_US) });
         let healing = Healing { permit, ..found.healing };
         Ok(nodes::record(rows, NodeRecord { replace: ReplaceState::Awaited, healing, ..found }))

@@ -268,7 +268,7 @@ fn permits_to_heal_are_granted_one_at_a_time_for_one_directory_and_once_a_day() 
         assert_eq!(matches!(node(&mut shard, command), NodeReply::Recorded(_)), is_accepted, "step {step}");
     }
     let audited = ask(&shard, Query::Audit(AuditQuery { section: None, from: Cursor::NEWEST, limit: 10 }));
-    assert!(matches!(&audited, Answer::Audit(page) if page.0.len() == 4), "{audited:?}");
+    assert!(matches!(&audited, Answer::Audit(page) if page.0.len() == 3), "{audited:?}");
 }
 
 #[test]

@@ -103,7 +103,7 @@ struct Passage {
     scheme: &'static str,
     /// Places for requests with keys.
     open_calls: Arc<Semaphore>,
-    responses: keyed::ResponseBudget,
+    responses: Arc<keyed::ResponseBudget>,
     calls: TaskTracker,
     leases: Leases,
 }
@@ -413,9 +413,9 @@ impl Passage {
                 "not applied: too many requests with idempotency keys are open on this node",
             ));
         };
-        let Some(reservation) = self.responses.reserve() else {
+        let Some(reservation) = self.responses.reserve(request.account.as_str()) else {
             return Err(Problem::unavailable(
-                "not applied: the responses to requests with idempotency keys take all of gates.max_buffered_bytes",
+                "not applied: open calls and unread responses take all that the account may have of gates.max_buffered_bytes",
             ));
         };
         let (client, answer) = oneshot::channel();

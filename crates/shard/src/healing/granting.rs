@@ -46,12 +46,16 @@ pub(super) async fn round(node: &LocalNode, router: &Router) {
         if record.healing.permit.is_some_and(|permit| permit.until <= now(router)) {
             let cancelled = replacing::cancel(router, id, Instant::now() + STEP_TIMEOUT).await;
             warn!(node = %id, is_ended = cancelled.is_ok(), "the permit to heal has lapsed");
+        } else if let Some(why) =
+            context.links.last_refusal(id).filter(|why| why.starts_with(&setting_aside::cannot(id)))
+        {
+            context.stats.stalls.note(id, format!("{why}."));
         } else if let Some(every) = context.tuning.heals_every
             && let Some((hello, cause)) = cause(node, router, record)
         {
             let case = Case { node, router, record, hello, cause, every_us: every.as_micros() as u64 };
             if let Err(why) = case.advance(&members).await {
-                context.stats.stalls.note(id, format!("Node {id} can't heal itself yet: {why}."));
+                context.stats.stalls.note(id, format!("{}{why}.", setting_aside::cannot(id)));
             }
         }
     }
@@ -60,7 +64,7 @@ pub(super) async fn round(node: &LocalNode, router: &Router) {
 /// Only a process that answers at the member's address counts, and not one that merely calls with its id.
 fn cause(node: &LocalNode, router: &Router, record: &NodeRecord) -> Option<(Hello, Cause)> {
     let (context, id) = (&router.context, record.entry.id);
-    let hello = context.links.peer_hello(id).or_else(|| node.handshakes.latest(id))?;
+    let hello = context.links.peer_hello(id).or_else(|| node.handshakes.latest(id, context.clock.as_ref()))?;
     let cause = match (hello.cluster_id.is_some(), hello.incarnation == record.entry.incarnation) {
         (true, true) => Cause::Damaged(context.mesh.map.load().0.get(&id)?.damaged_file.clone()?),
         (false, false) if hello.incarnation == UNOPENED => Cause::Unopened,
@@ -97,7 +101,7 @@ impl Case<'_> {
             None => {}
         }
         let live = replacing::live_nodes(router, members, id).await;
-        replacing::expect_majorities(router, id, &live)?;
+        replacing::expect_dispensable(router, id, &live)?;
         let builds = live.iter().filter_map(|other| formats::build_of(&router.context, *other));
         if builds.chain([self.hello.build()]).any(|build| build != Build::own(router.context.tuning.max_format)) {
             return Err("the nodes run different versions".to_owned());
@@ -121,7 +125,7 @@ impl Case<'_> {
             |has: fn(&witnesses::Answer) -> bool| answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect();
         let [all, hearing, undamaged, verified]: [BTreeSet<NodeId>; 4] =
             [those(|_| true), those(|it| it.hears_it), those(|it| !it.is_damaged), those(|it| it.has_verified)];
-        replacing::expect_majorities(self.router, id, &all)?;
+        replacing::expect_dispensable(self.router, id, &all)?;
         let lacks = |nodes| has_files && !self.router.context.layout().shards_that_need(id, nodes).is_empty();
         if self.hello.cluster_id.is_none() && !hearing.is_empty() {
             Err("another process still runs with its former data directory".to_owned())

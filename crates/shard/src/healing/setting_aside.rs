@@ -8,6 +8,7 @@ use onceward_core::{
     cluster::{Generation, NodeId},
     format::Format,
 };
+use onceward_storage::StorageError;
 use onceward_transport::{
     Build, CallError, Doorkeeper, Handler, Hello, Inbound, Introduction, Links, Network, PROTOCOL_VERSION, Refusal,
     RefusalCode, TransportError,
@@ -31,6 +32,11 @@ pub(crate) struct SetAside {
     pub incarnation: u128,
     /// The node only says whether it could.
     pub is_dry_run: bool,
+}
+
+/// Returns how the status begins each sentence about a healing that has to wait.
+pub(super) fn cannot(node: NodeId) -> String {
+    format!("Node {node} can't heal itself yet: ")
 }
 
 /// Fails with the node's reason.
@@ -74,11 +80,13 @@ pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes
 }
 
 /// Opens the peer port of a node that has not opened its damaged directory. It answers nothing but the order to set
-/// the files aside. Returns whether that has come before `give_up` ended.
+/// the files aside. Returns whether that has come before `give_up` ended. While `expect_room` fails, it refuses all
+/// peers with that reason, so it takes no permit that it can't use.
 pub async fn await_order(
     network: &dyn Network,
     node: NodeId,
     max_format: Format,
+    expect_room: Box<ExpectRoom>,
     give_up: impl Future<Output = ()>,
 ) -> Result<bool, TransportError> {
     let introduction = Some(Introduction { build: Build::own(max_format), start: 0, start_seen: None });
@@ -90,7 +98,7 @@ pub async fn await_order(
         incarnation: UNOPENED,
         introduction,
     };
-    let port = Arc::new(UnopenedPort { hello, ordered: SetOnce::new() });
+    let port = Arc::new(UnopenedPort { hello, expect_room, ordered: SetOnce::new() });
     let links = network.open(port.clone(), port.clone()).await?;
     tokio::select! {
         _ = port.ordered.wait() => {}
@@ -100,12 +108,19 @@ pub async fn await_order(
     Ok(port.ordered.initialized())
 }
 
+type ExpectRoom = dyn Fn() -> Result<(), StorageError> + Send + Sync;
+
 struct UnopenedPort {
     hello: Hello,
+    expect_room: Box<ExpectRoom>,
     ordered: SetOnce<()>,
 }
 
-const WAITS: &str = "its data directory is damaged, and it waits for the permit to heal itself";
+impl UnopenedPort {
+    fn waits(&self) -> String {
+        format!("node {} has a damaged data directory, and waits for the permit to heal itself", self.hello.node)
+    }
+}
 
 impl Doorkeeper for UnopenedPort {
     fn hello(&self) -> Hello {
@@ -113,17 +128,15 @@ impl Doorkeeper for UnopenedPort {
     }
 
     fn admit(&self, peer: &Hello) -> Result<(), String> {
-        peer.cluster_id.map(drop).ok_or_else(|| WAITS.to_owned())
+        peer.cluster_id.ok_or_else(|| self.waits())?;
+        (self.expect_room)().map_err(|error| format!("{}{error}", cannot(self.hello.node)))
     }
 }
 
 impl Handler for UnopenedPort {
     fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let order = if request.method == Method::SetAside.code() {
-            read_order(&request, UNOPENED)
-        } else {
-            Err(WAITS.to_owned())
-        };
+        let order =
+            if request.method == Method::SetAside.code() { read_order(&request, UNOPENED) } else { Err(self.waits()) };
         if order.as_ref().is_ok_and(|order| !order.is_dry_run) {
             // The order may come twice.
             let _ = self.ordered.set(());

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use onceward_core::cluster::NodeId;
+use onceward_core::{cluster::NodeId, seams::Clock};
 use onceward_storage::Integrity;
 use onceward_transport::Hello;
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// A node that is refused is dialled again within a second.
-const HANDSHAKE_COUNTS_FOR: Duration = Duration::from_secs(3);
+const HANDSHAKE_COUNTS_FOR_US: u64 = 3_000_000;
 /// A verification is forgotten when nobody has asked about it for this long. A node that keeps exiting is asked about
 /// only after each start, and Kubernetes waits up to five minutes between those.
 const ROUND_KEPT_FOR: Duration = Duration::from_secs(900);
@@ -72,14 +72,18 @@ impl Verifications {
 
 /// Who has last answered at the address of each node, even if this one has then refused it.
 #[derive(Default)]
-pub(crate) struct Handshakes(Mutex<BTreeMap<NodeId, (Hello, Instant)>>);
+pub(crate) struct Handshakes(Mutex<BTreeMap<NodeId, (Hello, u64)>>);
 
 impl Handshakes {
-    pub(crate) fn note(&self, hello: Hello) {
-        self.0.lock().insert(hello.node, (hello, Instant::now()));
+    pub(crate) fn note(&self, hello: Hello, clock: &dyn Clock) {
+        self.0.lock().insert(hello.node, (hello, clock.monotonic_us()));
     }
 
-    pub(super) fn latest(&self, node: NodeId) -> Option<Hello> {
-        self.0.lock().get(&node).filter(|(_, at)| at.elapsed() < HANDSHAKE_COUNTS_FOR).map(|(hello, _)| *hello)
+    pub(super) fn latest(&self, node: NodeId, clock: &dyn Clock) -> Option<Hello> {
+        self.0
+            .lock()
+            .get(&node)
+            .filter(|(_, at_us)| clock.monotonic_us() < at_us + HANDSHAKE_COUNTS_FOR_US)
+            .map(|(hello, _)| *hello)
     }
 }

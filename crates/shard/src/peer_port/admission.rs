@@ -64,7 +64,7 @@ impl Doorkeeper for PeerPort {
     }
 
     fn answered(&self, peer: &Hello) {
-        self.node.upgrade().inspect(|node| node.handshakes.note(*peer));
+        self.node.upgrade().inspect(|node| node.handshakes.note(*peer, node.config.clock.as_ref()));
     }
 
     fn start_seen(&self, of: NodeId) -> Option<Start> {

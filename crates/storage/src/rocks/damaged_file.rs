@@ -10,12 +10,12 @@ use rocksdb::DB;
 use super::blob_file::{self, Records};
 
 const FILE: &str = "DAMAGED";
-/// The name of a blob file that was not found within [`SEARCH_MAX`].
-const SOME_BLOB: &str = "*.blob";
+/// The name of a blob file that was not found in time.
+pub(super) const SOME_BLOB: &str = "*.blob";
 /// The name of a table file that the engine's error doesn't name.
 const SOME_TABLE: &str = "*.sst";
 /// The node is about to exit, and one of its shards may wait meanwhile.
-const SEARCH_MAX: Duration = Duration::from_secs(2);
+pub(super) const SEARCH_MAX: Duration = Duration::from_secs(2);
 
 /// Returns whether this is the name of a table file or a blob file.
 pub(crate) fn is_data_file(name: &str) -> bool {
@@ -27,11 +27,14 @@ pub(super) fn named_in(detail: &str) -> Option<&str> {
     detail.split(['/', ' ', ':']).find(|word| is_data_file(word))
 }
 
-/// Returns the file that a corruption is in, and notes it if the disk still works.
-pub(super) fn note(dir: &Path, detail: &str) -> PathBuf {
-    let name = named_in(detail).unwrap_or(SOME_TABLE);
-    drop(fs::write(dir.join(FILE), name));
-    dir.join(name)
+/// Returns the file that a corruption is in.
+pub(super) fn blamed_by(dir: &Path, detail: &str) -> PathBuf {
+    dir.join(named_in(detail).unwrap_or(SOME_TABLE))
+}
+
+/// Notes a file of the data directory, if the disk still works.
+pub(super) fn note(file: &Path) {
+    drop(fs::write(file.with_file_name(FILE), file.file_name().unwrap_or_default().as_encoded_bytes()));
 }
 
 pub(super) fn noted(dir: &Path) -> Option<PathBuf> {
@@ -44,15 +47,14 @@ pub(super) fn may_exist(file: &Path) -> bool {
 
 /// Searches for a damaged blob file, which the engine doesn't name. The oldest files come first, because the newest may
 /// be incomplete.
-pub(super) fn find_blob(dir: &Path) -> PathBuf {
+pub(super) fn find_blob(dir: &Path, at_most: Duration) -> PathBuf {
     let read = |number| -> io::Result<()> {
         let mut records = Records::open(dir, number)?;
         while records.next()?.is_some() {}
         Ok(())
     };
     let began = Instant::now();
-    let mut numbers =
-        blob_file::numbers(dir).unwrap_or_default().into_iter().take_while(|_| began.elapsed() < SEARCH_MAX);
+    let mut numbers = blob_file::numbers(dir).unwrap_or_default().into_iter().take_while(|_| began.elapsed() < at_most);
     let found = numbers.find(|number| read(*number).is_err_and(|error| error.kind() != io::ErrorKind::NotFound));
     found.map_or_else(|| dir.join(SOME_BLOB), |number| blob_file::path(dir, number))
 }

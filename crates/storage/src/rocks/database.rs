@@ -58,7 +58,7 @@ impl Database {
             // The search is slow, so its result is kept.
             let mut found = self.damaged_blob.lock().unwrap_or_else(PoisonError::into_inner);
             found.take_if(|file| !damaged_file::may_exist(file));
-            let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir));
+            let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir, damaged_file::SEARCH_MAX));
             *detail = format!("{detail} in {}", file.display());
         }
         error
@@ -67,10 +67,14 @@ impl Database {
     /// Marks the store as damaged if that is what the error says.
     pub(super) fn note_damage(&self, error: StorageError) -> StorageError {
         if let StorageError::Corrupt { detail, .. } = &error {
-            let file = damaged_file::note(&self.dir, detail);
-            *self.damaged.lock().unwrap_or_else(PoisonError::into_inner) = Some(file);
+            self.mark_damaged(&damaged_file::blamed_by(&self.dir, detail));
         }
         error
+    }
+
+    pub(super) fn mark_damaged(&self, file: &Path) {
+        damaged_file::note(file);
+        *self.damaged.lock().unwrap_or_else(PoisonError::into_inner) = Some(file.to_owned());
     }
 
     /// Returns the last file in which damage was found, unless the engine has deleted it.

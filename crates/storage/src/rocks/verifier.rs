@@ -1,7 +1,8 @@
 //! The thread that finds damage in rows that nobody reads (scrubbing).
 //!
-//! A round reads every row, and the engine checks the checksum of each block and blob on the way. The file `VERIFIED`
-//! keeps the position, so that a round goes on after a restart. Damage marks the store, and doesn't end the process.
+//! A round reads every row, and the engine checks the checksum of each block and blob on the way. It ends with the files
+//! that only a start reads. The file `VERIFIED` keeps the position, so that a round goes on after a restart. Damage
+//! marks the store, and doesn't end the process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -12,8 +13,8 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use rocksdb::ReadOptions;
 use serde::{Deserialize, Serialize};
 
-use super::{database::Database, hint};
-use crate::{Family, StorageError};
+use super::{damaged_file, database::Database, hint};
+use crate::{Family, StorageError, version, wal::opening};
 
 const FILE: &str = "VERIFIED";
 /// A step reads this much, and then lets go of its iterator, which keeps obsolete files from being deleted.
@@ -105,11 +106,19 @@ impl Worker {
         // The round goes on from the same place if the damaged file is deleted with its last row.
         let (index, from) = self.progress.next.take_if(|_| self.engine.damaged_file().is_none())?;
         let began = Instant::now();
-        self.progress.next = match self.read(*Family::ALL.get(index)?, &from) {
+        let read = match Family::ALL.get(index) {
+            Some(family) => self.read(*family, &from),
+            None => self.read_files_of_start().map(|()| None),
+        };
+        self.progress.next = match read {
             Ok(Some(key)) => Some((index, key)),
-            Ok(None) => (index + 1 < Family::ALL.len()).then(|| (index + 1, Vec::new())),
+            Ok(None) => (index < Family::ALL.len()).then(|| (index + 1, Vec::new())),
             Err(error) => {
                 tracing::error!(%error, "the files could not be verified");
+                // Nothing waits for this thread, so it can search for longer than a read does.
+                if self.engine.damaged_file().is_some_and(|file| file.ends_with(damaged_file::SOME_BLOB)) {
+                    self.engine.mark_damaged(&damaged_file::find_blob(&self.engine.dir, Duration::MAX));
+                }
                 self.progress.next = Some((index, from));
                 return None;
             }
@@ -119,6 +128,15 @@ impl Worker {
         }
         hint::write(&self.engine.dir.join(FILE), &self.progress);
         Some(began.elapsed().mul_f64(rest_factor))
+    }
+
+    /// An open store never reads these again, but it wouldn't open once more without them.
+    fn read_files_of_start(&self) -> Result<(), StorageError> {
+        let checked = version::open(&self.engine.dir).and_then(|_| opening::verify(&self.engine.dir));
+        if let Err(StorageError::Corrupt { place, .. }) = &checked {
+            self.engine.mark_damaged(place.as_ref());
+        }
+        checked
     }
 
     /// Reads the rows of one step. Returns the key at which to continue, or `None` at the end of the family.

@@ -56,7 +56,13 @@ impl StoreView for RocksView<'_> {
             visit(key, value)?;
             iterator.next();
         }
-        iterator.status().map_err(|error| self.store.error(error))
+        iterator.status().map_err(|error| match self.store.engine.describe(&error) {
+            // Only a copy has failed, which another replica can make.
+            damage @ StorageError::Corrupt { .. } if self.store.engine.on_failure.get().is_some() => {
+                self.store.engine.note_damage(damage)
+            }
+            _ => self.store.error(error),
+        })
     }
 }
 

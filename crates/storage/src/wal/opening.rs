@@ -53,11 +53,7 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
     if !dir.join("CURRENT").exists() {
         return forget(dir).map(|()| None).map_err(failed);
     }
-    let name = Manifest::current(dir).map_err(failed)?;
-    let manifest = Manifest::read(dir, &name).map_err(|error| match StorageError::is_damage(&error) {
-        false => failed(error),
-        true => corrupt(&dir.join("CURRENT"), format!("it names {name:?}, which can't be read: {error}")),
-    })?;
+    let manifest = read_manifest(dir)?;
     let mark = Mark::read(dir);
     let logs = Log::read_all(dir, &manifest, mark.as_ref()).map_err(failed)?;
     let gap = first_gap(&logs, accepts_loss).map(|index| (&logs[index], &logs[index + 1..]));
@@ -79,6 +75,29 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
         log.cut(dir, younger).map_err(failed)?;
     }
     Ok(loss)
+}
+
+/// Checks the manifest and the logs of an open store. The engine is writing them, so only what is known to be synced
+/// counts, and a log that is missing may just have been retired. Damage has the file as its place.
+pub(crate) fn verify(dir: &Path) -> Result<(), StorageError> {
+    let mark = Mark::read(dir);
+    // The engine may change to another manifest between the reads of `CURRENT` and of the one that it names.
+    let manifest = read_manifest(dir).or_else(|_| read_manifest(dir))?;
+    let logs = Log::read_all(dir, &manifest, mark.as_ref());
+    let logs = logs.map_err(|error| StorageError::io(dir, "checking the write-ahead logs", &error))?;
+    let short = logs.iter().find(|log| log.records.is_some() && log.lacks_synced());
+    let loss = mark.and_then(|mark| manifest_loss(dir, &manifest, &mark)).or_else(|| short?.loss(dir, &[]));
+    loss.map_or(Ok(()), Err)
+}
+
+fn read_manifest(dir: &Path) -> Result<Manifest, StorageError> {
+    let current = dir.join("CURRENT");
+    let failed = |what: String, error: io::Error| match StorageError::is_damage(&error) {
+        true => corrupt(&current, format!("{what} can't be read: {error}")),
+        false => StorageError::io(dir, "checking the write-ahead logs", &error),
+    };
+    let name = Manifest::current(dir).map_err(|error| failed("it".to_owned(), error))?;
+    Manifest::read(dir, &name).map_err(|error| failed(format!("it names {name:?}, which"), error))
 }
 
 fn corrupt(place: &Path, detail: String) -> StorageError {

@@ -259,23 +259,57 @@ fn verifying(dir: &Path, every_s: u64) -> RocksStore {
 
 #[test]
 fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
-    for (extension, offset, every_s) in [("sst", 5, 1), ("blob", 500, 1), ("blob", 500, 604_800)] {
+    let week = 604_800;
+    for (name, offset, every_s) in [
+        ("sst", 5, 1),
+        ("blob", 500, 1),
+        ("blob", 500, week),
+        ("log", 20, week),
+        ("MANIFEST", 20, week),
+        ("CURRENT", 2, week),
+        ("VERSION", 8, week),
+    ] {
         let dir = tempdir().unwrap();
         write_and_close(dir.path());
         let (store, (report, reported)) = (verifying(dir.path(), every_s), mpsc::channel());
         store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+        let mark = || fs::read(dir.path().join("SYNCED")).unwrap_or_default();
+        let former = mark();
+        append(&store, 1_000);
+        store.sync().unwrap();
+        until("the new log and manifest are known to be synced", || mark() != former);
         let sound = store.begin_verifying();
         until("a sound store is verified", || store.has_verified(sound));
-        let file = newest(dir.path(), extension);
+        let file = match name {
+            "MANIFEST" => dir.path().join(fs::read_to_string(dir.path().join("CURRENT")).unwrap().trim()),
+            "CURRENT" | "VERSION" => dir.path().join(name),
+            extension => newest(dir.path(), extension),
+        };
         let byte = fs::read(&file).unwrap()[offset];
         fs::File::options().write(true).open(&file).unwrap().write_all_at(&[byte ^ 1], offset as u64).unwrap();
         // No round is due for a week, unless one is asked for.
         let asked = (every_s > 1).then(|| store.begin_verifying());
-        until("the damage is found", || store.damaged_file().as_deref() == file.to_str());
+        until(name, || store.damaged_file().as_deref() == file.to_str());
         assert!(asked.is_none_or(|round| !store.has_verified(round)) && reported.try_recv().is_err());
         drop(store);
-        assert_eq!(open(dir.path()).unwrap().damaged_file().as_deref(), file.to_str());
+        if matches!(name, "sst" | "blob") {
+            assert_eq!(open(dir.path()).unwrap().damaged_file().as_deref(), file.to_str());
+        }
     }
+}
+
+#[test]
+fn damage_that_a_copy_meets_marks_the_store_and_is_not_fatal() {
+    let dir = tempdir().unwrap();
+    write_and_close(dir.path());
+    let file = newest(dir.path(), "blob");
+    fs::File::options().write(true).open(&file).unwrap().write_all_at(&[0; 8], 500).unwrap();
+    let (store, (report, reported)) = (open(dir.path()).unwrap(), mpsc::channel());
+    store.report_to(Arc::new(move |error| report.send(error).unwrap()));
+    let copied =
+        Family::ALL.into_iter().try_for_each(|family| store.view().visit(family, &[], &[255], &mut |_, _| Ok(())));
+    assert!(matches!(copied, Err(StorageError::Corrupt { .. })) && reported.try_recv().is_err(), "{copied:?}");
+    assert_eq!(store.damaged_file().as_deref(), file.to_str());
 }
 
 #[test]

@@ -130,6 +130,19 @@ async fn the_times_of_g10_hold() {
     g10.inconclusive.iter().for_each(|late| skip(late));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wiped_and_damaged_nodes_heal_themselves_while_nodes_are_killed() {
+    let options = Options {
+        nemesis: nemeses("replace-node,damaged-log,damaged-table"),
+        order: Order::InTurn,
+        time: Duration::from_secs(90),
+        self_healing: true,
+        out: out().join("healing"),
+        ..combined()
+    };
+    kept_and_shown(&options).await;
+}
+
 /// Only root can make network namespaces. If this process can't, the test is skipped, or fails with `CI=true`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_network_namespaces_every_promise_is_kept_too() {
