@@ -13,7 +13,7 @@ pub struct ReplaceArgs {
     /// The node that lost its disk.
     #[arg(value_name = "NODE_ID", value_parser = clap::value_parser!(u16).range(1..))]
     node: u16,
-    /// Takes the replacement back, unless the node has come back empty already.
+    /// Takes the replacement back, unless the node has come back empty already. It doesn't stop self-healing.
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
@@ -22,7 +22,7 @@ pub struct ReplaceArgs {
 
 pub async fn run(ReplaceArgs { node, cancel, target }: ReplaceArgs) -> Result<ExitCode, Failure> {
     let (method, done) = match cancel {
-        true => (Method::DELETE, "keeps its data directory"),
+        true => (Method::DELETE, "no longer awaits a replacement"),
         false => (Method::POST, "can come back: start it with an empty data directory"),
     };
     let question = ApiRequest::new(method, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);

@@ -248,8 +248,8 @@ fn notices(router: &Router) -> Vec<String> {
     let damaged = map.0.iter().filter_map(|(node, health)| {
         let file = health.damaged_file.as_ref()?;
         Some(format!(
-            "Node {node} has damage in {file}, and exits if it reads that. It must heal itself, or be replaced with \
-             `onceward replace {node}`."
+            "Node {node} has damage in {file}, so it may exit, and may not start again. It must heal itself, or be \
+             replaced with `onceward replace {node}`."
         ))
     });
     let healed = healing::healed_lately(router).into_iter();

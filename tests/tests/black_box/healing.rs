@@ -130,6 +130,10 @@ async fn nodes_that_find_their_damage_only_while_they_refill_a_third_go_on_servi
         told(&cluster, 1, &file).await;
     }
     pay(&cluster.api(1), 40..60).await;
+    // Admitting an empty node destroys nothing, however damaged the others are.
+    cluster.kill(3);
+    cluster.node(3).wipe();
+    until("node 3 may come back", WAIT_MAX, async || command(&cluster, 1, &["replace", "3"]).0 == 0).await;
     assert!([1, 2].into_iter().all(|node| cluster.node(node).is_running()));
 }
 
@@ -239,9 +243,12 @@ async fn a_damaged_node_waits_for_the_upgrade_and_for_room() {
     assert!(cluster.node(2).is_running() && !has_moved_files(&mut cluster, 2));
 
     cluster.node(2).stop().await;
-    until("node 2 is not told of", WAIT_MAX, async || !command(&cluster, 1, &["status"]).1.contains("no room")).await;
     Damage::LogsDeleted.inflict(&cluster.node(2).data_dir);
+    let logged = cluster.node(2).log().len();
     cluster.start(2);
-    told(&cluster, 1, "no room for a second copy").await;
+    cluster.node(2).wait_log(logged, "no room for a second copy", WAIT_MAX).await;
+    cluster.kill(2);
     assert!(!has_moved_files(&mut cluster, 2));
+    cluster.set(2, "storage.min_free_bytes", 1 << 20);
+    assert_heals(&mut cluster, 2).await;
 }

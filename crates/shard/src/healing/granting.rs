@@ -46,16 +46,12 @@ pub(super) async fn round(node: &LocalNode, router: &Router) {
         if record.healing.permit.is_some_and(|permit| permit.until <= now(router)) {
             let cancelled = replacing::cancel(router, id, Instant::now() + STEP_TIMEOUT).await;
             warn!(node = %id, is_ended = cancelled.is_ok(), "the permit to heal has lapsed");
-        } else if let Some(why) =
-            context.links.last_refusal(id).filter(|why| why.starts_with(&setting_aside::cannot(id)))
-        {
-            context.stats.stalls.note(id, format!("{why}."));
         } else if let Some(every) = context.tuning.heals_every
             && let Some((hello, cause)) = cause(node, router, record)
         {
             let case = Case { node, router, record, hello, cause, every_us: every.as_micros() as u64 };
             if let Err(why) = case.advance(&members).await {
-                context.stats.stalls.note(id, format!("{}{why}.", setting_aside::cannot(id)));
+                context.stats.stalls.note(id, format!("Node {id} can't heal itself yet: {why}."));
             }
         }
     }
@@ -101,7 +97,7 @@ impl Case<'_> {
             None => {}
         }
         let live = replacing::live_nodes(router, members, id).await;
-        replacing::expect_dispensable(router, id, &live)?;
+        replacing::expect_majorities(router, id, &live)?;
         let builds = live.iter().filter_map(|other| formats::build_of(&router.context, *other));
         if builds.chain([self.hello.build()]).any(|build| build != Build::own(router.context.tuning.max_format)) {
             return Err("the nodes run different versions".to_owned());
@@ -125,7 +121,7 @@ impl Case<'_> {
             |has: fn(&witnesses::Answer) -> bool| answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect();
         let [all, hearing, undamaged, verified]: [BTreeSet<NodeId>; 4] =
             [those(|_| true), those(|it| it.hears_it), those(|it| !it.is_damaged), those(|it| it.has_verified)];
-        replacing::expect_dispensable(self.router, id, &all)?;
+        replacing::expect_majorities(self.router, id, &all)?;
         let lacks = |nodes| has_files && !self.router.context.layout().shards_that_need(id, nodes).is_empty();
         if self.hello.cluster_id.is_none() && !hearing.is_empty() {
             Err("another process still runs with its former data directory".to_owned())

@@ -8,7 +8,6 @@ use onceward_core::{
     cluster::{Generation, NodeId},
     format::Format,
 };
-use onceward_storage::StorageError;
 use onceward_transport::{
     Build, CallError, Doorkeeper, Handler, Hello, Inbound, Introduction, Links, Network, PROTOCOL_VERSION, Refusal,
     RefusalCode, TransportError,
@@ -32,11 +31,6 @@ pub(crate) struct SetAside {
     pub incarnation: u128,
     /// The node only says whether it could.
     pub is_dry_run: bool,
-}
-
-/// Returns how the status begins each sentence about a healing that has to wait.
-pub(super) fn cannot(node: NodeId) -> String {
-    format!("Node {node} can't heal itself yet: ")
 }
 
 /// Fails with the node's reason.
@@ -80,13 +74,11 @@ pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes
 }
 
 /// Opens the peer port of a node that has not opened its damaged directory. It answers nothing but the order to set
-/// the files aside. Returns whether that has come before `give_up` ended. While `expect_room` fails, it refuses all
-/// peers with that reason, so it takes no permit that it can't use.
+/// the files aside. Returns whether that has come before `give_up` ended.
 pub async fn await_order(
     network: &dyn Network,
     node: NodeId,
     max_format: Format,
-    expect_room: Box<ExpectRoom>,
     give_up: impl Future<Output = ()>,
 ) -> Result<bool, TransportError> {
     let introduction = Some(Introduction { build: Build::own(max_format), start: 0, start_seen: None });
@@ -98,7 +90,7 @@ pub async fn await_order(
         incarnation: UNOPENED,
         introduction,
     };
-    let port = Arc::new(UnopenedPort { hello, expect_room, ordered: SetOnce::new() });
+    let port = Arc::new(UnopenedPort { hello, ordered: SetOnce::new() });
     let links = network.open(port.clone(), port.clone()).await?;
     tokio::select! {
         _ = port.ordered.wait() => {}
@@ -108,11 +100,8 @@ pub async fn await_order(
     Ok(port.ordered.initialized())
 }
 
-type ExpectRoom = dyn Fn() -> Result<(), StorageError> + Send + Sync;
-
 struct UnopenedPort {
     hello: Hello,
-    expect_room: Box<ExpectRoom>,
     ordered: SetOnce<()>,
 }
 
@@ -128,8 +117,7 @@ impl Doorkeeper for UnopenedPort {
     }
 
     fn admit(&self, peer: &Hello) -> Result<(), String> {
-        peer.cluster_id.ok_or_else(|| self.waits())?;
-        (self.expect_room)().map_err(|error| format!("{}{error}", cannot(self.hello.node)))
+        peer.cluster_id.map(drop).ok_or_else(|| self.waits())
     }
 }
 

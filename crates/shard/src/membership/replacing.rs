@@ -70,22 +70,27 @@ pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without:
     join_all(Vec::from_iter(others).into_iter().map(is_live)).await.into_iter().flatten().collect()
 }
 
-/// Fails unless, in each shard in which `node` votes, the `live` nodes are a majority, and one of them has a copy that
-/// is not known to be damaged.
-pub(crate) fn expect_dispensable(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
+/// Fails unless the `live` nodes are a majority in each shard in which `node` votes.
+pub(crate) fn expect_majorities(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let layout = router.context.layout();
     let shards = layout.shards_that_need(node, live);
-    if !shards.is_empty() {
-        let absent = layout.nodes.keys().filter(|other| **other != node && !live.contains(other));
-        let absent = absent.map(|other| format!("; node {other} is down or being replaced")).join("");
-        return Err(format!("shards {} have no majority without node {node}{absent}", shards.iter().join(", ")));
+    if shards.is_empty() {
+        return Ok(());
     }
+    let absent = layout.nodes.keys().filter(|other| **other != node && !live.contains(other));
+    let absent = absent.map(|other| format!("; node {other} is down or being replaced")).join("");
+    Err(format!("shards {} have no majority without node {node}{absent}", shards.iter().join(", ")))
+}
+
+/// Fails if `node` still serves, and has the only copy of a shard that is neither damaged nor down.
+fn expect_other_sound_copy(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let map = router.context.mesh.map.load();
     let sound = live.iter().copied().filter(|other| !map.says(*other, |health| health.damaged_file.is_some()));
-    match layout.shards_only_on(node, &sound.collect()).iter().join(", ") {
-        shards if shards.is_empty() => Ok(()),
-        shards => Err(format!("the other replicas of shards {shards} are damaged or down")),
+    let shards = router.context.layout().shards_only_on(node, &sound.collect());
+    if shards.is_empty() || !map.0.contains_key(&node) {
+        return Ok(());
     }
+    Err(format!("the other replicas of shards {} are damaged or down", shards.iter().join(", ")))
 }
 
 /// An operator reports that the node lost its disk. The inner error says why the cluster can't do without the node.
@@ -103,7 +108,8 @@ pub(crate) async fn begin(
         reason: "the other nodes did not answer in time".to_owned(),
         retry_after_ms: 1_000,
     };
-    match expect_dispensable(router, node, &live.map_err(late)?) {
+    let live = live.map_err(late)?;
+    match expect_majorities(router, node, &live).and_then(|()| expect_other_sound_copy(router, node, &live)) {
         Ok(()) => await_empty_directory(router, node, deadline).await.map(Ok),
         Err(why) => Ok(Err(why)),
     }
