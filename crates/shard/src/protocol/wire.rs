@@ -514,9 +514,9 @@ mod tests {
 
     #[test]
     fn every_method_is_found_by_its_code() {
-        for code in METHODS_FROM..METHODS_FROM + 25 {
+        for code in METHODS_FROM..METHODS_FROM + 27 {
             assert_eq!(Method::from_code(code).map(Method::code), Some(code));
         }
-        assert_eq!(Method::from_code(METHODS_FROM + 25), None);
+        assert_eq!(Method::from_code(METHODS_FROM + 27), None);
     }
 }
