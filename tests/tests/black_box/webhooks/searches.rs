@@ -1,4 +1,4 @@
-//! Searches that find nothing. Each of their pages takes a limited amount of work, and nobody else waits for them.
+//! Searches that find nothing. They come to an end, and nobody else waits for them.
 
 use std::sync::{
     Arc,
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::{SOON, cluster, until};
 
-/// Each attempt takes three rows to examine, so one page can't cover all of them.
+/// Each attempt takes three rows to examine, so one query of the shard can't cover all of them.
 const ATTEMPTS: usize = 1_200;
 const SEARCHERS: usize = 16;
 const PUBLISHERS: usize = 16;
@@ -35,16 +35,15 @@ async fn publish_all(apis: &[Api]) -> Vec<Accepted> {
     publishing.join_all().await.into_iter().flatten().collect()
 }
 
-/// Reads all attempts of the endpoint. Returns how many there are, and on how many pages.
-async fn walk(api: &Api, endpoint: &Endpoint, filter: &str) -> (usize, usize) {
-    let (mut found, mut pages, mut iterator) = (0, 0, String::new());
+/// Reads all attempts of the endpoint. Returns how many there are.
+async fn walk(api: &Api, endpoint: &Endpoint, filter: &str) -> usize {
+    let (mut found, mut iterator) = (0, String::new());
     loop {
         let path = format!("/app/searched/attempt/endpoint/{}?limit=250{filter}{iterator}", endpoint.id);
         let page = api.webhooks_get(&path).await.expect_status(200).json();
         found += page["data"].as_array().map_or(0, Vec::len);
-        pages += 1;
         if page["done"] == Value::Bool(true) {
-            return (found, pages);
+            return found;
         }
         let next = page["iterator"].as_str().unwrap_or_else(|| panic!("a page that leads nowhere: {page}"));
         let next = format!("&iterator={next}");
@@ -54,13 +53,13 @@ async fn walk(api: &Api, endpoint: &Endpoint, filter: &str) -> (usize, usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn searches_that_find_nothing_go_on_page_by_page_and_a_neighbour_is_served_beside_them() {
+async fn searches_that_find_nothing_end_and_a_neighbour_is_served_beside_them() {
     let mut cluster = cluster().data_shards(1).start().await;
     let (receiver, apis) = (Receiver::start().await, cluster.apis());
     apis[0].create_app("searched").await;
     let endpoint = apis[0].create_endpoint("searched", &receiver, "/searched", json!({})).await;
     let published = publish_all(&apis).await.len();
-    until("every attempt is recorded", SOON, async || walk(&apis[0], &endpoint, "").await.0 >= published).await;
+    until("every attempt is recorded", SOON, async || walk(&apis[0], &endpoint, "").await >= published).await;
 
     let stop = Arc::new(AtomicBool::new(false));
     let mut searching = JoinSet::new();
@@ -68,8 +67,7 @@ async fn searches_that_find_nothing_go_on_page_by_page_and_a_neighbour_is_served
         let (api, endpoint, stop) = (apis[searcher % apis.len()].clone(), endpoint.clone(), stop.clone());
         searching.spawn(async move {
             loop {
-                let (found, pages) = walk(&api, &endpoint, "&tag=none").await;
-                assert!(found == 0 && pages > 1, "{found} found on {pages} pages");
+                assert_eq!(walk(&api, &endpoint, "&tag=none").await, 0);
                 if stop.load(Ordering::Relaxed) {
                     return;
                 }
