@@ -45,8 +45,8 @@ pub struct ClusterStatus {
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
     /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
-    /// zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a log that nobody reads, or a
-    /// setting that differs between nodes.
+    /// zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a log that nobody reads, or
+    /// a setting that differs between nodes.
     pub notices: Vec<String>,
     /// A sentence for each link that fails although both its nodes are up.
     pub broken_links: Vec<String>,

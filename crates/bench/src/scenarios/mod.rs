@@ -49,8 +49,8 @@ pub enum Scenario {
     /// Creates --records completed records: the disk space and the memory that they take. Then all expire at once,
     /// under load
     Records,
-    /// Completes keys that live for --seconds, at full speed and for ten times that long: whether the lateness of expiry,
-    /// the disk and the memory level off
+    /// Completes keys that live for --seconds, at full speed and for ten times that long: whether the lateness of
+    /// expiry, the disk and the memory level off
     Sustained,
     /// Creates --buckets buckets and --records records, then kills every node with -9: how long until each is ready
     /// again

@@ -115,8 +115,8 @@ impl Layout {
                 && self.next_move(&all_well).is_none())
     }
 
-    /// Returns the shards in which `node` votes, and in which the `live` other nodes are no majority. During a move, both
-    /// the old and the new voters need one.
+    /// Returns the shards in which `node` votes, and in which the `live` other nodes are no majority. During a move,
+    /// both the old and the new voters need one.
     pub fn shards_that_need(&self, node: NodeId, live: &BTreeSet<NodeId>) -> Vec<ShardId> {
         let needs = |shard: ShardId, moving: Role| {
             let voters = || self.shard(shard).with_role(Role::Voter).chain(self.shard(shard).with_role(moving));

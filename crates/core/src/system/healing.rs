@@ -65,8 +65,8 @@ impl NoPermit {
     }
 }
 
-/// Grants a permit in the place of the node's earlier one, and audits the first one of a healing. The sender has made sure that the other
-/// nodes can do without this one.
+/// Grants a permit, which replaces the node's earlier one. Only the first permit of a healing is audited. The sender
+/// has made sure that the other nodes can do without this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantPermit {
     pub node: NodeId,

@@ -415,7 +415,8 @@ impl Passage {
         };
         let Some(reservation) = self.responses.reserve(request.account.as_str()) else {
             return Err(Problem::unavailable(
-                "not applied: open calls and unread responses take all that the account may have of gates.max_buffered_bytes",
+                "not applied: open calls and unread responses have used up the account's share of \
+                 gates.max_buffered_bytes",
             ));
         };
         let (client, answer) = oneshot::channel();

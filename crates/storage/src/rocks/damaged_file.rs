@@ -1,4 +1,4 @@
-//! Finds the data file in which the engine has met damage. The file `DAMAGED` keeps its name, because a restart doesn't
+//! Finds the file in which the engine has met damage. The file `DAMAGED` keeps its name, because a restart doesn't
 //! repair it.
 
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! The thread that finds damage in rows that nobody reads (scrubbing).
 //!
-//! A round reads every row, and the engine checks the checksum of each block and blob on the way. It ends with the files
-//! that only a start reads. The file `VERIFIED` keeps the position, so that a round goes on after a restart. Damage
-//! marks the store, and doesn't end the process.
+//! A round reads every row, and the engine checks the checksum of each block and blob on the way. It ends with the
+//! files that only a start reads. The file `VERIFIED` keeps the position, so that a round goes on after a restart.
+//! Damage marks the store, and doesn't end the process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
