@@ -1,6 +1,14 @@
-//! The state machine of a shard. It applies the commands of an entry and keeps the shard clock.
+//! The replicated state machine of a shard. It applies the commands of committed log entries to the shard's rows.
 //!
-//! The result is a pure function of the rows and the entry. The fields of [`Machine`] are only decoded copies of rows.
+//! All replicas must end up with the same rows, although each applies the log at a different moment (state machine
+//! replication). So the result depends only on the rows and the entry. Nothing here reads a clock or draws a random
+//! number: the leader writes its time into each entry as the *stamp*, and commands bring their own random ids.
+//!
+//! The stamp becomes the *shard clock*, which never goes back. If the clock is at 10.0 s and an entry is stamped 9.8 s,
+//! its commands run at 10.0 s.
+//!
+//! [`Machine`] passes each command to the module of its feature. Besides caches of decoded rows, it keeps only lists of
+//! what has changed, which its caller collects after each entry.
 
 use bytes::Bytes;
 
@@ -22,16 +30,17 @@ use crate::{
     webhooks::{Subscribers, WebhookTx},
 };
 
-/// The state machine of one shard. Everything in it comes from the rows, so a new one is made after a snapshot.
+/// The state machine of one shard. It caches decoded rows, so it must be replaced when a snapshot replaces the rows.
 #[derive(Debug)]
 pub struct Machine {
     shard: ShardId,
-    /// The stamp in the rows, once it was read.
+    /// The shard clock: the latest stamp of any applied entry. `None` until it has been read from the rows.
     clock: Option<ShardTime>,
-    /// The format in the rows as of the last entry. It never falls.
+    /// The storage format of the shard after the last applied entry. It only increases.
     format: Format,
     limits: LimitsState,
     subscribers: Subscribers,
+    /// The keys of changed rows that some task may be waiting for. [`Machine::take_moved`] collects them.
     moved: Vec<Bytes>,
 }
 
@@ -47,19 +56,20 @@ impl Machine {
         }
     }
 
-    /// Makes the machine refuse the buckets that belong on other shards.
+    /// Tells the machine how many data shards there are, so that it can refuse rate-limit buckets that hash to another
+    /// shard.
     pub fn among(mut self, data_shards: u16) -> Machine {
         self.limits.seat = Seat { shard: self.shard, data_shards };
         self
     }
 
-    /// Applies the commands of one entry in order, at its stamp; one reply each.
+    /// Applies the commands of one log entry in order, all at the entry's time. Returns one reply for each command.
     pub fn apply(&mut self, rows: &mut dyn Rows, batch: &EntryBatch) -> Result<Vec<Reply>, RowsError> {
         self.apply_timed(rows, batch, &mut || ())
     }
 
-    /// Works like [`Machine::apply`], and calls `around_expire` before and after each `Expire`. So a caller that has a
-    /// clock can tell what expiry costs.
+    /// Works like [`Machine::apply`], and calls `around_expire` before and after each `Expire` command. The caller uses
+    /// that to measure the time spent on expiry, because the state machine may not read a clock itself.
     pub fn apply_timed(
         &mut self,
         rows: &mut dyn Rows,
@@ -201,23 +211,26 @@ impl Machine {
         })
     }
 
-    /// The rows that others wait for and that changed since the last call: idempotency records whose attempt ended,
-    /// endpoints whose target or due deliveries changed, and the row of a restore whose deliveries were released.
+    /// Returns the keys of the rows that have changed since the last call, and that some task may be waiting for:
+    ///
+    /// - idempotency records whose attempt has ended;
+    /// - webhook endpoints whose target or due deliveries have changed;
+    /// - the row of a restore, when its held-back deliveries are released.
     pub fn take_moved(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.moved)
     }
 
-    /// What the entries applied since this was asked last changed of the limits, for the leader's memory.
+    /// Returns what has changed in buckets and policies since the last call, so that the leader can update its cache.
     pub fn take_applied_limits(&mut self) -> AppliedLimits {
         std::mem::take(&mut self.limits.applied)
     }
 
-    /// The stamp that the state has reached.
+    /// Returns the shard clock: the latest stamp of any applied entry.
     pub fn clock(&self, rows: &dyn ReadRows) -> Result<ShardTime, RowsError> {
         self.clock.map_or_else(|| read_clock(rows), Ok)
     }
 
-    /// When the first row of the expiry table is due.
+    /// Returns the earliest time at which any row is due to expire.
     pub fn next_due(&self, rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
         next_due(rows)
     }

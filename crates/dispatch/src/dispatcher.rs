@@ -1,9 +1,16 @@
-//! The dispatcher of a shard: an actor that makes the due deliveries while this node leads the shard, and is idle
-//! otherwise.
+//! The actor that delivers a shard's webhooks while this node leads the shard.
 //!
-//! Endpoints take turns with one attempt each, as far as permits, their own limits and rate limits allow. Attempts and
-//! reports run outside the actor and come back as signals. If one doesn't come back well, its delivery is read again
-//! from the rows.
+//! Every accepted message must reach its endpoints, although nodes crash and receivers hang. So the shard's rows are
+//! the only queue (a transactional outbox). The dispatcher reads the due deliveries, makes the HTTP attempts, and
+//! writes their outcomes to the log in batches, which are called *reports*. A delivery stays due until its outcome is
+//! applied. That gives at-least-once delivery: if the leader dies between an attempt and its report, the next leader
+//! sends the message again. Everything in the actor is a cache that it can rebuild from the rows.
+//!
+//! Each endpoint with work has a *lane*: its due deliveries, its rate limit and its running attempts. Lanes are served
+//! round-robin, one attempt each. An attempt needs a *permit* from the node, and failing endpoints draw from their own
+//! pool of permits (a bulkhead). So a receiver that hangs can't delay the healthy ones.
+//!
+//! Attempts and reports run in their own tasks, and send the actor a [`Signal`] when they end.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -36,37 +43,38 @@ use crate::{
     unrecorded::Unrecorded,
 };
 
-/// The behaviour of the actor. One value serves all shards.
+/// The stateless ractor behaviour of a dispatcher. The state is in [`Dispatcher`].
 pub(crate) struct DispatcherActor;
 
-/// What the dispatcher is told. It isn't called a message, because messages are what is delivered.
+/// An event for the dispatcher actor. It isn't called a message, because that word means a webhook here.
 pub(crate) enum Signal {
     Term(Option<u64>),
-    /// Whether the rows cover everything that was acknowledged before the term. False if that cannot be told yet.
+    /// The new leader has tried to apply all writes of earlier terms. If `covered` is false, it couldn't confirm that,
+    /// and tries again.
     CaughtUp {
         term: u64,
         covered: bool,
     },
-    /// Find the endpoints after `after` that have pending deliveries.
+    /// Reads the next page of endpoints that have pending deliveries, starting after `after`.
     Load {
         term: u64,
         after: Option<EndpointKey>,
     },
-    /// Find the endpoints after `after` whose last attempt failed.
+    /// Reads the next page of endpoints, starting after `after`, to learn which were failing under the former leader.
     Recall {
         term: u64,
         after: Option<EndpointKey>,
     },
     Touched(Touched),
-    /// The timer of a lane or of the next report has run out.
+    /// The dispatcher's timer has fired: an endpoint's wait is over, or a batch of outcomes is due to be logged.
     Tick,
     Permit(EndpointHealth, Permit),
     Ended(Delivery, Ended),
-    /// The current report has ended.
+    /// Writing a batch of delivery outcomes to the log has ended, successfully if `applied`.
     Recorded {
         applied: bool,
     },
-    /// Start no more attempts, and answer when all have ended and are recorded.
+    /// Stops starting attempts. The sender is notified once the running ones have ended and their outcomes are logged.
     Stop(oneshot::Sender<()>),
 }
 
@@ -81,35 +89,36 @@ pub(crate) struct Dispatcher {
     node: Arc<Node>,
     feed: Arc<dyn Feed>,
     phase: Phase,
-    /// Tells reports, which are repeated while the term lasts, that it has ended.
+    /// The term in which this node leads. Tasks that log outcomes watch it, and stop retrying when it changes.
     term: watch::Sender<Option<u64>>,
-    /// When this node became leader. The rate limits know nothing about the time before.
+    /// When this node began to dispatch. The endpoints' rate limits start from then, because the former leader's counts
+    /// are unknown.
     leads_since: Instant,
-    /// No attempt starts before this time, because the leader has lost touch with its majority.
+    /// The end of a pause in starting attempts, which began when this leader lost contact with its majority.
     rests_until: Option<Instant>,
     lanes: Lanes,
     apps: HashMap<AppId, AppThrottle>,
     unrecorded: Unrecorded,
     running: usize,
-    /// One for each [`EndpointHealth`].
+    /// The state of the request for a concurrency permit, for each class of [`EndpointHealth`].
     awaited: [Awaited; EndpointHealth::ALL.len()],
     timer: Option<(Instant, AbortHandle)>,
-    /// Notified when touched endpoints have been noted, so that the next ones may come.
+    /// Notified when the actor has received a set of changed endpoints, so that the watching task may send the next.
     heard: Arc<Notify>,
     watches: Vec<AbortHandle>,
-    /// No more attempts are started.
+    /// Set during shutdown, when no new attempt may start.
     stopping: bool,
-    /// Who waits until everything has ended and is recorded.
+    /// Notified at shutdown, once all attempts have ended and their outcomes are logged.
     stopped: Option<oneshot::Sender<()>>,
 }
 
-/// The rate limit of an application, for all of its endpoints on this shard together.
+/// An application's rate limit for deliveries, which all of its endpoints share, and when it was last used.
 struct AppThrottle {
     throttle: Throttle,
     used: Instant,
 }
 
-/// A permit that is being waited for, or one that has arrived.
+/// The dispatcher's request for one of the node's concurrency permits. It is either still waiting, or has been granted.
 #[derive(Default)]
 struct Awaited {
     granted: Option<Permit>,
@@ -212,7 +221,8 @@ impl Dispatcher {
         }
     }
 
-    /// Starts no more attempts. Running ones may end, but it isn't known yet whether their outcomes can be recorded.
+    /// Stops dispatching after this node has lost the leadership, and drops the outcomes that were not logged. Running
+    /// attempts continue, but the next leader may repeat them.
     fn stand_down(&mut self) {
         self.phase = Phase::Following;
         self.rests_until = None;
@@ -247,7 +257,7 @@ impl Dispatcher {
         let _ = myself.cast(Signal::Recall { term, after: None });
     }
 
-    /// Learns from the rows which endpoints of a page are failing, and asks for the next page.
+    /// Reads one page of endpoints to learn which were failing before this node took over, and schedules the next page.
     fn recall(&self, term: u64, after: Option<EndpointKey>, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
         if self.phase == Phase::Leading(term)
             && let after @ Some(_) = read(&*self.feed, |rows| self.node.failing.recall(rows, after))?
@@ -257,7 +267,7 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Opens a lane for each endpoint of a page, and asks for the next page.
+    /// Reads one page of the endpoints that have pending deliveries, starts tracking each, and schedules the next page.
     fn load(&mut self, term: u64, after: Option<EndpointKey>, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
         if self.phase != Phase::Leading(term) {
             return Ok(());
@@ -312,7 +322,8 @@ impl Dispatcher {
         }
     }
 
-    /// Starts attempts as long as there is something to start and a permit for it.
+    /// Starts delivery attempts, round-robin over the endpoints, until none is ready or the node has no concurrency
+    /// permit left.
     fn start_attempts(&mut self, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
         let may_start = self.leads() && !self.stopping && self.is_sure_to_lead();
         for health in EndpointHealth::ALL {
@@ -324,15 +335,15 @@ impl Dispatcher {
                 }
                 self.lanes.settle(endpoint);
             }
-            // No endpoint here needs the permit now, so give it back for other shards.
+            // Release a permit that was granted but not used, so that other shards can have it.
             self.awaited[health as usize].granted = None;
         }
         Ok(())
     }
 
-    /// Whether a majority still confirms the leadership. This is asked only if an endpoint waits for its turn. Without
-    /// a majority all endpoints pause for a while and no row is read. Otherwise each attempt would find that out by
-    /// itself, again and again.
+    /// Returns whether attempts may start, which needs a majority that still confirms this leader. Without one, it
+    /// pauses all endpoints for a while. Otherwise each would keep reading its rows and starting an attempt, only to
+    /// find the same.
     fn is_sure_to_lead(&mut self) -> bool {
         let is_anyone_waiting = EndpointHealth::ALL.into_iter().any(|health| self.lanes.is_anyone_waiting(health));
         if self.rests_until.is_none() && is_anyone_waiting && !self.feed.leads() {
@@ -341,7 +352,8 @@ impl Dispatcher {
         self.rests_until.is_none()
     }
 
-    /// Returns a permit if one is free. Otherwise a signal will bring it.
+    /// Returns a permit for one concurrent attempt if the node has one free. Otherwise it starts waiting for one, which
+    /// arrives as [`Signal::Permit`].
     fn permit(&mut self, health: EndpointHealth, myself: &ActorRef<Signal>) -> Option<Permit> {
         let node = self.node.clone();
         let awaited = &mut self.awaited[health as usize];
@@ -356,7 +368,8 @@ impl Dispatcher {
         permit
     }
 
-    /// The delivery that the endpoint may start now, if any.
+    /// Returns the endpoint's next due delivery and marks it as running, unless a concurrency limit or a rate limit
+    /// says to wait.
     fn take_turn(&mut self, endpoint: EndpointKey) -> Result<Option<Delivery>, RowsError> {
         self.refresh(endpoint)?;
         self.follow_route(endpoint);
@@ -377,7 +390,9 @@ impl Dispatcher {
         Ok(self.lanes.start(endpoint, now))
     }
 
-    /// An edit of a gate changes no row of this shard, so the limits of an inbox are looked up at each turn.
+    /// If the endpoint forwards webhooks that a gate has received, updates its rate and concurrency from the gate's
+    /// route. This runs before every attempt, because editing a gate changes no row of this shard, and so causes no
+    /// notification.
     fn follow_route(&mut self, endpoint: EndpointKey) {
         if let (Some(lane), Some(upstreams)) = (self.lanes.get(endpoint), &self.node.config.upstreams)
             && let Some(limits) = lane.inbox.as_ref().and_then(|inbox| upstreams.limits(inbox))
@@ -387,7 +402,8 @@ impl Dispatcher {
         }
     }
 
-    /// Reads the endpoint if it may have changed, and its due deliveries if none are left in memory.
+    /// Rereads the endpoint's settings if they may have changed, and reads more of its due deliveries if none are left
+    /// in memory.
     fn refresh(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let Some(lane) = self.lanes.get(endpoint) else { return Ok(()) };
         let wanted = lane.wants_rows();
@@ -400,7 +416,8 @@ impl Dispatcher {
         };
         let shard = self.feed.shard();
         let (target, has_jobs, found) = read(&*self.feed, |rows| {
-            // Read the clock before the due deliveries, so that none can appear in between that is due earlier.
+            // Read the shard's clock before the due deliveries. Any delivery that is added later is then due at that
+            // time or after it, so the next read can't miss it.
             let clock = Machine::new(shard).clock(rows)?.min(now);
             let target = webhooks::target(rows, endpoint, now)?;
             let due = |(after, limit)| webhooks::due(rows, endpoint, now, after, limit).map(|due| (due, limit, clock));
@@ -422,7 +439,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Lets an inbox try one of its waiting events early, if it is time for that.
+    /// If the endpoint forwards received webhooks to an upstream that was failing, this occasionally picks one waiting
+    /// event for an early retry, to notice soon that the upstream is back.
     fn probe(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         if let Some(lane) = self.lanes.get(endpoint)
             && lane.wants_probe()
@@ -487,7 +505,8 @@ impl Dispatcher {
         self.unrecorded.push(delivery, outcome, urgency);
     }
 
-    /// This attempt will never be recorded, so its delivery is read again after a pause.
+    /// Forgets an attempt whose outcome won't be logged. Its delivery is still due in the rows, so it is read and tried
+    /// again, after `pause`.
     fn give_up(&mut self, Delivery { endpoint, item, .. }: Delivery, pause: Duration) {
         let Some(lane) = self.lanes.get(endpoint) else { return };
         lane.give_up(item);
@@ -547,20 +566,22 @@ impl Dispatcher {
             && self.unrecorded.is_empty()
             && let Some(stopped) = self.stopped.take()
         {
-            // The one who asked may be gone.
+            // Sending fails only if the caller has stopped waiting for the shutdown, so the error is ignored.
             let _ = stopped.send(());
         }
     }
 }
 
-/// Converts the time `due` to the clock of this process.
+/// Converts the shard time `due` to an `Instant` for this process's timers, given the current shard time.
 fn instant(due: ShardTime, now: ShardTime) -> Instant {
-    /// Longer than any pause of the schedule. The delivery is looked at again then.
+    /// A cap that keeps the `Instant` from overflowing. It is longer than any retry delay, and the delivery is simply
+    /// checked again then.
     const FAR: Duration = Duration::from_secs(30 * 86_400);
     Instant::now() + Duration::from_micros(due.since_us(now)).min(FAR)
 }
 
-/// Counts one message against the rates of the endpoint and of its application, or says how long to wait.
+/// Takes one token from the rate limits of both the endpoint and its application. If either has none, it takes nothing
+/// and returns how long to wait.
 fn throttle(
     apps: &mut HashMap<AppId, AppThrottle>,
     lane: &mut Lane,
@@ -584,7 +605,8 @@ fn throttle(
     take_all(own.into_iter().chain(of_app), now)
 }
 
-/// A running attempt. However it ends, the dispatcher gets a signal and the permit becomes free.
+/// A running delivery attempt. When it is dropped, even by a panic, it notifies the dispatcher and frees its
+/// concurrency permit.
 struct Task {
     node: Arc<Node>,
     actor: ActorRef<Signal>,
@@ -605,7 +627,8 @@ impl Drop for Task {
     fn drop(&mut self) {
         self.node.stats.in_flight.sub(1);
         if let Some(ended) = self.ended.take() {
-            // If the dispatcher has crashed meanwhile, its successor reads everything again.
+            // The signal is lost if the dispatcher has crashed. That is harmless, because a restarted one reads all due
+            // deliveries again.
             let _ = self.actor.cast(Signal::Ended(self.delivery, ended));
         }
     }
@@ -620,8 +643,8 @@ async fn watch_terms(feed: Arc<dyn Feed>, actor: ActorRef<Signal>) {
     }
 }
 
-/// Sends one signal at a time. While the actor is busy, touched endpoints gather on the side of the feed, which limits
-/// them.
+/// Forwards changed endpoints to the actor, and waits for it to receive each set before fetching the next. While the
+/// actor is busy, changes collect in the shard's bounded set, and not in the unbounded mailbox.
 async fn watch_touched(feed: Arc<dyn Feed>, heard: Arc<Notify>, actor: ActorRef<Signal>) {
     while actor.cast(Signal::Touched(feed.touched().await)).is_ok() {
         heard.notified().await;

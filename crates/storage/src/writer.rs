@@ -1,10 +1,16 @@
-//! Each node has one log writer thread, which works in rounds. A round merges what all shards have queued into one
-//! write and one sync, and then calls the submitters' callbacks.
+//! The thread that makes the Raft logs of all of a node's shards durable.
 //!
-//! Sets are written in the order of their submission, and their callbacks run in the same order once the sets are
-//! durable. The writer never waits for more work: whatever is queued while one round writes and syncs forms the next
-//! round. If a round never ends, the [`watchdog`](crate::watchdog) ends the process. A simulation has no writer thread,
-//! and uses [`Rounds`] to do the same work step by step.
+//! A disk sync is slow, and costs about the same for one write as for many. So this is group commit: the thread works
+//! in *rounds*, and each round merges everything that is queued into one write and one sync. It never waits for more
+//! work, because what arrives during one round forms the next. If a sync takes 1 ms and eight shards each submit an
+//! entry in that time, all eight share the next sync.
+//!
+//! Writes reach the store in the order of their submission, and their callbacks run in that order. A callback that
+//! asked for a sync runs only after it. After any error, nothing more is written, because a failed sync may have
+//! dropped data that a retry would report as written.
+//!
+//! If a round never ends, the [`watchdog`](crate::watchdog) ends the process. The simulation has no threads, and does
+//! the same work step by step through [`Rounds`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -21,35 +27,34 @@ use crate::{
     limits::{ROUND_BYTES_MAX, ROUND_LOOK_EVERY},
 };
 
-/// This callback is called exactly once with the outcome of a write. See [`LogWrite::done`].
+/// A callback that is called exactly once with the outcome of a write. See [`LogWrite::done`].
 type Done = Box<dyn FnOnce(Result<(), StorageError>) + Send>;
 type OnQueued = Box<dyn Fn() + Send + Sync>;
 
-/// This is one submission to the log writer.
+/// A set of changes for the log writer, and what to do once it is written.
 pub struct LogWrite {
     pub set: WriteSet,
-    /// If this is true, `done` is called only once the set is durable. If it is false, the set's round may end without
-    /// a sync.
+    /// Whether the changes must be synced to disk before `done` is called. If not, they may be lost in a power failure.
     pub synced: bool,
-    /// This is called exactly once, in the order of submission. It runs on the writer thread, so it must be quick and
-    /// must never block. It runs on the submitting thread only if the writer has already stopped.
+    /// Called exactly once with the outcome, in the order of submission. It runs on the writer thread, so it must be
+    /// quick and must never block. If the writer has already stopped, it runs on the submitting thread.
     pub done: Option<Done>,
 }
 
-/// These counters start at zero when the writer starts.
+/// Running totals since the log writer was started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WriterStats {
-    /// This counts the rounds, in each of which the writer drained its queue.
+    /// How many batches of queued writes the writer has processed.
     pub rounds: u64,
-    /// This counts the rounds that ended with a sync.
+    /// How many batches ended with a disk sync.
     pub syncs: u64,
-    /// This counts the submissions that were written.
+    /// How many submitted writes have been written. One batch may have many.
     pub writes: u64,
-    /// This counts the bytes of the write sets that were written.
+    /// The total size of everything that has been written.
     pub bytes: u64,
 }
 
-/// This is a handle to the log writer. All clones reach the same thread.
+/// A handle to the log writer. All clones share one thread.
 #[derive(Clone)]
 pub struct LogWriter {
     shared: Arc<Shared>,
@@ -58,7 +63,8 @@ pub struct LogWriter {
 struct Shared {
     queue: Sender<Message>,
     counters: Arc<Counters>,
-    /// A writer without a thread calls this for each submission.
+    /// In the simulation, which has no writer thread, this is called after each submission so that the caller can
+    /// schedule the write.
     on_queued: Option<OnQueued>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -78,7 +84,8 @@ enum Message {
     Stop,
 }
 
-/// This is a queued submission. If it is dropped unanswered, its callback is told that it wasn't written.
+/// A write in the queue. If it is dropped without an outcome, its callback gets an error, so no submitter waits
+/// forever.
 struct Queued {
     set: WriteSet,
     synced: bool,
@@ -102,9 +109,9 @@ impl Drop for Queued {
 }
 
 impl LogWriter {
-    /// Starts the writer thread. That thread calls `on_fatal` once, with the store's first error, and writes nothing
-    /// more. The process is then expected to end. If the disk hangs, another thread calls `on_fatal`, and the process
-    /// aborts a moment later, whether or not the call has returned.
+    /// Starts the writer thread. At the store's first error, it calls `on_fatal` and writes nothing more, and the
+    /// process is expected to exit. If the disk hangs, a watchdog thread calls `on_fatal` instead, and aborts the
+    /// process shortly afterwards.
     pub fn start(store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
         let watchdog = Watchdog::start(store.place(), Arc::clone(&on_fatal), ROUND_LOOK_EVERY);
         Self::watched(watchdog, store, on_fatal)
@@ -120,8 +127,8 @@ impl LogWriter {
         LogWriter { shared: Arc::new(Shared { queue, counters, on_queued: None, thread: Mutex::new(Some(thread)) }) }
     }
 
-    /// Creates a writer without a thread. The caller runs its rounds through the returned [`Rounds`]. `on_queued` is
-    /// called for each submission, on the submitting thread.
+    /// Creates a writer without a thread, for the deterministic simulation. The caller performs the queued writes
+    /// through the returned [`Rounds`]. `on_queued` is called after each submission, on the submitting thread.
     pub fn stepwise(store: Arc<dyn Store>, on_fatal: OnFatal, on_queued: OnQueued) -> (LogWriter, Rounds) {
         let (queue, worker) = Worker::new(store, on_fatal);
         let counters = Arc::clone(&worker.counters);
@@ -130,15 +137,15 @@ impl LogWriter {
         (LogWriter { shared: Arc::new(shared) }, rounds)
     }
 
-    /// Queues a write and returns at once. The queue is unbounded, so callers must use the callbacks to limit how much
-    /// they have in flight.
+    /// Queues a write and returns at once. The queue is unbounded, so each caller must limit its own unfinished writes
+    /// by waiting for their callbacks.
     pub fn submit(&self, write: LogWrite) {
         let queued = Queued { set: write.set, synced: write.synced, done: write.done };
         self.shared.counters.submitted.fetch_add(1, Ordering::Relaxed);
         self.shared.queue(Message::Write(queued));
     }
 
-    /// Returns how many writes were submitted, including those that still wait.
+    /// Returns how many writes have been submitted in total, including those that are still queued.
     pub fn submitted(&self) -> u64 {
         self.shared.counters.submitted.load(Ordering::Relaxed)
     }
@@ -157,8 +164,8 @@ impl LogWriter {
         self.shared.counters.sync_times.clone()
     }
 
-    /// Writes what is queued, syncs, and waits for the thread to end. Later submissions through other handles fail with
-    /// [`StorageError::Stopped`]. Don't call this from a callback.
+    /// Writes and syncs what is queued, and waits for the thread to exit. Later submissions through other handles fail
+    /// with [`StorageError::Stopped`]. Don't call this from a write's callback.
     pub fn stop(self) {
         self.shared.stop();
     }
@@ -166,7 +173,8 @@ impl LogWriter {
 
 impl Shared {
     fn queue(&self, message: Message) {
-        // If the writer has stopped, `send` returns the message, and dropping it calls its callback with an error.
+        // If the writer has stopped, `send` gives the message back, and dropping it calls the write's callback with an
+        // error.
         drop(self.queue.send(message));
         if let Some(on_queued) = &self.on_queued {
             on_queued();
@@ -176,16 +184,16 @@ impl Shared {
     fn stop(&self) {
         self.queue(Message::Stop);
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // A callback that drops the last handle runs on the writer thread, which cannot join itself.
+        // If a callback drops the last handle, this code runs on the writer thread, which can't wait for itself.
         if let Some(thread) = thread.filter(|thread| thread.thread().id() != thread::current().id()) {
-            // A panic of the thread was already reported through `on_fatal`.
+            // If the thread has panicked, it has already reported that through `on_fatal`, so the result is ignored.
             drop(thread.join());
         }
     }
 }
 
-/// Dropping the last handle also waits, because the thread holds the store. Otherwise the process could end while the
-/// store is being closed.
+/// Dropping the last handle waits for the thread too. The thread owns a reference to the store, and the process must
+/// not exit while it is closing that.
 impl Drop for Shared {
     fn drop(&mut self) {
         self.stop();
@@ -200,7 +208,8 @@ struct Worker {
     failed: Option<StorageError>,
 }
 
-/// This runs the rounds of a writer that has no thread. Dropping it fails all writes that are still queued.
+/// Performs the writes of a log writer that has no thread, one batch at a time. Dropping it fails all writes that are
+/// still queued.
 pub struct Rounds {
     worker: Worker,
     round: Vec<Queued>,
@@ -209,8 +218,8 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Begins a round by writing what is queued, and returns whether anything was queued. [`Rounds::finish`] ends the
-    /// round.
+    /// Writes the queued changes as one batch, without syncing them. Returns false if nothing was queued.
+    /// [`Rounds::finish`] must follow.
     pub fn begin(&mut self) -> bool {
         let Ok(first) = self.worker.submissions.try_recv() else { return false };
         self.next = self.worker.gather(first, &mut self.round);
@@ -218,15 +227,15 @@ impl Rounds {
         true
     }
 
-    /// Syncs what [`Rounds::begin`] wrote and calls the callbacks. Returns false if the writer was stopped and this was
-    /// its last round.
+    /// Syncs the batch that [`Rounds::begin`] wrote, and calls its callbacks. Returns false if the writer has been
+    /// stopped, so that no batch will follow.
     pub fn finish(&mut self) -> bool {
         self.worker.finish(&mut self.round, &self.joined, self.next);
         self.next == Next::Round
     }
 }
 
-/// This says whether the writer goes on after a round.
+/// Whether the writer continues with another batch after the current one, or exits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
     Round,
@@ -243,7 +252,7 @@ impl Worker {
         let mut round = Vec::new();
         let mut joined = WriteSet::new();
         loop {
-            // The writer also stops when all handles have been dropped.
+            // The channel closes when all handles have been dropped, which counts as a request to stop.
             let first = self.submissions.recv().unwrap_or(Message::Stop);
             let next = self.gather(first, &mut round);
             let under_way = watchdog.round();
@@ -256,7 +265,7 @@ impl Worker {
         }
     }
 
-    /// Collects `first` and the messages that are queued after it, up to the byte limit of a round.
+    /// Collects `first` and whatever else is queued into one batch, up to a size limit, without waiting for more.
     fn gather(&mut self, first: Message, round: &mut Vec<Queued>) -> Next {
         let mut bytes = 0;
         let mut message = Ok(first);
@@ -276,7 +285,7 @@ impl Worker {
         }
     }
 
-    /// Writes a round as one set.
+    /// Merges the changes of a batch, and writes them to the store atomically. It does nothing after an earlier error.
     fn write(&mut self, round: &[Queued], joined: &mut WriteSet) {
         joined.clear();
         for queued in round {
@@ -288,7 +297,7 @@ impl Worker {
         }
     }
 
-    /// Syncs a round that was written, and calls its callbacks in order.
+    /// Syncs a written batch if any of its writes has asked for that, and then calls their callbacks in order.
     fn finish(&mut self, round: &mut Vec<Queued>, joined: &WriteSet, next: Next) {
         let outcome = match &self.failed {
             Some(error) => Err(error.clone()),
@@ -300,7 +309,7 @@ impl Worker {
         }
     }
 
-    /// Records and reports the first error. After it, the writer writes nothing more.
+    /// If this is the first error, reports it as fatal and makes all later writes fail.
     fn note(&mut self, outcome: &Result<(), StorageError>) {
         if let Err(error) = outcome
             && self.failed.is_none()

@@ -1,4 +1,5 @@
-//! This module answers the frames that other members send to a group.
+//! Handles the Raft requests that the shard's other replicas send to this one: appends, votes, leadership transfers and
+//! snapshots.
 
 use std::sync::Arc;
 
@@ -18,7 +19,8 @@ use crate::{
 };
 
 impl Group {
-    /// Answers a frame from another member. `from` is who the link says it is.
+    /// Handles one encoded Raft request, and returns the encoded response. `from` is the sender as its connection has
+    /// authenticated it.
     pub fn handle(&self, from: MemberId, lane: Lane, method: u8, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let inner = &self.inner;
@@ -32,7 +34,8 @@ impl Group {
                 Method::Append => {
                     let rpc = frames::read_append_request(reader).map_err(text)?;
                     expect_sender(from, &rpc.vote)?;
-                    // A heartbeat names the last entry that this member has acknowledged.
+                    // A heartbeat refers only to an entry that this replica has acknowledged. So a conflict with one
+                    // means that the replica has lost durable data.
                     let acknowledged = rpc.prev_log_id.filter(|_| lane == Lane::Control && !inner.config.accepts_loss);
                     match (self.append(rpc).await?, acknowledged) {
                         (AppendResponse::Conflict, Some(entry)) => Err(self.report_loss(entry, from)),
@@ -68,7 +71,8 @@ impl Group {
                 }
                 Method::SnapshotOffer => {
                     let bytes = frames::read_snapshot_offer(reader).map_err(text)?;
-                    // An empty response accepts the offer. Any other response gives the reason for refusing it.
+                    // An empty response tells the leader to send its snapshot. Any other response says why this disk
+                    // can't take it.
                     Ok(inner
                         .state
                         .room()
@@ -90,8 +94,9 @@ impl Group {
         Ok(AppendResponse::of(self.inner.raft.append_entries(rpc).await.map_err(text)?, last))
     }
 
-    /// Ends the process, and keeps its directory from being used again: it may have forgotten votes, too, and the next
-    /// leader won't know what it had.
+    /// Handles the discovery that this replica lacks an entry that it had acknowledged. It ends the process, and marks
+    /// the data directory so that it won't start again: it may have lost votes too, and a later leader couldn't detect
+    /// the loss.
     fn report_loss(&self, entry: LogId, leader: MemberId) -> String {
         let Inner { shard, store, on_fatal, .. } = &*self.inner;
         let detail = format!(
@@ -107,8 +112,8 @@ impl Group {
         message
     }
 
-    /// Waits while too much is committed and not applied. openraft reads a thousand such entries ahead, however large
-    /// they are.
+    /// Delays accepting new entries while too many committed bytes wait to be applied. openraft reads up to a thousand
+    /// such entries into memory at once, however large they are.
     async fn wait_for_apply(&self) -> Result<(), String> {
         let (log, mut applied) = (&self.inner.log, self.applied_index());
         loop {
@@ -120,13 +125,14 @@ impl Group {
         }
     }
 
-    /// Installs the snapshot whose chunks were received.
+    /// Replaces this replica's state with a snapshot, after all of its chunks have been received.
     async fn install(&self, from: MemberId, transfer: frames::Transfer) -> Result<Bytes, String> {
         let receiving = self.inner.incoming.expected(from, &transfer)?;
         let inner = Arc::clone(&self.inner);
         let install = move |loaded| async move {
             let snapshot = inner.state.loaded(loaded).map_err(text)?;
-            // openraft assumes that a leader sends nothing from a later term than its own, so that is checked here.
+            // openraft assumes, without checking, that a snapshot is never from a later term than the leader that sends
+            // it.
             if snapshot.meta.last_log_id.is_some_and(|id| id.leader_id.term > transfer.vote.leader_id.term) {
                 return Err("the snapshot is of a later term than its leader".to_owned());
             }
@@ -137,8 +143,8 @@ impl Group {
     }
 }
 
-/// Checks that the sender is the candidate or leader that the vote names, because no member may speak for another. A
-/// link names the node and its generation, and no replica.
+/// Checks that a request comes from the candidate or leader that its vote names, so that no node can speak for another.
+/// A connection identifies only a node, so the replica's serial number is ignored.
 fn expect_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
     if member(vote.leader_id.voted_for).with_serial(0) == from {
         return Ok(());

@@ -1,4 +1,29 @@
-//! This module holds a shard's Raft group on this node, which is the API that the shard crate uses.
+//! One shard's Raft group on this node. [`Group`] is the whole interface that the rest of the server has to consensus.
+//!
+//! # Problem
+//!
+//! An acknowledged write must survive the loss of any minority of nodes, and no read may return an older state, even
+//! from a leader that has been cut off without knowing it.
+//!
+//! # Technique
+//!
+//! openraft runs the Raft protocol. This module connects it to the log, the state machine and the network, and offers
+//! three ways to use the shard:
+//!
+//! - [`Group::propose`] appends an entry, and returns its replies once a majority has it on disk and this replica has
+//!   applied it.
+//! - [`Group::read_index`] makes a following read linearizable, with one round trip to a majority (Raft's ReadIndex).
+//! - [`Group::leading_now`] needs no round trip. It relies on a leader lease: for one second after the leader has sent
+//!   an append that a majority acknowledges, it may answer from memory. If it sent that append at 5.0 s and got the
+//!   acknowledgements at 5.2 s, the lease ends at 6.0 s.
+//!
+//! # Invariants
+//!
+//! - An entry is proposed only in the term for which it was built, so a former leader's timestamp never lands among a
+//!   successor's entries.
+//! - A proposal is reported as refused only if it can never be applied. Otherwise its outcome is reported as unknown.
+//! - A replica that finds that it has lost acknowledged entries ends its process, and never votes again
+//!   ([`answering`]).
 
 mod answering;
 
@@ -57,47 +82,48 @@ use crate::{
 
 type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
-/// A group's asynchronous methods return this boxed future. openraft is generic throughout, and the body of an
-/// `async fn` is compiled into each crate that awaits it. Without the box, that would be almost half of such a crate's
-/// code.
+/// The boxed future that a group's asynchronous methods return. An `async fn` would be compiled again in every crate
+/// that awaits it, and openraft's generic code would then be almost half of those crates.
 pub type Operation<'a, T> = BoxFuture<'a, T>;
 
-/// An encoded batch may be at most this long. An append request carries one such entry on top of a bounded number of
-/// bytes, and it has to fit into a peer frame.
+/// The largest encoded log entry. It must fit into one frame between nodes, together with the other entries of its
+/// append request.
 const ENTRY_BYTES_MAX: usize = 4 << 20;
 
-/// This describes a group's current state for status pages and metrics.
+/// A replica's view of its Raft group, for status pages and metrics.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct GroupStatus {
     pub leader: Option<MemberId>,
     pub term: u64,
-    /// This has the same meaning as [`Leadership::am_leader`].
+    /// Whether this replica leads the shard, and has applied an entry of its term.
     pub am_leader: bool,
     pub last_log_index: Option<u64>,
-    /// This is the last index that a majority has, as far as this process has heard. It is `None` until there is a
-    /// leader, and it may be far beyond the end of this member's log.
+    /// The highest log index that this replica knows to be committed. It is `None` until a leader has been heard from,
+    /// and may be far beyond the end of the replica's own log.
     pub committed_index: Option<u64>,
     pub applied_index: Option<u64>,
     pub snapshot_index: Option<u64>,
     pub purged_index: Option<u64>,
     pub voters: BTreeSet<MemberId>,
     pub learners: BTreeSet<MemberId>,
-    /// This is true during a membership change, when two sets of voters have to agree.
+    /// Whether a membership change is under way, during which both the old and the new voters must agree (joint
+    /// consensus).
     pub joint: bool,
-    /// The entries in this member's log take this many bytes.
+    /// The total size of the entries that this replica's log still keeps.
     pub log_bytes: u64,
-    /// This many rows are applied and not yet being flushed.
+    /// How many changed rows are only in memory, and are not being written to RocksDB yet.
     pub dirty_rows: usize,
 }
 
-/// This is the hash of a member's state at a log index. All members have the same hash at the same index.
+/// A hash of all of a replica's rows at one log index. Replicas of a shard have equal hashes at equal indexes, unless
+/// they have diverged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateHash {
     pub applied_index: u64,
     pub hash: String,
 }
 
-/// This is a shard's Raft group on this node. Clones are handles to the same group, which runs until [`Group::stop`].
+/// A handle to one shard's Raft group on this node. Clones share the group, which runs until [`Group::stop`].
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,
@@ -119,7 +145,7 @@ struct Inner {
     equalizer: Arc<Equalizer>,
     cut_log: Arc<Notify>,
     leadership: Arc<watch::Sender<Leadership>>,
-    /// This is when this member last got an append from the newest leader.
+    /// When this replica last received an append or a heartbeat from the current leader.
     heard: Mutex<Option<Instant>>,
     started: AtomicBool,
     stopping: Arc<AtomicBool>,
@@ -147,8 +173,8 @@ impl Inner {
 }
 
 impl Group {
-    /// Opens the group from the store. [`Group::run`] starts it. After a fatal error the group calls `on_fatal` with a
-    /// message that says what broke and where, and the process is then expected to end.
+    /// Loads the replica from the store. It takes no part in Raft until [`Group::run`]. After a fatal error, the group
+    /// calls `on_fatal` with a description, and expects the process to exit.
     pub fn open(
         config: GroupConfig,
         store: Arc<dyn Store>,
@@ -189,8 +215,8 @@ impl Group {
             let opening =
                 |detail: String| ConsensusError::Corrupt { what: format!("the group of shard {shard}"), detail };
             let raft = raft.await.map_err(|fatal| opening(fatal.to_string()))?;
-            // openraft has applied the log's committed entries again and assumes that their rows are written, so flush
-            // them.
+            // While starting, openraft has replayed the committed entries, and it assumes that their effects are on
+            // disk. So write the changed rows now.
             let written = Arc::clone(&state);
             aside(move || written.flush()).await.map_err(|error| opening(error.to_string()))??;
             clock.seen(state.clock().map_err(|error| opening(error.to_string()))?);
@@ -221,7 +247,8 @@ impl Group {
         })
     }
 
-    /// Sets the listener that is told of changes to this member's state. Call it once, before the group runs.
+    /// Sets the callback that is told which rows each applied entry or snapshot has changed. Call this once, before the
+    /// group runs.
     pub fn set_on_moved(&self, on_moved: OnMoved) {
         self.inner.state.set_on_moved(on_moved);
     }
@@ -234,7 +261,8 @@ impl Group {
         self.inner.me
     }
 
-    /// Starts the protocol: from here on this member may campaign, and frames from peers are handled.
+    /// Starts Raft and the group's background tasks. From now on, this replica answers its peers and may stand for
+    /// election.
     pub fn run(&self) {
         let inner = &self.inner;
         if inner.started.swap(true, Ordering::AcqRel) {
@@ -276,7 +304,8 @@ impl Group {
         tasks.push(tokio::spawn(vital(async move { fatal(behind.await) })));
     }
 
-    /// Founds the group with these voters. It is enough to call this on one member, and a second call changes nothing.
+    /// Bootstraps a new Raft group with these voters. It is enough to call this on one of them, and it does nothing if
+    /// the group exists.
     pub fn initialize(&self, members: BTreeSet<MemberId>) -> Operation<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
@@ -286,7 +315,8 @@ impl Group {
             }
             let members: BTreeMap<u64, EmptyNode> = members.iter().map(|id| (id.to_u64(), EmptyNode {})).collect();
             match self.inner.raft.initialize(members).await {
-                // `NotAllowed` means that another member founded the group in the meantime.
+                // `NotAllowed` means that another replica has bootstrapped the group in the meantime, which is just as
+                // good.
                 Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
                 Err(RaftError::APIError(
                     error @ (InitializeError::NotInMembers(_) | InitializeError::InvalidMembership(_)),
@@ -296,8 +326,11 @@ impl Group {
         })
     }
 
-    /// Appends the batch as one entry of its term, and waits until this member has applied it. The stamp must come from
-    /// [`Group::shard_clock`]. The caller sets its own timeout, and the entry may still be applied after that.
+    /// Appends the batch to the log as one entry, and returns its replies once this replica has applied it. It is
+    /// refused unless this replica leads in the batch's term. The batch's timestamp must come from
+    /// [`Group::shard_clock`].
+    ///
+    /// There is no timeout here. If the caller stops waiting, the entry may still be applied.
     pub fn propose(&self, batch: EntryBatch) -> Operation<'_, Result<Vec<Reply>, ProposeError>> {
         Box::pin(async move {
             let (inner, term) = (&self.inner, batch.term);
@@ -313,13 +346,13 @@ impl Group {
                 return Err(ProposeError::NotLeader { hint: None });
             }
             let (port, outcome) = ReplyPort::new();
-            // The write is tied to `term`. A later term may have added entries, and this stamp could be too far ahead
-            // of theirs.
+            // Let openraft refuse the write if the term has changed. Another leader may have added entries since, and
+            // this entry's timestamp could be too far ahead of theirs.
             if let Err(fatal) = inner.raft.write(data).with_leader(term).responder(port).await {
                 return Err(ProposeError::Unknown(fatal.to_string()));
             }
-            // The first two errors both name a leader, but only `ForwardToLeader` means that the entry was definitely
-            // not applied.
+            // Only `ForwardToLeader` guarantees that the entry will never be applied. `LogEntryDiscarded` also names a
+            // new leader, but another replica may still have the entry and commit it.
             match outcome.await {
                 Ok(Ok(response)) => Ok(response.data),
                 Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
@@ -336,15 +369,16 @@ impl Group {
         })
     }
 
-    /// Returns the replies that these commands would get if they were proposed now and no other entry came first.
+    /// Returns the replies that these commands would get if they were applied next, without changing anything. Tests
+    /// use it to inject the bug of answering before the commit.
     #[cfg(feature = "faults")]
     pub fn foresee(&self, commands: Vec<onceward_core::command::Command>) -> Option<Vec<Reply>> {
         let (stamp, term) = (self.inner.clock.now()?, self.inner.leadership.borrow().term);
         self.inner.state.foresee(&EntryBatch { stamp, commands, term }).ok()
     }
 
-    /// Confirms with a majority that this member leads, and waits until its state covers everything that was
-    /// acknowledged before the call. A read that follows is therefore not stale.
+    /// Makes the next read linearizable (Raft's ReadIndex). It confirms with a majority that this replica still leads,
+    /// and waits until it has applied every write that was acknowledged before the call.
     pub fn read_index(&self) -> Operation<'_, Result<(), ReadError>> {
         Box::pin(async move {
             let inner = &self.inner;
@@ -368,33 +402,35 @@ impl Group {
         })
     }
 
-    /// Reads the applied state as it is now, without holding up any other work. The call blocks its thread, so a long
-    /// read belongs in [`aside`]. The state may be stale unless [`Group::read_index`] was called first.
+    /// Calls `f` with this replica's current rows, which may be stale unless [`Group::read_index`] was called first. It
+    /// doesn't delay the applying of entries, but it blocks its thread, so run a long read through [`aside`].
     pub fn read<R>(&self, f: impl FnOnce(&dyn ReadRows) -> R) -> R {
         self.inner.state.read(f)
     }
 
-    /// Returns a row of the applied state, or that there is none. `None` means that only the disk knows.
+    /// Looks a row up without touching the disk. Returns `Some(None)` if the row doesn't exist, and `None` on a cache
+    /// miss.
     pub fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.inner.state.get_cached(key)
     }
 
-    /// Returns the time and the engine reads that this member has spent on applying entries.
+    /// Returns running totals of the time and the RocksDB reads that this replica has spent on applying entries.
     pub fn apply_stats(&self) -> ApplyStats {
         self.inner.state.apply_stats()
     }
 
-    /// Returns the earliest time at which one of the shard's rows is due.
+    /// Returns the earliest time at which any of the shard's rows is due to expire.
     pub fn next_due(&self) -> Result<Option<ShardTime>, RowsError> {
         self.inner.state.next_due()
     }
 
-    /// Returns the shard time of the applied state.
+    /// Returns the timestamp of the last applied entry. Unlike [`Group::shard_clock`], it doesn't advance between
+    /// entries.
     pub fn state_clock(&self) -> Result<ShardTime, RowsError> {
         self.inner.state.clock()
     }
 
-    /// Returns a watch on the index of the last applied entry.
+    /// Returns a receiver that always has the index of the last applied entry, and is notified when it changes.
     pub fn applied_index(&self) -> watch::Receiver<u64> {
         self.inner.state.applied_index_changes()
     }
@@ -403,15 +439,15 @@ impl Group {
         self.inner.leadership.subscribe()
     }
 
-    /// Returns whether the leader was confirmed within the last `lease`. A follower counts the last append that it
-    /// got, and the leader counts the last response of a majority.
+    /// Returns whether the shard had a working leader within the last `lease`. A follower judges by the last append
+    /// that it received, and the leader by the last acknowledgement from a majority.
     pub fn heard_from_leader_within(&self, lease: Duration) -> bool {
         self.silence().is_some_and(|silence| silence <= lease)
     }
 
-    /// Returns this member's term and the shard time if it leads and its lease holds. One reading of the local clock
-    /// decides both the lease and the time, so an answer from memory at that instant is as valid as one that a majority
-    /// confirmed. `None` means that the member has to ask a majority.
+    /// Returns the term and the current shard time if this replica leads and its leader lease is valid, so that it may
+    /// answer from memory. One reading of the local clock decides both, so a pause of the process can't separate the
+    /// check from the time. On `None`, the caller must go through a majority.
     pub fn leading_now(&self) -> Option<Leading> {
         let inner = &self.inner;
         let now_us = inner.lease.now_us();
@@ -426,13 +462,13 @@ impl Group {
         Some(Leading { term, now, renewed: ShardTime(now.0.saturating_sub(now_us - renewed_us)) })
     }
 
-    /// Returns how often [`Group::leading_now`] has found the lease lapsed.
+    /// Returns how often [`Group::leading_now`] has refused because the leader lease had expired, for metrics.
     pub fn lease_found_lapsed(&self) -> u64 {
         self.inner.lease.found_lapsed()
     }
 
-    /// Returns how long ago this member last heard from a leader or, if it leads, from a majority. `None` means that it
-    /// has not heard from one since the group was opened.
+    /// Returns how long ago this replica last heard from its leader or, if it leads, from a majority. Returns `None` if
+    /// that hasn't happened since it was opened.
     pub fn silence(&self) -> Option<Duration> {
         let newest_term = self.inner.leadership.borrow().term;
         let metrics = self.inner.raft.metrics();
@@ -451,51 +487,54 @@ impl Group {
         heard.map(|heard| heard.elapsed())
     }
 
-    /// Returns the term of the last entry in the log. If the shard clock is read after this call, it is no further
-    /// ahead than the last stamp of that term allows.
+    /// Returns the term of the last entry in this replica's log. A reading of the shard clock that is taken afterwards
+    /// has already been corrected by that entry's timestamp.
     pub fn last_log_term(&self) -> Option<u64> {
         self.inner.log.last().map(|last| last.leader_id.term)
     }
 
-    /// Returns the index of the last entry in the log. It works before the group runs, too.
+    /// Returns the index of the last entry in this replica's log. It also works before [`Group::run`].
     pub fn last_log_index(&self) -> Option<u64> {
         self.inner.log.last().map(|last| last.index)
     }
 
-    /// Returns the current shard time. After the process starts, this is `None` until another leader's entry or a
-    /// snapshot arrives, or an estimate is adopted.
+    /// Returns the current shard time, which is monotonic and never runs fast. After a restart, it is `None` until an
+    /// entry or a snapshot arrives from a leader, or until [`Group::adopt_clock`].
     pub fn shard_clock(&self) -> Option<ShardTime> {
         self.inner.clock.now()
     }
 
-    /// Estimates the shard time, without regard to the entries of former leaders from which this member has caught up.
+    /// Estimates the shard time from what this replica knew before it caught up on old entries. A clock that was set
+    /// from those entries would lack the time since they were written.
     pub fn clock_guess(&self) -> ShardTime {
         self.inner.clock.guess()
     }
 
-    /// Returns what [`Group::clock_guess`] is based on, if that is the wall clock alone.
+    /// Returns the stored and the current wall-clock times behind [`Group::clock_guess`], if the machine has rebooted
+    /// and so nothing but the wall clock tells how long it was down.
     pub fn downtime(&self) -> Option<Downtime> {
         self.inner.clock.downtime()
     }
 
-    /// Waits until a follower has caught up from old entries. Its clock is slow until this leader makes a new one.
+    /// Waits until a follower needs a fresh log entry to set its shard clock by. That happens when it has caught up
+    /// from old entries, whose timestamps are behind.
     pub async fn stamp_wanted(&self) {
         self.inner.clock.stamp_wanted().await;
     }
 
-    /// Starts the clock of a leader whose clock is not running. It starts at `stamp`, or at the log's last stamp if
-    /// that is later.
+    /// Starts the shard clock on a leader that has none after a restart. It starts at `stamp`, or at the last log
+    /// entry's timestamp if that is later.
     pub fn adopt_clock(&self, stamp: ShardTime) {
         self.inner.clock.adopt(stamp);
     }
 
-    /// Returns the format of this member's state.
+    /// Returns the storage format that this replica's rows have.
     pub fn format(&self) -> Result<Format, RowsError> {
         self.read(|rows| Format::of(rows))
     }
 
-    /// Sends this leader's state to the members whose own was [converted](crate::format1), and returns whether all
-    /// members have it now.
+    /// Finishes the migration from storage format 1, in which each replica [converts](crate::format1) its own rows. The
+    /// leader sends its rows to the other replicas so that all are identical. Returns whether all have them now.
     pub fn equalize(&self) -> Operation<'_, bool> {
         Box::pin(async move {
             let inner = &self.inner;
@@ -504,8 +543,8 @@ impl Group {
         })
     }
 
-    /// Hands leadership to the best follower on these nodes, and waits until another member leads. Does nothing if this
-    /// member is not the leader.
+    /// Transfers leadership to the best follower on one of these nodes, and waits until another replica leads. It does
+    /// nothing if this replica isn't the leader.
     pub fn handover_to<'a>(&'a self, nodes: &'a BTreeSet<NodeId>) -> Operation<'a, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
@@ -515,27 +554,27 @@ impl Group {
         })
     }
 
-    /// Lets other members campaign first, or no longer.
+    /// Sets whether this replica delays standing for election, so that a healthier one is likely to win first.
     pub fn stand_back(&self, stands_back: bool) {
         self.inner.network.campaigns.stand_back(stands_back);
     }
 
-    /// Returns whether this member has won the newest term that it knows, and has not resigned. It may be unable to
-    /// serve.
+    /// Returns whether this replica won the latest election that it knows of, and hasn't resigned. It may still be
+    /// unable to serve, for example without a majority.
     pub fn holds_office(&self) -> bool {
         let Leadership { leader, term, .. } = *self.inner.leadership.borrow();
         leader == Some(self.inner.me) && !self.inner.network.campaigns.has_resigned(term)
     }
 
-    /// Stops leading, in favour of the first of these nodes whose replica is up to date. If none is, they hold an
-    /// election.
+    /// Gives up the leadership in any case. It passes to the first of `heirs` whose log is up to date. If there is
+    /// none, the other replicas hold an election.
     pub fn resign<'a>(&'a self, heirs: &'a [NodeId]) -> Operation<'a, ()> {
         let Inner { raft, network, .. } = &*self.inner;
         Box::pin(membership::resign(raft, &network.campaigns, network.timing.election_max, heirs))
     }
 
-    /// Adds `new` as a learner, which gets all entries and doesn't vote. Only the leader can do this, and a second call
-    /// changes nothing.
+    /// Adds `new` as a learner, which receives all entries but doesn't vote. Only the leader can do this, and repeating
+    /// it is harmless.
     pub fn add_learner(&self, new: MemberId) -> Operation<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
@@ -543,9 +582,9 @@ impl Group {
         })
     }
 
-    /// Replaces `old` with `new`. If `old` was a voter, `new` becomes a voter once it has caught up. Otherwise it stays
-    /// a learner. Only the leader can do this, and a second call finishes an interrupted replacement. The call may take
-    /// as long as sending a snapshot does.
+    /// Replaces the replica `old` with `new`, in the same role. A new voter gets its vote only after it has caught up,
+    /// which may take as long as sending a snapshot. Only the leader can do this, and calling it again resumes an
+    /// interrupted replacement.
     pub fn replace_member(&self, old: MemberId, new: MemberId) -> Operation<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
@@ -553,8 +592,9 @@ impl Group {
         })
     }
 
-    /// Takes the steps toward these members that need no waiting for a replica. It returns whether the group has
-    /// committed them. Only the leader of `term` can do this, and it must be among the `voters`.
+    /// Changes the membership toward these `voters` and `learners`, as far as it can without waiting for a replica to
+    /// catch up. Returns whether that membership is committed. Only the leader of `term` can do this, and it must be
+    /// among the `voters`.
     pub fn approach<'a>(
         &'a self,
         term: u64,
@@ -568,7 +608,8 @@ impl Group {
         })
     }
 
-    /// Returns the sets of voters that must each agree by a majority. There are two during a membership change.
+    /// Returns the sets of voters of which each must have a majority. There is one set, or two during a membership
+    /// change.
     pub fn voter_sets(&self) -> Vec<BTreeSet<MemberId>> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -576,13 +617,13 @@ impl Group {
         sets.map(|set| set.iter().copied().map(member).collect()).collect()
     }
 
-    /// Returns whether [`Group::stop`] was called. The rows may be deleted after that, so what was read from them
-    /// doesn't count.
+    /// Returns whether [`Group::stop`] has been called. A stopped replica's rows may be deleted at any moment, so a
+    /// read that ends after that must be discarded.
     pub fn has_stopped(&self) -> bool {
         self.inner.stopping.load(Ordering::Relaxed)
     }
 
-    /// Returns about how many bytes the rows take on disk.
+    /// Returns the approximate size of this replica's rows on disk.
     pub fn state_bytes(&self) -> u64 {
         self.inner.state.bytes_on_disk()
     }
@@ -612,7 +653,8 @@ impl Group {
         }
     }
 
-    /// Returns the hash of the current state and the index at which it was taken. This reads all rows.
+    /// Hashes all of this replica's rows, so that replicas can be compared. Returns the hash with the log index at
+    /// which it was taken.
     pub async fn state_hash(&self) -> Result<StateHash, ConsensusError> {
         let state = Arc::clone(&self.inner.state);
         let hashed = aside(move || state.hash()).await;
@@ -620,43 +662,44 @@ impl Group {
         Ok(StateHash { applied_index, hash })
     }
 
-    /// Returns the term and the index of the last applied entry, and a fixed view of the rows after it. The call blocks
-    /// its thread while it flushes the rows.
+    /// Returns the term and the index of the last applied entry, with a view of the rows at that point that later
+    /// entries don't change. It blocks its thread while it writes the cached rows to RocksDB.
     pub fn freeze(&self) -> Result<(u64, u64, FrozenState<'_>), ConsensusError> {
         self.inner.state.freeze_at()
     }
 
-    /// Returns how many bytes the entries in this member's log take.
+    /// Returns the total size of the entries that this replica's log still keeps.
     pub fn log_bytes(&self) -> u64 {
         self.inner.log.bytes()
     }
 
-    /// Returns how often this member purged entries that another member still needed, which then needs a snapshot.
+    /// Returns how often this leader has purged log entries that a slow follower still needed, so that it had to get a
+    /// snapshot.
     pub fn left_behind(&self) -> u64 {
         self.inner.lagging.left_behind()
     }
 
-    /// Returns the members that this one could not send a snapshot in the last seconds, each with the reason.
+    /// Returns the replicas to which this leader has recently been unable to send a snapshot, each with the reason.
     pub fn postponed(&self) -> Vec<(MemberId, String)> {
         self.inner.lagging.postponed()
     }
 
-    /// Returns the members that are being sent a snapshot, each with the bytes that it has got.
+    /// Returns the replicas that are receiving a snapshot from this leader, each with the bytes sent so far.
     pub fn sent_bytes(&self) -> Vec<(MemberId, u64)> {
         Vec::from_iter(self.inner.outgoing.sent_bytes().clone())
     }
 
-    /// Sets the pace of snapshots for replicas that move in, also of those under way.
+    /// Limits the bandwidth of the snapshots that fill newly added replicas, including those being sent now.
     pub fn set_move_pace(&self, bytes_per_s: u64) {
         self.inner.outgoing.set_pace(bytes_per_s);
     }
 
-    /// Asks for the log to be purged now. If the disk is nearly full, very little of the log is kept.
+    /// Asks for old log entries to be purged now, to free disk space. If the disk is nearly full, very few are kept.
     pub fn cut_log(&self) {
         self.inner.cut_log.notify_one();
     }
 
-    /// Asks for a snapshot of the applied state. The log may then be purged up to that position.
+    /// Asks Raft to take a snapshot of the applied state, which allows the log before it to be purged.
     pub fn snapshot_now(&self) -> Operation<'_, Result<(), ConsensusError>> {
         Box::pin(async move {
             self.expect_started()?;
@@ -665,13 +708,13 @@ impl Group {
         })
     }
 
-    /// Stops the protocol and flushes the applied rows, so that the next start is quick. Hand leadership over first.
+    /// Stops Raft, and writes the cached rows to disk so that the next start has little to replay. A leader should hand
+    /// over first.
     pub fn stop(&self) -> Operation<'_, ()> {
         Box::pin(async move {
             let inner = &self.inner;
             inner.stopping.store(true, Ordering::Relaxed);
-            // This joins openraft's task. The result is ignored, because the task's errors were reported when they
-            // happened.
+            // Wait for openraft's task to end. Its errors were reported when they happened, so the result is ignored.
             drop(inner.raft.shutdown().await);
             inner.abort_tasks();
             inner.incoming.abandon();

@@ -1,4 +1,5 @@
-//! Abandon: the work had no effect, so the key is free again.
+//! The command with which an attempt reports that its work had no effect. It deletes the record, so that a retry can
+//! run.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ pub struct AbandonCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AbandonReply {
     Abandoned,
-    /// The token is not the newest, or there is no such record.
+    /// The caller no longer owns the key: another attempt has taken it over, or its record is gone.
     Fenced,
     AlreadyCompleted,
 }

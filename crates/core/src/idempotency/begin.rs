@@ -1,4 +1,5 @@
-//! Begin: starts an attempt, which then owns the key.
+//! The command that claims an idempotency key before the request's work is done. If the key is free, the caller gets a
+//! lease and a fencing token.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,33 +13,35 @@ use crate::rows::RowsError;
 pub struct BeginCommand {
     pub account: Account,
     pub key: Key,
-    /// The caller's hash of its request.
+    /// The caller's hash of its request. It tells a retry from a different request that reuses the key.
     pub fingerprint: String,
-    /// How long a record is kept after its completion.
+    /// How long the record and its response are kept after the key is completed.
     pub ttl_us: u64,
     pub lease_us: u64,
     pub on_lease_expiry: OnLeaseExpiry,
     pub attempt: AttemptId,
-    /// Display time of the node that received the call.
+    /// The wall-clock time of the node that received the call. It is only shown to users, and decides nothing.
     pub wall_ms: u64,
-    /// The method and path of a gate's request, for the person who may have to settle the key.
+    /// The HTTP method and path, if the request came through a gate. They help a person who must later find out whether
+    /// its work was done.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BeginReply {
-    /// The caller owns the key.
+    /// The caller owns the key until the lease ends, and should now do the work.
     Started {
         token: u64,
         lease: Lease,
     },
-    /// Another attempt owns it. `token` is only for waiting until that attempt ends; callers never see it.
+    /// Another attempt owns the key. The node uses that attempt's `token` to wait for its end, and never reveals it to
+    /// the caller.
     InProgress {
         token: u64,
         lease_remaining_us: u64,
     },
-    /// It is completed. Read the response with [`crate::query::Query::Replay`].
+    /// The work has been done. [`crate::query::Query::Replay`] reads the stored response.
     Completed,
     Indeterminate,
     FingerprintMismatch,
@@ -68,7 +71,8 @@ impl BeginCommand {
                     return Ok(BeginReply::Indeterminate);
                 }
                 (Phase::Completed, _) => return Ok(BeginReply::Completed),
-                // The lease is over, so this is a new attempt, even with the same attempt_id.
+                // The lease has ended, so start a new attempt with a new token, even if the caller repeats its old
+                // `attempt_id`.
                 _ => {}
             }
         } else if tx.doubts_unknown_keys()? {

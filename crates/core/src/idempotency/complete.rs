@@ -1,4 +1,4 @@
-//! Complete: stores the response of a key's work, once.
+//! The command that stores the response of an idempotency key, after its work is done. The first completion wins.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,31 +30,31 @@ pub struct CompleteCommand {
     pub key: Key,
     pub token: u64,
     pub response: StoredResponse,
-    /// Display time, set by the node that received the call.
+    /// The wall-clock time of the node that received the call. It is only shown to users, and decides nothing.
     pub wall_ms: u64,
-    /// Published in the same entry, or not at all.
+    /// Webhook messages to publish atomically with the completion: either both happen, or neither does.
     #[serde(default)]
     pub publishing: Publishing,
-    /// The call, if it is traced.
+    /// The OpenTelemetry context of the call, which the deliveries of its messages continue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<TraceContext>,
 }
 
-/// Messages that are published with a completion.
+/// The webhook messages that are published in the same log entry that completes an idempotency key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Publishing {
-    /// The account is the application that publishes them.
+    /// The messages. They are published in the webhook application that belongs to the key's account.
     pub messages: Vec<NewMessage>,
     pub retention_us: u64,
-    /// The random part of their ids.
+    /// Randomness for the messages' ids. The receiving node draws it, so that all replicas derive the same ids.
     pub nonce: Nonce,
-    /// What the API behind a gate announces with its answer.
+    /// An event that a gate's upstream has announced in its response, and that is published too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<Box<GateEvent>>,
 }
 
 impl Publishing {
-    /// All messages, also that of an event.
+    /// Returns all messages to publish, including the one made from a gate's `event`.
     pub fn all(&self) -> impl Iterator<Item = &NewMessage> {
         self.messages.iter().chain(self.event.as_ref().and_then(|event| event.message.as_ref().ok()))
     }
@@ -63,13 +63,13 @@ impl Publishing {
         self.all().next().is_none()
     }
 
-    /// Compresses the large payloads.
+    /// Compresses the messages' payloads that are large enough to gain from it.
     pub fn compress(&mut self) {
         let of_event = self.event.as_mut().and_then(|event| event.message.as_mut().ok());
         self.messages.iter_mut().chain(of_event).for_each(|message| message.compress(true));
     }
 
-    /// Publishes all messages, or changes nothing and returns the index of the one that is refused.
+    /// Publishes all messages or none. If one is refused, the error has its index.
     pub(super) fn publish(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -103,7 +103,7 @@ impl Publishing {
         Ok(published)
     }
 
-    /// Returns whether these messages and `response` are what the record was completed with.
+    /// Returns whether this is a retry of the stored completion, with the same response and the same messages.
     pub(super) fn repeats(
         &self,
         tx: &RecordTx<'_>,
@@ -117,7 +117,8 @@ impl Publishing {
         Ok(stored.is_some_and(|stored| stored.has_content_of(response) && completion.digest == self.digest(&stored)))
     }
 
-    /// What a completion keeps to recognise a repeated one.
+    /// Returns a hash of the response and the messages. The record stores it to recognise a retry of the same
+    /// completion.
     pub(super) fn digest(&self, response: &StoredResponse) -> Digest {
         let response = response.digest();
         if self.is_empty() {
@@ -132,19 +133,19 @@ impl Publishing {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompleteReply {
-    /// Completed, now or by the same call before. The times are display times. The messages are in the order of the
-    /// call.
+    /// The key is completed, by this call or by an earlier identical one. The times are wall-clock times for display,
+    /// and the messages are in the order of the call.
     Completed {
         completed_wall_ms: u64,
         expires_wall_ms: u64,
         #[serde(default)]
         messages: Vec<PublishedMessage>,
     },
-    /// The token is not the newest, or there is no such record.
+    /// The caller no longer owns the key: another attempt has taken it over, or its record is gone.
     Fenced,
-    /// It was completed with other content.
+    /// The key has already been completed with a different response or different messages.
     AlreadyCompleted,
-    /// The message at this index can't be published. Nothing was changed.
+    /// The message at this index can't be published, so the key was not completed and nothing was published.
     MessageRefused { index: u32, refusal: Refusal },
 }
 

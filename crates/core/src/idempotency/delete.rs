@@ -1,4 +1,4 @@
-//! Delete: removes a record by hand, as if the key had never been used.
+//! The command with which an operator deletes a record in any state, so that its key can be used as if it were new.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Extend: renews the lease of an attempt that takes longer.
+//! The command with which a slow attempt renews its lease, so that it keeps its idempotency key.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,16 +13,16 @@ pub struct ExtendCommand {
     pub account: Account,
     pub key: Key,
     pub token: u64,
-    /// The length of the new lease, which begins now.
+    /// The length of the new lease, counted from when this command is applied.
     pub lease_us: u64,
-    /// Display time, set by the node that received the call.
+    /// The wall-clock time of the node that received the call. It is only shown to users, and decides nothing.
     pub wall_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExtendReply {
     Extended(Lease),
-    /// The token is not the newest, or there is no such record.
+    /// The caller no longer owns the key: another attempt has taken it over, or its record is gone.
     Fenced,
     AlreadyCompleted,
 }
@@ -40,7 +40,8 @@ impl ExtendCommand {
             ..attempt.clone()
         };
         let lease = attempt.lease(tx.now);
-        // An indeterminate record is in progress again, because its owner is still alive.
+        // If the lease had ended and left the record indeterminate, this call proves that its owner is alive. So the
+        // record is in progress again.
         let record = Record { state: StoredState::InProgress(attempt), ..record.clone() };
         tx.put(found, &record);
         Ok(ExtendReply::Extended(lease))

@@ -1,13 +1,14 @@
-//! What the fuzzer reaches besides the public API: the row of a record. Compiled by cargo-fuzz, which sets
-//! `cfg(fuzzing)`, and with the tests, so that it doesn't fall behind; no part of the crate otherwise.
+//! A fuzz target for decoding idempotency records, which are private to this crate. It is compiled only by cargo-fuzz
+//! and in tests, which keep it from breaking unnoticed.
 
 use super::record::Record;
 use crate::{codec, time::ShardTime};
 
-/// Reads a record's row, looks at it at every kind of time, and writes it.
+/// Decodes arbitrary bytes as a record, encodes it again, and evaluates it at extreme times.
 ///
 /// # Panics
-/// If what was written reads as something else, or if a record that is there never changes and never comes up.
+///
+/// If the round trip changes the record, or if a live record has no expiry time although it isn't waiting for a person.
 pub fn record(row: &[u8]) {
     let Ok(record) = codec::decode::<Record>(row) else { return };
     assert_eq!(codec::decode::<Record>(&codec::encode(&record)).as_ref(), Ok(&record));

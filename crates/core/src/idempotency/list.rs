@@ -1,4 +1,4 @@
-//! Lists an account's records by key, page by page, and the indeterminate ones of all accounts.
+//! Paginated lists of idempotency records: those of one account, and the indeterminate ones of all accounts.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,32 +20,33 @@ pub struct RecordSummary {
     pub key: Key,
     pub state: RecordState,
     pub created_wall_ms: u64,
-    /// `None` for a completed record.
+    /// When the attempt's lease ends, by the wall clock. `None` for a completed record.
     pub lease_expires_wall_ms: Option<u64>,
-    /// Only for a completed record, like the next one.
+    /// When the key was completed, by the wall clock. This and the expiry time are `None` until then.
     pub completed_wall_ms: Option<u64>,
     pub expires_wall_ms: Option<u64>,
-    /// The method and path of a gate's request, until the record is completed.
+    /// The HTTP method and path, if the request came through a gate. They are dropped when the key is completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
 }
 
-/// A page of records. It may be short or even empty without being the last one.
+/// A page of records. The rows scanned for one page are limited, so it may be short or empty although more pages
+/// follow.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordPage {
     pub records: Vec<RecordSummary>,
-    /// The next page starts after this key; `None`: there are no more records.
+    /// The key after which the next page starts, or `None` on the last page.
     pub next: Option<Key>,
 }
 
-/// An indeterminate record of some account.
+/// A record whose attempt ended with an unknown outcome, together with its account. A person has to settle it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsettled {
     pub account: Account,
     pub record: RecordSummary,
 }
 
-/// The first indeterminate records of the shard by account and key, at most `limit`. Each waits for a person.
+/// Returns up to `limit` of the shard's records whose outcome is unknown, ordered by account and key.
 pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<Unsettled>, RowsError> {
     let (now, limit) = (read_clock(rows)?, limit.clamp(1, PAGE_MAX) as usize);
     let prefix = keys::indeterminate(b"");
@@ -65,7 +66,7 @@ pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<Unsettled>, Rows
     Ok(found)
 }
 
-/// `None` if the record counts as gone.
+/// Returns the record as a list shows it, or `None` if it has expired.
 fn summary(key: Key, record: &Record, now: ShardTime) -> Option<RecordSummary> {
     let completion = record.completion();
     Some(RecordSummary {
@@ -79,7 +80,8 @@ fn summary(key: Key, record: &Record, now: ShardTime) -> Option<RecordSummary> {
     })
 }
 
-/// Records of `account`, at most `limit`, starting after the key `after`; all, or those in one state.
+/// Returns up to `limit` records of an account, starting after the key `after`. With `state`, it returns only records
+/// in that state.
 pub(crate) fn list(
     rows: &dyn ReadRows,
     account: &Account,
@@ -116,7 +118,7 @@ impl Page {
     }
 }
 
-/// Rows read at a time.
+/// How many rows one scan of the store reads while a page is being filled.
 const CHUNK_ROWS: usize = 256;
 
 fn all(

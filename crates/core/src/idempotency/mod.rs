@@ -1,7 +1,43 @@
-//! Idempotency keys: who may do the work of a key, and the stored response. One file per command.
+//! Idempotency keys: a retried request gets the stored response, and its work doesn't run again.
 //!
-//! There is one record for each key of an account. Its newest token owns it: only the holder of that token may
-//! complete, abandon or extend. Leases and expiry are decided by the entry's stamp, never by a node's clock.
+//! # Problem
+//!
+//! A client that gets no response can't know whether its payment was made, so it retries, perhaps through another node
+//! and while the first attempt still runs.
+//!
+//! # Technique
+//!
+//! Each key of an account has one *record*, which works as a lock with a lease and a fencing token. A caller sends
+//! `begin` before it does the work. If the key is free, the caller gets a lease and a new token, which is greater than
+//! all earlier ones. It then does the work, and sends `complete` with that token and its response. Any other `begin` is
+//! told that the key is in progress, or gets the stored response.
+//!
+//! Every change of a record is a command in the shard's Raft log, and is acknowledged only once a majority has stored
+//! it. So concurrent `begin`s are decided one after the other, and a new leader knows all that were acknowledged.
+//! Leases end by the time in the log entries, never by a node's own clock.
+//!
+//! # Invariants
+//!
+//! - At most one attempt has the lease of a key. Only the newest token can complete, extend or abandon the record.
+//! - A record is completed once. Until it expires, every retry gets that response, and none gets a lease.
+//!
+//! # When a lease ends
+//!
+//! If an attempt goes silent, nobody knows whether its work was done. The caller chooses in advance what happens then:
+//!
+//! - With `Hold`, the record becomes *indeterminate*. No retry may start, so the work never runs twice. The late
+//!   attempt or a person resolves it.
+//! - With `Takeover`, the next `begin` gets the key with a greater token, and the old attempt can no longer complete
+//!   it. The work may then run again. It takes effect once only if the caller's own database rejects the older token or
+//!   recognises the key.
+//!
+//! # Example
+//!
+//! Attempt A begins at 0 s, and gets token 7 with a lease of 30 s. Retry B at 5 s is told that the key is in progress.
+//! A completes at 8 s, and B's next `begin` gets A's response. Had A been silent until 31 s under `Takeover`, B would
+//! have got token 8, and A's `complete` with token 7 would be refused.
+//!
+//! Each command has its own file.
 
 mod abandon;
 mod begin;

@@ -1,4 +1,5 @@
-//! Reads single records. The time is the clock in the rows.
+//! Read-only queries for one idempotency record. They judge leases and expiry by the time of the last applied log
+//! entry.
 
 use bytes::Bytes;
 
@@ -12,13 +13,13 @@ use crate::{
     time::ShardTime,
 };
 
-/// A record and the key of its row.
+/// Returns the storage key and the record of an idempotency key, even if the record has expired.
 fn find(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<(Bytes, Record)>, RowsError> {
     let row = keys::record(account.as_str(), key.as_str());
     Ok(read(rows, &row)?.map(|record| (row, record)))
 }
 
-/// The response of a completed record.
+/// Reads and decompresses the stored response of a completed record, whose storage key is `record`.
 fn response(rows: &dyn ReadRows, record: &[u8]) -> Result<Response, RowsError> {
     let row = keys::response(record);
     let stored: StoredResponse =
@@ -36,7 +37,8 @@ pub(crate) fn read_record(rows: &dyn ReadRows, account: &Account, key: &Key) -> 
     Ok(Some(view))
 }
 
-/// The stored response, if the record is completed and has this fingerprint. A log entry decides all other cases.
+/// Returns the stored response if the key is completed and has this fingerprint. On `None`, the caller must send its
+/// `begin` through the log.
 pub(crate) fn replay(
     rows: &dyn ReadRows,
     account: &Account,
@@ -54,15 +56,15 @@ pub(crate) fn replay(
     }
 }
 
-/// The size of the response, if the record is completed in these rows. They may lag behind the leader's, so this is
-/// only a hint that a read will do, and how large its answer will be.
+/// Returns the size of the stored response if this replica has the key as completed. The replica may lag, so this is
+/// only a hint that a replay will succeed without a log entry, and how large it will be.
 pub fn completed_bytes(rows: &dyn ReadRows, account: &Account, key: &Key) -> Result<Option<u32>, RowsError> {
     let Some((_, record)) = find(rows, account, key)? else { return Ok(None) };
     Ok(completion(&record, read_clock(rows)?).map(|completion| completion.response_bytes))
 }
 
-/// Whether the attempt with `token` no longer owns the key in these rows. They may lag behind the leader's, and may not
-/// even have the attempt yet.
+/// Returns whether this replica knows that the attempt with `token` has ended or lost its lease. A lagging replica that
+/// hasn't seen the attempt begin returns false.
 pub fn has_moved_on(rows: &dyn ReadRows, account: &Account, key: &Key, token: u64) -> Result<bool, RowsError> {
     if read::<u64>(rows, &keys::TOKENS)?.unwrap_or_default() < token {
         return Ok(false);
@@ -73,7 +75,7 @@ pub fn has_moved_on(rows: &dyn ReadRows, account: &Account, key: &Key, token: u6
     Ok(!held)
 }
 
-/// The completion of the record, unless it has expired.
+/// Returns the record's completion, or `None` if it isn't completed or has expired.
 fn completion(record: &Record, now: ShardTime) -> Option<&Completion> {
     record.completion().filter(|_| record.phase(now) == Phase::Completed)
 }

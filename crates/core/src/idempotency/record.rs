@@ -1,4 +1,4 @@
-//! The record of a key, and its phase at a given time.
+//! The stored record of an idempotency key, and the state that it is in at a given time.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +14,13 @@ use crate::{
     time::ShardTime,
 };
 
-/// A row of [`crate::codec::keys::Kind::Record`].
+/// The stored state of one idempotency key. Its response has a separate row, so that this one stays small.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The newest token. Its holder owns the key.
+    /// The fencing token of the latest attempt. Only a command with this token may complete, extend or abandon the key.
     pub(super) token: u64,
     pub(super) fingerprint: String,
-    /// Display time.
+    /// When the key was first begun, by the wall clock. It is only for display.
     pub(super) created_wall_ms: u64,
     pub(super) ttl_us: u64,
     pub(super) state: StoredState,
@@ -29,25 +29,25 @@ pub(crate) struct Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum StoredState {
     InProgress(Attempt),
-    /// The lease ended, and the work must not be repeated.
+    /// The lease ended without an outcome. The work may have been done, so no retry may start.
     Indeterminate(Attempt),
     Completed(Completion),
 }
 
-/// What happens to a key if the lease of its attempt ends.
+/// What happens to a key whose attempt is neither completed nor abandoned before its lease ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OnLeaseExpiry {
-    /// The next `begin` gets it, with a greater token.
+    /// The next `begin` starts a new attempt, with a greater fencing token.
     Takeover,
-    /// It stays blocked until a person settles it, or until its late owner completes it.
+    /// Retries are refused until a person settles the key, or the late attempt completes it.
     Hold,
 }
 
-/// Identifies an attempt, so that it can repeat its `begin` if the answer was lost.
+/// Identifies an attempt. A repeated `begin` with the same id gets the same token again, so a lost reply does no harm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptId {
     Given(String),
-    /// Drawn by the node that received the call, so that this node can send the command again.
+    /// A random id from the node that received a call without an `attempt_id`. It makes the node's own retries safe.
     Drawn(u128),
 }
 
@@ -56,13 +56,14 @@ pub(super) struct Attempt {
     pub(super) id: AttemptId,
     pub(super) on_lease_expiry: OnLeaseExpiry,
     pub(super) lease_ends_at: ShardTime,
-    /// Display time.
+    /// The end of the lease by the wall clock, only for display. `lease_ends_at` decides.
     pub(super) lease_ends_wall_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) request: Option<String>,
 }
 
-/// A message that was published by a completion, or before with the same content.
+/// The ids of a webhook message that a completion has published. If its `event_id` was published before with the same
+/// content, these are the ids of that earlier message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishedMessage {
     pub id: MessageId,
@@ -72,36 +73,37 @@ pub struct PublishedMessage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Completion {
     pub(super) completed_at: ShardTime,
-    /// Display time.
+    /// The time of completion by the wall clock, only for display. `completed_at` decides when the record expires.
     pub(super) completed_wall_ms: u64,
     #[serde(with = "serde_bytes")]
     pub(super) digest: Digest,
-    /// The size of the response, which has its own row.
+    /// The uncompressed size of the stored response, so that it is known without reading the response's row.
     pub(super) response_bytes: u32,
-    /// The messages that were published with it.
+    /// The webhook messages that were published with the completion, which a retry of it is told again.
     #[serde(default)]
     pub(super) messages: Vec<PublishedMessage>,
 }
 
-/// How long an attempt owns its key.
+/// The remaining time for which an attempt owns its idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Display time.
+    /// The end of the lease by the wall clock, only for display.
     pub expires_wall_ms: u64,
-    /// Counted from the entry's stamp; 0 when the lease is over.
+    /// The time left when the command was applied, or 0 if the lease has ended.
     pub remaining_us: u64,
 }
 
-/// The phase of a record at a given time.
+/// The effective state of a record at a given time. Unlike the stored state, it reflects the end of the lease and the
+/// record's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Its attempt has the lease.
+    /// An attempt is running, and its lease is valid.
     Leased,
-    /// The lease is over, and the next attempt may take over.
+    /// The attempt's lease has ended, and the next `begin` may take the key over.
     Lapsed,
     Indeterminate,
     Completed,
-    /// It has expired and counts as absent.
+    /// The record has expired. It is treated as absent, although its row may not be deleted yet.
     Gone,
 }
 
@@ -118,11 +120,13 @@ impl Completion {
     }
 }
 
-/// No attempt gets this token. It marks a record that was settled without a `begin`, and so has no fingerprint.
+/// The fencing token of a record that was completed without a `begin`, after a restore had lost the original. Real
+/// tokens start at 1.
 const NEVER_BEGUN: u64 = 0;
 
 impl Record {
-    /// Returns the record of a key whose own record was lost in a restore.
+    /// Builds a completed record for a key whose original record was lost in a restore. Its fingerprint is unknown, so
+    /// it matches any request.
     pub(super) fn never_begun(completion: Completion) -> Record {
         Record {
             token: NEVER_BEGUN,
@@ -133,7 +137,8 @@ impl Record {
         }
     }
 
-    /// Whether it belongs to the request with this fingerprint.
+    /// Returns whether a request with this fingerprint is a retry of the record's request. A record that was rebuilt
+    /// after a restore matches every fingerprint.
     pub(super) fn is_for(&self, fingerprint: &str) -> bool {
         self.fingerprint == fingerprint || self.token == NEVER_BEGUN
     }
@@ -148,7 +153,7 @@ impl Record {
         }
     }
 
-    /// Whether this is the newest token. Only its holder may change the record.
+    /// Returns whether `token` is the fencing token of the latest attempt, which alone may change the record.
     pub(super) fn is_of(&self, token: u64) -> bool {
         self.token == token || faults::active(Fault::ForgetToken)
     }
@@ -169,7 +174,8 @@ impl Record {
         }
     }
 
-    /// When the record must be checked again; `None`: never.
+    /// Returns the next time at which the record's lease ends or the record expires. Returns `None` for an
+    /// indeterminate record, which stays until it is settled.
     pub(super) fn due(&self, now: ShardTime) -> Option<ShardTime> {
         match &self.state {
             StoredState::Completed(completion) => Some(completion.completed_at.plus_us(self.ttl_us)),
@@ -207,30 +213,30 @@ impl Attempt {
     }
 }
 
-/// The state of a record in the API.
+/// The state of a record as the HTTP API reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordState {
-    /// In progress, or its lease is over and no other attempt took over yet.
+    /// An attempt is running, or its lease has ended and no retry has taken the key over yet.
     InProgress,
     Completed,
     Indeterminate,
 }
 
-/// A record in the API. It never contains the token.
+/// A record as the HTTP API shows it. It omits the fencing token, which would let a reader complete the key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordView {
     pub state: RecordState,
     pub created_wall_ms: u64,
-    /// `None` for a completed record.
+    /// When the attempt's lease ends, by the wall clock. `None` for a completed record.
     pub lease_expires_wall_ms: Option<u64>,
-    /// Only for a completed record, like the next two.
+    /// When the key was completed, by the wall clock. This, the expiry time and the response are `None` until then.
     pub completed_wall_ms: Option<u64>,
     pub expires_wall_ms: Option<u64>,
     pub response: Option<Response>,
 }
 
 impl Record {
-    /// The record for the API, without its response; `None` if it has expired.
+    /// Returns the record as the HTTP API shows it, without its response, or `None` if it has expired.
     pub(super) fn view(&self, now: ShardTime) -> Option<RecordView> {
         let completion = self.completion();
         Some(RecordView {
@@ -243,7 +249,7 @@ impl Record {
         })
     }
 
-    /// `None` if the record has expired.
+    /// Returns the state that the HTTP API reports, or `None` if the record has expired.
     pub(super) fn state_shown(&self, now: ShardTime) -> Option<RecordState> {
         match self.phase(now) {
             Phase::Leased | Phase::Lapsed => Some(RecordState::InProgress),
@@ -254,10 +260,10 @@ impl Record {
     }
 }
 
-/// The stored response, for a repeated request.
+/// The stored response of a completed key, as a retry gets it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replay {
     pub response: Response,
-    /// Display time.
+    /// When the key was completed, by the wall clock. It is only for display.
     pub completed_wall_ms: u64,
 }

@@ -1,4 +1,5 @@
-//! The stored response of an attempt, kept byte for byte, and its digest.
+//! The HTTP response that is stored for an idempotency key and replayed byte for byte, with its validation and its
+//! hash.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,19 +7,19 @@ use serde::{Deserialize, Serialize};
 use super::bounds::{BODY_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, STATUS_MAX, STATUS_MIN};
 use crate::sha256::Sha256;
 
-/// SHA-256 of a completion.
+/// A SHA-256 hash of a completion's response and messages, used to recognise a retry of that completion.
 pub(super) type Digest = [u8; 32];
 
-/// The HTTP response of a key's work.
+/// The HTTP response that is stored for an idempotency key, and replayed to its retries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
     pub status: u16,
-    /// In the caller's order. No two names are equal, ignoring case.
+    /// The headers, in the order that the caller gave. No two names are equal, ignoring case.
     pub headers: Vec<(String, HeaderValues)>,
     pub body: Body,
 }
 
-/// A header is returned in the same form in which it was stored: as one value or as a list.
+/// The values of one header. The API returns them in the JSON form in which they were stored: a string or a list.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HeaderValues {
     One(String),
@@ -27,13 +28,13 @@ pub enum HeaderValues {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// UTF-8.
+    /// A body that the API accepts and returns as a UTF-8 string.
     Text(String),
-    /// Sent and returned as base64.
+    /// A body of arbitrary bytes, which the API accepts and returns as base64.
     Binary(Bytes),
 }
 
-/// What is wrong with a response.
+/// The reason why a response can't be stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ResponseError {
     #[error("must be a whole number from {STATUS_MIN} to {STATUS_MAX}, not {0}")]
@@ -80,7 +81,7 @@ impl Body {
     }
 }
 
-/// A token of RFC 9110, section 5.6.2.
+/// Returns whether this is a valid header name: a `token` of RFC 9110, section 5.6.2.
 fn is_header_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte))
 }
@@ -124,7 +125,7 @@ impl Response {
         }
     }
 
-    /// Equal for equal responses. The order of header names doesn't matter.
+    /// Returns a SHA-256 of the status, the headers and the body. The order of the header names doesn't affect it.
     pub(super) fn digest(&self) -> Digest {
         let mut hash = Sha256::default();
         let part = |hash: &mut Sha256, bytes: &[u8]| {
@@ -150,18 +151,19 @@ impl Response {
         hash.finalize()
     }
 
-    /// An upper bound of the encoded size, without tags and lengths.
+    /// Returns the bytes of the headers and the body, without the overhead of encoding them.
     pub(crate) fn bytes(&self) -> usize {
         header_bytes(&self.headers) + self.body.bytes().len()
     }
 
-    /// The number of encoded parts, each of which has a length.
+    /// Returns how many strings and lists the encoded headers have at most. Callers use it to estimate the overhead of
+    /// encoding.
     pub(crate) fn parts(&self) -> usize {
         self.headers.iter().map(|(_, values)| 2 + values.all().len()).sum()
     }
 }
 
-/// The size of headers as [`HEADER_BYTES_MAX`] counts it.
+/// Returns the total bytes of the header names and values, where an empty value counts as one byte.
 fn header_bytes(headers: &[(String, HeaderValues)]) -> usize {
     let value_bytes = |values: &HeaderValues| values.all().iter().map(|value| value.len().max(1)).sum::<usize>();
     headers.iter().map(|(name, values)| name.len() + value_bytes(values)).sum()

@@ -1,4 +1,4 @@
-//! Settle: a person completes an indeterminate key, after finding out that its work was done.
+//! The command with which a person completes a key whose outcome was unknown, after finding out that its work was done.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,30 +19,31 @@ pub struct SettleRecordCommand {
     pub account: Account,
     pub key: Key,
     pub response: Response,
-    /// Display time, set by the node that received the call.
+    /// The wall-clock time of the node that received the call. It is only shown to users, and decides nothing.
     pub wall_ms: u64,
-    /// Format 5.
+    /// Webhook messages to publish atomically with the completion. They need storage format 5.
     #[serde(default, skip_serializing_if = "Publishing::is_empty")]
     pub publishing: Publishing,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SettleRecordReply {
-    /// It is completed with this response, now or before. The times are display times.
+    /// The key is completed with this response, by this call or an earlier one. The times are wall-clock times for
+    /// display.
     Completed {
         completed_wall_ms: u64,
         expires_wall_ms: u64,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         messages: Vec<PublishedMessage>,
     },
-    /// An attempt may still do the work.
+    /// The key can't be settled, because an attempt is running or a retry may still take it over.
     InProgress {
         lease_remaining_us: u64,
     },
-    /// It was completed with other content.
+    /// The key has already been completed with a different response or different messages.
     AlreadyCompleted,
     NotFound,
-    /// The message at this index can't be published. Nothing was changed.
+    /// The message at this index can't be published, so the key was not completed and nothing was published.
     MessageRefused {
         index: u32,
         refusal: Refusal,
@@ -50,8 +51,8 @@ pub enum SettleRecordReply {
 }
 
 impl SettleRecordCommand {
-    /// The record keeps its token and its fingerprint, so its late owner and all retries get the same answers as if the
-    /// owner had completed it.
+    /// Completes the record, and keeps its fencing token and fingerprint. So the late attempt and all retries get the
+    /// same replies as if that attempt had completed the key itself.
     pub(crate) fn apply(
         &self,
         tx: &mut RecordTx<'_>,

@@ -1,5 +1,5 @@
-//! A response as entries and rows have it. The node that receives a large one compresses it, so that the replicas only
-//! copy bytes.
+//! The form in which log entries and rows hold a response. The node that receives a large response compresses it once,
+//! so that the replicas only copy bytes.
 
 use std::fmt;
 
@@ -18,12 +18,13 @@ use super::{
 };
 use crate::codec::{self, DecodeError};
 
-/// A smaller response is not worth compressing.
+/// Responses below this size are stored uncompressed.
 const COMPRESSED_BYTES_MIN: usize = 1 << 10;
-/// No encoded response is as long as this.
+/// An upper bound for the size of a decompressed response, which protects against a corrupt length.
 const ENCODED_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
 
-/// A plain response is encoded as an array, and a compressed one as a map.
+/// A response that may be compressed. The encoding has no tag: a plain response is a MessagePack array, and a
+/// compressed one is a map.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum StoredResponse {
@@ -33,14 +34,15 @@ pub enum StoredResponse {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compressed {
-    /// The block has the encoded response, which is `bytes` long.
+    /// `block` is the LZ4 compression of the encoded response, which is `bytes` long. `digest` is the response's hash.
     Lz4 {
         #[serde(with = "serde_bytes")]
         digest: Digest,
         bytes: u32,
         block: Bytes,
     },
-    /// The same from format 6 on. Hashing costs more than compressing, and only a repeated completion is compared.
+    /// An LZ4 block without the response's hash, used from storage format 6 on. Hashing costs more than compressing,
+    /// and the rare retry of a completion can compare the contents instead.
     Unhashed { bytes: u32, block: Bytes },
 }
 
@@ -56,7 +58,7 @@ impl StoredResponse {
         self.compress_as(|_, bytes, block| Compressed::Unhashed { bytes, block });
     }
 
-    /// Does the same for a cluster of format 5.
+    /// Compresses the response if it is large, and stores its hash too, as storage format 5 requires.
     pub fn compress_and_hash(&mut self) {
         self.compress_as(|response, bytes, block| Compressed::Lz4 { digest: response.digest(), bytes, block });
     }
@@ -79,7 +81,7 @@ impl StoredResponse {
         codec::decode(&encoded.map_err(|error| DecodeError::Malformed(error.to_string()))?)
     }
 
-    /// What a completion keeps of the response. It is zeros for one that is not hashed.
+    /// Returns the response's hash, or zeros if it was compressed without one.
     pub(super) fn digest(&self) -> Digest {
         match self {
             StoredResponse::Plain(response) => response.digest(),
@@ -92,7 +94,7 @@ impl StoredResponse {
         matches!(self, StoredResponse::Compressed(Compressed::Unhashed { .. }))
     }
 
-    /// Returns whether both are the same response, in whatever form.
+    /// Returns whether both hold the same response, whether or not either is compressed.
     pub(super) fn has_content_of(&self, other: &StoredResponse) -> bool {
         let plain = |stored: &StoredResponse| stored.clone().into_plain().ok();
         self == other
@@ -101,7 +103,7 @@ impl StoredResponse {
                 .is_some_and(|(own, other)| own.body == other.body && own.digest() == other.digest())
     }
 
-    /// About the size of the plain response.
+    /// Returns the approximate size of the uncompressed response.
     pub(super) fn plain_bytes(&self) -> usize {
         match self {
             StoredResponse::Plain(response) => response.bytes(),
@@ -112,7 +114,8 @@ impl StoredResponse {
     }
 }
 
-// The derived one would read each value twice.
+// This is written by hand, because serde's derived code for an untagged enum would buffer each value and then parse it
+// again.
 impl<'de> Deserialize<'de> for StoredResponse {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(ByShape)

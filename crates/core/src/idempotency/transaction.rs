@@ -1,5 +1,7 @@
-//! A command's access to the idempotency records of a shard, at the time of its entry. It also keeps the expiry table:
-//! a record with a due time is always filed there, at that time or earlier.
+//! Reads and writes idempotency records for one command, and keeps their indexes consistent.
+//!
+//! A record whose lease or lifetime will end always has an entry in the expiry table, for that time or an earlier one.
+//! An indeterminate record has an entry in the index of such records.
 
 use bytes::Bytes;
 
@@ -21,20 +23,20 @@ use crate::{
 pub(crate) struct RecordTx<'a> {
     pub(super) rows: &'a mut dyn Rows,
     pub(super) now: ShardTime,
-    /// Collects the rows of records whose attempt ended.
+    /// Collects the storage keys of records whose attempt has ended, so that calls waiting for them can be woken.
     moved: &'a mut Vec<Bytes>,
 }
 
-/// The place of a record, and the record if there is one.
+/// The result of looking up an idempotency key: its storage key, and its record if there is one.
 pub(super) struct RecordSlot {
     row: Bytes,
-    /// May have expired without being removed yet.
+    /// The record as it is stored. It may have expired without being deleted yet.
     stored: Option<Record>,
     now: ShardTime,
 }
 
 impl RecordSlot {
-    /// The record, unless it has expired.
+    /// Returns the record and its current state, or `None` if there is none or it has expired.
     pub(super) fn present(&self) -> Option<(&Record, Phase)> {
         let record = self.stored.as_ref()?;
         match record.phase(self.now) {
@@ -49,7 +51,7 @@ impl<'a> RecordTx<'a> {
         RecordTx { rows, now, moved }
     }
 
-    /// Access to the webhooks of the same shard, in the same entry.
+    /// Returns a transaction on the shard's webhooks, whose writes are atomic with those of this one.
     pub(super) fn webhooks<'b>(&'b mut self, shard: ShardId, subscribers: &'b mut Subscribers) -> WebhookTx<'b> {
         WebhookTx::new(self.rows, self.now, shard, self.moved, subscribers)
     }
@@ -59,7 +61,7 @@ impl<'a> RecordTx<'a> {
         Ok(RecordSlot { stored: read(self.rows, &row)?, row, now: self.now })
     }
 
-    /// A token greater than all earlier ones of this shard.
+    /// Allocates a fencing token that is greater than all earlier ones of this shard.
     pub(super) fn next_token(&mut self) -> Result<u64, RowsError> {
         let newest = read::<u64>(self.rows, &keys::TOKENS)?.unwrap_or_default();
         let next = newest.checked_add(1).filter(|&token| token <= TOKEN_MAX);
@@ -68,13 +70,14 @@ impl<'a> RecordTx<'a> {
         Ok(token)
     }
 
-    /// Whether a key without a record counts as indeterminate, because a restore may have lost that record.
+    /// Returns whether a restore may have lost recent records. If so, a key without a record may have been used
+    /// already, and counts as indeterminate.
     pub(super) fn doubts_unknown_keys(&self) -> Result<bool, RowsError> {
         Ok(Restored::of(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 
-    /// Makes a restored record indeterminate if it has an attempt, and returns whether it did. It gets `token`, which
-    /// nobody has, because another attempt may have fenced its owner in the lost time.
+    /// Makes a record from a backup indeterminate if it was not completed, and returns whether it did. The record gets
+    /// `token`, which no attempt has, because its owner may have lost the key to a retry after the backup was taken.
     pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], token: u64) -> Result<bool, RowsError> {
         let found = RecordSlot { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
         let Some((record, attempt)) = found.present().and_then(|(record, _)| Some((record, record.attempt()?))) else {
@@ -85,13 +88,13 @@ impl<'a> RecordTx<'a> {
         Ok(true)
     }
 
-    /// Returns whether the row has a record that has not expired by then.
+    /// Returns whether a record is stored under the key `row`, and has not expired at `now`.
     pub(crate) fn is_alive(rows: &dyn ReadRows, row: &[u8], now: ShardTime) -> Result<bool, RowsError> {
         Ok(read::<Record>(rows, row)?.is_some_and(|record| record.phase(now) != Phase::Gone))
     }
 
-    /// Keeps a key that has lost a row from running again. A response without a record is replayed, and a completion
-    /// without a response is indeterminate.
+    /// Repairs a key that has lost one of its two rows to disk damage, so that its work can't run again. A response
+    /// without a record gets a completed record. A completed record without a response becomes indeterminate.
     pub(crate) fn mend(&mut self, row: &Bytes, wall_ms: u64) -> Result<(), RowsError> {
         let response = read::<StoredResponse>(self.rows, &keys::response(row))?;
         let record = match (read::<Record>(self.rows, row)?, response) {
@@ -112,11 +115,13 @@ impl<'a> RecordTx<'a> {
             }
             (None, None) => return Ok(()),
         };
-        // The completions in the rest of the log name the tokens that follow.
+        // The counter of fencing tokens may be lost too. Raise it, so that replaying the rest of the log hands out the
+        // same tokens that the logged completions name.
         if read::<u64>(self.rows, &keys::TOKENS)?.unwrap_or_default() < record.token {
             self.rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&record.token));
         }
-        // Its due time and its entry among the indeterminate ones may be lost, too.
+        // Write the record as if it were new, because its entries in the expiry table and the index of indeterminate
+        // records may be lost too.
         self.put(RecordSlot { row: row.clone(), stored: None, now: self.now }, &record);
         Ok(())
     }
@@ -131,7 +136,8 @@ impl<'a> RecordTx<'a> {
         read(self.rows, &keys::response(&found.row))
     }
 
-    /// Writes a record. Files its due time, unless the row is already filed at that time or earlier.
+    /// Writes a record and updates its indexes. It adds an entry to the expiry table, unless an existing one comes due
+    /// at least as early.
     pub(super) fn put(&mut self, found: RecordSlot, record: &Record) {
         let filed_until = found.stored.as_ref().and_then(|stored| stored.due(self.now));
         if let Some(due) = record.due(self.now)
@@ -143,7 +149,7 @@ impl<'a> RecordTx<'a> {
         if record.completion().is_none() {
             self.remove_response(&found);
         }
-        // If the lease was only extended, the attempt continues.
+        // Wake the calls that wait for the previous attempt, unless this write only extends its lease.
         let goes_on =
             |stored: &Record| stored.token == record.token && matches!(record.state, StoredState::InProgress(_));
         if found.stored.as_ref().is_some_and(|stored| stored.attempt().is_some() && !goes_on(stored)) {
@@ -152,7 +158,7 @@ impl<'a> RecordTx<'a> {
         self.rows.put(Table::State, found.row, codec::encode(record));
     }
 
-    /// Removes a record. Its entry in the expiry table is removed when that is due.
+    /// Deletes a record and its response. Its entry in the expiry table stays, and is dropped when it comes due.
     pub(super) fn remove(&mut self, found: RecordSlot) {
         if matches!(found.stored, Some(Record { state: StoredState::Indeterminate(_), .. })) {
             self.rows.delete(Table::State, keys::indeterminate(&found.row));
@@ -170,7 +176,7 @@ impl<'a> RecordTx<'a> {
         }
     }
 
-    /// Keeps the index of indeterminate records, so that they can be found among millions of others.
+    /// Updates the index of indeterminate records, through which they are listed without scanning all records.
     fn note_indeterminate(&mut self, found: &RecordSlot, record: &Record) {
         let is = |record: &Record| matches!(record.state, StoredState::Indeterminate(_));
         match (found.stored.as_ref().is_some_and(is), is(record)) {
@@ -180,14 +186,16 @@ impl<'a> RecordTx<'a> {
         }
     }
 
-    /// The due time must be later than the clock. Otherwise the same `Expire` would find the row again and again.
+    /// Adds the record to the expiry table. The time is moved into the future if necessary, or the running `Expire`
+    /// command would find the same record again and again.
     fn file(&mut self, row: &Bytes, due: ShardTime) {
         self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
     }
 
-    /// Decides about a record that is due.
+    /// Handles a record whose entry in the expiry table has come due. It deletes the record if it has expired, marks it
+    /// indeterminate if its lease requires that, or returns when to check it again.
     pub(crate) fn look_again(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
-        // It was abandoned or deleted meanwhile.
+        // The record was abandoned or deleted after its expiry was scheduled.
         let Some(bytes) = self.rows.get(Table::State, row)? else { return Ok(Verdict::Leave) };
         let stored: Record = decode(row, &bytes)?;
         let found = RecordSlot { row: row.clone(), stored: Some(stored), now: self.now };

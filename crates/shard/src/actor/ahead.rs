@@ -1,7 +1,8 @@
-//! Gives the leader's memory of buckets what it needs from its group: the lease, the clock and the rows.
+//! Answers rate-limit checks from the leader's memory, ahead of the log. It connects the cache of buckets in `core` to
+//! the Raft group's leader lease, clock and rows.
 //!
-//! The clock is read while the memory is locked. So times only grow, and an entry's stamp is later than every answer
-//! before it.
+//! The clock is always read while the cache is locked. So the cache sees time only move forward, and a log entry is
+//! stamped later than every check that was answered before it.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -16,7 +17,8 @@ use tracing::warn;
 
 use crate::actor::shard_actor::{Message, Shard};
 
-/// A leader that can't close its shard in this time hands it over as it is. That costs what a crash costs.
+/// How long a leader tries to log its cached bucket levels before a handover. If that fails, the next leader charges
+/// each bucket a few tokens, as after a crash.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl LeaderRows for Shard {
@@ -30,15 +32,15 @@ impl LeaderRows for Shard {
 }
 
 impl Shard {
-    /// Answers a check without a request_id from memory, if this node leads the shard, and its lease and the buckets
-    /// allow it.
+    /// Tries to decide a check that has no `request_id` from memory, without a log entry. Returns `None` if this node
+    /// isn't the leader with a valid lease, or if the cache can't decide.
     pub(crate) fn answer_ahead(&self, items: &[CheckItem], mode: Mode) -> Option<CheckReply> {
         let reply = self.while_leading(|memory, leading| memory.answer(items, mode, leading, self))??;
         self.context.stats.checks_answered_ahead.add((mode != Mode::Peek).into());
         Some(reply)
     }
 
-    /// Holds this shard's part of a check in memory.
+    /// Tries to reserve, in the leader's memory, this shard's part of a check that spans several shards.
     pub(crate) fn hold_ahead(&self, id: HoldId, items: &[CheckItem], others: Others) -> HeldAhead {
         let held = self.while_leading(|memory, leading| memory.hold(id, items, others, leading, self));
         let held = held.unwrap_or(HeldAhead::AskTheLog);
@@ -46,20 +48,22 @@ impl Shard {
         held
     }
 
-    /// Commits a hold in memory, or gives it back. Returns whether there was one.
+    /// Ends a reservation in the leader's memory: it takes the tokens if `spent`, and releases them otherwise. Returns
+    /// whether the reservation still existed.
     pub(crate) fn settle_ahead(&self, id: HoldId, spent: bool) -> bool {
         self.with_memory(|memory| self.group.shard_clock().is_some_and(|now| memory.settle(id, spent, now)))
     }
 
-    /// Stamps the commands, and adds those of the leader's memory. `None`: the shard clock is not known.
+    /// Builds a log entry from the commands, the cached bucket levels that must go with them, and the current shard
+    /// time. Returns `None` if the shard's clock hasn't been recovered since a restart.
     pub(super) fn make_entry(&self, mut commands: Vec<Command>, term: u64) -> Option<EntryBatch> {
         let mut memory = self.buckets.lock();
         let stamp = memory.begin_entry(&mut commands, term, self.group.shard_clock()?, self);
         Some(EntryBatch { stamp, commands, term })
     }
 
-    /// Logs all that was answered from memory, so that the next leader adds no debit. Nothing more is answered from
-    /// memory until the result is dropped.
+    /// Prepares a handover by logging all checks that were answered from memory, so that the next leader needn't charge
+    /// the buckets for them. No check is answered from memory until the returned guard is dropped.
     pub(crate) async fn close(&self) -> Closing<'_> {
         let (closing, mut applied) = (Closing::begin(self), self.group.applied_index());
         let closed = async {
@@ -78,7 +82,8 @@ impl Shard {
         self.with_memory(|memory| self.group.leading_now().map(|leading| act(memory, leading)))
     }
 
-    /// Lets `act` change the memory, and tells the actor if that changes when an entry is due.
+    /// Runs `act` on the locked cache of buckets. If that changes when the cache needs its next log entry, the shard's
+    /// actor is woken.
     fn with_memory<R>(&self, act: impl FnOnce(&mut LeaderBuckets) -> R) -> R {
         let mut memory = self.buckets.lock();
         let due_before = memory.entry_due();
@@ -94,7 +99,8 @@ impl Shard {
     }
 }
 
-/// A shard stays closed while there is one of these.
+/// A guard that keeps the shard from answering checks from memory. Several may exist at once, and answering resumes
+/// when the last is dropped.
 pub(crate) struct Closing<'s>(&'s Shard);
 
 impl Closing<'_> {

@@ -1,4 +1,4 @@
-//! A timer that sends a message to a shard's actor.
+//! A timer that sends a fixed message to a shard's actor. Of several requests, it keeps the earliest.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ impl Alarm {
         Alarm { message, set: None }
     }
 
-    /// Has the message sent within `delay`, unless it is due earlier.
+    /// Schedules the message to be sent after `delay`, unless it is already scheduled for an earlier time.
     pub(super) fn within(&mut self, delay: Duration, actor: &ActorRef<Message>) {
         let at = Instant::now() + delay;
         if self.set.as_ref().is_some_and(|(planned, _)| *planned <= at) {
@@ -32,7 +32,8 @@ impl Alarm {
         self.set = Some((at, timer.abort_handle()));
     }
 
-    /// The actor calls this when it gets the message.
+    /// Cancels the timer. The actor must also call this when it receives the message, or later requests would be
+    /// ignored.
     pub(super) fn clear(&mut self) {
         if let Some((_, timer)) = self.set.take() {
             timer.abort();

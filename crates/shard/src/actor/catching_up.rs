@@ -1,14 +1,16 @@
-//! Says whether a replica has caught up since it was opened.
+//! Decides whether a replica has caught up with its shard since it was opened, which the node's readiness depends on.
 
 use std::sync::OnceLock;
 
 use onceward_consensus::{Group, GroupStatus};
 
-/// How far a replica must have applied its log before it is ready: all that may have been committed when it was opened.
+/// The log position that a replica must apply before it counts as ready. It covers everything that may have been
+/// committed when the replica was opened.
 pub(crate) struct CatchUpTarget {
-    /// The end of its own log at the start.
+    /// The index of the last entry in the replica's own log when it was opened.
     log_index: u64,
-    /// The committed index that it first heard of. It is greater than the own log's if the replica was away.
+    /// The first commit index that a leader has reported since. It is beyond the replica's own log if entries were
+    /// committed while the node was down.
     committed_index: OnceLock<u64>,
 }
 
@@ -17,8 +19,8 @@ impl CatchUpTarget {
         CatchUpTarget { log_index: group.last_log_index().unwrap_or(0), committed_index: OnceLock::new() }
     }
 
-    /// Returns whether the replica is of use: it had data when the node started, or has caught up since then. A new
-    /// disk has nothing at first.
+    /// Returns whether the replica has data worth reading, even if it is stale. That is false only for a replica that
+    /// started empty and hasn't caught up yet.
     pub(crate) fn is_informed(&self, status: &GroupStatus) -> bool {
         self.log_index > 0 || self.is_reached(status)
     }
@@ -26,7 +28,7 @@ impl CatchUpTarget {
     pub(crate) fn is_reached(&self, status: &GroupStatus) -> bool {
         let Some(told) = status.committed_index else { return false };
         let committed = *self.committed_index.get_or_init(|| told);
-        // A new leader may have cut off entries that were never committed.
+        // The log may be shorter than at the start, because a new leader can truncate uncommitted entries.
         let log_index = self.log_index.min(status.last_log_index.unwrap_or(0));
         status.applied_index.unwrap_or(0) >= committed.max(log_index)
     }

@@ -1,4 +1,8 @@
-//! Recovers the shard clock of a leader that restarted. It has received no entry yet, so it asks the other replicas.
+//! Recovers a shard's clock on a leader that has restarted.
+//!
+//! The shard clock is a monotonic time that may run slow, but never fast, or buckets would refill and leases would end
+//! early. A replica normally takes it from the leader's log entries. A restarted leader has received none, so it asks
+//! the other replicas for their readings.
 
 use std::{collections::BTreeSet, iter, time::Duration};
 
@@ -19,13 +23,13 @@ use crate::{
 };
 
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
-/// Without a majority the leader loses its lease soon; until then it asks again after this pause.
+/// The pause before the leader asks for the clocks again, if too few replicas have answered.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
-/// Guesses from right wall clocks differ by less than this.
+/// Two estimates of the shard time count as agreeing if they differ by at most this much, which correct wall clocks do.
 const GUESSES_APART_MAX_US: u64 = 5_000_000;
 
-/// Sets the group's clock once a majority of the shard's voters, this one included, has reported theirs. Without a
-/// majority it returns and sets nothing; the next flush tries again.
+/// Asks the shard's other voters for their clocks, and starts this leader's clock if a majority's readings are in.
+/// Otherwise it changes nothing, and the actor tries again.
 pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberContext) {
     let sets = group.voter_sets();
     let voters: BTreeSet<NodeId> = sets.iter().flatten().map(|voter| voter.node).collect();
@@ -50,10 +54,11 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
             others.push((node, reading));
         }
     }
-    // While the members change, each set of voters needs its majority.
+    // During a membership change, both the old and the new voters need a majority.
     let agreed = sets.iter().map(|set| {
         let of_set = others.iter().filter(|(node, _)| set.iter().any(|voter| voter.node == *node));
-        // The leader's own reading counts, so one more is needed in a set without it.
+        // `agree` always counts the leader's own reading. In a set without the leader, raise the majority by one to
+        // make up for that.
         let size = if set.contains(&group.me()) { set.len() } else { set.len() + 2 };
         agree(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)
     });
@@ -69,29 +74,36 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
     }
 }
 
-/// This replica's own reading.
+/// Returns what this replica knows of the shard's time: its running clock if it has one, and an estimate from stored
+/// times.
 pub(crate) fn reading(group: &Group) -> ClockReading {
-    // The term first: then the clocks know of its last entry at least.
+    // Read the term first, so that the clocks read afterwards reflect at least that term's last entry.
     let log_term = group.last_log_term();
     ClockReading { log_term, living: group.shard_clock(), guess: group.clock_guess(), downtime: group.downtime() }
 }
 
-/// Encodes a reading for the leader that sent this request. The request of an older release is empty.
+/// Encodes a clock reading as the response to `request`. A leader of an older release sends an empty request, and gets
+/// the reading without the `downtime` field, which it couldn't decode.
 pub(crate) fn answer(reading: ClockReading, request: &Bytes) -> Bytes {
     let reads_downtime = wire::decode(request).unwrap_or(false);
     wire::encode(&ClockReading { downtime: reading.downtime.filter(|_| reads_downtime), ..reading })
 }
 
-/// The stamp to continue from. A majority must have logs that have reached the leader's term, because the clock of a
-/// replica that lags may have missed that the shard ran slow. A living clock of this majority never runs fast, so it
-/// beats every earlier guess. Otherwise the smallest guess wins, even that of a replica that lags: it can only make the
-/// clock slower.
+/// Chooses the shard time to continue from, such that it is not ahead of the time that has really passed. Returns
+/// `None` without readings from a majority whose logs have reached the leader's term. A replica that lags may not know
+/// that the clock has run slow since.
 ///
-/// A living clock that old entries have just started lacks the time since then. A later guess beats it if the leader's
-/// uptime bounds that guess, or if no other guess contradicts the leader's.
+/// A reading has a *running* clock if its process has received entries since it started, and always has an estimate
+/// from a stored pair of shard time and wall clock. The rules are:
 ///
-/// A guess is too late if the wall clock is ahead now, but also if it was behind when the pair was stored. So each pair
-/// also makes a guess with each other wall clock. Then one right clock before the downtime and one after it are enough.
+/// - The smallest running clock of that majority is safe, because a running clock is never fast.
+/// - Without one, the smallest estimate wins. That includes lagging replicas, which can only make the result slower.
+/// - A clock that was just started from old entries lacks the time since they were written. A later estimate replaces
+///   it, if the leader's uptime limits that estimate, or if all estimates agree with the leader's.
+///
+/// An estimate is too late if the wall clock is ahead now, or was behind when the pair was stored. So each stored pair
+/// is also combined with every other replica's wall clock. Then it is enough that one wall clock was right before the
+/// downtime, and one is right after it.
 fn agree(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option<ShardTime> {
     let readings = || iter::once(&leader).chain(others).filter(|reading| reading.log_term.is_some());
     let level = || readings().filter(|reading| reading.log_term == leader.log_term);
@@ -121,7 +133,8 @@ mod tests {
         ClockReading { log_term: Some(7), living: None, guess: ShardTime(us), downtime: None }
     }
 
-    /// A replica that stored the stamp 0 when its wall clock showed `from_ms`.
+    /// Returns the reading of a replica whose machine has rebooted. It stored the shard time 0 at the wall-clock time
+    /// `from_ms`, and its wall clock now shows `until_ms`.
     fn rebooted(from_ms: u64, until_ms: u64) -> ClockReading {
         let downtime = Downtime { since: ClockPair { stamp: ShardTime::ZERO, wall_ms: from_ms }, until_ms };
         ClockReading { downtime: Some(downtime), ..guess((until_ms - from_ms) * 1_000) }

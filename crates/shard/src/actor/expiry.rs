@@ -1,32 +1,34 @@
-//! How many due rows one step of expiry handles, and how soon the next step follows.
+//! Paces the deletion of expired rows, which shares a shard's log with requests.
 //!
-//! The later the first due row is, the more rows a second are handled, and the larger a share of the shard's time they
-//! may take: from a fifth up to half. Removing a row takes less time than making it, so with half of the time, expiry
-//! keeps up with whatever the other half accepts.
+//! Expiry works in steps of one or more `Expire` commands. The longer the oldest expired row has waited, the more rows
+//! a second it handles: 240 when on time, and 240 × (1 + 4)² = 6000 when 4 s late. Its share of the shard's time also
+//! grows, from a fifth to a half. Deleting a row is cheaper than creating it, so half of the time is enough to keep up
+//! with any load.
 
 use std::time::Duration;
 
 use onceward_core::{command::Command, time::ShardTime};
 use tokio::time::Instant;
 
-/// Rows handled per second while expiry is on time. That grows with the square of the seconds that it is late.
+/// How many rows a second expiry handles when it is on time. The rate grows with the square of its lateness.
 const ROWS_PER_S: u32 = 240;
-/// The interval of steps while one can take all the rows that it should.
+/// The usual interval between two steps of expiry. It shrinks when one step can't hold enough rows for the wanted rate.
 const EVERY: Duration = Duration::from_millis(100);
-/// Rows of one `Expire` command, and of one step.
+/// The most rows that one `Expire` command handles. A step of expiry may have several commands.
 const COMMAND_ROWS_MAX: u32 = 1_024;
 const ROWS_MAX: u32 = 16 * COMMAND_ROWS_MAX;
 const ROWS_MIN: u32 = 24;
-/// Requests wait behind a step, so it should apply within the first of these times. If the entries around it take so
-/// long that expiry wouldn't get its share, it may take up to the second.
+/// How long applying one step of expiry should take, because requests wait behind it. If other log entries are so slow
+/// that expiry wouldn't get its share of the time, a step may take up to [`STEP_TIME_MAX`].
 const STEP_TIME: Duration = Duration::from_millis(20);
 const STEP_TIME_MAX: Duration = Duration::from_millis(200);
-/// The share of the shard's time while expiry is on time, and from [`VERY_LATE`] on.
+/// The share of the shard's time that expiry may use when it is on time. It rises to [`SHARE_MAX`] at [`VERY_LATE`].
 const SHARE_MIN: f64 = 0.2;
 const SHARE_MAX: f64 = 0.5;
 const VERY_LATE: Duration = Duration::from_secs(30);
 
-/// Returns the commands of a step. Each one has its own bound on the work that its rows cause.
+/// Returns `Expire` commands that together handle up to `rows` rows that are due by `up_to`. The rows are split over
+/// several commands, because the state machine limits the work of each.
 pub(crate) fn commands(up_to: ShardTime, rows: u32) -> Vec<Command> {
     let firsts = (0..rows).step_by(COMMAND_ROWS_MAX as usize);
     firsts.map(|first| Command::Expire { up_to, limit: (rows - first).min(COMMAND_ROWS_MAX) }).collect()
@@ -41,10 +43,11 @@ pub(crate) struct Pace {
 struct Step {
     began: Instant,
     rows: u32,
-    /// The interval until the next one.
+    /// The shortest time from the start of this step of expiry to the start of the next.
     every: Duration,
     share: f64,
-    /// The total time that the shard had spent on applying `Expire` commands before it.
+    /// The shard's running total of time spent on `Expire` commands when this step began. The difference at its end is
+    /// the step's cost.
     spent_before: Duration,
 }
 
@@ -57,13 +60,13 @@ impl Pace {
         self.under_way.is_some()
     }
 
-    /// How long to wait before the next step.
+    /// Returns how long to wait before the next step of expiry may begin.
     pub(crate) fn rest(&self, now: Instant) -> Duration {
         self.rests_until.saturating_duration_since(now)
     }
 
-    /// Begins a step whose first due row is `late`, and returns how many rows it may handle. `spent` is the total time
-    /// that the shard has spent on applying `Expire` commands.
+    /// Begins a step of expiry, and returns how many rows it may handle. `late` is how long the oldest expired row has
+    /// waited, and `spent` is the shard's running total of time spent on `Expire` commands.
     pub(crate) fn begin(&mut self, late: Duration, now: Instant, spent: Duration) -> u32 {
         let rows_per_s = ROWS_PER_S * (1 + late.as_secs().min(1_000) as u32).pow(2);
         let rows = (rows_per_s / (1_000 / EVERY.as_millis() as u32)).min(self.rows_max);
@@ -73,7 +76,8 @@ impl Pace {
         rows
     }
 
-    /// Ends the step, and returns how long to wait before the next one.
+    /// Ends the current step of expiry, sizes the next one by how long this one took, and returns how long to wait
+    /// before it.
     pub(crate) fn end(&mut self, now: Instant, spent: Duration) -> Duration {
         let Some(Step { began, rows, every, share, spent_before }) = self.under_way.take() else { return EVERY };
         let (took, own) = (now - began, spent.saturating_sub(spent_before));
@@ -89,19 +93,20 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// Runs ten minutes of a shard with `due` rows. While it doesn't expire rows, it applies entries that take `entry`,
-    /// and each `row` of that time makes another row due. Removing one takes as long. Returns how late expiry is in the
-    /// end, its share of the time, and its longest step.
+    /// Simulates ten minutes of a fully busy shard that starts with `due` expired rows. Each ordinary log entry takes
+    /// `entry` to apply, and creating or deleting a row takes `row`. Returns the final lateness of expiry, its share of
+    /// the time, and its longest step.
     fn run(mut due: f64, entry: Duration, row: Duration) -> (Duration, f64, Duration) {
         let start = Instant::now();
         let (mut pace, mut now, mut spent, mut longest) = (Pace::new(start), start, Duration::ZERO, Duration::ZERO);
         let mut late = Duration::ZERO;
         while now - start < Duration::from_secs(600) {
-            // At half of the time, a row comes due in twice the time of a row.
+            // Requests get half of the time, so a new row expires every `2 * row`. That converts the backlog into a
+            // lateness.
             late = row.mul_f64(2.0 * due);
             let rows = due.min(pace.begin(late, now, spent).into());
             let own = row.mul_f64(rows);
-            // A step waits for the entry in flight, and shares the next one.
+            // A step first waits for the log entry in flight, and is then applied together with another one.
             (now, spent, longest) =
                 (now + 2 * entry + own, spent + own, if spent.is_zero() { longest } else { longest.max(own) });
             let rest = pace.end(now, spent);

@@ -1,9 +1,34 @@
-//! The actor of a shard on this node: how queued commands become entries, and what follows from applied ones.
+//! A shard's replica on this node, and the actor that turns its queued commands into Raft log entries.
 //!
-//! [`replicas`] opens and deletes the replicas, and keeps each in a [`slot`]. [`shard_actor`] batches the commands of
-//! [`pending`] and is restarted by [`supervisor`]. [`ahead`] answers checks from memory. [`expiry`] and [`pieces`] pace
-//! the work that nobody waits for. [`clock`] recovers the shard clock, and [`catching_up`] says when a replica is
-//! ready. [`waiting`] wakes callers, and [`shard_port`] and [`touches`] serve the dispatcher.
+//! # Problem
+//!
+//! A log entry costs a disk sync and a round trip to a follower, however small it is. Thousands of requests a second
+//! must share those costs, without one caller crowding out the others.
+//!
+//! # Technique
+//!
+//! This is group commit, driven by one actor for each shard. Callers put commands into a bounded, fair queue
+//! ([`pending`]) and wait. Whenever no entry is *in flight* (proposed, but not yet applied), the actor
+//! ([`shard_actor`]) proposes all that is queued as one entry. There is no batching timer. If an entry takes 2 ms and
+//! 10 000 commands arrive in a second, each entry carries about 20. On an idle shard, a command goes out at once.
+//!
+//! # Invariants
+//!
+//! - A shard has at most one entry in flight. The leader's cache of rate-limit buckets relies on that: if Raft refuses
+//!   an entry, the next one must carry the bucket levels that it had.
+//! - A caller is told "not applied" only if its command never left the queue, or Raft definitely refused it. Any other
+//!   failure is reported as "unknown".
+//! - The queue and all replicated state live outside the actor, so its [`supervisor`] can restart it without losing
+//!   any.
+//!
+//! # Files
+//!
+//! - [`replicas`] opens and deletes this node's replicas, and keeps each in a [`slot`].
+//! - [`ahead`] answers rate-limit checks from the leader's memory.
+//! - [`expiry`] and [`pieces`] pace the background work, which shares the log with requests.
+//! - [`clock`] recovers the shard's time after a restart, and [`catching_up`] says when a replica is ready.
+//! - [`waiting`] wakes calls that wait for an idempotency key. [`shard_port`] and [`touches`] serve the webhook
+//!   dispatcher.
 
 pub(crate) mod ahead;
 mod alarm;

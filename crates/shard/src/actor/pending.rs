@@ -1,8 +1,8 @@
-//! A shard's queue of commands that wait for the next log entry. It is bounded and refuses commands when it is full;
-//! the mailbox of the actor has no bound.
+//! A shard's queue of commands that wait for the next log entry. It provides the backpressure, because the actor's
+//! mailbox is unbounded.
 //!
-//! Callers share the queue fairly: none may fill it alone, and large commands of different callers take turns. Each
-//! entry has room for some large commands, and for small ones of everybody.
+//! The queue is fair. No caller may fill it alone, and the large commands of different callers go out round-robin. Each
+//! entry keeps some space free for small commands, so they never wait behind large ones.
 
 use std::{
     collections::VecDeque,
@@ -18,22 +18,24 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::protocol::outcome::{NotApplied, Outcome, Ticket};
 
-/// Bytes of commands that may wait for one shard: some tens of full entries, a fraction of a second at full speed. One
-/// caller alone may have half of it.
+/// The most bytes of commands that may be queued for one shard, which it works off in a fraction of a second. A single
+/// caller may use half of this.
 const PENDING_BYTES_MAX: usize = 32 << 20;
-/// The least that a command counts as, so that no more than 32 768 wait. Nearly all are smaller.
+/// Each command counts as at least this many bytes of the queue's capacity, which limits the queue to 32 768 commands.
 const COMMAND_BYTES_MIN: usize = 1 << 10;
-/// A command with more rows or more bytes is large.
+/// A command that writes more rows than this, or has more than [`SMALL_BYTES_MAX`], is large. It then takes turns with
+/// other callers' large commands.
 const SMALL_ROWS_MAX: usize = 16;
 const SMALL_BYTES_MAX: usize = 16 << 10;
-/// Bytes of large commands in one entry, to leave room for small ones. A single one may be larger.
+/// The most bytes of large commands in one log entry, which leaves the rest for small ones. A single command may exceed
+/// it.
 const LARGE_BYTES_MAX: usize = BATCH_BYTES_MAX / 4 * 3;
 
-/// A command on its way into the log, and the channel for its outcome.
+/// A command that waits for a log entry, with the channel on which its caller gets the outcome.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub command: Command,
-    /// Upper estimate of the command's encoded size in bytes.
+    /// An upper bound for the command's encoded size, in bytes.
     pub size: usize,
     pub deadline: Instant,
     pub ticket: Ticket,
@@ -42,20 +44,20 @@ pub(crate) struct Job {
 
 impl Job {
     pub(crate) fn refuse(self, why: NotApplied) {
-        // This fails when the caller is gone, which is fine.
+        // Sending fails only if the caller has stopped waiting, so the error is ignored.
         let _ = self.reply.send(Outcome::NotApplied(why));
     }
 }
 
-/// A caller's hash with a random seed, so that nobody can choose a name that collides with another caller's.
+/// Identifies a caller by a hash of its name. The hash is keyed, so that nobody can craft a name that uses up another
+/// caller's share of the queue.
 type CallerHash = u64;
 
-/// A job in the queue.
 #[derive(Debug)]
 struct QueuedJob {
     job: Job,
     caller: CallerHash,
-    /// An estimate of the rows that it writes.
+    /// An estimate of how many rows the command writes.
     rows: usize,
 }
 
@@ -64,7 +66,7 @@ impl QueuedJob {
         self.rows <= SMALL_ROWS_MAX && self.job.size <= SMALL_BYTES_MAX
     }
 
-    /// How much of the queue's size it uses.
+    /// Returns how many bytes of the queue's capacity the command counts as.
     fn weight(&self) -> usize {
         self.job.size.max(COMMAND_BYTES_MIN)
     }
@@ -72,7 +74,7 @@ impl QueuedJob {
 
 #[derive(Debug)]
 struct Queue {
-    /// In order of arrival.
+    /// The small commands of all callers, first in, first out.
     small: VecDeque<QueuedJob>,
     large: Turns<CallerHash, QueuedJob>,
     large_count: usize,
@@ -91,7 +93,8 @@ impl Queue {
         self.small.len() + self.large_count
     }
 
-    /// The next large command that still fits into the entry.
+    /// Takes the large command of the next caller in turn, if it fits into the log entry. Any command fits into an
+    /// empty one.
     fn next_large(&mut self, entry: &Entry) -> Option<QueuedJob> {
         let next = self.large.next_turn_if(|_, next| {
             let fits = entry.rows + next.rows <= BATCH_ROWS_MAX && entry.bytes + next.job.size <= LARGE_BYTES_MAX;
@@ -107,7 +110,8 @@ impl Queue {
         if fits { self.small.pop_front() } else { None }
     }
 
-    /// Puts a command into the entry, or drops it if it is late or its caller gave up.
+    /// Moves a command from the queue into the log entry, unless its deadline has passed or its caller has stopped
+    /// waiting.
     fn hand_over(&mut self, next: QueuedJob, entry: &mut Entry, now: Instant) {
         self.shares.give_back(next.caller, next.weight());
         let QueuedJob { job, rows, .. } = next;
@@ -121,7 +125,7 @@ impl Queue {
     }
 }
 
-/// A log entry that is being filled.
+/// The commands collected so far for the next log entry, with their total size.
 #[derive(Default)]
 struct Entry {
     jobs: Vec<Job>,
@@ -136,8 +140,8 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Queues a job that writes about `rows` rows. Refuses it if the queue is full, or if this caller has its share
-    /// already. True: the queue was empty, so the actor must be told.
+    /// Queues a command that writes about `rows` rows. It fails if the queue is full, or if the caller has used up its
+    /// share. Returns true if the queue was empty, in which case the actor must be woken.
     pub(crate) fn push(&self, job: Job, rows: usize) -> Result<bool, NotApplied> {
         let caller = self.hasher.hash_one(job.command.caller());
         let waiting = QueuedJob { job, caller, rows };
@@ -156,12 +160,13 @@ impl Pending {
         Ok(queue.len() == 1)
     }
 
-    /// Takes the jobs for one entry. Late jobs, and those whose callers gave up, are dropped. All returned jobs count
-    /// as handed over: their callers can no longer be told that they were not applied.
+    /// Takes the commands for one log entry, and drops those whose deadline has passed or whose callers have stopped
+    /// waiting. From here on, a caller that times out is told that the outcome is unknown.
     pub(crate) fn take_batch(&self, now: Instant) -> Vec<Job> {
         let mut entry = Entry::default();
         let mut queue = self.queue.lock();
-        // Large ones first. They can't take the room that is reserved for small ones.
+        // Large commands go first, or a steady stream of small ones would starve them. Their own limit leaves space for
+        // small ones.
         while let Some(next) = queue.next_large(&entry) {
             queue.hand_over(next, &mut entry, now);
         }
@@ -173,7 +178,7 @@ impl Pending {
         entry.jobs
     }
 
-    /// Refuses everything that waits.
+    /// Empties the queue, and tells each caller that its command was not applied.
     pub(crate) fn refuse_all(&self, why: NotApplied) {
         let Queue { small, mut large, .. } = std::mem::take(&mut *self.queue.lock());
         for waiting in small.into_iter().chain(std::iter::from_fn(|| large.next_turn())) {
@@ -207,7 +212,7 @@ mod tests {
         job_of(Command::Expire { up_to: ShardTime::ZERO, limit: 1 }, size, deadline)
     }
 
-    /// A command of some account.
+    /// Returns a job whose caller is `account`, and the receiver of its outcome.
     fn of_account(account: &str, size: usize) -> (Job, oneshot::Receiver<Outcome<Reply>>) {
         let (account, key) = (Account::parse(account).unwrap(), Key::parse("k").unwrap());
         let command = Command::Abandon(AbandonCommand { account, key, token: 1 });

@@ -1,5 +1,5 @@
-//! How soon one piece of a job or a removal follows the other: at the rate of jobs, and in at most half of a shard's
-//! time.
+//! Paces long background jobs, such as redelivering or deleting many webhook messages. They run in *pieces*, one batch
+//! in each log entry, at the configured rate and in at most half of the shard's time.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use onceward_core::webhooks::PIECE_SENT_MAX;
 use tokio::time::Instant;
 
 pub(crate) struct Pace {
-    /// The least time from one piece to the next.
+    /// The shortest time between the starts of two batches of background work.
     every: Duration,
     under_way_since: Option<Instant>,
     rests_until: Instant,
 }
 
 impl Pace {
-    /// The jobs of the shard together send up to `job_rate` messages a second.
+    /// Creates a pace at which all background jobs of the shard together redeliver up to `job_rate` messages a second.
     pub(crate) fn new(now: Instant, job_rate: u32) -> Pace {
         let every = Duration::from_secs(PIECE_SENT_MAX as u64) / job_rate.max(1);
         Pace { every, under_way_since: None, rests_until: now }
@@ -24,7 +24,7 @@ impl Pace {
         self.under_way_since.is_some()
     }
 
-    /// How long to wait before the next piece.
+    /// Returns how long to wait before the next batch of background work may begin.
     pub(crate) fn rest(&self, now: Instant) -> Duration {
         self.rests_until.saturating_duration_since(now)
     }
@@ -33,7 +33,8 @@ impl Pace {
         self.under_way_since = Some(now);
     }
 
-    /// Ends the piece and returns how long to wait before the next one.
+    /// Ends the current batch of background work, and returns the wait before the next. That is at least as long as the
+    /// batch took.
     pub(crate) fn end(&mut self, now: Instant) -> Duration {
         let took = self.under_way_since.take().map_or(Duration::ZERO, |since| now - since);
         self.rests_until = now + self.every.saturating_sub(took).max(took);

@@ -1,4 +1,4 @@
-//! The replicas on this node: they are opened, run, stopped and deleted here.
+//! Opens, runs, stops and deletes this node's replicas, as the cluster's layout assigns them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -26,22 +26,24 @@ use crate::{
     context::MemberContext,
 };
 
-/// How long a replica that stops waits for its actor.
+/// How long stopping a replica waits for its actor to exit.
 const ACTOR_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The supervisor of a replica's actor, and its task.
+/// The supervisor of one replica's actor, and the handle with which to wait for its exit.
 type Supervising = (ActorRef<supervisor::Start>, JoinHandle<()>);
 
 pub(crate) struct Replicas {
     config: NodeConfig,
     context: Arc<MemberContext>,
-    /// The index is the shard's id.
+    /// One slot for each shard of the cluster, indexed by shard id. It is empty if this node has no replica of that
+    /// shard.
     pub slots: Vec<Arc<Slot>>,
     supervisors: Mutex<BTreeMap<ShardId, Supervising>>,
 }
 
 impl Replicas {
-    /// Opens the replicas that this node has in the layout. Their groups don't run yet.
+    /// Opens the replicas that the cluster's layout assigns to this node. They don't take part in Raft until their
+    /// groups are run.
     pub(crate) async fn open(config: &NodeConfig, context: Arc<MemberContext>) -> Result<Replicas, StartError> {
         let layout = context.layout();
         let slots = layout.shard_ids().map(|_| Arc::default()).collect();
@@ -52,14 +54,15 @@ impl Replicas {
         Ok(replicas)
     }
 
-    /// Deletes the replicas that the layout no longer has here, and runs those that it has added.
+    /// Adapts to a new layout: it deletes the replicas that have moved away from this node, and starts those that have
+    /// moved here.
     pub(crate) async fn follow(&self, layout: &Layout) -> Result<(), StartError> {
         for (id, slot) in layout.shard_ids().zip(&self.slots) {
             let (wanted, present) = (layout.shard(id).on(self.context.me.node), slot.get());
             if let Some(shard) = &present {
                 shard.set_settled(is_settled(id, wanted));
             }
-            // The system shard stays until the node stops serving.
+            // Every node needs its replica of the system shard for as long as it serves, so that is never deleted here.
             if id.is_system() || wanted.map(|it| it.serial) == present.as_ref().map(|shard| shard.group.me().serial) {
                 continue;
             }
@@ -75,7 +78,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Stops all replicas. Leaderships must be handed over before.
+    /// Stops all replicas. The caller should first hand over the shards that this node leads.
     pub(crate) async fn stop(&self) {
         let shards: Vec<_> = self.slots.iter().filter_map(|slot| slot.get()).collect();
         join_all(shards.iter().map(|shard| self.stop_one(shard))).await;
@@ -123,12 +126,14 @@ impl Replicas {
     }
 }
 
-/// A replica that joins or leaves may hear nothing from its leader although the shard serves.
+/// Returns whether a replica is a stable member of its shard. One that is moving in or out may hear nothing from the
+/// leader although the shard is healthy.
 fn is_settled(shard: ShardId, replica: Option<Replica>) -> bool {
     shard.is_system() || replica.is_some_and(|replica| replica.role == Role::Voter)
 }
 
-/// Deletes what the store has of a shard, unless it is of the replica with this serial.
+/// Erases a shard's data from the store unless it belongs to the replica numbered `serial`. So a replica that moves
+/// back to this node never starts from the leftovers of an earlier one.
 fn keep_only(store: &dyn Store, shard: ShardId, serial: Option<u16>) -> Result<(), StorageError> {
     let corrupt = |error: codec::DecodeError| StorageError::Corrupt {
         place: format!("the replica row of shard {shard}"),

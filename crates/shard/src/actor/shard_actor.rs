@@ -1,7 +1,9 @@
-//! A shard on this node: the handle that others call, and the actor that turns queued commands into log entries.
+//! [`Shard`] is the handle through which the rest of the node uses a replica. Its actor turns queued commands into log
+//! entries.
 //!
-//! The actor only decides when to propose, and keeps the timer for what comes due. Other tasks wait for replication,
-//! the state is in the group, and the queue survives a crash of the actor.
+//! The actor only decides when to propose an entry, and keeps the timers for background work. Spawned tasks wait for
+//! the replication. The queue belongs to [`Shard`] and the state to the Raft group, so both survive a crash of the
+//! actor.
 
 use std::{
     collections::BTreeSet,
@@ -49,39 +51,40 @@ use crate::{
     protocol::outcome::{NotApplied, Outcome, Ticket},
 };
 
-/// A leader that has lost its majority tries again after this time to make an entry that is due.
+/// The retry interval of a leader that needs to log its cached bucket levels, but has lost contact with its majority.
 const ENTRY_AGAIN: Duration = Duration::from_millis(100);
-/// A proposal may stay unresolved until its entry is applied, truncated or purged. No caller waits this long, so they
-/// are told that the outcome is unknown.
+/// After this long without an outcome of a proposed log entry, its callers are told that the outcome is unknown. Raft
+/// may leave it open for much longer.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How soon after a change the expiry table is scanned again, so that rows that come due in between share one entry.
-/// Commands check due times themselves, so a row that is removed late is never used.
+/// The delay between a write and the next scan for expired rows, so that rows that expire close together share one log
+/// entry. A late deletion is harmless, because commands check expiry times themselves.
 const SCAN_DELAY: Duration = Duration::from_millis(100);
-/// The next scan of a leader that has lost its majority.
+/// How soon a leader that has lost its majority scans for expired rows and background work again.
 const SCAN_AGAIN: Duration = Duration::from_secs(1);
-/// The longest pause between two scans.
+/// The longest pause between two scans for expired rows and background work.
 const SCAN_SLEEP_MAX: Duration = Duration::from_secs(3600);
 
-/// Reads from other nodes that may wait for one shard. They don't count against the connection's limit, so a slow shard
-/// doesn't block reads of others.
+/// The most reads from other nodes that may wait for one shard. The limit is per shard and not per connection, so that
+/// a slow shard doesn't block reads of the others.
 const PEER_READS_MAX: usize = 2048;
 
-/// A shard that has a replica on this node.
+/// This node's replica of a shard: its Raft group, its queue of commands, and the leader's cache of rate-limit buckets.
 pub(crate) struct Shard {
     pub id: ShardId,
     pub group: Group,
     pub waiting: Arc<Waiting>,
     pub touches: Arc<Touches>,
     pub peer_reads: Semaphore,
-    /// For peeks.
+    /// A cache of decoded policies for peeks, which are checks that take no tokens.
     pub policies: Mutex<DecodedPolicies>,
-    /// What checks are answered from while this node leads.
+    /// The cache of rate-limit buckets from which this node answers checks while it leads the shard.
     pub buckets: Arc<Mutex<LeaderBuckets>>,
-    /// The term of the entry that is on its way to the log; 0: none is. It outlives a crash of the actor.
+    /// The Raft term of the log entry that has been proposed but not resolved, or 0 if there is none. It is kept here
+    /// so that it survives a crash of the actor.
     in_flight: AtomicU64,
-    /// How many want the shard closed.
+    /// How many handovers are being prepared. No check is answered from memory until this is zero again.
     pub(super) closers: AtomicUsize,
-    /// The replica neither joins nor leaves.
+    /// False while this replica is moving onto or off this node.
     is_settled: AtomicBool,
     pub recovery: CatchUpTarget,
     pub(super) leadership: watch::Receiver<Leadership>,
@@ -90,30 +93,31 @@ pub(crate) struct Shard {
     pub context: Arc<MemberContext>,
 }
 
-/// A message to the actor. It carries no data: the actor looks at the present state and decides what to do.
+/// A wake-up for the shard's actor. It carries no data: the actor reads the current state, so repeating one is
+/// harmless.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Message {
-    /// Commands wait, or the leader's memory has news.
+    /// Commands have been queued, or the cache of buckets has changed when it needs a log entry.
     Flush,
-    /// An entry in flight was resolved.
+    /// The proposed log entry was applied or has failed, so the next one may be proposed.
     Proposed,
-    /// The leadership of the group changed.
+    /// The shard's leader or term has changed.
     Leadership,
-    /// The shard clock was recovered, or could not be.
+    /// An attempt to recover the shard's clock has ended, successfully or not.
     ClockRecovered,
-    /// Look for rows that expire and for pieces that are due.
+    /// It is time to look for expired rows and for background jobs with work to do.
     Scan,
-    /// The `Expire` commands under way were resolved.
+    /// The proposed `Expire` commands were applied or have failed.
     Expired,
-    /// The same for `RunPieces`.
+    /// The proposed batch of background work (`RunPieces`) was applied or has failed.
     RanPieces,
-    /// The leader's memory wants an entry now.
+    /// The deadline for writing cached bucket levels to the log has come.
     EntryDue,
-    /// A follower needs a new entry to set its clock by.
+    /// A follower has caught up from old entries, and needs a new one to learn the current shard time.
     StampWanted,
     #[cfg(test)]
     Panic,
-    /// Do nothing more until [`RESUMED`].
+    /// Blocks the actor until a test notifies [`RESUMED`].
     #[cfg(test)]
     Stall,
 }
@@ -163,7 +167,7 @@ impl Shard {
         })
     }
 
-    /// Whether this node may accept commands: it leads the shard, and a majority confirmed that within the lease.
+    /// Checks that this node may accept commands: it leads the shard, and a majority has recently confirmed that.
     pub(crate) fn leads(&self) -> Result<(), NotApplied> {
         let leadership = *self.leadership.borrow();
         if !leadership.am_leader {
@@ -177,7 +181,8 @@ impl Shard {
         }
     }
 
-    /// Whether the replica neither joins nor leaves. Only then does its silence mean that the shard has no leader.
+    /// Returns false while this replica is moving onto or off this node. It may then hear nothing from the leader
+    /// although the shard has one.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_settled.load(Ordering::Relaxed)
     }
@@ -188,14 +193,14 @@ impl Shard {
         }
     }
 
-    /// Logs what was answered from memory, and hands the shard to one of these nodes.
+    /// Logs the checks that were answered from memory, and then transfers leadership to one of these nodes.
     pub(crate) async fn hand_over_to(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
         let _closed = self.close().await;
         self.hand_over_closed(nodes).await
     }
 
-    /// Hands a closed shard to one of these nodes. One that is slow, badly linked or damaged gets it only if no other
-    /// can.
+    /// Transfers leadership to one of these nodes, after the caller has logged the checks answered from memory. A node
+    /// that is slow, badly connected or damaged is chosen only if no other can take over.
     pub(crate) async fn hand_over_closed(&self, nodes: &BTreeSet<NodeId>) -> Result<(), ConsensusError> {
         let mut preferred = &self.fit_to_lead(nodes) - &self.context.speeds.slow();
         preferred.retain(|node| !self.context.mesh.map.load().says(*node, |health| health.damaged_file.is_some()));
@@ -205,19 +210,20 @@ impl Shard {
         }
     }
 
-    /// Returns those of these nodes that would not give the shard up again.
+    /// Filters out the nodes whose links are so bad that they would pass the leadership on again.
     pub(crate) fn fit_to_lead(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         nodes.iter().copied().filter(|node| self.better_leaders(*node).is_empty()).collect()
     }
 
-    /// Returns the nodes that could lead the shard far better than this one.
+    /// Returns the voters that reach a majority much faster than `node` does, and so should lead instead of it.
     pub(crate) fn better_leaders(&self, node: NodeId) -> BTreeSet<NodeId> {
         let map = self.context.mesh.map.load();
         let in_set = |set: BTreeSet<MemberId>| map.better_leaders(node, &self.nodes_of(&set), set.len() / 2 + 1);
         self.group.voter_sets().into_iter().flat_map(in_set).collect()
     }
 
-    /// Returns the other voters that are not known to be damaged, and that would keep the shard.
+    /// Returns the other voters that a damaged leader can hand over to: those that report no damage, and wouldn't pass
+    /// the leadership on again.
     pub(crate) fn sound_leaders(&self) -> BTreeSet<NodeId> {
         let map = self.context.mesh.map.load();
         let is_sound = |node: &NodeId| {
@@ -226,7 +232,8 @@ impl Shard {
         self.fit_to_lead(&self.group.voter_sets().iter().flat_map(|set| self.nodes_of(set)).filter(is_sound).collect())
     }
 
-    /// Leaves out a node that is being replaced. It is up, but its voter is gone.
+    /// Returns the nodes of these voters. It skips a voter whose node has been replaced, because the new process there
+    /// can't vote in its place yet.
     fn nodes_of(&self, voters: &BTreeSet<MemberId>) -> Vec<NodeId> {
         let layout = self.context.layout();
         let exists =
@@ -234,24 +241,24 @@ impl Shard {
         voters.iter().filter(exists).map(|voter| voter.node).collect()
     }
 
-    /// The leader, if this replica heard from it within the lease.
+    /// Returns the shard's leader, if this replica has recently heard from it.
     pub(crate) fn live_leader(&self) -> Option<NodeId> {
         let leader = self.leadership.borrow().leader?;
         self.group.heard_from_leader_within(self.context.tuning.timing.leader_lease()).then_some(leader.node)
     }
 
-    /// Waits until the leader or the term changes.
+    /// Waits until the shard's leader or Raft term changes.
     pub(crate) async fn leadership_change(&self) {
         let mut leadership = self.leadership.clone();
         leadership.mark_unchanged();
-        // An error means that the group has stopped, so nothing will change.
+        // The watch fails only if the Raft group has stopped. Then no change will ever come, so wait forever.
         if leadership.changed().await.is_err() {
             std::future::pending().await
         }
     }
 
-    /// Puts `command` into the log of this shard and waits for the outcome. This node must lead the shard. For a check,
-    /// try [`Shard::answer_ahead`] first.
+    /// Queues `command` for this shard's log, and waits for its outcome until `deadline`. It is refused unless this
+    /// node leads the shard. For a rate-limit check, try [`Shard::answer_ahead`] first, which needs no log entry.
     pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> Outcome<Reply> {
         if let Err(why) = self.leads().and_then(|()| self.context.disk.admit(&command)) {
             return Outcome::NotApplied(why);
@@ -268,16 +275,16 @@ impl Shard {
         };
         match timeout_at(deadline, &mut answer).await {
             Ok(Ok(outcome)) => outcome,
-            // Time is up, or the task that held the sender crashed. The ticket knows whether the command was handed
-            // over.
+            // The deadline has passed, or the task that should reply has crashed. If the command is still in the queue,
+            // cancelling its ticket guarantees that it will never be applied.
             Ok(Err(_)) | Err(_) if ticket.abandon() => Outcome::NotApplied(NotApplied::DeadlinePassed),
-            // The answer may have arrived in this moment.
+            // The command has left the queue, so its outcome is unknown, unless the reply has just arrived.
             _ => answer.try_recv().unwrap_or(Outcome::Unknown),
         }
     }
 
-    /// Takes the place of the entry in flight, of which there is one: the next must have what was admitted from memory
-    /// and refused with this one. False: it is taken.
+    /// Claims the right to propose a log entry in `term`, or returns false if one is still unresolved. Only one may be
+    /// open at a time, because if Raft refuses it, the next entry must carry the cached bucket levels that it had.
     fn begin_entry(&self, term: u64) -> bool {
         self.in_flight.swap(term, Ordering::AcqRel) != term || faults::active(Fault::TwoEntriesInFlight)
     }
@@ -305,29 +312,32 @@ impl Shard {
         }
     }
 
-    /// An estimate of the rows that a command will write. A published message writes rows for each endpoint of its
-    /// application.
+    /// Estimates how many rows a command will write, for the fairness of the queue. Publishing a message writes rows
+    /// for each endpoint of its application.
     fn rows_estimate(&self, command: &Command) -> usize {
-        // Expiry has its own pace. If it took turns with the callers' large commands, many callers could starve it.
+        // Treat expiry as a small command, because it paces itself. As a large one it would take turns with all
+        // callers, and many callers could starve it.
         if matches!(command, Command::Expire { .. }) {
             return 0;
         }
         let endpoints = command.publishes_to().map_or(0, |app| {
             let found = self.group.read(|rows| endpoints_of(rows, &app));
-            // If the row can't be read, applying the command will report that.
+            // If the endpoints can't be counted, assume the maximum. Applying the command will report the error.
             found.unwrap_or(ENDPOINTS_MAX as usize)
         });
         command.rows_estimate(endpoints)
     }
 
-    /// How long the first due row has been waiting; `None` if none is due or this node doesn't lead.
+    /// Returns how long the oldest expired row has waited for its deletion. Returns `None` if no row has expired, or if
+    /// this node doesn't lead the shard.
     pub(crate) fn expiry_late(&self) -> Option<Duration> {
         self.leads().ok()?;
         let (now, due) = (self.group.shard_clock()?, self.group.next_due().ok()??);
         (due < now).then(|| Duration::from_micros(now.since_us(due)))
     }
 
-    /// The stamp that an entry would get now. `None`: the leader restarted and must ask the other replicas first.
+    /// Returns the current shard time. After a restart that is `None`, and this call makes a leader start to recover
+    /// its clock from the other replicas.
     pub(crate) fn clock_now(&self) -> Option<ShardTime> {
         let now = self.group.shard_clock();
         if now.is_none() {
@@ -336,14 +346,15 @@ impl Shard {
         now
     }
 
-    /// Commands that wait for an entry.
+    /// Returns how many commands are queued for the log.
     pub(crate) fn queued(&self) -> usize {
         self.pending.len()
     }
 
     pub(crate) fn tell(&self, message: Message) {
         if let Some(actor) = self.actor.load().as_ref() {
-            // The message is lost if the actor just crashed, but its successor checks everything at the start.
+            // The message is lost if the actor has just crashed. That is harmless, because a restarted actor checks all
+            // its state.
             let _ = actor.cast(message);
         }
     }
@@ -359,16 +370,16 @@ impl Shard {
     }
 }
 
-/// The behaviour; one value serves all shards.
+/// The stateless ractor behaviour of a shard's actor. The state is in [`ShardActorState`].
 pub(crate) struct ShardActor;
 
 pub(crate) struct ShardActorState {
     shard: Arc<Shard>,
-    /// The term of the last entry that was made, unless another is wanted. The first one of a term tells all replicas
-    /// that the leader is another.
+    /// The Raft term of the last entry that this actor proposed. If it isn't the current one, the leader proposes an
+    /// entry even without commands, so that all replicas learn of the new leader and its time.
     stamped_term: Option<u64>,
     entry_due: Alarm,
-    /// A clock recovery is under way.
+    /// Set while a task is asking the other replicas for the shard's time.
     recovering_clock: bool,
     expiry: expiry::Pace,
     pieces: pieces::Pace,
@@ -419,7 +430,7 @@ impl Actor for ShardActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             Message::Flush => {
-                // Commands that are being queued at this moment join the batch.
+                // Yield once, so that commands that other tasks are about to queue get into the same log entry.
                 tokio::task::yield_now().await;
                 state.flush(&myself);
             }
@@ -473,8 +484,8 @@ impl Drop for ShardActorState {
 }
 
 impl ShardActorState {
-    /// Proposes waiting commands, unless an entry is in flight. If it leaves anything waiting, one of the messages
-    /// `Proposed`, `ClockRecovered`, `Leadership` or `EntryDue` is certain to follow.
+    /// Proposes the queued commands as one log entry, unless an entry is still unresolved. Whenever it leaves commands
+    /// queued, a `Proposed`, `ClockRecovered`, `Leadership` or `EntryDue` message is certain to call it again.
     fn flush(&mut self, myself: &ActorRef<Message>) {
         let leadership = *self.shard.leadership.borrow();
         let wants_stamp = leadership.am_leader && self.stamped_term != Some(leadership.term);
@@ -502,7 +513,7 @@ impl ShardActorState {
         tokio::spawn(propose(in_flight, jobs));
     }
 
-    /// Returns whether the leader's memory wants an entry now. If it wants one later, the actor is told then.
+    /// Returns whether the cache of buckets needs a log entry now. If it needs one later, this sets a timer for then.
     fn is_entry_due(&mut self, myself: &ActorRef<Message>) -> bool {
         let due = self.shard.buckets.lock().entry_due();
         let Some((due, now)) = due.zip(self.shard.group.shard_clock()) else { return false };
@@ -523,11 +534,12 @@ impl ShardActorState {
         });
     }
 
-    /// If this node leads the shard: proposes what is due, and schedules the next scan.
+    /// On the leader, proposes the deletion of expired rows and the next batch of background work, and schedules the
+    /// next scan.
     fn scan(&mut self, myself: &ActorRef<Message>) -> Result<(), ActorProcessingErr> {
         match self.shard.leads() {
             Ok(()) => {}
-            // No message comes when this leader regains its majority.
+            // Nothing wakes the actor when the majority comes back, so poll for that.
             Err(NotApplied::NoQuorum) => {
                 self.next_scan.within(SCAN_AGAIN, myself);
                 return Ok(());
@@ -544,7 +556,8 @@ impl ShardActorState {
         Ok(())
     }
 
-    /// Whether something that is `due` may begin. If it isn't due yet or has to `rest`, a scan is scheduled for then.
+    /// Returns whether background work may start now: it must be `due`, and its pacing must ask for no `delay`.
+    /// Otherwise this schedules a scan for the time when it may.
     fn may_begin(&mut self, due: ShardTime, now: ShardTime, rest: Duration, myself: &ActorRef<Message>) -> bool {
         let wait = Duration::from_micros(due.since_us(now)).max(rest);
         if !wait.is_zero() {
@@ -576,7 +589,8 @@ impl ShardActorState {
         Ok(())
     }
 
-    /// Executes commands for which no caller waits.
+    /// Runs the shard's own background commands in a separate task, and notifies the actor through `then` when they
+    /// have ended.
     fn execute_own(&self, commands: Vec<Command>, then: Nudge) {
         let shard = self.shard.clone();
         tokio::spawn(async move {
@@ -592,7 +606,8 @@ impl ShardActorState {
     }
 }
 
-/// Sends the message when it is dropped. So the actor learns that a task has ended even if it panicked.
+/// A guard that sends a message to the actor when it is dropped. So the actor learns that a task has ended even if that
+/// task panics.
 struct Nudge {
     actor: ActorRef<Message>,
     message: Message,
@@ -606,12 +621,13 @@ impl Nudge {
 
 impl Drop for Nudge {
     fn drop(&mut self) {
-        // If the actor crashed, its successor checks everything at the start.
+        // The message is lost if the actor has crashed. That is harmless, because a restarted actor checks all its
+        // state.
         let _ = self.actor.cast(self.message);
     }
 }
 
-/// The one entry that is on its way to the log. Until it is resolved there is no other.
+/// A guard for the one log entry that has been proposed but not resolved. Dropping it lets the actor propose the next.
 struct InFlight {
     shard: Arc<Shard>,
     term: u64,
@@ -620,18 +636,19 @@ struct InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // Checks that were answered from memory may be neither in this entry nor in the next one.
+            // After a panic, the cached bucket levels may be marked as sent although no entry has them. Going on could
+            // admit too much, so end the process.
             let shard = self.shard.id;
             (self.shard.context.on_fatal)(format!("the task that proposed an entry of shard {shard} panicked"));
         }
-        // Another term has begun its own entries by now, if the numbers differ.
+        // Clear the marker only if it is still ours. A later term may have set its own.
         let _ = self.shard.in_flight.compare_exchange(self.term, 0, Ordering::AcqRel, Ordering::Relaxed);
         self.shard.tell(Message::Proposed);
     }
 }
 
-/// Proposes one entry and answers every job. The entry gets its stamp here, after all its commands arrived: with an
-/// earlier stamp, a command would be decided at a time before it was sent.
+/// Proposes the commands as one log entry, and sends each caller its outcome. The entry gets its timestamp here, after
+/// all its commands have arrived, so that none is decided at a time before it was sent.
 async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
     let (shard, term) = (&in_flight.shard, in_flight.term);
     let (mut commands, mut replies) = (Vec::with_capacity(jobs.len() + 1), Vec::with_capacity(jobs.len()));
@@ -651,7 +668,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
         }
     }
     let Some(batch) = shard.make_entry(commands, term) else {
-        // The clock died with the leadership that it was recovered for.
+        // The shard's clock is no longer known, because this node has lost the leadership for which it was recovered.
         return replies.into_iter().for_each(|reply| drop(reply.send(Outcome::NotApplied(NotApplied::NoQuorum))));
     };
     let (began, mut proposal) = (Instant::now(), shard.group.propose(batch));
@@ -698,7 +715,7 @@ mod tests {
 
     use super::*;
 
-    /// Passes on what it is told.
+    /// A test actor that forwards every message to a channel.
     struct Listener(mpsc::UnboundedSender<Message>);
 
     impl Actor for Listener {

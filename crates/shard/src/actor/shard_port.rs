@@ -1,5 +1,5 @@
-//! The dispatcher's view of a data shard on this node: whether this node leads, the applied rows, which endpoints
-//! changed, and a way to record outcomes.
+//! The interface through which the webhook dispatcher uses a data shard. It tells whether this node leads and which
+//! endpoints have changed, reads the rows, and records the outcomes of delivery attempts.
 
 use std::{future::pending, sync::Arc};
 
@@ -18,21 +18,21 @@ use crate::{
     protocol::outcome::Outcome,
 };
 
-/// A handle to whichever replica of one shard this node has. It works until the node stops.
+/// A handle to this node's replica of one shard. It stays valid while replicas move onto and off the node.
 #[derive(Clone)]
 pub struct ShardPort {
     id: ShardId,
     slot: Arc<Slot>,
 }
 
-/// The outcome of a report.
+/// The result of writing a batch of delivery outcomes to the shard's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recorded {
-    /// Applied; this many of its outcomes changed something.
+    /// The batch was applied. `changed` counts the outcomes that had an effect, which repeated ones don't.
     Applied { changed: u32 },
-    /// Definitely not applied, now or later.
+    /// The batch was not applied, and never will be.
     NotApplied,
-    /// It may be applied. Repeating a report is safe.
+    /// The batch may or may not have been applied. Sending it again is safe.
     Unknown,
 }
 
@@ -45,13 +45,15 @@ impl ShardPort {
         self.id
     }
 
-    /// The term in which this node leads, once it has applied the first entry of that term.
+    /// Returns the Raft term in which this node leads the shard. Returns `None` if it doesn't lead, or hasn't applied
+    /// an entry of its term yet.
     pub fn term(&self) -> Option<u64> {
         let now = *self.slot.get()?.group.leadership().borrow();
         now.am_leader.then_some(now.term)
     }
 
-    /// [`ShardPort::term`] now, and after each change.
+    /// Returns a stream that yields [`ShardPort::term`] at once, and again whenever the leadership or the replica
+    /// changes.
     pub fn terms(&self) -> impl Stream<Item = Option<u64>> + use<> {
         let slot = self.slot.clone();
         let look = move || {
@@ -75,24 +77,25 @@ impl ShardPort {
         stream::iter([first]).chain(later)
     }
 
-    /// Whether this node leads, and a majority confirmed that within the lease.
+    /// Returns whether this node leads the shard, and a majority has recently confirmed that.
     pub fn leads(&self) -> bool {
         self.slot.get().is_some_and(|shard| shard.leads().is_ok())
     }
 
-    /// Waits until the rows here include everything that was acknowledged before the call. False: this node doesn't
-    /// lead, or can't find out.
+    /// Waits until this replica has applied every write that was acknowledged before the call. Returns false if this
+    /// node doesn't lead the shard, or can't reach a majority to confirm it.
     pub async fn catch_up(&self) -> bool {
         let Some(shard) = self.slot.get() else { return false };
         shard.group.read_index().await.is_ok()
     }
 
-    /// The shard clock; `None` until it is known.
+    /// Returns the current shard time, or `None` if this node has no replica or doesn't know the time yet.
     pub fn now(&self) -> Option<ShardTime> {
         self.slot.get()?.group.shard_clock()
     }
 
-    /// Reads the applied rows on the calling thread, so `read` must be fast. Without a replica there are none.
+    /// Calls `read` with the replica's rows, on the current thread, so it must be quick. If this node has no replica,
+    /// `read` sees an empty shard.
     pub fn read<R>(&self, read: impl FnOnce(&dyn ReadRows) -> R) -> R {
         match self.slot.get() {
             Some(shard) => shard.group.read(read),
@@ -100,7 +103,8 @@ impl ShardPort {
         }
     }
 
-    /// Waits until endpoints were touched since the last call. Only one task may call this.
+    /// Waits until webhook endpoints have changed or got due deliveries since the last call, and returns which. Only
+    /// one task may call this, because each change is reported once.
     pub async fn touched(&self) -> Touched {
         let (mut replicas, shard) = (self.slot.changes(), self.slot.get());
         let touched = async {

@@ -1,4 +1,5 @@
-//! Holds the replica of one shard. The router and the dispatcher keep the slot while replicas come and go.
+//! A stable reference to a shard's replica on this node, which the router and the dispatcher can keep while replicas
+//! move in and out.
 
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::actor::shard_actor::Shard;
 
-/// The replica of one shard on this node, while there is one.
+/// Holds this node's current replica of one shard, or nothing.
 #[derive(Default)]
 pub(crate) struct Slot {
     shard: ArcSwapOption<Shard>,
@@ -19,7 +20,7 @@ impl Slot {
         self.shard.load_full()
     }
 
-    /// Returns a watch that is told when a replica comes or goes.
+    /// Returns a receiver that is notified whenever the replica is added, replaced or removed.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }

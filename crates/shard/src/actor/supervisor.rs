@@ -1,5 +1,5 @@
-//! Starts the actor of a shard, and another one when it dies. The shard's queue is outside the actor, so a crash only
-//! makes the outcomes of the commands in flight unknown.
+//! Starts a shard's actor, and restarts it when it dies. Queued commands survive that, because the queue is outside the
+//! actor.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,12 +8,12 @@ use tracing::{error, info};
 
 use crate::actor::shard_actor::{Shard, ShardActor};
 
-/// An actor that dies at every start must not keep a core busy.
+/// The pause before a restart, so that an actor that crashes at every start doesn't keep a core busy.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Supervisor;
 
-/// Tells the supervisor to start the actor again.
+/// The message that makes the supervisor start a new actor for its shard.
 #[derive(Debug)]
 pub(crate) struct Start;
 

@@ -1,4 +1,5 @@
-//! Collects the endpoints of a shard that the dispatcher should check again.
+//! Collects the webhook endpoints that applied log entries have changed, so that the dispatcher knows which to read
+//! again.
 
 use std::collections::HashSet;
 
@@ -10,18 +11,19 @@ use onceward_core::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// With more touched endpoints than this, the dispatcher checks all endpoints. That is cheaper than a longer list.
+/// The most changed endpoints that are listed one by one. Beyond that, the dispatcher is told to read all endpoints,
+/// which bounds the memory.
 const TOUCHED_MAX: usize = 4_096;
 
-/// Endpoints that were changed, or that have a new due delivery.
+/// The webhook endpoints that the dispatcher must read again, because they have changed or have a new due delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touched {
     Endpoints(HashSet<EndpointKey>),
-    /// Any endpoint may have been touched.
+    /// Any endpoint may have changed, so all must be read again.
     All,
 }
 
-/// The endpoints that were touched since the dispatcher last asked.
+/// Accumulates the changed webhook endpoints until the dispatcher fetches them.
 #[derive(Debug, Default)]
 pub(crate) struct Touches {
     gathered: Mutex<Touched>,
@@ -35,13 +37,15 @@ impl Default for Touched {
 }
 
 impl Touches {
-    /// Called after every entry, so it must be fast.
+    /// Records the endpoints among the changed rows, and wakes the dispatcher. It runs after every applied log entry,
+    /// so it must be quick.
     pub(crate) fn note(&self, moved: &Moved) {
         let mut gathered = self.gathered.lock();
         match moved {
             Moved::Limits { .. } => {}
             Moved::All => *gathered = Touched::All,
-            // The deliveries that a restore held are released.
+            // This row changes when an operator releases the deliveries that a restore has held back, which affects
+            // every endpoint.
             Moved::Rows(rows) if rows.contains(&keys::RESTORED) => *gathered = Touched::All,
             Moved::Rows(rows) => gathered.add(rows.iter().filter_map(|row| endpoint_of(row))),
         }
@@ -75,7 +79,7 @@ impl Touched {
     }
 }
 
-/// The endpoint of this row, if it is an endpoint's state row.
+/// Returns the webhook endpoint that a row key belongs to, or `None` if it isn't the key of an endpoint's state row.
 fn endpoint_of(row: &[u8]) -> Option<EndpointKey> {
     if Kind::of(row) != Some(Kind::EndpointState) {
         return None;

@@ -1,6 +1,8 @@
-//! Wakes callers that wait for another attempt on an idempotency key, when its record changes on this node's replica.
+//! Wakes the calls that wait for another attempt of an idempotency key to end, when its record changes on this node's
+//! replica.
 //!
-//! A wake-up is only a hint: the caller checks the replica and then asks the leader again.
+//! A wake-up is only a hint. The call then asks the leader again, so a spurious or missed one can't cause a wrong
+//! answer.
 
 use std::collections::HashMap;
 
@@ -12,16 +14,16 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub(crate) struct Waiting(Mutex<HashMap<Bytes, watch::Sender<()>>>);
 
-/// A caller that waits. Dropping it ends the wait.
+/// A call's subscription to the changes of one idempotency record. Dropping it unsubscribes.
 pub(crate) struct Waiter<'w> {
     waiting: &'w Waiting,
     row: Bytes,
-    /// `None` only while it is dropped.
+    /// Always `Some`, except in `drop`, which must release the receiver before it counts the remaining ones.
     woken: Option<watch::Receiver<()>>,
 }
 
 impl Waiting {
-    /// Registers a caller. It will not miss any change from now on.
+    /// Subscribes to the changes of the record stored under `row`. No change after this call is missed.
     pub(crate) fn join(&self, row: Bytes) -> Waiter<'_> {
         let woken = self.0.lock().entry(row.clone()).or_insert_with(|| watch::Sender::new(())).subscribe();
         Waiter { waiting: self, row, woken: Some(woken) }
@@ -41,7 +43,7 @@ impl Waiting {
 }
 
 impl Waiter<'_> {
-    /// Waits for a change since the last call, or since `join`.
+    /// Waits until the record has changed since the last call, or since the subscription began.
     pub(crate) async fn woken(&mut self) {
         let woken = self.woken.as_mut().expect("taken only when it is dropped");
         if woken.changed().await.is_err() {

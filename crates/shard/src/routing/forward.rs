@@ -1,5 +1,8 @@
-//! Sends commands to the nodes that lead their shards, in bundles. Each command is answered as soon as it is done; it
-//! doesn't wait for the others in its bundle. A single check travels alone, and those of a batch together.
+//! Forwards commands to the nodes that lead their shards.
+//!
+//! Commands that wait for the same node at the same time share one message, a *bundle*. The response is streamed, so
+//! each command gets its outcome without waiting for the others. A single rate-limit check is sent by itself, and the
+//! checks of one batch request form their own bundle.
 
 use std::{
     collections::BTreeMap,
@@ -40,21 +43,22 @@ use crate::{
     },
 };
 
-/// Commands that may wait for one node. Further ones are refused.
+/// The most commands that may wait to be forwarded to one node. Further ones are refused as overloaded.
 const QUEUE_MAX: usize = 16_384;
-/// Their total size. Stored responses take up to a quarter of a megabyte each.
+/// The most bytes of commands that may wait to be forwarded to one node. A count alone wouldn't bound the memory,
+/// because a command can carry a response of 256 KiB.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// Commands in one frame: as many as fit into a log entry.
+/// The most commands in one message to another node, which is as many as fit into one log entry.
 const BUNDLE_COMMANDS_MAX: usize = onceward_core::command::BATCH_COMMANDS_MAX;
-/// Bytes in one frame, well below the limit of the transport.
+/// The most bytes of commands in one message to another node, well below the transport's frame limit.
 const BUNDLE_BYTES_MAX: usize = 1 << 20;
-/// The leader's deadline is this much earlier than the caller's, so that its refusal arrives in time. With little time
-/// left the margin is a quarter of it.
+/// The leader gets a deadline that is this much earlier than the caller's, so that its "not applied" arrives before the
+/// caller has to report "unknown". If little time is left, the margin is a quarter of it.
 const ANSWER_MARGIN: Duration = Duration::from_millis(20);
-/// How long after the last deadline of a bundle its answer is still accepted.
+/// How long a call with forwarded commands stays open after the last of their deadlines has passed.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);
 
-/// The outgoing side: a queue and a task for each node that a command was sent to.
+/// Sends commands to other nodes. It keeps one queue and one task for each destination.
 pub(crate) struct Forwarder {
     queues: Mutex<BTreeMap<NodeId, Queue>>,
     context: Arc<MemberContext>,
@@ -62,7 +66,7 @@ pub(crate) struct Forwarder {
 
 struct Queue {
     jobs: mpsc::Sender<(ShardId, Job)>,
-    /// The total size of the queued jobs.
+    /// The total size of the queued commands, which is checked against [`QUEUE_BYTES_MAX`].
     bytes: Arc<AtomicUsize>,
 }
 
@@ -93,7 +97,8 @@ impl Forwarder {
         self.queues.lock().entry(node).or_insert_with(begin).push(shard, job)
     }
 
-    /// Sends the command to `node`. `NotApplied` means that it is safe to try another node.
+    /// Sends the command to `node`, and waits for its outcome until `deadline`. After `NotApplied`, it is safe to try
+    /// another node.
     pub(crate) async fn forward(
         &self,
         node: NodeId,
@@ -107,7 +112,7 @@ impl Forwarder {
         let job = Job { command, size, deadline, ticket: ticket.clone(), reply };
         let span = span_to(node);
         if span.is_traced() {
-            // It travels alone, because a call has one span.
+            // A traced command is sent in a message of its own, because a message can carry only one trace context.
             let bundle = Bundle::fill(&mut std::iter::once((shard, job)).peekable());
             if !bundle.replies.is_empty() {
                 self.context.stats.commands_forwarded.add(1);
@@ -124,7 +129,8 @@ impl Forwarder {
     }
 }
 
-/// Drains the queue of one node. Commands that wait at the same time go out together.
+/// Sends the commands queued for one node until the queue closes. Commands that are waiting at the same time share a
+/// message.
 async fn forward_to(
     node: NodeId,
     mut jobs: mpsc::Receiver<(ShardId, Job)>,
@@ -152,7 +158,8 @@ struct Bundle {
 }
 
 impl Bundle {
-    /// Takes jobs until the frame is full. Jobs that are late, or whose callers gave up, are dropped.
+    /// Takes commands for one message until it is full. It drops those whose deadline has passed or whose callers have
+    /// stopped waiting.
     fn fill(jobs: &mut std::iter::Peekable<impl Iterator<Item = (ShardId, Job)>>) -> Bundle {
         let now = Instant::now();
         let mut bundle = Bundle { items: Vec::new(), replies: Vec::new(), last_deadline: now };
@@ -191,12 +198,12 @@ impl Bundle {
 
 fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
     let timeout = last_deadline.saturating_duration_since(Instant::now()) + ANSWER_GRACE;
-    // A bundle mixes shards: each item names its own.
+    // The request's own shard is a placeholder, because each of its commands names its shard.
     let (shard, body) = (ShardId::SYSTEM, wire::encode(&Forward { items }));
     Request { lane: Lane::Data, method: Method::Forward.code(), shard, body, timeout }
 }
 
-/// The outcomes of some commands, by their indexes in a bundle.
+/// The outcomes of some forwarded commands, each with the command's index in its message.
 type Outcomes = Vec<(usize, Outcome<Reply>)>;
 
 fn outcomes_in(part: &[u8]) -> Outcomes {
@@ -205,7 +212,8 @@ fn outcomes_in(part: &[u8]) -> Outcomes {
     outcomes.into_iter().flat_map(|it| it.outcomes).map(|(place, outcome)| (place.into(), outcome.into())).collect()
 }
 
-/// The callers that wait for the commands of a bundle, in its order; `None` once a caller has its answer.
+/// The reply channels of the commands in one forwarded message, in their order. A channel is taken out once its outcome
+/// is sent.
 struct Callers(Mutex<Vec<Option<oneshot::Sender<Outcome<Reply>>>>>);
 
 impl Callers {
@@ -213,7 +221,7 @@ impl Callers {
         Callers(Mutex::new(replies.into_iter().map(Some).collect()))
     }
 
-    /// Answers the callers whose outcomes are in this part.
+    /// Decodes one part of the leader's streamed response, and passes each outcome in it to its caller.
     fn tell(&self, part: &[u8]) {
         let outcomes = outcomes_in(part);
         let mut callers = self.0.lock();
@@ -224,7 +232,8 @@ impl Callers {
         }
     }
 
-    /// Answers all remaining callers: not applied if `why_not` says so, otherwise unknown.
+    /// Ends the wait of all callers that have no outcome yet. They get "not applied" if `why_not` gives a reason, and
+    /// "unknown" otherwise.
     fn tell_rest(&self, why_not: Option<NotApplied>) {
         for reply in self.0.lock().drain(..).flatten() {
             let _ = reply.send(why_not.map_or(Outcome::Unknown, Outcome::NotApplied));
@@ -232,7 +241,7 @@ impl Callers {
     }
 }
 
-/// A `CheckCommand` that is only borrowed. It is encoded alike.
+/// A borrowed form of `CheckCommand` with the same encoding, so that a check can be forwarded without copying it.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct Check<'c> {
     pub items: &'c [CheckItem],
@@ -245,8 +254,8 @@ impl Check<'_> {
     }
 }
 
-/// Sends a check to `node`. Most are answered from its memory, so a check doesn't wait for the commands of a bundle.
-/// `NotApplied` means that it is safe to try another node.
+/// Sends one rate-limit check to `node` in its own message. Most checks are answered from the leader's memory at once,
+/// so batching them with other commands would only delay them. After `NotApplied`, it is safe to try another node.
 pub(crate) async fn forward_check(
     context: &MemberContext,
     node: NodeId,
@@ -275,18 +284,20 @@ pub(crate) async fn forward_check(
     }
 }
 
-/// The checks of a batch that went to one node as a bundle of their own.
+/// A running call that carries all checks of one batch request for one leader. [`ForwardedChecks::next`] yields their
+/// outcomes.
 pub(crate) struct ForwardedChecks {
     count: usize,
     parts: mpsc::UnboundedReceiver<Bytes>,
     call: Fuse<BoxFuture<'static, Result<Bytes, CallError>>>,
-    /// How the call has ended. Its last part is returned after all others.
+    /// The result of the finished call. It is kept here until all earlier parts of the response have been returned.
     end: Option<Result<Bytes, CallError>>,
     _span: Span,
 }
 
 impl ForwardedChecks {
-    /// Sends the checks now. Each comes with its shard and its deadline.
+    /// Sends the checks to `node` immediately, before the caller first waits for them. Each comes with its shard and
+    /// its deadline.
     pub(crate) fn send<'c>(
         context: &MemberContext,
         node: NodeId,
@@ -305,13 +316,13 @@ impl ForwardedChecks {
         let request = Traced::wrap(&span, bundle_request(items, last_deadline));
         let on_part = Arc::new(move |part| drop(sender.send(part)));
         let mut call = context.links.call_in_parts(node, request, on_part).fuse();
-        // The first poll queues the call.
+        // Futures are lazy, so poll the call once to get the request sent.
         let end = (&mut call).now_or_never();
         ForwardedChecks { count, parts, call, end, _span: span }
     }
 
-    /// Waits for further outcomes. Once the call has ended, this returns one for every check, which counts only for
-    /// those that had none. Dropping the future loses nothing.
+    /// Waits for the next outcomes from the leader. After the call has ended, it returns "unknown" or "not applied" for
+    /// every check, which the caller must ignore for those that already have an outcome. It is cancel safe.
     pub(crate) async fn next(&mut self) -> Outcomes {
         if !self.call.is_terminated() {
             tokio::select! {
@@ -332,14 +343,14 @@ impl ForwardedChecks {
     }
 }
 
-/// A part of the span that runs now: a call to the node that leads.
+/// Starts a tracing span for a call to the leader on `node`, as a child of the current span.
 pub(crate) fn span_to(node: NodeId) -> Span {
     let span = Span::part("forward", SpanKind::Client);
     span.set("onceward.node", i64::from(node.0));
     span
 }
 
-/// The leader's share of the time that is left.
+/// Returns how much of a caller's remaining time the leader gets. A small margin is kept for its reply to travel back.
 pub(crate) fn leaders_time(left: Duration) -> Duration {
     left - ANSWER_MARGIN.min(left / 4)
 }
@@ -348,7 +359,7 @@ fn leaders_ms(deadline: Instant, now: Instant) -> u32 {
     u32::try_from(leaders_time(deadline.saturating_duration_since(now)).as_millis()).unwrap_or(u32::MAX)
 }
 
-/// Why the commands of a failed call were not applied; `None` if they may have been.
+/// Returns the reason if a failed call has certainly not applied its commands, and `None` if it may have.
 pub(crate) fn not_carried_out(error: &CallError) -> Option<NotApplied> {
     match error {
         CallError::Refused { code: RefusalCode::Overloaded, .. } => Some(NotApplied::Overloaded),

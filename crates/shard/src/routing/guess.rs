@@ -1,4 +1,4 @@
-//! Where a node without a replica of a shard looks for its leader.
+//! Tracks the probable leader of a shard on a node that has no replica of it, and so learns only from responses.
 
 use std::sync::{
     Arc,
@@ -8,11 +8,12 @@ use std::sync::{
 use arc_swap::ArcSwap;
 use onceward_core::cluster::NodeId;
 
-/// Answers arrive in any order, so one that is late over a bad link must not undo what was learned since.
+/// The node that is believed to lead a shard. Only a response or a failure of that node itself replaces it, so that a
+/// delayed response from a former leader can't undo newer knowledge.
 #[derive(Default)]
 pub(super) struct LeaderGuess {
     leader: ArcSwap<Option<NodeId>>,
-    /// The voter to ask first while the leader isn't known.
+    /// A round-robin counter that selects the voter to try while no leader is known.
     turn: AtomicUsize,
 }
 
@@ -31,7 +32,7 @@ impl LeaderGuess {
         }
     }
 
-    /// The node didn't answer, so the next call goes to another one.
+    /// Records that `node` has failed to answer, so that the next call tries another voter.
     pub(super) fn doubt(&self, node: NodeId) {
         if self.leader() == Some(node) {
             self.leader.store(Arc::new(None));
@@ -39,7 +40,8 @@ impl LeaderGuess {
         self.turn.fetch_add(1, Relaxed);
     }
 
-    /// A replica doesn't lead, and says who does. `asked` is `None` if it is on this node.
+    /// Adopts the leader that a replica has named in its refusal, unless another node than that replica is believed to
+    /// lead. `asked` is the refusing node, or `None` for this node's own replica, which is always trusted.
     pub(super) fn take_hint(&self, asked: Option<NodeId>, hint: Option<NodeId>) {
         if asked.zip(self.leader()).is_none_or(|(asked, known)| asked == known) {
             self.leader.store(Arc::new(hint));

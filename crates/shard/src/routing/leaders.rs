@@ -1,4 +1,5 @@
-//! Tells whoever asks through this node which other node has answered, so that it can ask there next time.
+//! Records which node a request was forwarded to, so that the response can tell the client to call that node directly
+//! next time.
 
 use std::cell::Cell;
 
@@ -9,15 +10,16 @@ tokio::task_local! {
     static LEADER: Cell<Option<NodeId>>;
 }
 
-/// Does `work`. Also returns the node that carried it out, if that was another one. Of several nodes, it is the last
-/// one.
+/// Runs `work`, and also returns the node to which its command was forwarded, or `None` if it wasn't. If several nodes
+/// served it, this is the last one.
 pub fn noting_leader<T>(work: impl Future<Output = T>) -> impl Future<Output = (T, Option<NodeId>)> {
     LEADER.scope(Cell::new(None), work.map(|done| (done, LEADER.with(Cell::get))))
 }
 
-/// This node has carried something out for another one.
+/// Records, for the request that the current task is handling, that the leader on `node` has served one of its
+/// commands.
 pub(crate) fn note(node: NodeId) {
-    // Some commands belong to no call.
+    // Background commands run outside of any request, so there may be nowhere to record the leader.
     let _ = LEADER.try_with(|leader| leader.set(Some(node)));
 }
 

@@ -1,7 +1,10 @@
-//! Tells a shard that is too busy to answer from one that is down. Only one that is down lets `on_unavailable` decide,
-//! because otherwise a flood would open the limit that it runs into.
+//! A failure detector that tells an overloaded shard from a dead one, after a rate-limit check has timed out.
 //!
-//! A shard is busy if the leader that was asked still leads, still sends something, and has done some work lately.
+//! Only a dead shard lets the policy's `on_unavailable` decide, which may admit the check. If overload counted too, a
+//! flood of requests would disable the very limit that should stop it.
+//!
+//! A shard is merely busy if the node that was asked still leads it, still sends heartbeats or replies, and has
+//! recently made progress.
 
 use std::time::Duration;
 
@@ -11,29 +14,32 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::routing::router::Router;
 
-/// A leader that has sent nothing for this many heartbeats is down.
+/// A leader counts as down when it has been silent for this many heartbeat intervals.
 const SILENT_HEARTBEATS: u32 = 2;
-/// A check looks this often for a sign of a silent leader.
+/// How often a timed-out check polls for a sign of life from the shard's leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A timer that is later than this shows that this node was too busy to listen.
+/// A timer that fires later than this shows that this node itself is overloaded, and may not have read a peer's
+/// messages yet.
 const LATENESS_MIN: Duration = Duration::from_millis(10);
-/// A call to a peer and its answer pass about this many tasks, and each of them waits as long as a timer does.
+/// About how many task wake-ups a round trip to a peer needs. On an overloaded node, each is assumed to be as late as a
+/// timer.
 const ROUND_TRIP_TASKS: u32 = 8;
-/// A node that is late allows the leader at most this much more silence.
+/// The most extra silence that an overloaded node tolerates from a leader, on the assumption that the delay is its own
+/// fault.
 const EXCUSE_MAX: Duration = Duration::from_millis(1_500);
 
-/// Returns how much of a round trip this node's load explains, if a timer was this late.
+/// Estimates how much this node's own overload adds to a round trip, given how late one of its timers has fired.
 pub(crate) fn delay_by_load(lateness: Duration) -> Duration {
     if lateness > LATENESS_MIN { ROUND_TRIP_TASKS * lateness } else { Duration::ZERO }
 }
 
-/// How long a check waits for one shard.
+/// The deadlines of one call from a rate-limit check to a shard.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wait {
     since: Instant,
-    /// The shard has to answer by then.
+    /// The deadline for the shard's reply.
     pub answer_by: Instant,
-    /// Without an answer, it has to be clear by then whether the shard is busy or down.
+    /// If no reply comes, the deadline for deciding whether the shard is busy or down.
     verdict_by: Instant,
 }
 
@@ -43,14 +49,16 @@ impl Wait {
         Wait { since, answer_by: deadline.min(since + timeout), verdict_by: deadline }
     }
 
-    /// Leaves half of the time for the next step, so that a shard that is down doesn't use up the time of the others.
+    /// Shortens the deadlines to half of the request's remaining time. So if one shard is down, a multi-shard check
+    /// still has time to ask the others.
     pub(crate) fn for_first_step(self) -> Wait {
         let half = self.since + self.verdict_by.saturating_duration_since(self.since) / 2;
         Wait { answer_by: self.answer_by.min(half), verdict_by: half, ..self }
     }
 }
 
-/// A question to the leader of a shard.
+/// A record of which node a check was sent to and when, from which a missing reply can later be judged as "busy" or
+/// "down".
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Asked {
     pub shard: ShardId,
@@ -58,20 +66,21 @@ pub(crate) struct Asked {
     pub wait: Wait,
 }
 
-/// The signs of work that this node has seen of a shard.
+/// This node's recent observations of whether a shard is making progress.
 #[derive(Default)]
 pub(super) struct Pulse(Mutex<Signs>);
 
 #[derive(Default)]
 struct Signs {
     answered_at: Option<Instant>,
-    /// The progress that unanswered checks have found, and when the first of them found it.
+    /// The shard's progress as timed-out checks have seen it, and since when it has been unchanged.
     unchanged: Option<(Progress, Instant)>,
-    /// The greatest lateness that checks have had here of late, and when.
+    /// The worst recent lateness of this node's own timers, and when it was seen.
     late: Option<(Duration, Instant)>,
 }
 
-/// The time of the last answer, and the index of the last entry that was applied here.
+/// Two markers that change while a shard works: the time of its last reply, and the last log index applied on this
+/// node.
 type Progress = (Option<Instant>, Option<u64>);
 
 impl Pulse {
@@ -79,7 +88,8 @@ impl Pulse {
         self.0.lock().answered_at = Some(Instant::now());
     }
 
-    /// Notes how late a timer was, and returns how much of the leader's silence this node's own load explains.
+    /// Records how late a timer has fired, and returns how much extra silence to tolerate from the leader because this
+    /// node itself is overloaded.
     fn excuse(&self, lateness: Duration, now: Instant) -> Duration {
         let late = &mut self.0.lock().late;
         let recent = late.filter(|(_, at)| now < *at + EXCUSE_MAX);
@@ -87,7 +97,8 @@ impl Pulse {
         late.map_or(Duration::ZERO, |(lateness, _)| EXCUSE_MAX.min(ROUND_TRIP_TASKS * lateness))
     }
 
-    /// Returns for how long unanswered checks have found no progress.
+    /// Returns for how long the shard has neither replied nor applied an entry, counted from the first timed-out check
+    /// that noticed.
     fn stuck_for(&self, applied: Option<u64>, now: Instant) -> Duration {
         let mut signs = self.0.lock();
         let progress = (signs.answered_at, applied);
@@ -98,17 +109,18 @@ impl Pulse {
 }
 
 impl Router {
-    /// Call this just before the shard is asked.
+    /// Notes which node currently leads the shard, just before a check is sent to it. [`Router::is_busy`] needs that if
+    /// the check times out.
     pub(crate) fn asking(&self, shard: ShardId, wait: Wait) -> Asked {
         Asked { shard, leader: self.first_to_try(shard), wait }
     }
 
-    /// Returns whether a shard that has not answered is only busy. If that is not clear yet, this waits for the
-    /// leader's next heartbeat.
+    /// Returns true if a shard that hasn't replied is overloaded, and false if it is down. If that isn't clear yet, it
+    /// waits for the leader's next heartbeat.
     pub(crate) async fn is_busy(&self, Asked { shard, leader, wait }: Asked) -> bool {
         let (Some(leader), Some(pulse)) = (leader, self.pulse(shard)) else { return false };
         let (timing, began) = (&self.context.tuning.timing, Instant::now());
-        // What a leader sent soon after the question may have been its last.
+        // Only a sign of life from the second half of the wait counts. An earlier one may have been the leader's last.
         let recent = wait.since + (began.min(wait.answer_by).saturating_duration_since(wait.since)) / 2;
         let lateness = Some(began.saturating_duration_since(wait.answer_by)).filter(|late| *late > LATENESS_MIN);
         let listened_at = began + lateness.unwrap_or_default().min(SILENT_HEARTBEATS * timing.heartbeat);
@@ -121,7 +133,7 @@ impl Router {
             let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.silence()?));
             let heard_at = pulse.0.lock().answered_at.max(by_raft);
             if is_linked && leads && heard_at.is_some_and(|at| at >= recent) {
-                // A leader whose disk hangs still sends heartbeats.
+                // A leader whose disk hangs still sends heartbeats, so the shard must also have made progress.
                 let applied = local.map(|local| *local.group.applied_index().borrow());
                 return pulse.stuck_for(applied, now) < timing.leader_lease() + excuse;
             }
@@ -129,7 +141,8 @@ impl Router {
             let down_at = heard_at.filter(|_| leads).map_or(began, |at| at + silence_max);
             let verdict_at = down_at.min(wait.verdict_by).max(listened_at);
             if !is_linked || now >= verdict_at {
-                // If the deadline leaves the question open, a node that is far behind blames itself.
+                // The deadline has come before the leader was silent for long enough. The shard then counts as busy
+                // only if this node is so overloaded that it is the likelier cause.
                 return is_linked && now < down_at && excuse == EXCUSE_MAX;
             }
             due = verdict_at.min(now + LOOK_EVERY);

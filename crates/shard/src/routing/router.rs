@@ -1,7 +1,7 @@
-//! Routes commands and queries to the leader of their shard, from any node.
+//! Sends commands and queries to the leader of their shard, from any node.
 //!
-//! It follows leader changes and retries commands that were definitely not applied. A command that may have been
-//! applied is sent again only if the caller knows that it takes effect once.
+//! It follows changes of the leader, and retries commands that were certainly not applied. A command that may have been
+//! applied is sent again only if its caller knows that it is idempotent.
 
 use std::{
     collections::BTreeMap,
@@ -43,31 +43,32 @@ use crate::{
     },
 };
 
-/// The pause between two tries while a shard has no leader. It doubles each time, because an election takes hundreds of
-/// milliseconds and thousands of callers may wait for it.
+/// The first backoff between two tries while a shard has no leader. It doubles each time, because an election takes
+/// hundreds of milliseconds, and thousands of callers may be waiting for it.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
-/// A leader that doesn't answer a query for this long may have stopped, unless its heartbeats arrive here. Asking
-/// again does no harm, but the query loses its turn.
+/// After this long without a reply, a query is sent again, unless this node's replica still hears from that leader.
+/// Repeating a query is safe, but it goes to the back of the leader's queue.
 const QUERY_TRY_MAX: Duration = Duration::from_millis(700);
-/// A shard without a leader for this many leases has lost its quorum: an election takes at most twice the longest
-/// election timeout, which is less.
+/// A shard is considered to have lost its quorum when it has had no leader for this many leader leases. An election
+/// would have ended by then.
 const QUORUM_LOST_AFTER_LEASES: f64 = 1.5;
-/// How often one caller may still try a shard that has lost its quorum. Without a replica here, that is the only way to
-/// notice that it is back.
+/// How often one request is still sent to a shard that has lost its quorum, as a half-open circuit breaker does. A node
+/// without a replica of the shard has no other way to notice its return.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 
 pub(crate) struct Router {
     pub context: Arc<MemberContext>,
-    /// The index is the shard's id.
+    /// This node's replicas, indexed by shard id.
     slots: Vec<Arc<Slot>>,
     forwarder: Forwarder,
     remote: BTreeMap<ShardId, RemoteView>,
-    /// The cluster has at least this format. That saves most commands the read of a row.
+    /// A cached lower bound for the cluster's storage format, which saves most commands from reading it from the system
+    /// shard.
     known_format: AtomicU16,
 }
 
-/// What the answers of other nodes say about a shard.
+/// What this node has learnt about a shard's leader and health from the outcomes of its own calls.
 #[derive(Default)]
 struct RemoteView {
     guess: LeaderGuess,
@@ -75,18 +76,19 @@ struct RemoteView {
     pulse: Pulse,
 }
 
-/// A shard without a known leader.
+/// Since when a shard has had no known leader, and when a request may next test whether it is back.
 #[derive(Debug, Clone, Copy)]
 struct Leaderless {
     since: Instant,
     probe_at: Instant,
 }
 
-/// Whether a command was sent more than once.
+/// Whether a command was sent again after an unknown outcome, so that an earlier copy may have been applied too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Resent(pub bool);
 
-/// What is submitted. Most checks never become a command of their own.
+/// A command to route. A rate-limit check stays borrowed, because most are answered from memory and never need an owned
+/// command.
 #[derive(Clone, Copy)]
 enum Sent<'a> {
     Command(&'a Command),
@@ -109,7 +111,8 @@ impl Sent<'_> {
     }
 }
 
-/// Where to try next.
+/// Where the next try of a command goes: to this node's own replica, to another node, or nowhere while no leader is
+/// known.
 enum Route {
     Here(Arc<Shard>),
     There(NodeId),
@@ -127,12 +130,13 @@ impl Router {
         self.slots.get(usize::from(shard.0))?.get()
     }
 
-    /// Returns the replica here, unless it joins or leaves.
+    /// Returns this node's replica of the shard, unless it is still moving in or already moving out.
     pub(crate) fn settled(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.local(shard).filter(|local| local.is_settled())
     }
 
-    /// Returns the replica here if a caller may wait for its changes, instead of asking the leader again and again.
+    /// Returns this node's replica of the shard if it follows the leader closely enough that a call can wait for its
+    /// changes, instead of polling the leader.
     pub(crate) fn in_step(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.settled(shard).filter(|_| !self.context.is_slow())
     }
@@ -141,13 +145,14 @@ impl Router {
         self.slots.iter().filter_map(|slot| slot.get())
     }
 
-    /// Returns the format that the cluster has or is rising to, as far as this node knows.
+    /// Returns the cluster's storage format as far as this node knows. During an upgrade, some data shards may not have
+    /// it yet.
     pub(crate) fn cluster_format(&self) -> Format {
         let risen = self.local(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
         risen.max(Some(self.context.manifest.format)).unwrap_or_default()
     }
 
-    /// Returns whether the cluster has risen to `needed`, as far as this node knows.
+    /// Returns whether the cluster has been upgraded to the storage format `needed`, as far as this node knows.
     pub(crate) fn has_format(&self, needed: Format) -> bool {
         if needed.0 <= self.known_format.load(Ordering::Relaxed) {
             return true;
@@ -157,9 +162,11 @@ impl Router {
         needed <= format
     }
 
-    /// Refuses what needs a format that the cluster doesn't have.
+    /// Fails if a request needs a newer storage format than the cluster has. If this node's knowledge may be stale, the
+    /// error is a temporary one.
     pub(crate) fn expect_format(&self, needed: Format) -> Result<(), NotApplied> {
-        // Data shards rise after the system shard, but their replicas here may learn of it first.
+        // The system shard is upgraded first, so an upgraded data shard proves the new format, even if this node's
+        // replica of the system shard lags.
         let has_risen = |shard: Arc<Shard>| shard.group.format().is_ok_and(|format| format >= needed);
         if self.has_format(needed) || self.local_shards().any(has_risen) {
             return Ok(());
@@ -171,7 +178,7 @@ impl Router {
         })
     }
 
-    /// The node that probably leads `shard`.
+    /// Returns the node that probably leads `shard`, or `None` if no leader is known.
     pub(crate) fn believed_leader(&self, shard: ShardId) -> Option<NodeId> {
         let me = self.context.me.node;
         match self.local(shard) {
@@ -181,7 +188,8 @@ impl Router {
         }
     }
 
-    /// Returns the node that a command for `shard` would be sent to first.
+    /// Returns the node that a command for `shard` would be sent to now. Without a known leader, that may be just one
+    /// of the shard's voters.
     pub(crate) fn first_to_try(&self, shard: ShardId) -> Option<NodeId> {
         match self.route(shard, 0) {
             Route::Here(_) => Some(self.context.me.node),
@@ -190,7 +198,8 @@ impl Router {
         }
     }
 
-    /// Sends a command to the leader of its shard and returns the outcome, at the latest by `deadline`.
+    /// Sends a command to the leader of its shard, and returns the outcome by `deadline`. It retries only while the
+    /// command has certainly not been applied.
     pub(crate) async fn submit<O: Operation>(
         &self,
         shard: ShardId,
@@ -200,12 +209,13 @@ impl Router {
         self.submit_command(shard, Sent::Command(&operation.into()), deadline).await.reply_to::<O>()
     }
 
-    /// Works like [`Router::submit`], and returns whatever the reply is.
+    /// Works like [`Router::submit`] for a command of any kind, and returns the untyped reply.
     pub(crate) async fn submit_any(&self, shard: ShardId, command: &Command, deadline: Instant) -> Outcome<Reply> {
         self.submit_command(shard, Sent::Command(command), deadline).await
     }
 
-    /// Works like [`Router::submit`]. Another node may answer from its memory; this node's memory is not asked.
+    /// Works like [`Router::submit`] for a rate-limit check. A remote leader may answer it from memory. If this node
+    /// leads, the check goes through the log, because the caller has already tried the memory.
     pub(crate) async fn submit_check(
         &self,
         shard: ShardId,
@@ -222,7 +232,8 @@ impl Router {
         let mut tries = Tries::new(deadline);
         loop {
             let route = self.route(shard, tries.number);
-            // The boxes keep this future small for checks that are answered from a leader's memory.
+            // Boxing the rare paths keeps this future small for the common case, a check that a remote leader answers
+            // from memory.
             let outcome = match (&route, sent) {
                 (Route::Here(local), _) => Box::pin(local.execute(sent.to_command(), deadline)).await,
                 (Route::There(node), Sent::Check(check)) => {
@@ -256,9 +267,8 @@ impl Router {
         }
     }
 
-    /// As [`Router::submit`], for a command that takes effect once, however often it is sent: it is sent again while
-    /// its outcome is unknown and there is time. Also returns whether it was sent again; then an earlier copy may have
-    /// been applied, or may still be.
+    /// Works like [`Router::submit`] for an idempotent command, which it also sends again after an unknown outcome. The
+    /// second result tells whether it did, in which case an earlier copy may have been applied or may still be.
     pub(crate) async fn submit_until_known<O: Operation>(
         &self,
         shard: ShardId,
@@ -273,14 +283,16 @@ impl Router {
                     resent = Resent(true);
                     sleep(RETRY_PAUSE_MIN).await;
                 }
-                // This refusal says nothing about the copies that were sent before.
+                // This copy was refused, but an earlier one may have been applied. So the overall outcome is still
+                // unknown.
                 Outcome::NotApplied(_) if resent.0 => return (Outcome::Unknown, resent),
                 outcome => return (outcome.reply_to::<O>(), resent),
             }
         }
     }
 
-    /// Answers a query from the leader's applied state, behind ReadIndex. A read may be repeated as often as needed.
+    /// Runs a linearizable read on the shard's leader. Reads have no effect, so any failure is retried until
+    /// `deadline`.
     pub(crate) async fn query<A: TryFrom<Answer>>(
         &self,
         shard: ShardId,
@@ -290,7 +302,7 @@ impl Router {
         self.ask(shard, query, deadline).await.answer()
     }
 
-    /// Works like [`Router::query`], and returns whatever the answer is.
+    /// Works like [`Router::query`], and returns the untyped answer.
     pub(crate) async fn ask(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
         if let Err(why) = self.expect_format(query.needs()) {
             return Outcome::NotApplied(why);
@@ -323,13 +335,14 @@ impl Router {
         }
     }
 
-    /// Whether the shard has been without a leader for so long that it makes no sense to wait.
+    /// Returns whether the shard has had no leader for longer than an election takes, so that callers should fail fast
+    /// instead of waiting.
     pub(crate) fn quorum_is_lost(&self, shard: ShardId) -> bool {
         let Some(view) = self.remote.get(&shard) else { return false };
         let local = self.settled(shard);
         let lease = self.context.tuning.timing.leader_lease();
         let lost_after = lease.mul_f64(QUORUM_LOST_AFTER_LEASES);
-        // A replica here knows how long its leader has been silent, so nobody has to try first.
+        // A local replica knows how long the leader has been silent, so no request has to fail first to find out.
         if let Some(silence) = local.as_ref().and_then(|local| local.group.silence()) {
             return silence > lease + lost_after;
         }
@@ -345,11 +358,13 @@ impl Router {
             Some(node) if node == me => self.local(shard).map_or(Route::Nowhere, Route::Here),
             Some(node) => Route::There(node),
             None if self.settled(shard).is_some() => Route::Nowhere,
-            // No replica here knows the leader, so this node asks the voters in turn until one names it.
+            // This node has no replica that could know the leader, so try the shard's voters round-robin until one
+            // names it.
             None => {
                 let Some(view) = self.remote.get(&shard) else { return Route::Nowhere };
                 let (all, map) = (self.context.layout.borrow().voters(shard), self.context.mesh.map.load());
-                // A voter behind bad links would take the call's whole time to say that it doesn't lead.
+                // Skip voters with bad links. They are unlikely to lead, and their refusal could take all of the
+                // caller's time.
                 let may_lead = |voter: &NodeId| map.better_leaders(*voter, &all, all.len() / 2 + 1).is_empty();
                 let voters: Vec<NodeId> = all.iter().copied().filter(|voter| *voter != me).filter(may_lead).collect();
                 view.guess.in_turn(&voters, attempt).map_or(Route::Nowhere, Route::There)
@@ -404,7 +419,7 @@ impl Router {
         self.remote.get(&shard).map(|view| &view.pulse)
     }
 
-    /// Learns from the outcome of a command that was sent to a leader without [`Router::submit`].
+    /// Updates what is known of the shard's leader, from the outcome of a command that the caller has sent by itself.
     pub(crate) fn note_outcome<R>(&self, asked: Asked, outcome: &Outcome<R>) {
         match (outcome, asked.leader) {
             (Outcome::Applied(_), _) => self.note_served(asked.shard),
@@ -436,7 +451,8 @@ impl Router {
         }
     }
 
-    /// Waits before the next try, or returns the refusal if another try makes no sense or there is no time.
+    /// Handles a refused try: it notes any leader hint, and waits before the next try. It returns the refusal instead
+    /// if a retry can't help or the deadline is too close.
     async fn pause_after(
         &self,
         shard: ShardId,
@@ -456,7 +472,8 @@ impl Router {
             NotApplied::NotLeader { hint } => {
                 view.guess.take_hint(if let Route::There(asked) = route { Some(*asked) } else { None }, hint);
                 match hint {
-                    // Straight to the leader that was named, unless nodes keep naming each other.
+                    // Follow the hint without a pause, but only for the first three tries, in case nodes with stale
+                    // hints point at each other.
                     Some(_) if tries.number <= 3 && Instant::now() < tries.deadline => return Ok(()),
                     Some(_) => {}
                     None => self.note_leaderless(view),
@@ -465,8 +482,7 @@ impl Router {
         }
         let pause = tries.next_pause(Instant::now()).ok_or(NotApplied::NoQuorum)?;
         match self.settled(shard) {
-            // The pause ends early when there is a new leader. It may not be ready yet, so the pauses start short
-            // again.
+            // Wake up early if a new leader is elected. It may need a moment to become ready, so reset the backoff too.
             Some(local) => {
                 if timeout(pause, local.leadership_change()).await.is_ok() {
                     tries.pause = RETRY_PAUSE_MIN;
@@ -484,8 +500,8 @@ impl Router {
 }
 
 impl Leaderless {
-    /// Whether the shard has lost its quorum. With `probed`, this returns false now and then, so that one caller tries
-    /// it.
+    /// Returns whether the shard has had no leader for longer than `lost_after`. With `probed`, it returns false a few
+    /// times a second anyway, so that one request tests whether the shard is back.
     fn is_lost(&mut self, now: Instant, lost_after: Duration, probed: bool) -> bool {
         if now - self.since <= lost_after {
             return false;
@@ -509,7 +525,7 @@ impl Tries {
         Tries { number: 0, pause: RETRY_PAUSE_MIN, deadline }
     }
 
-    /// How long to wait before the next try; `None` if there is no time left for one.
+    /// Returns the next backoff, or `None` if the deadline leaves no time for another try.
     fn next_pause(&mut self, now: Instant) -> Option<Duration> {
         let left = self.deadline.saturating_duration_since(now).checked_sub(RETRY_PAUSE_MIN)?;
         let pause = self.pause.min(left);
@@ -518,7 +534,7 @@ impl Tries {
     }
 }
 
-/// Answers a query from this node's replica, which must lead.
+/// Runs a linearizable query on this node's replica. It is refused unless that replica leads the shard.
 pub(crate) async fn answer_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     if let Query::Peek(peek) = query
         && peek.request_id.is_none()
@@ -536,12 +552,14 @@ pub(crate) async fn answer_here(shard: &Shard, query: &Query) -> Outcome<Answer>
     read_here(shard, query).await
 }
 
-/// Answers a query from this replica's applied state. The answer may be stale unless [`answer_here`] checked first.
+/// Runs a query on this replica's current rows. The result may be stale unless the caller has confirmed the leadership,
+/// as [`answer_here`] does.
 async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     let answer = if let Query::Peek(peek) = query {
         let Some(now) = shard.clock_now() else { return Outcome::NotApplied(NotApplied::NoQuorum) };
         let mut policies = shard.policies.lock();
-        // Locked before the rows are looked at: so no entry is applied there that isn't known here.
+        // Lock the cache of buckets before reading the rows, so that the cache and the rows reflect the same log
+        // entries.
         let buckets = shard.buckets.lock();
         shard.group.read(|rows| peek.answer(rows, &mut policies, Some(&*buckets), now)).map(Answer::Peek)
     } else if query.is_list() {
@@ -549,7 +567,8 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
         let (id, group, query) = (shard.id, shard.group.clone(), query.clone());
         let now = shard.clock_now().unwrap_or_default();
         blocking(move || {
-            // Held until the list is read, even if the caller is gone.
+            // Keep the permit until the list has been read, even if the caller has stopped waiting, because the thread
+            // stays busy.
             let _turn = turn;
             group.read(|rows| match &query {
                 Query::Periods(periods) => periods.answer(rows, now).map(Answer::Periods),
@@ -564,7 +583,8 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     match answer {
         _ if shard.group.has_stopped() => Outcome::NotApplied(NotApplied::NotLeader { hint: None }),
         Ok(answer) => Outcome::Applied(answer),
-        // The store ends the process, so the caller should wait for the next leader.
+        // A storage error ends this process, so report it as a missing leader, and the caller will retry with the next
+        // one.
         Err(RowsError::Storage { .. }) => Outcome::NotApplied(NotApplied::NoQuorum),
         Err(error @ RowsError::Corrupt { .. }) => {
             tracing::error!(shard = %shard.id, %error, "query failed");

@@ -1,22 +1,27 @@
-//! The checks and peeks that a leader answers from memory.
+//! Decides rate-limit checks from the leader's cache, without a log entry. A peek is a check that takes no tokens.
 
 use super::cached::{CachedBucket, Log};
 use super::{LeaderBuckets, LeaderRows, Leading};
 use crate::limits::items::{CheckItem, Mode};
 use crate::limits::results::{CheckReply, ItemResult, Verdict};
 
-/// A bucket in memory, and what the items on it cost together.
+/// One item of a check, after its bucket has been found in the cache.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Asked {
+    /// The bucket's index in the cache.
     pub(super) at: usize,
+    /// The total cost of all items of the check that use this bucket.
     pub(super) cost: u64,
     verdict: Verdict,
-    /// The first of the items takes the cost.
+    /// Set only on the first of several items that use the same bucket, so that their total cost is taken once.
     is_first: bool,
 }
 
 impl LeaderBuckets {
-    /// Answers a check without a request_id. `None`: a check has to wait for its entry, and a peek for a majority.
+    /// Decides a check that has no `request_id` from memory, and takes its cost if it is admitted.
+    ///
+    /// Returns `None` if the cache can't decide. The caller must then send a check through the log, and a peek through
+    /// a linearizable read.
     pub fn answer(
         &mut self,
         items: &[CheckItem],
@@ -31,8 +36,11 @@ impl LeaderBuckets {
         Some(verdict.reply(self.results()))
     }
 
-    /// Fills `assessed`, and takes nothing. `None`: only the log can tell, or the cost fits and may not be admitted
-    /// before it is logged.
+    /// Works out whether all items fit into their buckets, without taking any tokens. The details stay in
+    /// `self.assessed`.
+    ///
+    /// Returns `None` if the check must go through the log: a bucket can't be cached, or the cost fits but would put
+    /// more tokens at risk in a crash than is allowed.
     pub(super) fn assess(
         &mut self,
         items: &[CheckItem],
@@ -45,7 +53,7 @@ impl LeaderBuckets {
         }
         self.renewed = self.renewed.max(leading.renewed);
         self.pass(leading.now);
-        // This changes the indexes of buckets, so it comes first.
+        // Eviction changes the indexes of buckets, so it must happen before any are looked up.
         self.make_room();
         self.assessed.clear();
         let mut may_admit = true;
@@ -56,7 +64,8 @@ impl LeaderBuckets {
                     let (cached, cost) = (&mut self.buckets[at], item.cost_among(items));
                     cached.is_leaving = false;
                     cached.refresh(&self.succession, self.renewed, self.now);
-                    // The log words the refusal of a cost that exceeds the capacity.
+                    // A cost above the bucket's capacity may be the caller's mistake. It goes to the log, which
+                    // produces the error.
                     let verdict = (cost <= cached.terms.burst()).then(|| cached.bucket.verdict(&cached.terms, cost))?;
                     may_admit &=
                         self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
@@ -76,7 +85,7 @@ impl LeaderBuckets {
         (may_admit || verdict != Verdict::Fits || mode == Mode::Peek).then_some(verdict)
     }
 
-    /// Calls `change` once for each bucket of the last assessment.
+    /// Calls `change` once for each distinct bucket that the last assessed check uses.
     pub(super) fn for_each_asked(&mut self, mut change: impl FnMut(&mut LeaderBuckets, Asked)) {
         for place in 0..self.assessed.len() {
             if let Ok(asked @ Asked { is_first: true, .. }) = self.assessed[place] {
@@ -85,6 +94,7 @@ impl LeaderBuckets {
         }
     }
 
+    /// Takes an admitted cost from a cached bucket, and schedules writing its level to the log if that is needed.
     pub(super) fn take(&mut self, at: usize, cost: u64) {
         match self.buckets[at].take(cost) {
             Log::No => {}
@@ -93,7 +103,7 @@ impl LeaderBuckets {
         }
     }
 
-    /// Returns the results of the last assessment, by the buckets as they are now.
+    /// Returns a result for each item of the last assessed check, with the buckets' current levels.
     pub(super) fn results(&self) -> Vec<ItemResult> {
         let result = |Asked { at, cost, verdict, .. }| {
             let CachedBucket { bucket, terms, chain, .. } = &self.buckets[at];

@@ -1,4 +1,4 @@
-//! One bucket in the leader's memory.
+//! One rate-limit bucket in the leader's cache, with the count of tokens that the log doesn't know of yet.
 
 use std::sync::Arc;
 
@@ -7,55 +7,63 @@ use crate::limits::counter::{Bucket, Subject, Succession};
 use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, Terms};
 use crate::time::ShardTime;
 
-/// After a check has waited for the holds on a bucket, the bucket takes no new hold in memory for this long.
+/// When a check has to wait for the tokens that other checks hold, the bucket grants no new holds from memory for this
+/// long. That keeps the waiting check from starving.
 const HOLDS_PAUSE_US: u64 = 1_000_000;
-/// The least and the most time from when a fill is worth logging until an entry is made for it.
+/// The bounds on how long a bucket's level waits in memory, once the leader has decided to write it to the log.
 const LOG_AFTER_US_MIN: u64 = 1_000;
 pub(super) const LOG_AFTER_US_MAX: u64 = 1_000_000;
-/// If half of an advance lasts for less than this, its entry can't wait for the third quarter.
+/// If a bucket will use up its allowance of unlogged tokens within this time, its level is written to the log as soon
+/// as half of that allowance is gone. Slower buckets wait until three quarters are.
 const HURRY_US: u64 = 20_000;
 
 #[derive(Debug)]
 pub(super) struct CachedBucket {
-    /// It has everything that was admitted, and follows the newest revision of `chain`.
+    /// The leader's own copy of the bucket. It includes every admitted check, and follows the newest version of the
+    /// policy.
     pub(super) bucket: Bucket,
     pub(super) chain: Arc<PolicyChain>,
     pub(super) terms: Terms,
-    /// The plan in the key's assignment.
+    /// The name of the plan that is assigned to this key, if any.
     pub(super) assigned: Option<String>,
-    /// The entry in flight may change the bucket's plan, so nothing is answered meanwhile.
+    /// Set while a proposed log entry may move the key to another plan. Its checks go through the log meanwhile.
     pub(super) is_switching: bool,
+    /// The most tokens that may be admitted or held from memory without being in the log.
     advance: u64,
-    /// The level in the rows exceeds that of `bucket` by at most this many tokens.
+    /// The tokens admitted from memory that the replicated row doesn't show. A crash would lose the record of at most
+    /// so many.
     pub(super) unlogged: u64,
-    /// The part of them that the entry in flight has.
+    /// How many of the unlogged tokens are covered by the log entry that has been proposed but not yet applied.
     pub(super) sent: u64,
-    /// When the first of the others was admitted.
+    /// When the oldest token was admitted that no log entry covers yet. It gives the rate at which the key spends.
     unsent_since: ShardTime,
-    /// The costs of checks and holds in the entry in flight. They are decided when it is applied.
+    /// The total cost that commands in the proposed log entry may take from this bucket. Checks from memory must leave
+    /// that much, because those commands are decided only when the entry is applied.
     pub(super) undecided: u64,
     no_holds_until: ShardTime,
-    /// The entry in flight names the bucket.
+    /// Set while a proposed, not yet applied log entry may change this bucket. It can't be evicted then.
     pub(super) is_named: bool,
-    /// It is in the list of buckets whose fills are to be logged.
+    /// Set while the bucket is in the queue of those whose levels will be written to the log.
     pub(super) is_due: bool,
-    /// It leaves the memory once its fill is logged.
+    /// Set if the bucket was chosen for eviction, which must wait until its level is in the log.
     pub(super) is_leaving: bool,
+    /// The reference bit of the CLOCK eviction. A check sets it, and a passing sweep clears it.
     pub(super) was_asked: bool,
 }
 
-/// How soon the fill of a bucket should be logged.
+/// How urgently the cached level of a bucket must be written to the log.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Log {
     No,
-    /// The next entry should take it along, but none is made for it.
+    /// The next log entry should carry it, but it doesn't justify an entry of its own.
     WithOthers,
     By(ShardTime),
 }
 
 impl CachedBucket {
     pub(super) fn new(bucket: Bucket, of: Subject<'_>, terms: Terms, assigned: Option<String>) -> CachedBucket {
-        // An override is the same under every plan.
+        // A successor may count the key under another plan, so the allowance for unlogged tokens must be safe for all
+        // plans. A key with an override has the same limit under every plan, and needs no such cap.
         let has_override = of.spec().overrides.contains_key(of.key);
         let advance = terms.advance().min(if has_override { u64::MAX } else { of.spec().advance_max() });
         CachedBucket {
@@ -77,15 +85,19 @@ impl CachedBucket {
         }
     }
 
-    /// Returns whether an item with this choice is counted under the plan that the bucket has.
+    /// Returns whether a check that asks for `choice` uses the plan that this bucket is cached under. If not, the check
+    /// must go through the log.
     pub(super) fn has_plan(&self, choice: &PlanChoice) -> bool {
         self.chain.unknown_plan(choice).is_none()
             && !choice.needs_counter()
             && self.chain.spec().plan(choice, self.assigned.as_deref()) == self.bucket.plan()
     }
 
-    /// Brings the bucket to `now`. Unlogged tokens that had come back when the lease was `renewed` no longer count: no
-    /// row can be fuller than full. A later refill may be a successor's to give away.
+    /// Refills the bucket until `now`, and stops counting tokens as unlogged once the refill has replaced them.
+    ///
+    /// For example, a full bucket that admits 3 tokens and refills again agrees with its stored row, so it needs no log
+    /// entry. Only the refill until the leader lease was last `renewed` counts for this, because a new leader may be
+    /// spending any later refill.
     pub(super) fn refresh(&mut self, succession: &Succession, renewed: ShardTime, now: ShardTime) {
         let limit = Allowance::Limit(self.terms);
         let certain = if faults::active(Fault::RefillBeyondLease) { now } else { renewed };
@@ -96,21 +108,25 @@ impl CachedBucket {
         self.bucket.go_on(limit, &self.chain, succession, now);
     }
 
-    /// Returns whether a cost may be admitted before it is logged.
+    /// Returns whether `cost` may be admitted from memory. It must keep the tokens that a crash could lose within the
+    /// bucket's allowance, and leave enough for the commands that are already on their way through the log.
     pub(super) fn may_admit(&self, cost: u64) -> bool {
         let at_risk = if faults::active(Fault::CountUntilSent) { self.unsent() } else { self.unlogged };
         at_risk + self.bucket.held + cost <= self.advance
             && (self.undecided == 0 || self.undecided.saturating_add(cost) <= self.bucket.left(&self.terms))
     }
 
-    /// Takes tokens, and returns how soon the fill should be logged. An entry costs as much as fifty fills, so one is
-    /// asked for as late as the bucket's pace allows, and it takes along the buckets that would need the next one.
+    /// Takes an admitted cost, and returns how soon the bucket's level should be written to the log.
+    ///
+    /// A log entry costs as much as fifty levels in it. So a bucket asks for an entry as late as its rate of spending
+    /// allows, and joins other buckets' entries if it would soon need its own.
     pub(super) fn take(&mut self, cost: u64) -> Log {
         let now = self.bucket.as_of;
         if self.unsent() == 0 {
             self.unsent_since = now;
         }
-        // A hold may no longer fit when it is spent, because a settle has charged more than its estimate.
+        // This may leave a debt: held tokens can be gone by the time they are committed, if a lease was settled above
+        // its estimate.
         self.bucket.charge(&self.terms, cost);
         self.unlogged += cost;
         let unsent = self.unsent();
@@ -132,12 +148,13 @@ impl CachedBucket {
         self.unlogged.saturating_sub(self.sent)
     }
 
-    /// Returns whether the rows say all that there is to say of the bucket.
+    /// Returns whether the replicated row is up to date, with no tokens admitted or held only in memory.
     pub(super) fn is_drained(&self) -> bool {
         self.unlogged == 0 && self.bucket.held == 0
     }
 
-    /// A check waits for the holds, so no new ones may get before it.
+    /// Stops granting holds from memory for a while, so that new checks can't overtake one that waits for the current
+    /// holds.
     pub(super) fn pause_holds(&mut self) {
         self.no_holds_until = self.bucket.as_of.plus_us(HOLDS_PAUSE_US);
     }

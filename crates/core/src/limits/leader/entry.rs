@@ -1,5 +1,8 @@
-//! What the leader adds to its entries, and what it learns when they are applied or refused. One entry is in flight at
-//! a time.
+//! Keeps the leader's cache of buckets consistent with the log.
+//!
+//! Before a log entry is proposed, the leader puts its cached levels first in it, so that the entry's commands see what
+//! was admitted from memory. After the entry is applied, the leader reads the results back into the cache. Only one
+//! entry is *in flight* (proposed, but not applied) at a time.
 
 use std::sync::Arc;
 
@@ -18,28 +21,31 @@ use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, PolicySpec};
 use crate::limits::tx::{AppliedLimits, Hold};
 use crate::{command::Command, time::ShardTime};
 
-/// If a change of policies has to wait for a drain, its sender must come back within this time.
+/// When a policy change is postponed until its buckets' levels are logged, the policy's checks avoid the cache for this
+/// long. The change's sender retries within that time.
 const DRAIN_US: u64 = 2_000_000;
-/// The pause after an entry was refused.
+/// How long the cache waits before it asks for another log entry, after Raft has refused one.
 const REST_US: u64 = 20_000;
-/// A policy whose change is in flight is changing until then.
+/// Stands for "until the proposed log entry is applied or refused", as the end of a policy's pause.
 const IN_FLIGHT: ShardTime = ShardTime(u64::MAX);
 
 impl LeaderBuckets {
-    /// Returns when the leader should make an entry even if it has no commands.
+    /// Returns when the cache needs a log entry even if no command arrives: to write levels, or to open or close the
+    /// shard for answers from memory.
     pub fn entry_due(&self) -> Option<ShardTime> {
         let closes_at =
             (self.is_closing && self.succession.is_open() && self.holds.is_empty()).then_some(ShardTime::ZERO);
         [self.opens_at(), closes_at, self.due_at].into_iter().flatten().min().map(|at| at.max(self.rests_until))
     }
 
-    /// Returns from when on the leader sends `Open`, if it wants to.
+    /// Returns the earliest time at which the leader may log `Open`, which permits answers from memory. Returns `None`
+    /// if the shard is open already, is being handed over, or has a format without this feature.
     fn opens_at(&self) -> Option<ShardTime> {
         let wants = !self.is_closing && !self.succession.is_open() && !self.format.never_opens();
         wants.then(|| self.succession.opens_at())
     }
 
-    /// Has the fill of a bucket logged by the next entry.
+    /// Queues a bucket's level for the next log entry. This asks for an entry only if the queue is full.
     pub(super) fn log_with_others(&mut self, at: usize) {
         let (row, cached) = self.buckets.get_index_mut(at).expect("the caller has found it");
         if !std::mem::replace(&mut cached.is_due, true) {
@@ -50,7 +56,7 @@ impl LeaderBuckets {
         }
     }
 
-    /// Also asks for that entry by this time.
+    /// Queues a bucket's level for the log, and asks for an entry no later than `by`.
     pub(super) fn log_by(&mut self, at: usize, by: ShardTime) {
         self.log_with_others(at);
         self.ask_for_entry(by);
@@ -60,8 +66,11 @@ impl LeaderBuckets {
         self.due_at = Some(self.due_at.map_or(by, |due_at| due_at.min(by)));
     }
 
-    /// An entry with these commands is about to be handed to the log, and no other is in flight. This adds the leader's
-    /// own commands, and returns the entry's stamp.
+    /// Prepares a log entry just before it is proposed, and returns the time to stamp it with. No other entry may be in
+    /// flight.
+    ///
+    /// It marks the buckets that `commands` may change, puts the cached levels before those commands, and adds `Open`
+    /// or `Close` if answering from memory should start or stop.
     pub fn begin_entry(
         &mut self,
         commands: &mut Vec<Command>,
@@ -99,11 +108,13 @@ impl LeaderBuckets {
         self.now
     }
 
+    /// Marks the buckets that a command in the next log entry may change.
     fn name_buckets(&mut self, command: &Command, rows: &dyn LeaderRows) {
         match command {
             Command::Check(check) => {
                 for item in &check.items {
-                    // A bucket can't be read while an entry names it. If every entry does, it has to be read now.
+                    // A bucket can't be loaded into the cache while a proposed entry may change it. A busy key may be
+                    // in every entry, so load it now, between two entries.
                     if check.request_id.is_none() {
                         self.find(item, Mode::Enforce, rows);
                     }
@@ -144,7 +155,8 @@ impl LeaderBuckets {
         self.name_row(&item.policy, &item.key, cost, |cached| !cached.has_plan(&item.options.plan));
     }
 
-    /// The entry names this bucket, and may take `cost` from it. `switches` says whether it may also change its plan.
+    /// Records that the next log entry may change this bucket and take `cost` from it. `switches` tells whether the
+    /// entry may also move the key to another plan.
     fn name_row(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&CachedBucket) -> bool) {
         let row = keys::bucket(policy, key);
         if let Some(cached) = self.buckets.get_mut(&row) {
@@ -159,9 +171,11 @@ impl LeaderBuckets {
         self.named.insert(row);
     }
 
-    /// Has the buckets logged whose terms the commands change, and returns those changes.
+    /// Returns the policy changes among `commands`, and queues the cached levels of the buckets that they affect. Those
+    /// levels must reach the log under the old limits.
     fn drain_for_changes(&mut self, commands: &[Command]) -> Vec<PolicyChange> {
-        // No policy changes while a former leader may answer.
+        // While a former leader may still be answering by the old policies, the state machine applies no policy change.
+        // So there is nothing to prepare.
         let copies = commands.iter().filter(|_| !self.succession.is_under_way(self.now));
         let changes: Vec<PolicyChange> = copies
             .flat_map(|command| if let Command::CopyPolicies(copy) = command { &copy.changes[..] } else { &[] })
@@ -173,8 +187,9 @@ impl LeaderBuckets {
         changes
     }
 
-    /// Lets the changes into the entry if it drains their buckets. Otherwise the entry gets empty copies instead, whose
-    /// replies make the senders try again.
+    /// Keeps the policy changes in the log entry if no affected bucket has tokens that exist only in memory. Otherwise
+    /// it replaces them with empty commands, whose replies make the senders retry. Either way, checks of those policies
+    /// stop using the cache for now.
     fn send_or_defer(&mut self, changes: &[PolicyChange], commands: &mut [Command]) {
         if changes.is_empty() {
             return;
@@ -190,6 +205,7 @@ impl LeaderBuckets {
         }
     }
 
+    /// Queues the levels of all selected buckets that have unlogged tokens, for an immediate log entry.
     fn drain(&mut self, is_meant: impl Fn(&[u8], &CachedBucket) -> bool) {
         for at in 0..self.buckets.len() {
             let (row, cached) = self.buckets.get_index_mut(at).expect("the index is below the length");
@@ -202,7 +218,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// Returns the fills of the buckets that the entry names, and of the first ones that are due.
+    /// Returns the cached levels to put into the next log entry: those of the buckets that its commands may change, and
+    /// a bounded number from the flush queue.
     fn fills(&mut self) -> Vec<LeaderFill> {
         for row in self.due.drain(..self.due.len().min(DUE_FILLS_MAX)) {
             if let Some(cached) = self.buckets.get_mut(&row) {
@@ -213,7 +230,8 @@ impl LeaderBuckets {
         }
         self.due_at = (!self.due.is_empty()).then_some(self.now);
         let fill = |row: &Bytes| {
-            // Without a row, `apply` would not know the bucket's plan, and so could not notice that it changes.
+            // A level is normally logged only if it differs from the row. But a key with a plan may have no row yet,
+            // and needs one so that the state machine can notice a change of plan.
             let cached = self.buckets.get_mut(row);
             let cached = cached.filter(|cached| {
                 !cached.is_drained() || cached.is_switching || !cached.has_plan(&PlanChoice::Assigned)
@@ -227,7 +245,8 @@ impl LeaderBuckets {
         self.named.iter().filter_map(fill).collect()
     }
 
-    /// The entry in flight is certain not to get into the log. Its fills go into the next one.
+    /// Handles a proposed entry that Raft has definitely refused. The levels that it carried are queued for the next
+    /// one.
     pub fn entry_refused(&mut self, term: u64) {
         if term == self.term {
             self.rests_until = self.now.plus_us(REST_US);
@@ -235,8 +254,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// An entry of `term` is applied: if this node leads in it, the one in flight. To be told before anybody who waits
-    /// for it.
+    /// Updates the cache with the effects of an applied log entry. If this node leads in `term`, that is the entry it
+    /// proposed last. Call this before replying to the entry's commands.
     pub fn entry_applied(&mut self, term: u64, applied: AppliedLimits) {
         self.enter(term);
         let Some((succession, now, format)) = applied.shard.filter(|_| term == self.term) else { return };
@@ -247,14 +266,15 @@ impl LeaderBuckets {
         }
         for row in applied.switched {
             if self.buckets.swap_remove(&row).is_some_and(|cached| cached.bucket.held > 0) {
-                // The log has taken what was held.
+                // The change of plan has charged the held tokens, so the holds must not charge them again.
                 self.holds.values_mut().for_each(|hold| hold.costs.retain(|(held, _)| *held != row));
             }
         }
         for (row, mut bucket) in applied.buckets {
             let Some(cached) = self.buckets.get_mut(&row) else { continue };
             let (_, key) = keys::parse_bucket(&row).expect("only rows of buckets come in");
-            // The tokens are taken later than they were spent, which can only lower the level.
+            // Start from the row that the entry wrote, and charge again what was admitted from memory since it was
+            // proposed. Charging that now instead of then can only give a lower level, which is safe.
             bucket.catch_up(&cached.chain, key, &self.succession, cached.bucket.as_of);
             bucket.fill.open(&cached.terms, bucket.as_of);
             bucket.charge(&cached.terms, cached.unlogged);
@@ -263,6 +283,7 @@ impl LeaderBuckets {
         }
     }
 
+    /// Clears the marks of the entry in flight, which was either applied (`is_logged`) or refused.
     fn end_flight(&mut self, is_logged: bool) {
         self.will_be_open = None;
         self.changing.retain(|_, until| *until != IN_FLIGHT);
@@ -281,8 +302,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// Drops the buckets of a policy that has changed. Those with unlogged tokens or holds stay, as their terms are the
-    /// same.
+    /// Evicts the cached buckets of a policy that has changed, so that they are loaded again. A bucket that has tokens
+    /// admitted or held only in memory stays: the change was allowed only because it leaves that bucket's limit alone.
     fn follow_change(&mut self, name: &str, chain: Option<Arc<PolicyChain>>) {
         self.policies.remove(name);
         self.buckets.retain(|row, cached| {
@@ -297,7 +318,8 @@ impl LeaderBuckets {
 }
 
 impl CachedBucket {
-    /// Returns whether this policy counts the bucket of `key` as the leader does now.
+    /// Returns whether the given version of the policy has the same limit for `key` as the version that this bucket is
+    /// cached under.
     fn has_terms(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
             && spec.escrow_in_effect() == self.chain.spec().escrow_in_effect()
@@ -311,8 +333,10 @@ fn changes_terms(changes: &[PolicyChange], row: &[u8], cached: &CachedBucket) ->
     policies.any(|policy| !policy.is_some_and(|policy| cached.has_terms(policy.created_revision, &policy.spec, key)))
 }
 
-/// Returns the row of a hold, if it is cached. Ending a hold takes nothing, so a bucket that goes unnamed only counts
-/// its unlogged tokens as taken later.
+/// Returns a decoded row if it can be read without the disk.
+///
+/// It is used to find the buckets of a hold that ends. A cache miss is harmless there: ending a hold takes no tokens,
+/// so the worst result is a cached level that is slightly too low.
 pub(super) fn cached_row<T: DeserializeOwned>(row: &[u8], rows: &dyn LeaderRows) -> Option<T> {
     codec::decode(&rows.get_cached(row)??).ok()
 }

@@ -1,10 +1,11 @@
-//! The buckets that the holds of formats 2 and 3 name.
+//! Support for the hold commands of storage formats 2 and 3, in the leader's cache of buckets.
 
 use super::{LeaderBuckets, LeaderRows, entry::cached_row};
 use crate::limits::tx::LapsingHoldRow;
 use crate::{codec::keys, command::Command};
 
 impl LeaderBuckets {
+    /// Marks the buckets that such a command in the next log entry may change.
     pub(super) fn name_for_lapsing_hold(&mut self, command: &Command, rows: &dyn LeaderRows) {
         match command {
             Command::LapsingHold(hold) => hold.items.iter().for_each(|item| self.name_item(item, item.cost)),

@@ -1,5 +1,8 @@
-//! Holds in memory are a shard's part of a check over several shards. A hold only sets tokens aside. The leader takes
-//! them when the hold is committed or lapses, and a give-back adds nothing.
+//! Holds in the leader's memory: one shard's part in the two-phase commit of a check that spans several shards.
+//!
+//! A hold reserves tokens without changing the bucket's level. Committing it takes the tokens, and aborting it only
+//! drops the reservation. A hold that nobody ends counts as committed when it expires, because its check may have been
+//! admitted.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,36 +16,39 @@ use crate::time::ShardTime;
 
 #[derive(Debug)]
 pub(super) struct MemoryHold {
-    /// Each bucket's row, and what is held of it.
+    /// The row key of each bucket, with the tokens reserved in it.
     pub(super) costs: Vec<(Bytes, u64)>,
     lapses_at: ShardTime,
 }
 
-/// A leader's answer when it is asked for a hold in memory.
+/// A shard leader's reply to the request to reserve a check's cost in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HeldAhead {
-    /// The cost is held. These are the results if the check is admitted, and if another shard denies it.
+    /// The cost is reserved. `taken` has the results to report if the whole check is admitted, and `untaken` those to
+    /// report if another shard denies it.
     Held {
         taken: Vec<ItemResult>,
         untaken: Vec<ItemResult>,
     },
     Denied(Decision),
-    /// Nothing is held, and the check has to go through the log.
+    /// The leader can't reserve the cost in memory, so the check must go through the log.
     AskTheLog,
-    /// Only other holds are in the way. Only a check that has looked is told so.
+    /// The cost would fit if other checks released their reservations, so the caller should wait and retry. Only
+    /// callers that pass [`Others::HadRoom`] get this reply.
     AwaitsHolds(Decision),
 }
 
-/// What a check knows of its other shards when it asks for a hold.
+/// What a check that spans several shards knows about its other shards, when it asks one of them to reserve tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Others {
     Unknown,
-    /// It has looked, and all had room. Such a hold is rarely given back, so it need not stand behind a check that
-    /// waits.
+    /// A read has just shown enough tokens on all shards. The check will probably be admitted, so it may reserve tokens
+    /// even in a bucket that has paused new reservations for a waiting check.
     HadRoom,
 }
 
 impl LeaderBuckets {
+    /// Reserves the cost of `items` in memory under `id`, until [`Self::settle`] ends the hold or it expires.
     pub fn hold(
         &mut self,
         id: HoldId,
@@ -76,7 +82,8 @@ impl LeaderBuckets {
         HeldAhead::Held { taken: self.results(), untaken }
     }
 
-    /// Commits a hold, or gives it back. Returns whether there was one. This needs no lease.
+    /// Ends a reservation: it takes the tokens if `spent`, and releases them otherwise. Returns whether the reservation
+    /// still existed. It admits nothing new, so it needs no leader lease.
     pub fn settle(&mut self, id: HoldId, spent: bool, now: ShardTime) -> bool {
         self.pass(now);
         self.holds.swap_remove(&id).map(|hold| self.end_hold(hold, spent)).is_some()

@@ -1,14 +1,47 @@
-//! The buckets of a shard as its leader has them in memory, and the checks that it answers from there.
+//! The leader's cache of rate-limit buckets, from which it answers checks without waiting for the log.
 //!
-//! For each bucket the leader has a fill of its own, and a count of *unlogged* tokens. Two things always hold:
+//! # Problem
 //!
-//! - The leader's level, less its holds and the debits to come, is never above the true level.
-//! - The level in the rows exceeds the leader's by at most the unlogged tokens. With the holds, those are at most the
-//!   advance.
+//! A log entry costs a disk sync and a round trip, which is too slow for every check. But what a leader admits from
+//! memory is lost if it crashes, and its successor would then admit the same tokens again.
 //!
-//! [`answer`] decides checks, [`holds`] takes part in checks over several shards, [`entry`] logs what was admitted, and
-//! [`room`] brings buckets in and out. None of them knows a clock or a log: the caller reads the clock while it has the
-//! memory to itself, and passes the time in.
+//! # Technique
+//!
+//! This is a write-behind cache with a bounded loss, also known as escrow. For each bucket, the leader counts the
+//! *unlogged* tokens: those that it has admitted, and that the replicated row doesn't show yet. It keeps that count
+//! within the bucket's *advance*, a small allowance that every replica can compute from the policy. Long before the
+//! advance is used up, it *flushes* the bucket: it writes its own level into a log entry. If the advance runs out
+//! anyway, checks wait for the log.
+//!
+//! The log also records whether the shard is *open*, which means that its leader may admit from memory. A leader that
+//! hands over in order flushes everything and closes the shard. A successor that finds the shard open doesn't know what
+//! was admitted, so it assumes the worst and charges every bucket its whole advance. That charge is the *debit*.
+//!
+//! The former leader may be cut off instead of dead, so it answers only under a leader lease, which ends a second after
+//! its last contact with a majority. Without a majority it can't flush either, so it never gets a second advance. The
+//! debit is charged two seconds into the successor's term, when that lease has certainly ended. Until then, the
+//! successor withholds the same amount from its own checks.
+//!
+//! # Invariants
+//!
+//! - The level in a bucket's row exceeds the leader's own level by at most the unlogged tokens.
+//! - The unlogged tokens and the tokens held in memory for undecided checks together never exceed the advance.
+//! - The leader's level, less those holds and any pending debit, is never above the true level.
+//!
+//! So the debit covers whatever a former leader has admitted. A crash can cost a key some tokens, but never gives it
+//! more.
+//!
+//! # Example
+//!
+//! Under `100/min`, a bucket holds 100 tokens and has an advance of 12. A leader admits 10 checks from memory, and
+//! crashes before it flushes. Its successor reads a level of 100 and subtracts 12, so it admits 88 more, besides what
+//! refills. That makes 98 in all, and the crash has cost the key 2 tokens.
+//!
+//! # Files
+//!
+//! [`answer`] decides checks, [`holds`] sets tokens aside for checks that span several shards, [`entry`] flushes, and
+//! [`cache`] loads and evicts buckets. None of them does I/O or reads a clock. The caller locks the cache, reads the
+//! clock, and passes the time in.
 
 mod answer;
 mod cached;
@@ -33,64 +66,73 @@ use crate::limits::tx::Memory;
 use crate::rows::{ReadRows, RowsError};
 use crate::{format::Format, placement::Seat, time::ShardTime};
 
-/// An instant at which a member was certain to be the leader.
+/// Proof that this node was the shard's leader in `term` at the time `now`, because its leader lease was still valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Leading {
     pub term: u64,
     pub now: ShardTime,
-    /// The lease was last renewed then, so no successor can have begun before.
+    /// When a majority last renewed the leader lease. No other leader can have started before that time.
     pub renewed: ShardTime,
 }
 
-/// The shard's rows as the last applied entry left them.
+/// Read access to the shard's rows, as of the last applied log entry.
 pub trait LeaderRows {
-    /// Returns a row of the state, or that there is none. `None` means that only the disk knows.
+    /// Looks a row up without touching the disk. Returns `Some(None)` if the row doesn't exist, and `None` on a cache
+    /// miss.
     fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>>;
 
-    /// Calls `read` with rows that may wait for the disk. The leader needs this once for each policy.
+    /// Calls `read` with access to all rows, which may block on the disk. The leader uses this only to load a policy.
     fn read(&self, read: &mut dyn FnMut(&dyn ReadRows) -> Result<(), RowsError>) -> Result<(), RowsError>;
 }
 
-/// Everything in it but `is_closing` belongs to one term, and ends with it.
+/// The leader's cache of one shard's buckets. A new Raft term clears everything but the configuration and `is_closing`.
 #[derive(Debug, Default)]
 pub struct LeaderBuckets {
     seat: Seat,
     buckets_max: usize,
-    /// The node wants to give the shard up, so it answers nothing from memory.
+    /// Set while the node prepares to hand the shard to another leader. No check is answered from memory then.
     is_closing: bool,
     term: u64,
-    /// Its term is `term` once an entry of that term was applied.
+    /// The replicated record of the shard's leaders, and of the tokens charged for their crashes. It is current once
+    /// its term equals `term`.
     succession: Arc<Succession>,
     format: Format,
-    /// The latest time that was seen. No bucket is younger.
+    /// The latest shard time that any caller has passed in. No cached bucket has been refilled beyond it.
     now: ShardTime,
+    /// When a majority last renewed the leader lease.
     renewed: ShardTime,
     policies: BTreeMap<String, CachedPolicy>,
-    /// Nothing is answered for these policies until the time given, because they are about to change.
+    /// Policies that are about to change, each with a deadline. Until then, their checks go through the log.
     changing: BTreeMap<String, ShardTime>,
-    /// By their rows' keys.
+    /// The cached buckets, by the keys of their rows.
     buckets: IndexMap<Bytes, CachedBucket, Seed>,
-    /// Where the search for a bucket that can go continues, and how many such searches are to be made.
+    /// The hand of the CLOCK eviction: the index in `buckets` that was examined last.
     hand: usize,
+    /// How many buckets the next check should try to evict.
     searches: usize,
     holds: IndexMap<HoldId, MemoryHold, Seed>,
-    /// No hold lapses earlier.
+    /// A lower bound for the time at which the next hold expires, so that most checks can skip scanning the holds.
     next_lapse: ShardTime,
-    /// The buckets whose fills are to be logged, and by when.
+    /// The row keys of the buckets whose levels wait to be written to the log.
     due: Vec<Bytes>,
+    /// The deadline for proposing a log entry that flushes the queue.
     due_at: Option<ShardTime>,
-    /// No entry is due earlier, because the last one was refused.
+    /// The end of the backoff after Raft has refused a log entry. The cache asks for no new entry before then.
     rests_until: ShardTime,
-    /// The buckets that the entry in flight names, in memory or not.
+    /// The row keys of all buckets that the proposed, not yet applied log entry may change, whether they are cached or
+    /// not.
     named: IndexSet<Bytes, Seed>,
-    /// Whether the shard is open after the entry in flight, if that entry opens or closes it.
+    /// `Some(true)` if the proposed log entry opens the shard for answers from memory, and `Some(false)` if it closes
+    /// it.
     will_be_open: Option<bool>,
-    /// These two are kept so that a check needs no memory of its own for them.
+    /// A buffer for encoding row keys, which is reused so that a check allocates nothing.
     row: Vec<u8>,
+    /// The outcome of the last [`Self::assess`] for each item of the check. `Err` is the result of an item that needs
+    /// no bucket, such as an exempt key.
     assessed: Vec<Result<Asked, ItemResult>>,
 }
 
-/// Keys come from callers. With a secret first, none of them can choose keys that meet in one place.
+/// A keyed hasher, so that callers can't craft colliding keys (HashDoS).
 #[derive(Debug, Clone, Copy, Default)]
 struct Seed(u128);
 
@@ -105,19 +147,19 @@ impl BuildHasher for Seed {
 }
 
 impl LeaderBuckets {
-    /// `seed` is drawn once for each process, and secret.
+    /// Creates an empty cache. `seed` keys its hash tables, so it must be random and secret.
     pub fn new(seed: u128, seat: Seat) -> LeaderBuckets {
         LeaderBuckets::with_room(seed, seat, CACHED_BUCKETS_MAX)
     }
 
-    /// Returns a memory for at most this many buckets.
+    /// Creates an empty cache that holds at most `buckets_max` buckets.
     pub fn with_room(seed: u128, seat: Seat, buckets_max: usize) -> LeaderBuckets {
         let seed = Seed(seed);
         let (buckets, holds) = (IndexMap::with_hasher(seed), IndexMap::with_hasher(seed));
         LeaderBuckets { seat, buckets_max, buckets, holds, named: IndexSet::with_hasher(seed), ..Default::default() }
     }
 
-    /// Memory and term begin together: what an earlier term left says nothing of this one, and takes no room.
+    /// Clears the cache when a new term starts, because another leader may have changed the buckets.
     pub fn enter(&mut self, term: u64) {
         if term > self.term {
             let empty = LeaderBuckets::with_room(self.buckets.hasher().0, self.seat, self.buckets_max);
@@ -125,33 +167,35 @@ impl LeaderBuckets {
         }
     }
 
-    /// Begins or stops closing the shard. While it closes, the leader's entries log all unlogged tokens and then
-    /// `Close`.
+    /// Starts or cancels the preparation for a handover. While it lasts, the leader stops answering from memory, writes
+    /// all cached levels to the log, and then logs `Close`.
     pub fn set_closing(&mut self, is_closing: bool) {
         self.is_closing = is_closing;
     }
 
-    /// Returns whether this leader leaves its successor no debit, whatever becomes of the entry in flight.
+    /// Returns whether a successor could take over without charging the buckets for a crash. That needs a closed shard,
+    /// and no proposed log entry that would open it again.
     pub fn is_closed(&self) -> bool {
         !self.succession.is_open() && self.will_be_open != Some(true)
     }
 
-    /// Returns how many buckets are in memory.
+    /// Returns how many buckets are cached.
     pub fn size(&self) -> usize {
         self.buckets.len()
     }
 
-    /// Returns whether anything was admitted that no applied entry has.
+    /// Returns whether any check was admitted from memory that the replicated rows don't show yet.
     pub fn has_unlogged(&self) -> bool {
         self.buckets.values().any(|cached| cached.unlogged > 0)
     }
 
-    /// Returns whether an entry of the own term was applied. Only then are the rows and `succession` up to date.
+    /// Returns whether a log entry of this leader's term has been applied. Before that, the rows may still lack entries
+    /// of earlier leaders.
     fn has_begun(&self) -> bool {
         self.term > 0 && self.succession.term == self.term
     }
 
-    /// Lets time pass until `now`, unless a later time was seen.
+    /// Moves the cache's clock forward to `now`, and expires the holds and policy pauses that have run out.
     fn pass(&mut self, now: ShardTime) {
         self.now = self.now.max(now);
         self.lapse_holds();

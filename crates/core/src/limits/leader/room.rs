@@ -1,4 +1,4 @@
-//! How buckets come into the leader's memory, and how they leave it.
+//! Loads buckets into the leader's cache, and evicts them with the CLOCK (second chance) algorithm.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,22 +15,27 @@ use crate::limits::policy::{Allowance, Escrow, PolicyChain};
 use crate::limits::results::ItemResult;
 use crate::limits::tx::{Assignment, read_chain, read_default};
 
-/// Callers choose the names of rates, so the policies in memory need a bound of their own.
+/// A bound on the cached policies. It is needed because a check can state any rate, such as `5/min`, and each distinct
+/// rate is cached as a policy.
 const CACHED_POLICIES_MAX: usize = 2 * POLICIES_MAX as usize;
-/// One search for a bucket that can go looks at this many.
+/// How many buckets one sweep of the CLOCK hand examines before it gives up on finding one to evict.
 const SEARCH_STEPS: usize = 8;
-/// One check makes at most this many searches.
+/// The most eviction sweeps that one check performs, which bounds its latency.
 const SEARCHES_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct CachedPolicy {
     chain: Arc<PolicyChain>,
-    /// The default buckets by plan. That of the policy has the empty name.
+    /// For each plan, the bucket that keys without a stored row start from. The empty name stands for keys without a
+    /// plan.
     defaults: BTreeMap<String, Bucket>,
 }
 
 impl LeaderBuckets {
-    /// Returns the index of an item's bucket, or its result if the policy alone decides. `None`: only the log can tell.
+    /// Finds the bucket of a check's item in the cache, and loads it if that needs no disk read.
+    ///
+    /// Returns `Ok` with the bucket's index, or `Err` with the item's result if it needs no bucket, as for an exempt
+    /// key. Returns `None` if the item can't be decided from memory.
     pub(super) fn find(
         &mut self,
         item: &CheckItem,
@@ -67,7 +72,8 @@ impl LeaderBuckets {
         };
         let assigned = assigned.map(|row| codec::decode::<Assignment>(&row)).transpose().ok()?.and_then(|it| it.plan);
         let plan = spec.plan(choice, assigned.as_deref());
-        // A peek must not leave the key under another plan. The usage of a denied key is in the rows.
+        // Two kinds of peeks are left to the stored rows: one under another plan, because caching its bucket would
+        // switch the key's plan, and one that asks for the usage of a denied key.
         let is_usage_of_denied = || item.cost == 0 && spec.resolve(&item.key, plan) == Allowance::Deny;
         if mode == Mode::Peek && (plan != spec.known_plan(assigned.as_deref()) || is_usage_of_denied()) {
             return None;
@@ -79,17 +85,18 @@ impl LeaderBuckets {
         if spec.escrow_in_effect() == Escrow::Off || self.named.contains(self.row.as_slice()) || is_elsewhere() {
             return None;
         }
-        // Buckets begin to leave before the memory is full, because those with unlogged tokens need an entry for that.
+        // Eviction starts when the cache is 7/8 full, because a bucket with unlogged tokens can only leave after a log
+        // entry.
         if self.buckets.len() >= self.buckets_max - self.buckets_max / 8 {
             self.searches = (self.searches + 2).min(SEARCHES_MAX);
         }
         if self.buckets.len() >= self.buckets_max {
             return None;
         }
-        // A row that can't be read ends the process when an entry needs it.
+        // If the row can't be decoded, the check goes through the log, which reports the error.
         let stored: Option<Bucket> = rows.get_cached(&self.row)?.map(|row| codec::decode(&row)).transpose().ok()?;
         let bucket = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {
-            // Only a successor can have written this.
+            // A row from the future was written by a newer leader, so this node must no longer answer.
             Some(bucket) if bucket.as_of > self.now => return None,
             Some(bucket) if bucket.plan() != plan || bucket.books.plan_state != PlanState::InUse => return None,
             Some(mut bucket) => {
@@ -109,7 +116,7 @@ impl LeaderBuckets {
         if self.policies.len() >= CACHED_POLICIES_MAX {
             self.policies.clear();
         }
-        // After an error the check goes to the log, which reports it.
+        // The error can be ignored: without the policy, the check goes through the log, which reports it.
         let _ = rows.read(&mut |rows| {
             if let Some(chain) = read_chain(rows, name)? {
                 let of = Subject { chain: Arc::clone(&chain), policy: name, key: DEFAULT_KEY };
@@ -124,14 +131,15 @@ impl LeaderBuckets {
         });
     }
 
+    /// Runs the eviction sweeps that earlier checks have requested.
     pub(super) fn make_room(&mut self) {
         for _ in 0..std::mem::take(&mut self.searches) {
             self.let_one_go();
         }
     }
 
-    /// Finds a bucket that nobody has asked for lately. If it has unlogged tokens, it leaves after the entry that logs
-    /// them.
+    /// Moves the CLOCK hand to a bucket that no check has used since the last pass, and evicts it. If the bucket has
+    /// unlogged tokens, it is evicted only after a log entry has recorded them.
     fn let_one_go(&mut self) {
         for _ in 0..SEARCH_STEPS.min(self.buckets.len()) {
             self.hand = (self.hand + 1) % self.buckets.len();

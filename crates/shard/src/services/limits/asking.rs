@@ -1,4 +1,5 @@
-//! Asks one shard about a check, and says what its answer or its silence means.
+//! Sends one step of a rate-limit check to a shard, and classifies the reply. If none comes, it finds out whether the
+//! shard is overloaded or down.
 
 use onceward_core::{
     cluster::ShardId,
@@ -14,18 +15,20 @@ use crate::{
     },
 };
 
-/// The answer of one shard. `may_have_counted` says that the command was handed over.
+/// A shard's reply to one step of a check, or the reason why there is none. `may_have_counted` is set if the command
+/// may have been applied anyway.
 pub(super) enum ShardReply {
     Decided(Decision),
     AwaitsHolds(Decision),
     Refused(Refusal),
-    /// The shard is down, so `on_unavailable` decides.
+    /// The shard is down, so the policy's `on_unavailable` decides the check.
     Silent {
         may_have_counted: bool,
     },
-    /// This attempt was given up or has to wait for an earlier one. Nothing was taken, and a new attempt may succeed.
+    /// The shard has aborted this attempt, or is still busy with an earlier one of the same request. Nothing was taken,
+    /// and a new attempt may succeed.
     Again,
-    /// The shard is alive and too busy, so the check fails.
+    /// The shard is alive but overloaded, so the check fails with an error instead of failing open.
     Overloaded {
         may_have_counted: bool,
     },
@@ -41,7 +44,8 @@ impl ShardReply {
 }
 
 impl Limits {
-    /// Asks a shard to decide. The `wait` is only needed if this node's memory has no answer.
+    /// Asks one shard to decide a check and take its cost. `wait` supplies the deadlines, and is called only if this
+    /// node can't answer from its own memory.
     pub(super) async fn ask_to_check(
         &self,
         shard: ShardId,
@@ -55,7 +59,8 @@ impl Limits {
         self.ask(shard, wait, || self.router.submit_check(shard, check, wait.answer_by)).await
     }
 
-    /// Answers a check from the memory of this node, if that is possible.
+    /// Decides a check from this node's memory. Returns `None` if it doesn't lead the shard, or if the check needs a
+    /// log entry.
     pub(super) fn answer_here(&self, shard: ShardId, check: Check<'_>) -> Option<CheckReply> {
         self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, Mode::Enforce)
     }
@@ -82,7 +87,7 @@ impl Limits {
             Outcome::NotApplied(_) => false,
             Outcome::Unknown => true,
         };
-        // Boxed, because the usual check needs none of it.
+        // Boxing the rare path keeps this future small for a check that gets its reply.
         match Box::pin(self.router.is_busy(asked)).await {
             true => ShardReply::Overloaded { may_have_counted },
             false => ShardReply::Silent { may_have_counted },

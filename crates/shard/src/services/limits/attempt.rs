@@ -1,4 +1,5 @@
-//! The commands of one attempt of a check over several shards: its holds, its decision, and the ends of the holds.
+//! The log commands of the two-phase commit for a check that spans several shards. They reserve the cost on all shards
+//! but one, let the last shard decide, and then commit or release the reservations.
 
 use std::sync::Arc;
 
@@ -19,10 +20,12 @@ use crate::routing::{forward::Check, liveness::Wait, router::Router};
 
 #[derive(Clone, Copy)]
 pub(super) struct Attempt {
-    /// With a request_id, every retry of the request has the same one.
+    /// The id of the check's reservations. It is derived from the `request_id` if there is one, so that retries of a
+    /// request share a reservation.
     pub hold: HoldId,
     pub nonce: u128,
-    /// The cluster's format has only holds that count as spent when nobody ends them.
+    /// Set under older storage formats, where no shard records the decision. A reservation that nobody ends then
+    /// expires and counts as spent.
     pub lapses: bool,
 }
 
@@ -62,7 +65,8 @@ impl Attempt {
         limits.ask(shard, wait, || limits.router.submit(shard, decide, wait.answer_by)).await
     }
 
-    /// Returns whether the shard had the hold, or `None` if that is unknown.
+    /// Commits or releases the check's reservation on one shard. Returns whether the reservation still existed, or
+    /// `None` if the command got no reply.
     pub(super) async fn end_hold(self, router: &Router, shard: ShardId, is_admitted: bool) -> Option<bool> {
         let (id, attempt, deadline) = (self.hold, self.nonce, Instant::now() + SETTLE_TIMEOUT);
         if self.lapses {
@@ -72,7 +76,8 @@ impl Attempt {
         router.submit(shard, EndHold { id, attempt, is_admitted }, deadline).await.applied()
     }
 
-    /// Tells the holders that the attempt is admitted. If all know it then, the shard that has decided may forget it.
+    /// Commits the reservations on all `holders`. If all of them confirm, it tells the `decider` shard to delete its
+    /// record of the decision, which nobody needs any more.
     pub(super) async fn commit(self, router: Arc<Router>, holders: Vec<ShardId>, decider: Option<ShardId>) {
         let ended = join_all(holders.into_iter().map(|shard| self.end_hold(&router, shard, true))).await;
         if let Some(decider) = decider.filter(|_| ended.iter().all(Option::is_some)) {

@@ -1,5 +1,5 @@
-//! Logs bans. A shard only marks a refusal that owes one, because it doesn't know whether the check is enforced. The
-//! node then logs the ban before it answers.
+//! Bans keys that have exceeded a policy with `ban_ms`. A shard only marks such a denial, because it doesn't know
+//! whether the check is enforced or just a dry run. This node then logs the ban before it responds.
 
 use futures::future::join_all;
 use onceward_core::limits::{BanCause, BanCommand, BanReply, CheckItem, Decision, ItemResult, Mark, Mode};
@@ -22,8 +22,8 @@ impl Limits {
         }
     }
 
-    /// Bans the keys whose refusals owe that. If a shard doesn't confirm a ban in time, its result stays a plain
-    /// refusal, and the next one tries again.
+    /// Bans the keys whose denials the shards have marked for it, and adds the bans to the results. If a shard doesn't
+    /// confirm a ban in time, the result stays an ordinary denial, and the key's next denial tries again.
     pub(super) async fn ban_refused(&self, request: CheckRequest<'_>, mut answer: CheckAnswer) -> CheckAnswer {
         let results = request.items.iter().zip(&mut answer.decision.results);
         let owing = results.filter(|(_, result)| result.mark == Mark::OwesBan);

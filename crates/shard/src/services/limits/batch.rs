@@ -1,5 +1,7 @@
-//! Decides many independent checks. Those that this node's memory can answer come first, and each other leader gets one
-//! message with its checks. A check that is not decided by that goes on as a single one does, beside the others.
+//! Decides a batch of independent rate-limit checks with few messages.
+//!
+//! Each other leader gets one message with all of its checks. While those are under way, this node answers its own from
+//! memory. Any check that this doesn't decide continues like a single check, concurrently with the rest.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +21,7 @@ use crate::{
     },
 };
 
-/// The checks of a batch, and where their outcomes go.
+/// The checks of one batch request, and the callback that receives their outcomes.
 #[derive(Clone, Copy)]
 struct Batch<'b> {
     limits: &'b Arc<Limits>,
@@ -27,7 +29,7 @@ struct Batch<'b> {
     on_checked: OnChecked<'b>,
 }
 
-/// A check in a message to its leader, by its index in the batch.
+/// A check that has been forwarded: its index in the batch, and where and when it was sent.
 type Sent = (usize, Asked);
 
 impl Limits {
@@ -58,7 +60,7 @@ impl Limits {
         for (index, shard) in here {
             match self.answer_here(shard, batch.check(index)) {
                 Some(CheckReply::Decided(decision)) => batch.report(index, decision),
-                // Neither of these has taken anything.
+                // No tokens have been taken in these cases, so the check can safely start over by itself.
                 Some(CheckReply::AwaitsHolds(_) | CheckReply::Refused(_)) | None => rest.push(batch.alone(index)),
             }
         }
@@ -80,7 +82,8 @@ impl<'b> Batch<'b> {
         Box::pin(async move { (self.on_checked)(index, self.limits.check(self.requests[index]).await) })
     }
 
-    /// Hands out the answers of one leader as they arrive. Each check waits only as long as its own policies say.
+    /// Processes one leader's replies to its part of the batch as they arrive. Each check times out by its own
+    /// policies, without holding up the others.
     async fn receive(self, sent: Vec<Sent>, mut forwarded: ForwardedChecks) {
         let mut open: Vec<Option<Sent>> = sent.into_iter().map(Some).collect();
         let mut rest = FuturesUnordered::new();
@@ -103,7 +106,7 @@ impl<'b> Batch<'b> {
         while rest.next().await.is_some() {}
     }
 
-    /// Reports a check that its leader has decided. For any other, this returns the remaining work.
+    /// Reports a check's outcome if the leader's reply is final. Otherwise it returns a future that finishes the check.
     fn go_on(self, (index, asked): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
         self.limits.router.note_outcome(asked, &outcome);
         match outcome {

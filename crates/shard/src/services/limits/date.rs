@@ -1,6 +1,9 @@
-//! Tells shards the date, by the wall clocks of a majority of their voters. A change of a quota or its first check in a
-//! term does that, and the leader keeps it up from then on. A date that the clocks have leapt away from, or that is
-//! ahead of them, needs an operator.
+//! Gives shards the calendar date, which quotas need for their days, weeks and months.
+//!
+//! A shard's own clock only measures durations, so the date comes through the log. It is the time that a majority of
+//! the shard's voters have reached on their wall clocks, so one wrong clock can't move it. It is first set when a quota
+//! is changed or checked, and the leader then keeps it current. If the wall clocks leap far ahead or fall behind it, an
+//! operator has to confirm the new date.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,16 +35,18 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The date is set anew if it is this far from the clocks.
+/// The leader corrects a shard's date when it differs from the wall clocks by more than this.
 const OFF_MS_MAX: u64 = 100;
-/// It is also set this often, which renews the offsets of the zones.
+/// The leader logs a shard's date at least this often, which also refreshes the UTC offsets of its time zones.
 const AGE_US_MAX: u64 = 3_600_000_000;
-/// An operator names the day in any zone, so its noon in UTC is at most this far from the clocks.
+/// How far the date that an operator confirms may be from the wall clocks. It is read as noon in UTC, and they may mean
+/// that day in any time zone.
 const SAID_OFF_MS_MAX: u64 = 26 * 3_600_000;
-/// Once a majority has answered, the others have this long. Without them, a clock that is behind would decide.
+/// After a majority has reported its wall clocks, the wait for the remaining nodes. Without their readings, the slowest
+/// clock of that majority would set the date.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// What the wall clocks of some nodes have at least reached.
+/// The wall clocks of some nodes, in milliseconds. Each is a lower bound, because its reply took time to arrive.
 struct Clocks(BTreeMap<NodeId, u64>);
 
 impl Clocks {
@@ -66,7 +71,8 @@ impl Clocks {
         Clocks(answers.into_iter().map(now).collect())
     }
 
-    /// Returns the latest time that the clocks of a majority have reached.
+    /// Returns the latest time that a majority of the voters' wall clocks have reached, which is their median if all
+    /// replied. Returns `None` without a majority of readings.
     fn of_majority(&self, voters: &[NodeId]) -> Option<u64> {
         let mut readings: Vec<u64> = voters.iter().filter_map(|voter| self.0.get(voter).copied()).collect();
         readings.sort_unstable();
@@ -75,13 +81,13 @@ impl Clocks {
     }
 }
 
-/// Gives a shard the date and a zone, and returns whether that has worked.
+/// Logs the current date and a time zone's offsets on a shard. Returns whether that was applied.
 pub(super) async fn set(router: &Router, shard: ShardId, zone: &str, deadline: Instant) -> bool {
     set_with_zones(router, shard, &[zone.to_owned()], deadline).await
 }
 
-/// A shard notes the date at which it gets an edit of a quota. This sets it before, and returns whether the copy may
-/// follow.
+/// Sets a shard's date before it receives changed quota policies, because it records when each change takes effect.
+/// Returns whether the changes may be sent now.
 pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPolicies, deadline: Instant) -> bool {
     let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());
@@ -107,8 +113,8 @@ async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Ins
     router.submit(shard, setting, deadline).await.applied().is_some()
 }
 
-/// Sets the date of all data shards by the clocks, however far that is. Returns what the clocks say. If they don't
-/// agree with the operator, that is an error and nothing is changed.
+/// Sets the date of all data shards from the wall clocks, however large the jump, after an operator has confirmed that
+/// today is `said_ms`. Returns the clocks' time, as `Err` and without changing anything if it isn't the operator's day.
 pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> Result<Result<u64, u64>, ServiceError> {
     router.expect_format(Capability::GuardedDate.format())?;
     let (context, layout) = (&router.context, router.context.layout());
@@ -129,8 +135,8 @@ pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> R
     if done.await.contains(&false) { Err(ServiceError::Unknown) } else { Ok(Ok(furthest_ms)) }
 }
 
-/// Keeps the dates of the shards that this node leads, and watches those of all its replicas. It sends nothing while
-/// none of them has a date.
+/// Runs forever. It keeps the dates of the shards that this node leads in step with the wall clocks, and warns if any
+/// local replica's date looks wrong. It sends nothing while no shard has a date.
 pub(crate) async fn keep(router: Arc<Router>) {
     loop {
         sleep(LOOK_EVERY).await;

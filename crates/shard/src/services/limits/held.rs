@@ -1,6 +1,8 @@
-//! Decides a check over several shards from the memory of their leaders. All of them are asked at once for a hold. If
-//! all hold, the check is admitted, and its holds are committed behind the answer. Otherwise they are given back before
-//! it goes on.
+//! The fast path of a check that spans several shards: a two-phase commit in the leaders' memory, without log entries.
+//!
+//! All leaders are asked at once to hold (reserve) the cost. If all do, the check is admitted, and the holds are
+//! committed in the background. Otherwise they are released before the check continues. If this node dies in between,
+//! the holds expire and count as spent, which can cost tokens but never admits too much.
 
 use std::sync::Arc;
 
@@ -18,16 +20,17 @@ use crate::{
     routing::{forward, liveness::Wait, router::Router},
 };
 
-/// What a check knows when it has to go through the log.
+/// What a failed attempt to decide a check in the leaders' memory passes on to the slower steps that follow.
 #[derive(Default)]
 pub(super) struct Undecided {
-    /// These shards didn't answer in time.
+    /// The shards that didn't reply in time, and that the check won't wait for again.
     pub silent: Vec<ShardId>,
-    /// A hold may be left in a leader's memory, where it will lapse and count as spent.
+    /// Set if a reservation may be left in some leader's memory, where it will expire and count as spent.
     pub may_have_counted: bool,
 }
 
-/// The holds that a check may have. When it is dropped, they are settled in the background.
+/// A guard for the reservations that a check may have in the leaders' memory. Dropping it commits them if `spent` is
+/// set, and releases them otherwise, without waiting.
 struct Holds<'r> {
     router: &'r Arc<Router>,
     id: HoldId,
@@ -35,14 +38,15 @@ struct Holds<'r> {
     spent: bool,
 }
 
-/// What the memory of the leaders says of a check.
+/// The result of asking the leaders of a check's shards to reserve its cost in memory.
 pub(super) enum InMemory {
     Decided(Decision),
     AwaitsHolds(Decision),
     Undecided(Undecided),
 }
 
-/// Fails if a shard is alive and too busy to answer.
+/// Tries to decide a multi-shard check in its leaders' memory. It fails if a shard is alive but too overloaded to
+/// reply.
 pub(super) async fn decide(
     router: &Arc<Router>,
     parts: &[Part],
@@ -89,7 +93,8 @@ async fn hold_all(router: &Arc<Router>, parts: &[Part], others: Others, deadline
     }
 }
 
-/// An error means that it is unknown whether the part is held.
+/// Asks one leader to reserve its part of a check in memory. After an error, it is unknown whether the reservation
+/// exists.
 async fn hold(
     router: &Router,
     node: NodeId,
@@ -116,7 +121,8 @@ async fn hold(
     }
 }
 
-/// Returns whether this has certainly ended the hold.
+/// Commits or releases a reservation in one leader's memory. Returns true only if the leader confirms that it has ended
+/// it.
 async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, spent: bool) -> bool {
     if node == router.context.me.node {
         return settle_here(router, shard, id, spent);
@@ -131,7 +137,8 @@ fn settle_here(router: &Router, shard: ShardId, id: HoldId, spent: bool) -> bool
 }
 
 impl Holds<'_> {
-    /// Gives back what is certainly held, and waits for that. What may be held is left for the drop.
+    /// Releases the reservations that leaders have confirmed, and waits for that. Those on shards that didn't reply are
+    /// released in the background when `self` is dropped.
     async fn give_back(&mut self, answers: &[Result<HeldAhead, CallError>]) -> Undecided {
         let (router, id) = (self.router, self.id);
         let asked = || self.at.iter().copied().zip(answers);

@@ -1,5 +1,5 @@
-//! Extends and settles leases. Each shard does its part by itself, and a command may be repeated, so nothing has to be
-//! held.
+//! Extends and settles leases, which reserve a slot or an estimated cost for a running call. Each shard handles its
+//! items independently and idempotently, so this needs no two-phase commit.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::{DATES_MAX, Limits, date, pause_before, placing::Placing};
 use crate::protocol::outcome::ServiceError;
 
 impl Limits {
-    /// Returns an outcome for each item.
+    /// Extends or settles a lease on the shards of all its items, and returns their outcomes in the order of the items.
     pub(crate) async fn lease(
         &self,
         asked: &LeaseCommand,
@@ -93,7 +93,8 @@ impl Limits {
         match error {
             None => Ok(outcomes.into_values().collect()),
             Some(error) if asked.items.len() == 1 => Err(error),
-            // Other shards may have done their parts.
+            // One shard has failed, but others may have applied their items. So the request as a whole has an unknown
+            // outcome.
             Some(_) => Err(ServiceError::Unknown),
         }
     }

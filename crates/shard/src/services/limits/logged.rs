@@ -1,13 +1,15 @@
-//! Decides a check in steps through the log. If a shard is down, the policy's `on_unavailable` decides.
+//! Coordinates a check that one reply from one shard can't decide. The file reads in the order of the steps:
 //!
-//! A check on several shards first reads all of them, without taking anything: if one denies, that is the answer.
-//! Otherwise it may be [`held`] in memory after all. If not, all shards but the last hold the cost, the last one
-//! decides, and the holds are committed after the answer. If this node dies or doesn't learn the decision, the leaders
-//! of the shards [end the holds](super::overdue) as the last shard has decided.
+//! 1. A check that spans several shards tries to reserve its cost [`in_memory`] on all leaders at once. That decides
+//!    most.
+//! 2. It peeks at all its buckets, without taking anything. If one denies, that is the answer.
+//! 3. If all have enough, it tries the leaders' memory once more. A busy bucket grants reservations only to checks that
+//!    have peeked, because those rarely release them.
+//! 4. Otherwise it takes its cost through the log, with the two-phase commit in [`logged`].
 //!
-//! If only the holds of other checks are in the way, the check releases its own holds and reads again after a pause,
-//! until the others are settled. Then it starts over. So a check that is denied in the end never makes another one
-//! fail.
+//! If only other checks' reservations are in the way, the check releases its own, backs off, and starts again at step
+//! 2. It holds nothing while it waits, so checks can't deadlock, and one that is denied in the end never makes another
+//! fail. At any step, the policy's `on_unavailable` decides for a shard that is down.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,11 +39,11 @@ use crate::{
     routing::{forward::Check, liveness::Wait},
 };
 
-/// The first pause while other checks hold the missing tokens: about as long as most checks take. Each pause is twice
-/// as long as the last, so even a check with two seconds to wait asks only about ten times.
+/// The first backoff of a check that waits for other checks' reservations, about as long as most checks take. It
+/// doubles each time, so even two seconds of waiting need only about ten tries.
 const HOLDS_PAUSE_MIN: Duration = Duration::from_millis(2);
 
-/// A [`CheckRequest`] that may outlive its caller.
+/// An owned copy of a [`CheckRequest`], so that the check can finish in its own task after its client has disconnected.
 struct Request {
     mode: Mode,
     items: Vec<CheckItem>,
@@ -55,13 +57,15 @@ impl Request {
     }
 }
 
-/// The result of reading all parts, or of taking from them.
+/// The combined result of one step on all shards of a check. The variants are ordered so that the greatest among the
+/// shards is the overall result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Allowed,
-    /// Only the holds of other checks are in the way.
+    /// The cost would fit if other checks released their reservations, so the check should wait and retry.
     AwaitsHolds,
-    /// Only a new attempt can be decided.
+    /// A shard has aborted this attempt, or is busy with an earlier one. The check must start over with a new attempt
+    /// id.
     Again,
     Denied,
 }
@@ -77,34 +81,38 @@ impl Limits {
     }
 }
 
-/// A running check.
+/// The state of one check, while this node coordinates it across its shards.
 pub(super) struct Run {
     limits: Arc<Limits>,
     request: Request,
-    /// How long a shard may take to answer.
+    /// How long each call to a shard may take.
     wait_max: Duration,
     attempt: Attempt,
-    /// The check has asked for holds in memory, and may do so again.
+    /// Whether the check is eligible for reservations in the leaders' memory, which need no log entry.
     may_hold_ahead: bool,
-    /// What the only shard of the check has said before this run began.
+    /// A reply that the check's only shard gave before the coordination began. It is used once, instead of asking
+    /// again.
     reply: Option<ShardReply>,
     held: Vec<ShardId>,
-    /// It is unknown whether these shards have taken the hold.
+    /// The shards that didn't confirm a reservation, but may have made it. They are committed or released like the
+    /// others.
     unsure: Vec<ShardId>,
-    /// Whether everything that was held and not spent has come back, or is certain to.
+    /// Whether all tokens that this check has reserved and not spent are certain to be released. If not, an error must
+    /// not claim that nothing was counted.
     given_back: bool,
-    /// The latest result of each item.
+    /// The latest result of each item, in the order of the request.
     results: Vec<Option<ItemResult>>,
     degraded: Vec<Option<Degraded>>,
-    /// Shards that have not answered this attempt, and are not waited for again.
+    /// The shards that have failed to reply during this attempt. They are treated as down without another wait.
     silent: Vec<ShardId>,
-    /// The results from when holds of other checks were in the way. If there is no time for a newer answer, these are
-    /// the answer and `on_unavailable` doesn't apply.
+    /// The results of the last try that failed only because of other checks' reservations. If a later try times out,
+    /// these are reported as a denial, so that waiting never makes a check fail open.
     awaiting: Option<Vec<Option<ItemResult>>>,
 }
 
 impl Run {
-    /// `undecided` is what the check has learnt if it has asked for holds in memory.
+    /// Creates the state for coordinating a check. `undecided` is the result of an earlier try in the leaders' memory,
+    /// if there was one.
     pub(super) fn new(
         limits: Arc<Limits>,
         request: CheckRequest<'_>,
@@ -134,15 +142,17 @@ impl Run {
         }
     }
 
-    /// The wait for a shard that is asked now.
+    /// Returns the deadlines for a call to a shard that starts now.
     fn wait(&self) -> Wait {
         Wait::new(self.wait_max, self.request.deadline)
     }
 
-    /// With `looks_first`, even a check on a single shard reads before it takes.
+    /// Runs the check to its end. A multi-shard check always reads its buckets before it takes tokens, and
+    /// `peeks_first` makes a check on one shard do that too.
     pub(super) async fn finish(self, mut parts: Vec<Part>, looks_first: bool) -> Result<CheckAnswer, CheckError> {
         if !self.attempt.lapses {
-            // If possible, a shard decides that the check can't be admitted without. So every admission is recorded.
+            // The last shard records the decision, so put the shards with fail-closed policies last. The check can't be
+            // admitted while such a shard is down, so every admission gets recorded.
             let policies = self.limits.policies.load();
             let denies = |item: &CheckItem| {
                 policies.stored(&item.policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny)
@@ -152,7 +162,7 @@ impl Run {
         if parts.len() == 1 || self.request.mode == Mode::Peek {
             return self.decide(&parts, looks_first).await;
         }
-        // In a task of its own, so that its holds are settled even if the client disconnects.
+        // Run in a separate task, so that the reservations are committed or released even if the client disconnects.
         match tokio::spawn(async move { self.decide(&parts, true).await }.in_current_span()).await {
             Ok(answer) => answer,
             Err(panic) => {
@@ -170,7 +180,8 @@ impl Run {
                 true => self.look(parts).await.map_err(|error| told(self.given_back, error))?,
                 false => Verdict::Allowed,
             };
-            // The seeded fault only shows in aborted holds, and heeding the first look makes those rare.
+            // This injected bug only shows when reservations are released. Ignore the first read's denial, so that
+            // tests reach that case often.
             if faults::active(Fault::AbortTwice) && self.awaiting.is_none() && self.request.mode != Mode::Peek {
                 verdict = Verdict::Allowed;
             }
@@ -204,14 +215,15 @@ impl Run {
         }
     }
 
-    /// Starts over with a new attempt id, so that late commands of the old attempt are recognised as aborted.
+    /// Prepares another try of the check. It gets a new attempt id, so that shards can recognise and refuse delayed
+    /// commands of the old one.
     fn begin_anew(&mut self) {
         self.degraded.fill(None);
         self.silent.clear();
         self.attempt = Attempt::new(&self.limits.router, self.request.check(&self.request.items));
     }
 
-    /// Reads all parts at once, without taking anything.
+    /// Reads the check's buckets on all its shards concurrently, without taking any tokens.
     async fn look(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
         let wait = if self.request.mode == Mode::Peek { self.wait() } else { self.wait().for_first_step() };
         let reply = join_all(parts.iter().map(|part| async {
@@ -243,7 +255,8 @@ impl Run {
         Ok(verdict)
     }
 
-    /// Has the first refusal of a quota told, which a read can't do. If that fails, the next refusal tries again.
+    /// Logs the denial on the shards whose quota has yet to send its event about a first denial, because a read can't
+    /// publish one. If this fails, the next denial tries again.
     async fn note_refusal(&self, parts: &[Part]) {
         let owes =
             |&place: &usize| self.results[place].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
@@ -252,7 +265,8 @@ impl Run {
         join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().answer_by))).await;
     }
 
-    /// Saves the entries of a check whose holds were refused only because it had not looked. `None`: it needs the log.
+    /// Tries to reserve the cost in the leaders' memory again, now that a read has shown enough tokens everywhere.
+    /// Returns `None` if the check needs the log after all.
     async fn take_in_memory(&mut self, parts: &[Part]) -> Result<Option<Verdict>, CheckError> {
         if !self.may_hold_ahead || !self.silent.is_empty() {
             return Ok(None);
@@ -270,14 +284,15 @@ impl Run {
         Ok(Some(if decision.allowed { Verdict::Allowed } else { otherwise }))
     }
 
-    /// Takes from all parts, or from none. All but the last are held first; the last one decides.
+    /// Takes the cost on all shards or on none, with a two-phase commit through the log. Each shard but the last
+    /// reserves its part, and the last one decides.
     async fn take(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
         let (mut taken, mut decided_by) = (Vec::with_capacity(parts.len()), None);
         let decider = parts[parts.len() - 1].shard;
         for (number, part) in parts.iter().enumerate() {
             let is_last = number + 1 == parts.len();
             let reply = match self.silent.contains(&part.shard) {
-                // It didn't answer a moment ago, so don't wait for it again.
+                // This shard has just failed to reply, so treat it as down without waiting again.
                 true => ShardReply::Silent { may_have_counted: false },
                 false => match self.reply.take() {
                     Some(reply) => reply,
@@ -294,7 +309,7 @@ impl Run {
                         true => decided_by = Some(part.shard),
                         false => self.held.push(part.shard),
                     }
-                    // Reported only if all parts allow.
+                    // These results assume that the cost is taken, so keep them aside until all shards have allowed it.
                     taken.push((part, decision));
                     continue;
                 }
@@ -311,7 +326,8 @@ impl Run {
                 ShardReply::Silent { may_have_counted } => self.take_without(part, may_have_counted),
             };
             if verdict != Ok(Verdict::Allowed) {
-                // The last shard may have admitted the check, so the holds stay until their shards have asked there.
+                // The deciding shard may have admitted the check, so the reservations must not be released. Their
+                // shards will ask it for the outcome later.
                 if is_in_doubt {
                     return if self.request.mode == Mode::Shadow { verdict } else { Err(overloaded(true)) };
                 }
@@ -341,7 +357,8 @@ impl Run {
         }
     }
 
-    /// Decides a part whose shard didn't answer, or returns the error that ends the check.
+    /// Lets the policies' `on_unavailable` decide the items on a shard that is down. A denial becomes an "unknown
+    /// outcome" error if that shard may have counted the check.
     fn take_without(&mut self, part: &Part, may_have_counted: bool) -> Result<Verdict, CheckError> {
         let silent = if may_have_counted { ServiceError::Unknown } else { NotApplied::NoQuorum.into() };
         let verdict = self.degrade(part, true, silent.clone())?;
@@ -352,15 +369,17 @@ impl Run {
         Ok(verdict)
     }
 
-    /// Decides a part by its policies' `on_unavailable`. Fails if a policy isn't known here, or if a cost is greater
-    /// than the policy ever admits.
+    /// Decides the items of an unreachable shard as their policies say: by failing open, by failing closed, or from
+    /// this node's own share of the limit. It fails with `silent` if this node doesn't know a policy, and refuses items
+    /// that the policy could never admit.
     fn degrade(&mut self, part: &Part, take: bool, silent: ServiceError) -> Result<Verdict, CheckError> {
         let policies = self.limits.policies.load();
         let known: Option<Vec<_>> = part.items.iter().map(|item| policies.get(&item.policy)).collect();
         let known = known.ok_or(CheckError::Service(silent))?;
         let mut denied = false;
         for ((place, item), policy) in part.places.iter().zip(&part.items).zip(&known) {
-            // Exempt and blocked keys are decided by the policy alone, so the shard isn't needed.
+            // Exempt and blocked keys have no bucket, so their results are exact even without the shard, and aren't
+            // marked as degraded.
             let Allowance::Limit(terms) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
             let (cost, burst) = (item.cost_among(&part.items), terms.burst());
             if policy.spec.kind == PolicyKind::Slots
@@ -386,7 +405,8 @@ impl Run {
         Ok(self.note(part, Decision { allowed, results }, Verdict::Denied))
     }
 
-    /// Stores the results of a part. Returns `otherwise` if the part isn't allowed.
+    /// Stores one shard's results at their items' positions. Returns `Allowed` if that shard allows them, and
+    /// `otherwise` if not.
     fn note(&mut self, part: &Part, decision: Decision, otherwise: Verdict) -> Verdict {
         for (place, result) in part.places.iter().zip(decision.results) {
             self.results[*place] = Some(result);
@@ -394,7 +414,8 @@ impl Run {
         if decision.allowed { Verdict::Allowed } else { otherwise }
     }
 
-    /// There was no time for a newer answer, so the last one counts.
+    /// Denies a check that has run out of time while waiting for other checks' reservations, with the last results that
+    /// it got.
     fn await_no_longer(&mut self) -> Verdict {
         if let Some(results) = self.awaiting.take() {
             self.results = results;
@@ -403,8 +424,8 @@ impl Run {
         Verdict::Denied
     }
 
-    /// Gives the holds back. One that this doesn't reach comes back when its shard has asked the last one, unless it
-    /// lapses.
+    /// Releases the check's reservations on all shards. A shard that this doesn't reach releases its own later, after
+    /// asking the deciding shard. Only under older storage formats does that reservation count as spent.
     async fn abort(&mut self) {
         let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
         let abort = |&shard: &ShardId| self.attempt.end_hold(&self.limits.router, shard, false);
@@ -414,8 +435,12 @@ impl Run {
         self.given_back &= is_back || !self.attempt.lapses;
     }
 
-    /// Commits the holds in the background. The check waits for that if no shard has recorded its admission, unless its
-    /// holds would lapse as spent anyway and no refund can ask for them.
+    /// Commits the check's reservations, usually in the background. It waits for the commit in two cases:
+    ///
+    /// - No shard has recorded the admission, because the deciding one was down. The others would later release their
+    ///   reservations.
+    /// - Under an older storage format, the check has a `request_id`, so a refund may follow and must find it
+    ///   committed.
     async fn commit(&mut self, decided_by: Option<ShardId>) {
         let (holders, lapses) = (self.holders(), self.attempt.lapses);
         if holders.is_empty() {
@@ -444,12 +469,14 @@ impl Run {
     }
 }
 
-/// The error of a check whose shard is too busy.
+/// Returns the error for a check whose shard is overloaded: "unknown outcome" if the shard may have counted it, and
+/// "not applied" otherwise.
 pub(super) fn overloaded(may_have_counted: bool) -> CheckError {
     CheckError::Service(if may_have_counted { ServiceError::Unknown } else { NotApplied::Overloaded.into() })
 }
 
-/// The error that the client gets. Unless everything was certainly returned, it must not say that nothing was counted.
+/// Turns an error that would claim that nothing was counted into "unknown outcome", unless all of the check's
+/// reservations were certainly released.
 fn told(given_back: bool, error: CheckError) -> CheckError {
     match error {
         CheckError::Service(_)
@@ -463,7 +490,7 @@ fn told(given_back: bool, error: CheckError) -> CheckError {
     }
 }
 
-/// The pauses of a check that waits for the holds of other checks.
+/// Exponential backoff with jitter, for a check that waits for other checks' reservations to end.
 struct Pauses {
     longest: Duration,
     until: Instant,
@@ -474,8 +501,8 @@ impl Pauses {
         Pauses { longest: HOLDS_PAUSE_MIN, until }
     }
 
-    /// The next pause; `None` when time is up. Half of it is random, so that checks waiting for the same holds don't
-    /// return at the same moment.
+    /// Returns the next pause, or `None` at the deadline. Half of it is random, so that checks that wait for the same
+    /// reservations don't all retry at once.
     fn next(&mut self, now: Instant, entropy: &dyn Entropy) -> Option<Duration> {
         let part = (entropy.nonce() % 1_024) as u32;
         let pause = self.longest / 2 + self.longest / 2 * part / 1_024;

@@ -1,9 +1,35 @@
-//! Rate-limit checks over any number of shards, all or nothing, and the commands that give tokens back.
+//! Decides rate-limit checks from any node, and handles the commands that return tokens.
 //!
-//! The leader of a shard answers a check on that shard alone, from memory or after one log entry. A check on several
-//! shards is [`held`] in the memory of their leaders. What those ways don't decide is [`logged`]. If [`asking`] finds
-//! that a shard is down, the policy's `on_unavailable` decides. The checks of a [`batch`] share their first step.
-//! A refusal may begin [`bans`].
+//! # Problem
+//!
+//! A check has up to 16 items, such as a user's limit and its organisation's. Their buckets may be on different shards,
+//! and the check must take its cost from all of them or from none. A check that is denied in the end must not use up
+//! another one's tokens.
+//!
+//! # Technique
+//!
+//! Most checks have all their items on one shard. [`Limits::check`] sends those to its leader, which decides from
+//! memory or with one log entry. Every other check goes through [`steps`], a two-phase commit that this node
+//! coordinates. It first *holds* (reserves) the cost on the shards, and then commits or releases the holds.
+//!
+//! If a shard doesn't reply, [`asking`] finds out why. An overloaded shard fails the check. For a shard that is down,
+//! the policy's `on_unavailable` decides, which chooses between failing open and failing closed.
+//!
+//! # Invariants
+//!
+//! - A check is admitted only after every shard has taken or reserved its cost, unless `on_unavailable` has decided.
+//! - An error says that nothing was counted only if that is certain. Otherwise it says that the outcome is unknown.
+//!
+//! # Example
+//!
+//! A check costs 1 for a user with 5 tokens on shard 2, and for an organisation with none on shard 7. Shard 2 holds a
+//! token, and shard 7 denies. The node releases the hold and reports the denial, so the user still has 5.
+//!
+//! # Other files
+//!
+//! [`placing`] maps items to shards, [`batch`] shares messages among many checks, and [`bans`] logs the bans that
+//! denials cause. [`leases`] settles reservations, [`date`] gives quotas their calendar, and [`overdue`] finishes the
+//! checks of coordinators that have died.
 
 mod asking;
 mod attempt;
@@ -46,17 +72,19 @@ use crate::{
     },
 };
 
-/// The pause of a refund or a settlement that its shard can't take yet.
+/// The pause before retrying a refund, a settlement or a ban that its shard has asked to wait.
 const AGAIN_PAUSE: Duration = Duration::from_millis(20);
-/// How long a node tries to end a hold.
+/// How long a node tries to commit or release the tokens that a multi-shard check has reserved.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A check waits this long for policies that this node doesn't know yet.
+/// The timeout for a shard's reply if this node knows none of the check's policies yet, and so not their `timeout_ms`.
+/// The request's own deadline still applies.
 const UNKNOWN_POLICY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request tells shards the date this often at most. Each of its items may have another zone.
+/// The most times that one request retries after giving a shard the calendar date. Each item may be a quota in another
+/// time zone, and so need its own retry.
 const DATES_MAX: usize = CHECKS_MAX + 1;
 
-/// A validated check of 1–16 items.
+/// A rate-limit check whose input has been validated. It has 1 to 16 items, which are admitted together or not at all.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckRequest<'r> {
     pub mode: Mode,
@@ -65,14 +93,15 @@ pub struct CheckRequest<'r> {
     pub deadline: Instant,
 }
 
-/// The decision. `degraded` says, for each item, how it was decided if its shard didn't answer.
+/// The result of a rate-limit check. For each item whose shard was down, `degraded` says how it was decided instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CheckAnswer {
     pub decision: Decision,
     pub degraded: Vec<Option<Degraded>>,
 }
 
-/// How a policy's `on_unavailable` decided an item.
+/// How an item was decided while its shard was down: by this node's own share of the limit, by failing open, or by
+/// failing closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Degraded {
     Local,
@@ -81,7 +110,7 @@ pub enum Degraded {
 }
 
 impl Degraded {
-    /// The name in answers and metrics.
+    /// Returns the label that API responses and metrics use.
     pub const fn as_str(self) -> &'static str {
         match self {
             Degraded::Local => "local",
@@ -93,20 +122,21 @@ impl Degraded {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CheckError {
-    /// The request is not valid for these policies. Nothing was taken.
+    /// The check can't be decided under these policies, for example because one doesn't exist. No tokens were taken.
     Refused(Refusal),
-    /// A shard is unavailable, and the policy says `deny`. Nothing was counted.
+    /// A shard is down, and its policy is set to fail closed. No tokens were taken.
     DeniedUnavailable(CheckAnswer),
     Service(ServiceError),
 }
 
-/// The outcome of a check.
+/// The outcome of a rate-limit check. A denial by a limit is `Ok`.
 pub type Checked = Result<CheckAnswer, CheckError>;
 
-/// It is called once for each check of a batch, with its index and its outcome.
+/// A callback that gets the outcome of each check in a batch, with the check's index. It is called once for each, in
+/// any order.
 pub type OnChecked<'a> = &'a (dyn Fn(usize, Checked) + Sync);
 
-/// Decides checks.
+/// The service that decides rate-limit checks on this node, by calling the leaders of their shards.
 pub(crate) struct Limits {
     pub router: Arc<Router>,
     pub context: Arc<MemberContext>,
@@ -119,7 +149,8 @@ impl Limits {
         self.check_after(request, None)
     }
 
-    /// `first` is what the only shard of the check has already said.
+    /// Decides a check, and retries it if a shard lacks the calendar date or the bucket is on another shard than
+    /// expected. If the check was already sent to its shard as part of a batch, `first` is that shard's reply.
     async fn check_after(self: &Arc<Self>, request: CheckRequest<'_>, mut first: Option<ShardReply>) -> Checked {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let mut placing = Placing::new(&self.router, self.policies.load());
@@ -128,7 +159,8 @@ impl Limits {
             let is_direct = first.is_some() || !reads_first(request, &placing.policies);
             let reply = match (first.take(), placing.only_shard(items).filter(|_| is_direct)) {
                 (Some(reply), Some(_)) => Some(reply),
-                // A policy was created again meanwhile, so the buckets are no longer those that were asked for.
+                // The check was sent to one shard, but a policy has since been recreated and its buckets have moved.
+                // That shard may have counted it, so starting over could charge twice.
                 (Some(reply), None) if reply.may_have_counted() => return Err(overloaded(true)),
                 (None, Some(shard)) => {
                     let wait = || Wait::new(shard_timeout(&placing.policies, items), deadline);
@@ -138,7 +170,7 @@ impl Limits {
             };
             let answer = match reply {
                 Some(ShardReply::Decided(decision)) => Ok(decision.into()),
-                // Boxed, because the usual check needs none of it.
+                // Boxing the rare path keeps this future small for a check that one shard decides at once.
                 reply => Box::pin(self.decide_in_steps(request, &mut placing, reply)).await,
             };
             match answer {
@@ -158,10 +190,11 @@ impl Limits {
         }
     }
 
-    /// Tells the local buckets what the shards have said, and returns the answer.
+    /// Passes the shards' results to this node's fallback buckets, which use them if a shard goes down. Returns the
+    /// answer unchanged.
     fn answered(&self, items: &[CheckItem], answer: CheckAnswer) -> CheckAnswer {
         let results = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
-        // The policy alone decides about exempt and blocked keys.
+        // Exempt and blocked keys have no bucket, so their results say nothing about one.
         for ((item, result), _) in
             results.filter(|((_, it), degraded)| degraded.is_none() && !it.exempt && !it.is_denied_by_policy())
         {
@@ -170,7 +203,8 @@ impl Limits {
         answer
     }
 
-    /// Sends a command to the shard of its bucket. `misplaced` is the reply of any other shard.
+    /// Sends a command to the shard that has the bucket of this policy and key. If that shard replies `misplaced`, this
+    /// node's copy of the policy was stale, and it tries the other possible shard.
     pub(crate) async fn submit<O: Operation<Reply: PartialEq> + Clone>(
         &self,
         command: &O,
@@ -188,7 +222,8 @@ impl Limits {
         }
     }
 
-    /// A check over several shards is answered before its holds are committed, so its refund may have to wait for that.
+    /// Gives back the tokens of an admitted check. A multi-shard check is answered before all its shards have committed
+    /// it, so this retries while the shard still waits for that.
     pub(crate) async fn refund(&self, command: &RefundCommand, deadline: Instant) -> Result<RefundReply, ServiceError> {
         loop {
             let bucket = (command.policy.as_str(), command.key.as_str());
@@ -208,7 +243,8 @@ impl Limits {
         }
     }
 
-    /// Sends a command. If its shard refuses it for lack of a date, this sets the date and sends it again.
+    /// Sends a command that may need the calendar date. If the shard refuses it because it lacks the date, this sets it
+    /// and sends the command once more.
     pub(crate) async fn submit_with_date<O: Operation + Clone>(
         &self,
         shard: ShardId,
@@ -226,7 +262,8 @@ impl Limits {
         }
     }
 
-    /// `reply` is what the only shard of the check has already said.
+    /// Decides a check that spans several shards, that must read before it takes, or that its one shard could not
+    /// decide at once. In the last case, `reply` is what that shard has said.
     async fn decide_in_steps(
         self: &Arc<Self>,
         request: CheckRequest<'_>,
@@ -247,7 +284,8 @@ impl Limits {
         Box::pin(Run::new(self.clone(), request, wait_max, reply, undecided).finish(parts, looks_first)).await
     }
 
-    /// Returns whether it is worth asking for holds in memory.
+    /// Returns whether the leaders can probably reserve the check's cost in memory, as far as this node's copies of the
+    /// policies tell. If not, asking them would waste a round trip.
     fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &Known) -> bool {
         let has_advance = |item: &CheckItem| {
             policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
@@ -265,14 +303,14 @@ impl Limits {
     }
 }
 
-/// Returns whether a check reads its counters before it asks to take anything, even on a single shard. A peek does
-/// nothing else. Under a policy that bans, the read refuses a banned key without a log entry.
+/// Returns whether a check must read its buckets before it tries to take tokens, even on a single shard. That is so for
+/// a peek, which only reads, and under a policy with bans, where the read denies a banned key without a log entry.
 fn reads_first(request: CheckRequest<'_>, policies: &Known) -> bool {
     let bans = |item: &CheckItem| policies.stored(&item.policy).is_some_and(|policy| policy.spec.begins_bans());
     request.mode == Mode::Peek || request.items.iter().any(bans)
 }
 
-/// Pauses and returns true if there is time for another try.
+/// Sleeps briefly before a retry and returns true, or returns false at once if the deadline is too close for one.
 async fn pause_before(deadline: Instant) -> bool {
     let has_time = Instant::now() + 5 * AGAIN_PAUSE < deadline;
     if has_time {
@@ -281,7 +319,7 @@ async fn pause_before(deadline: Instant) -> bool {
     has_time
 }
 
-/// Returns how long a check waits for a shard: the smallest timeout of its policies.
+/// Returns how long a check waits for a shard's reply: the smallest `timeout_ms` among its policies.
 fn shard_timeout(policies: &Known, items: &[CheckItem]) -> Duration {
     let timeout_ms = |item: &CheckItem| match policies.stored(&item.policy) {
         Some(policy) => Some(policy.spec.timeout_ms),

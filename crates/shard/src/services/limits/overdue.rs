@@ -1,5 +1,7 @@
-//! Finishes the checks over several shards that their nodes have left unfinished. Each leader looks after its own
-//! shard.
+//! The recovery of the two-phase commit: it finishes multi-shard checks whose coordinating node has died or given up.
+//!
+//! A shard with an overdue reservation asks the deciding shard for the outcome. That question also aborts the check if
+//! it is still undecided. A deciding shard with an overdue admission tells the other shards to commit.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +17,7 @@ use super::{SETTLE_TIMEOUT, attempt::Attempt};
 use crate::{actor::shard_actor::Shard, routing::router::Router};
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// A leader works on this many at a time.
+/// How many unfinished multi-shard checks a leader resolves concurrently.
 const PAGE: usize = 256;
 
 pub(crate) async fn finish(router: Arc<Router>) {
@@ -26,7 +28,8 @@ pub(crate) async fn finish(router: Arc<Router>) {
     }
 }
 
-/// What fails stays listed, and is tried again the next time.
+/// Resolves all overdue multi-shard checks on one shard. Those that fail stay in its rows, and are tried again in the
+/// next pass.
 async fn finish_all(router: &Arc<Router>, shard: Arc<Shard>) -> Option<()> {
     let mut after = None;
     loop {

@@ -1,5 +1,8 @@
-//! Finds the shards of buckets. A node's view of a policy may be old, but a shard refuses a bucket that the policy
-//! places elsewhere. There are two placements, so the node then knows where to ask.
+//! Finds the shard of each rate-limit bucket.
+//!
+//! A policy places its buckets by a hash of either the key alone, or the policy and the key. This node's copy of a
+//! policy may be stale, but a shard refuses a bucket that doesn't belong on it. The node then tries the other
+//! placement.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +16,22 @@ use onceward_core::{
 
 use crate::{routing::router::Router, services::policies::Known};
 
-/// What one request assumes of its policies.
+/// Maps the buckets of one request to shards, and remembers where a shard's refusal has shown this node's policies to
+/// be stale.
 pub(super) struct Placing<'r> {
     router: &'r Router,
     pub policies: Known,
-    /// The placement of policies that this node doesn't know yet, once it was needed.
+    /// The placement assumed for policies that this node doesn't know yet. It is computed on first use, and stays fixed
+    /// for the request.
     of_unknown: Option<Placement>,
-    /// A shard has said that these policies have the other placement.
+    /// The policies for which a shard has refused a bucket as misplaced, so that the other placement is used.
     corrected: Vec<String>,
-    /// Each policy is taken to have the other placement, and no shard corrects that.
+    /// Set to search every bucket at its other possible shard, where a deleted policy of the same name may have put it.
+    /// Refusals don't correct that.
     is_reversed: bool,
 }
 
-/// The items on one shard, and their indexes in the request.
+/// The items of a check that are on one shard, and their indexes in the request.
 #[derive(Clone)]
 pub(super) struct Part {
     pub shard: ShardId,
@@ -42,7 +48,8 @@ impl Placing<'_> {
         Placing { is_reversed: true, ..self }
     }
 
-    /// Returns where else a deleted policy of this name may have admitted a call.
+    /// Returns the other shard on which this key's bucket may have been under a deleted policy of the same name. A
+    /// refund or a settlement may have to go there.
     pub(super) fn other_shard(&mut self, policy: &str, key: &str) -> Option<ShardId> {
         if !self.router.cluster_format().has(Capability::Namesakes) || !self.has_deleted_namesake(policy) {
             return None;
@@ -54,7 +61,8 @@ impl Placing<'_> {
             .find(|it| *it != own)
     }
 
-    /// In doubt, it has one.
+    /// Returns whether a policy of this name has been deleted recently. It returns true if that can't be read, which at
+    /// worst costs an extra call.
     fn has_deleted_namesake(&self, policy: &str) -> bool {
         let system = self.router.local(ShardId::SYSTEM);
         let deleted = system.and_then(|system| system.group.read(|rows| deleted_policies(rows, policy)).ok());
@@ -71,8 +79,8 @@ impl Placing<'_> {
         placement.shard(policy, key, self.router.context.manifest.data_shards)
     }
 
-    /// Notes that a shard has refused a bucket of the policy. False: both placements were refused, because the policy
-    /// was deleted and created again and only one of the two shards knows it yet.
+    /// Switches a policy to its other placement, after a shard has refused its bucket as misplaced. Returns false if
+    /// that was already tried. Both shards can refuse while a recreated policy has reached only one of them.
     pub(super) fn correct(&mut self, policy: &str) -> bool {
         let is_first = !self.is_corrected(policy) && !self.is_reversed;
         self.corrected.extend(is_first.then(|| policy.to_owned()));
@@ -83,14 +91,14 @@ impl Placing<'_> {
         self.corrected.iter().any(|corrected| corrected == policy)
     }
 
-    /// Returns the shard of all items, if it is the same.
+    /// Returns the shard of the items if they are all on the same one, and `None` otherwise.
     pub(super) fn only_shard(&mut self, items: &[CheckItem]) -> Option<ShardId> {
         let mut shards = items.iter().map(|item| self.shard(&item.policy, &item.key));
         let first = shards.next()?;
         shards.all(|shard| shard == first).then_some(first)
     }
 
-    /// Returns the parts in the order of their shards.
+    /// Groups the items by shard, in the order of the shards' ids.
     pub(super) fn parts(&mut self, items: &[CheckItem]) -> Vec<Part> {
         let mut parts: BTreeMap<ShardId, Part> = BTreeMap::new();
         for (place, item) in items.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! A banned bucket refuses every cost until its ban ends. It goes on refilling meanwhile.
+//! Bans of rate-limit keys. A banned key's checks are all denied until the ban ends, while its bucket keeps refilling.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,18 +9,19 @@ use crate::time::ShardTime;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ban {
     pub(crate) until: ShardTime,
-    /// A service's reset doesn't lift such a ban.
+    /// Set if a person has imposed the ban, and not the policy. A service that resets the key doesn't lift such a ban.
     pub(crate) is_by_person: bool,
 }
 
 impl Bucket {
-    /// Returns how long the ban still lasts, if there is one.
+    /// Returns the remaining microseconds of the key's ban, or `None` if it isn't banned.
     pub(crate) fn ban_left_us(&self) -> Option<u64> {
         self.books.ban.map(|ban| ban.until.since_us(self.as_of))
     }
 
-    /// Returns whether the key's own spending leaves too little for a cost that a full bucket would admit. Holds,
-    /// reservations and what is kept back for a former leader may all come back, so they don't count as spent.
+    /// Returns whether `cost` is denied purely because of what the key has spent, which is the only kind of denial that
+    /// may lead to a ban. Tokens that are merely reserved, or withheld after a leader's crash, count as available. A
+    /// cost above the capacity never qualifies.
     pub(crate) fn is_used_up_for(&self, terms: &Terms, cost: u64) -> bool {
         let mut fill = self.fill.clone();
         if let set_aside @ 1.. = self.outstanding() {

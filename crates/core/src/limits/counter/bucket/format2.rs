@@ -1,4 +1,5 @@
-//! A leader of format 2 finds its advance in the row of each bucket.
+//! Compatibility with storage format 2, in which each bucket's row stores its *advance*: how many tokens a leader may
+//! admit from memory before they are logged. Later formats compute that number from the policy.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,13 +8,15 @@ use crate::limits::counter::{Bucket, Succession};
 use crate::limits::policy::{Algorithm, Allowance, Escrow, Terms};
 use crate::time::ShardTime;
 
-/// Format 2 gives rows no advance for this long after a former leader is silent.
+/// After a change of leaders, format 2 lets nothing be admitted from memory for this long. The time counts from the end
+/// of the former leader's lease.
 const ROW_ADVANCE_PAUSE_US: u64 = 30_000_000;
-/// A leader of format 2 uses the advance in a row for this long after the row was written, so the row stays for as
-/// long.
+/// For this long after a bucket's row was written, a leader of format 2 may admit checks on it from memory. The row
+/// must not expire earlier.
 pub const ROW_ADVANCE_AGE_US: u64 = 30_000_000;
 
-/// What a leader of format 2 may admit on a bucket from memory. Rows get one until their shard is first opened.
+/// How many tokens the format 2 leader of `term` may admit from this bucket without logging them. Rows stop getting
+/// this field once the shard uses the scheme of later formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowAdvance {
     pub(crate) term: u64,
@@ -21,8 +24,8 @@ pub struct RowAdvance {
 }
 
 impl Bucket {
-    /// The bucket is about to be written. Until its shard is first opened, it gets the advance that a leader of format
-    /// 2 needs.
+    /// Sets the row's allowance for unlogged tokens, which leaders of format 2 rely on, just before the row is written.
+    /// Once the shard uses the scheme of later formats, this clears the field instead.
     pub(crate) fn set_row_advance(&mut self, terms: &Terms, escrow: Escrow, succession: &Succession) {
         if gives_row_advance(succession, self.as_of) {
             let tokens = row_advance(terms, escrow);
@@ -31,26 +34,29 @@ impl Bucket {
             self.advance = None;
         }
         if self.advance.is_some() {
-            // What a successor takes off a full bucket is missing under any later policy, too.
+            // Store an explicit level instead of "full". A new leader may deduct the allowance, and that deduction must
+            // survive a later change of the policy.
             self.fill.open(terms, self.as_of);
         }
     }
 
-    /// Notes that the row's advance has to be taken, if a former leader may have used it.
+    /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader. That
+    /// leader may have used it without logging.
     pub(super) fn owe_row_advance(&mut self, succession: &Succession) {
         let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
         let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.former_silent_at);
         self.owed = used.map(|advance| Owed { tokens: advance.tokens, taken_at: silent_at.unwrap_or_default() });
     }
 
-    /// Time passes between two debits.
+    /// Refills the bucket until `until`, and deducts a former format 2 leader's allowance if that falls due. The caller
+    /// handles the deductions of later formats.
     pub(super) fn pass(&mut self, allowance: Allowance, until: ShardTime) {
         self.pay_row_advance(allowance, until);
         self.refill(allowance, until);
     }
 
-    /// The advance is taken when it is due, but not while the key is denied: then nothing refills, and nothing is
-    /// admitted.
+    /// Deducts a former leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies the
+    /// key altogether, the deduction waits, because the bucket neither refills nor admits then.
     pub(super) fn pay_row_advance(&mut self, allowance: Allowance, until: ShardTime) {
         if let Allowance::Limit(terms) = allowance
             && let Some(owed) = self.owed.take_if(|owed| owed.taken_at <= until)
@@ -60,7 +66,8 @@ impl Bucket {
         }
     }
 
-    /// Returns until when a leader may use the advance of a row that was written at this time.
+    /// Returns until when a format 2 leader may admit from memory on a row written at `written_at`, or `None` if the
+    /// row doesn't allow that.
     pub(crate) fn advance_used_until(&self, written_at: ShardTime) -> Option<ShardTime> {
         self.advance.map(|_| written_at.plus_us(ROW_ADVANCE_AGE_US))
     }

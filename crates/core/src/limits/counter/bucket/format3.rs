@@ -1,5 +1,7 @@
-//! Formats 2 and 3 keep the cost of a hold as a grant, which is set aside like a claim of the ledger. Format 3 takes
-//! the cost of a lease as spent, and only lists it.
+//! Compatibility with the reservations of storage formats 2 and 3.
+//!
+//! Those formats record the tokens that a multi-shard check reserves as a *grant* in the bucket's row. Format 3 charges
+//! the estimate of a lease at once, and keeps the lease in a list so that it can be corrected later.
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -10,17 +12,17 @@ use crate::limits::items::HoldId;
 use crate::limits::policy::{PolicyChain, Terms};
 use crate::time::ShardTime;
 
-/// Grants of one bucket that are outstanding at once: checks over several shards that are under way on it. At the bound
-/// the one that ends first is closed as spent, which costs admits; each takes some 50 bytes of the bucket's row.
+/// The most reservations that multi-shard checks can have on one bucket at a time. Each takes about 50 bytes of the
+/// row. Beyond this, the one that expires first counts as spent, so the key may lose those tokens.
 pub const GRANTS_MAX: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Grant {
     id: HoldId,
-    /// The newest attempt that holds it.
+    /// The id of the check's latest attempt. Only that attempt can end the reservation.
     holder: u128,
     granted: u64,
-    /// How much of it is known to be spent.
+    /// How many of the reserved tokens are known to be spent.
     spent_total: u64,
     ends_at: ShardTime,
 }
@@ -32,7 +34,8 @@ impl Grant {
 }
 
 impl Bucket {
-    /// Puts the real cost in the place of a lease that counts as spent already.
+    /// Settles a format 3 lease, whose estimate was charged in full: it refunds or charges the difference to the real
+    /// `cost`.
     pub(super) fn close_listed(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
         if cost < claim.cost {
             self.refund(claim.epoch, claim.taken_at, claim.cost - cost);
@@ -41,14 +44,15 @@ impl Bucket {
         }
     }
 
-    /// Other terms are about to come into force, under a policy that may have been changed last at an older format.
+    /// Converts the level to the algorithm of `to` as formats 2 and 3 did, if the policy was last changed under one of
+    /// them. Those formats don't carry a debt over.
     pub(super) fn convert_by_old_rules(&mut self, chain: &PolicyChain, to: &Terms) {
         if !chain.carries_debts() {
             self.fill.convert_without_debt(to, self.as_of, self.outstanding());
         }
     }
 
-    /// Fills the bucket. Grants outlast a reset, so they still lack.
+    /// Fills the bucket for a reset, except for the tokens that unfinished multi-shard checks have reserved.
     pub(super) fn refill_but_for_grants(&mut self, terms: &Terms) {
         self.fill = Fill::Full;
         if let granted @ 1.. = self.granted() {
@@ -56,7 +60,7 @@ impl Bucket {
         }
     }
 
-    /// Returns what comes back if the holds of all listed leases are aborted.
+    /// Returns how many tokens would become available if all undecided checks that carry a format 3 lease were aborted.
     pub(super) fn listed_in_holds(&self) -> u64 {
         self.books.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0))
     }
@@ -76,7 +80,7 @@ impl Bucket {
         }
     }
 
-    /// Takes `cost` for somebody to spend until the grant ends.
+    /// Reserves `cost` for a multi-shard check. Unless it is released before `ends_at`, it counts as spent.
     pub(crate) fn grant(&mut self, terms: &Terms, id: HoldId, holder: u128, cost: u64, ends_at: ShardTime) {
         self.fill.set_aside(terms, self.as_of, cost);
         if self.grants.len() >= GRANTS_MAX {
@@ -86,7 +90,7 @@ impl Bucket {
         self.insert(Grant { id, holder, granted: cost, spent_total: 0, ends_at });
     }
 
-    /// Another attempt holds the same, too.
+    /// Passes an existing reservation to a retry of the same check, with a new expiry time.
     pub(crate) fn pass_on(&mut self, id: HoldId, holder: u128, ends_at: ShardTime) {
         if let Some(at) = self.grants.iter().position(|grant| grant.id == id) {
             let grant = self.grants.remove(at);
@@ -99,8 +103,8 @@ impl Bucket {
         self.grants.insert(at, grant);
     }
 
-    /// Ends a grant: spent, or given back. A grant that isn't there was spent. A reset in between changes nothing,
-    /// because it kept back what was outstanding.
+    /// Ends a reservation by spending or releasing its tokens. If it no longer exists, it has already counted as spent.
+    /// A reset of the bucket in between makes no difference, because a reset leaves reserved tokens out.
     pub(crate) fn end_grant(&mut self, id: HoldId, holder: u128, spent: bool) {
         let Some(at) = self.grants.iter().position(|grant| grant.id == id && grant.holder == holder) else { return };
         let grant = self.grants.remove(at);
@@ -114,7 +118,8 @@ impl Bucket {
     }
 }
 
-/// Format 3 has only the first two fields.
+/// Omits trailing fields that have their defaults, so that a row that uses no newer feature keeps the bytes of its
+/// older format. Format 3 has only the first two fields.
 impl Serialize for Books {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Books { plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban } = self;

@@ -1,5 +1,32 @@
-//! A bucket's row has its fill and its ledger. It catches up over the shard's debits as it does over the changes of its
-//! policy.
+//! The stored state of one key under a rate limit: its level, and the tokens that are reserved in it.
+//!
+//! # Problem
+//!
+//! A shard has millions of buckets. Time passes, policies change and leaders crash, and each of these affects all of
+//! them. The shard can't rewrite every row each time.
+//!
+//! # Technique
+//!
+//! Buckets are updated lazily. A row says what the level was at the time `as_of`, under which revision of its policy.
+//! When the bucket is next used, [`Bucket::catch_up`] replays in order what has happened since:
+//!
+//! - the refill;
+//! - changes of the policy;
+//! - *debits*: after a leader's crash, every bucket is charged the most that this leader could have admitted without
+//!   logging it, which is the bucket's *advance*;
+//! - the expiry of *claims*: tokens reserved for a lease or for an undecided check, which the bucket lists in its
+//!   *ledger*. An expired claim counts as spent.
+//!
+//! # Invariant
+//!
+//! Catching up late gives the same level as updating the row at each event. If the shard has forgotten an event, the
+//! bucket assumes the case with the fewest tokens. So laziness never admits too much.
+//!
+//! # Example
+//!
+//! Under `100/min`, a bucket refills 5 tokens in 3 s and has an advance of 12. Its row has 20 tokens at 0 s, and a
+//! debit is due at 6 s. At 3 s, the level is 25, but 12 are withheld for the debit, so a check can take 13. If the next
+//! use is at 12 s instead, the bucket refills to 30, pays 12, and refills to 28.
 
 mod ban;
 pub(super) mod format2;
@@ -18,63 +45,72 @@ use crate::limits::policy::{Algorithm, Allowance, PolicyChain, Terms};
 use crate::limits::results::Verdict;
 use crate::{codec, time::ShardTime};
 
-/// The default bucket catches up as the bucket of this key, which can have no override.
+/// The key under which a policy's default bucket is evaluated. Keys without a row start as copies of that bucket. No
+/// real key is empty, so no override applies to it.
 pub(crate) const DEFAULT_KEY: &str = "";
 
-/// See [`Bucket::without_row`] for a bucket that has no row.
+/// The state of one key under a token bucket or a sliding window. Keys that were never used or have refilled have no
+/// stored row, and [`Bucket::without_row`] builds their state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bucket {
-    /// The revision that created the policy. If the policy was deleted and created again, the row counts as absent.
+    /// The revision at which the policy was created. If it differs from the policy's, the row belongs to a deleted
+    /// policy of the same name, and is ignored.
     pub(crate) created_revision: u64,
-    /// The revision of the policy whose terms `fill` follows.
+    /// The revision of the policy that the level was last computed under. Later changes have yet to be replayed.
     revision: u64,
-    /// Begins anew with each reset; what was admitted in another epoch can't be given back to this one.
+    /// Increases with each reset of the key. Tokens taken before a reset can't be refunded after it.
     pub(crate) epoch: u64,
-    /// When the row was brought up to date.
+    /// The time up to which the refill and all other events have been applied.
     pub(crate) as_of: ShardTime,
     pub(crate) fill: Fill,
-    /// The holds of formats 2 and 3, by ascending end.
+    /// The tokens reserved by multi-shard checks in storage formats 2 and 3, ordered by expiry time.
     grants: Vec<Grant>,
     #[serde(default)]
     pub(crate) advance: Option<RowAdvance>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) books: Books,
-    /// The row's advance, if it is that of a former leader and is yet to be taken.
+    /// A deduction that is not due yet, for what a former format 2 leader may have admitted from this row without
+    /// logging it.
     #[serde(skip)]
     owed: Option<Owed>,
-    /// All debits that are later than `as_of`.
+    /// The sum of the deductions for crashed leaders that fall due after `as_of`. These tokens can't be admitted
+    /// meanwhile.
     #[serde(skip)]
     coming: Option<Owed>,
-    /// Holds in the leader's memory have set these tokens aside. They are still in `fill`.
+    /// The tokens that undecided multi-shard checks have reserved in the leader's memory. The level still includes
+    /// them.
     #[serde(skip)]
     pub(crate) held: u64,
-    /// What was taken for a former leader since the row was read.
+    /// How many tokens have been deducted for crashed leaders since this row was loaded.
     #[serde(skip)]
     pub(crate) taken_for_former: u64,
 }
 
-/// The plan that a bucket is counted under, and what is set aside of it.
+/// The optional parts of a bucket's row: its plan, its reservations and its ban. A plain rate limit stores none of
+/// them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Books {
-    /// The plan whose terms `fill` follows.
+    /// The plan whose limit the level is computed under, or `None` for the policy's default limit.
     pub(crate) plan: Option<String>,
-    /// The leases of format 3, which count as spent already.
+    /// The open leases of storage format 3. Their estimates were charged in full, and not just reserved.
     listed: Ledger,
     #[serde(default)]
     ledger: Ledger,
     #[serde(default)]
     pub(crate) plan_state: PlanState,
-    /// The switches of plans have taken this many tokens for the debits up to this time.
+    /// The due time of the latest deduction for a crashed leader, and how much of it this key has paid while changing
+    /// plans. It keeps repeated plan changes from paying twice.
     #[serde(default)]
     paid_at_switches: Option<(ShardTime, u64)>,
-    /// When the first claim of this epoch was made. An earlier one belongs to a row that is gone, whose epoch may have
-    /// been the same.
+    /// When the first reservation was made since the row was created or reset. An older reservation belongs to a row
+    /// that has expired, even if its epoch is the same, and must not be refunded here.
     #[serde(default)]
     claims_since: Option<ShardTime>,
-    /// Late settlements have got so many of the tokens that have refilled between these times.
+    /// A time span, and how many of the tokens refilled in it have been attributed to leases that were settled after
+    /// their expiry.
     #[serde(default)]
     refilled_late: Option<(ShardTime, ShardTime, u64)>,
-    /// Format 7. It ends after `as_of`.
+    /// The key's ban, if it is still in force at `as_of`. Stored from format 7 on.
     #[serde(default)]
     pub(crate) ban: Option<Ban>,
 }
@@ -83,20 +119,23 @@ pub(crate) struct Books {
 pub(crate) enum PlanState {
     #[default]
     InUse,
-    /// A change of the policy has written the row. The next command says which plan the key has had all along.
+    /// The row was written by a policy change, which didn't know the key's plan. The next command that names a plan
+    /// sets it, and that doesn't count as a change of plans.
     Unknown,
-    /// The key has lost this plan and is denied. The bucket goes on refilling under it.
+    /// The key's plan has been taken away, so its checks are denied. The bucket keeps refilling under that plan's
+    /// limit.
     Withdrawn,
 }
 
 impl Books {
-    /// Returns whether a result has nothing to say of them. A hold lasts too short a time to change its fields.
+    /// Returns whether the key has no plan, lease or ban, so that its results need no usage details. Holds of
+    /// multi-shard checks are too brief to count.
     fn is_plain(&self) -> bool {
         self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0 && self.ban.is_none()
     }
 
-    /// Returns how many of these tokens have refilled since their lease lapsed. No refilled token stands for those of
-    /// two leases.
+    /// Returns how many `unused` tokens of an expired lease the refill has already given back during `lapsed`, so that
+    /// a late settlement doesn't refund them again. Each refilled token is attributed to at most one lease.
     fn claim_refill(&mut self, terms: &Terms, lapsed: std::ops::Range<ShardTime>, unused: u64) -> u64 {
         let overlapping = self.refilled_late.filter(|(_, until, _)| lapsed.start < *until);
         let (from, claimed) = overlapping.map_or((lapsed.start, 0), |(from, _, got)| (from.min(lapsed.start), got));
@@ -113,16 +152,16 @@ impl Books {
     }
 }
 
-/// Tokens that a former leader may have admitted, or may admit yet.
+/// A scheduled deduction from a bucket, for the tokens that a former leader may have admitted without logging them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Owed {
     tokens: u64,
-    /// Until then they are kept back, then they are taken.
+    /// When the tokens are deducted. Until then they stay in the bucket, but no check may take them.
     taken_at: ShardTime,
 }
 
 impl Owed {
-    /// Returns both as one, which is taken at the later time.
+    /// Merges two scheduled deductions into one, which is due at the later of their times.
     fn sum(one: Option<Owed>, other: Option<Owed>) -> Option<Owed> {
         let (Some(one), Some(other)) = (one, other) else { return one.or(other) };
         Some(Owed { tokens: one.tokens.saturating_add(other.tokens), taken_at: one.taken_at.max(other.taken_at) })
@@ -130,8 +169,10 @@ impl Owed {
 }
 
 impl Bucket {
-    /// Returns the bucket of a key that has no row. Without an override, it is a copy of its plan's `default` bucket.
-    /// Otherwise it was full at the policy's last change, and has paid the debits since.
+    /// Builds the state of a key that has no stored row.
+    ///
+    /// Usually that is a copy of its plan's `default` bucket. A key with an override, or whose plan has no default
+    /// bucket, was full when the policy last changed. Either way, it pays for the leaders that have crashed since.
     pub(crate) fn without_row(
         of: &Subject<'_>,
         plan: Option<&str>,
@@ -157,8 +198,8 @@ impl Bucket {
         bucket
     }
 
-    /// Brings the bucket to `now` and to the newest revision, piece by piece over the changes, debits and ends of
-    /// claims between. Returns whether the revision is another one.
+    /// Brings the bucket up to `now`, by replaying in order the policy changes, the deductions for crashed leaders and
+    /// the expiry of reservations since its last update. Returns whether the policy has changed in between.
     pub(crate) fn catch_up(&mut self, chain: &PolicyChain, key: &str, succession: &Succession, now: ShardTime) -> bool {
         self.owe_row_advance(succession);
         let lagged = self.revision != chain.revision();
@@ -174,13 +215,15 @@ impl Bucket {
         let course = chain.course(key, self.plan(), self.revision);
         let mut before = course.first;
         for &(stamp, counted) in &course.then {
-            // Where it isn't known what held, no token comes back, and a debit takes all.
+            // The shard may have forgotten which limit applied in this span. Then assume the worst: nothing refilled,
+            // and any leader's crash emptied the bucket.
             let loses_all = before.is_none() && succession.has_debit_within(self.as_of, stamp);
             self.go_on(before.unwrap_or(Allowance::Deny), chain, succession, stamp);
             if loses_all {
                 self.take(&chain.spec().terms(), BURST_MAX);
             }
-            // Full under every policy is only what nobody can have taken from.
+            // A full bucket stays full under the next limit, even a larger one. That is only safe if no tokens are
+            // reserved and no deduction is pending.
             if matches!(before, Some(Allowance::Limit(_))) && self.is_settled() {
                 self.fill.note_if_full(self.as_of);
             }
@@ -192,7 +235,8 @@ impl Bucket {
         }
     }
 
-    /// Time passes under one allowance, and the bucket pays the debits on its way.
+    /// Refills the bucket until `until` under one unchanging limit, and applies the deductions for crashed leaders that
+    /// fall due on the way. Later ones are noted as pending.
     pub(crate) fn go_on(
         &mut self,
         allowance: Allowance,
@@ -233,8 +277,10 @@ impl Bucket {
         self.books.plan.as_deref()
     }
 
-    /// Goes over to the plan of `without_row`, which is the bucket that the key would have under that plan if it had no
-    /// row. What is used stays used, as a debt if need be. The holds in the leader's memory count as spent.
+    /// Moves the bucket to another plan. `without_row` is the state that an unused key has under that plan.
+    ///
+    /// The tokens already used stay used, and become a debt if the new limit is smaller. Tokens reserved in the
+    /// leader's memory count as used.
     pub(crate) fn switch(&mut self, of: &Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
         let (from, to) = (of.terms(self.plan()), of.terms(without_row.plan()));
         let is_alike = of.counted(self.plan()) == of.counted(without_row.plan());
@@ -244,8 +290,8 @@ impl Bucket {
         if is_alike {
             return;
         }
-        // A former leader may have admitted the advance of either plan. A key that switches to and fro pays that only
-        // once.
+        // A crashed leader may have admitted unlogged tokens under either plan, so the key pays the deduction of both.
+        // What it has paid is recorded, so that switching back and forth doesn't charge it again.
         let debit = succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_rough_debits());
         let before = self.books.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
         let coming = self.coming.map_or(0, |coming| coming.tokens);
@@ -261,29 +307,30 @@ impl Bucket {
         self.go_on(Allowance::Limit(to), &of.chain, succession, self.as_of);
     }
 
-    /// Returns the tokens that would be left if these terms came into force now.
+    /// Returns how many tokens the bucket would have if its limit changed to `terms` now.
     pub(crate) fn left_under(&self, terms: &Terms) -> u64 {
         let mut fill = self.fill.clone();
         fill.change(terms, self.as_of, self.outstanding());
         fill.left(terms, self.as_of, self.outstanding())
     }
 
-    /// Makes no debt, and returns how many tokens it has taken.
+    /// Takes at most `tokens`, but no more than the bucket has. Returns how many it took.
     fn take_up_to(&mut self, terms: &Terms, tokens: u64) -> u64 {
         let tokens = tokens.min(self.fill.left(terms, self.as_of, self.outstanding()));
         self.charge(terms, tokens);
         tokens
     }
 
-    /// Returns whether a cost that was not reserved has to wait. A debit makes no debt, so the cost must not take the
-    /// tokens that a former leader may admit, nor those that are held in memory.
+    /// Returns whether settling a lease at `cost` must wait, because the part above its estimate would use tokens that
+    /// a former leader or an undecided check may still admit. The deduction for a former leader stops at zero, so the
+    /// key would escape part of its debt.
     pub(crate) fn delays_close(&self, terms: &Terms, claim: &Claim, cost: u64) -> bool {
         !claim.is_listed
             && (self.coming.is_some() || self.held > 0)
             && cost.saturating_sub(claim.cost) > self.left(terms)
     }
 
-    /// Time passes until a debit is due, and the bucket pays it.
+    /// Refills the bucket until a deduction for a crashed leader is due, and then deducts it.
     fn pay(&mut self, terms: &Terms, debit: Owed) {
         self.refill(Allowance::Limit(*terms), debit.taken_at);
         if !faults::active(Fault::ForgetAdvance) {
@@ -292,7 +339,8 @@ impl Bucket {
         }
     }
 
-    /// Time passes, piecewise over the ends of what is set aside.
+    /// Refills the bucket until `until`. It stops at each reservation's expiry, because reserved tokens lower the level
+    /// that a refill can reach, and count as spent once they expire.
     fn refill(&mut self, allowance: Allowance, until: ShardTime) {
         loop {
             let ends = [self.first_grant_end(), self.books.ledger.first_end()];
@@ -313,23 +361,23 @@ impl Bucket {
         }
     }
 
-    /// Returns the tokens that are set aside.
+    /// Returns the total of the tokens that the row reserves for leases and undecided checks.
     fn outstanding(&self) -> u64 {
         self.granted().saturating_add(self.books.ledger.total())
     }
 
-    /// Returns whether nothing is set aside or owed.
+    /// Returns whether the row has no reserved tokens, and no pending deduction for a format 2 leader.
     fn is_settled(&self) -> bool {
         self.grants.is_empty() && self.books.ledger.total() == 0 && self.owed.is_none()
     }
 
-    /// Tokens that are kept back for what a former leader may still admit.
+    /// Returns the tokens that no check may take, because a former leader may have admitted them without logging.
     fn kept_back(&self) -> u64 {
         let owed = Owed::sum(self.owed, self.coming);
         owed.filter(|_| !faults::active(Fault::KeepNothingBack)).map_or(0, |owed| owed.tokens)
     }
 
-    /// Whole tokens that can be taken.
+    /// Returns how many whole tokens a check can take now.
     pub(crate) fn left(&self, terms: &Terms) -> u64 {
         self.left_with_held(terms).saturating_sub(self.held)
     }
@@ -339,7 +387,7 @@ impl Bucket {
         left.saturating_sub(self.kept_back()).min(terms.burst())
     }
 
-    /// Returns how many tokens the fill lacks of its capacity, rounded up.
+    /// Returns how far the level is below the bucket's capacity, rounded up to whole tokens.
     pub(crate) fn lacks(&self, terms: &Terms) -> u64 {
         terms.burst().saturating_sub(self.fill.left(terms, self.as_of, self.outstanding()))
     }
@@ -353,7 +401,7 @@ impl Bucket {
         }
     }
 
-    /// Whether `cost` would fit if every hold were given back, in the log and in memory.
+    /// Returns whether `cost` would fit if all undecided multi-shard checks released their reservations.
     fn fits_without_holds(&self, terms: &Terms, cost: u64) -> bool {
         let cost = cost.saturating_sub(self.listed_in_holds());
         let held = self.granted().saturating_add(self.books.ledger.in_holds()).min(self.outstanding());
@@ -365,14 +413,15 @@ impl Bucket {
         cost <= fill.left(terms, self.as_of, reserved).saturating_sub(self.kept_back())
     }
 
-    /// Returns the ledger that has a claim, if that was made on this row since its last reset.
+    /// Returns the list of reservations that `claim` belongs in, or `None` if the key was reset or its row expired
+    /// after the claim was made.
     pub(super) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
         let Books { listed, ledger, claims_since, .. } = &mut self.books;
         let is_of_row = claim.is_listed || claims_since.is_some_and(|since| since <= claim.taken_at);
         (claim.epoch == self.epoch && is_of_row).then_some(if claim.is_listed { listed } else { ledger })
     }
 
-    /// Debits the cost of a claim, which the caller adds to the ledger.
+    /// Takes a new reservation's tokens out of the available level. The caller adds the reservation to the ledger.
     pub(super) fn set_aside(&mut self, terms: &Terms, claim: &Claim) {
         if claim.is_listed {
             return self.take(terms, claim.tokens());
@@ -381,7 +430,8 @@ impl Bucket {
         self.fill.set_aside(terms, self.as_of, claim.tokens());
     }
 
-    /// Puts the real cost in the place of a claim that the ledger no longer has.
+    /// Settles a reservation at its real `cost`: unused tokens return to the bucket, and any excess is charged. The
+    /// caller has already removed the reservation from the ledger.
     pub(super) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
         if claim.is_listed {
             return self.close_listed(terms, claim, cost);
@@ -389,12 +439,14 @@ impl Bucket {
         let (unused, reserved) = (claim.cost.saturating_sub(cost), self.outstanding());
         let is_own = self.ledger_of(claim).is_some();
         if is_own && claim.ends_at > self.as_of {
-            // A hold is admitted when it is committed.
+            // A sliding window needs the time of spending. A multi-shard check spends when it commits, and a lease when
+            // it began.
             let taken_at = if claim.purpose == Purpose::Hold { self.as_of } else { claim.taken_at };
             self.fill.spend_aside(self.as_of, taken_at, claim.cost - unused);
             self.fill.put_back(if faults::active(Fault::AbortTwice) { 2 * unused } else { unused }, reserved);
         } else if is_own {
-            // It has counted as spent since it lapsed, so the key has back what has refilled since.
+            // The reservation has expired and has counted as spent since. Refund only the unused tokens that the refill
+            // hasn't replaced yet.
             let refilled = match terms.algorithm() {
                 Algorithm::TokenBucket => self.books.claim_refill(terms, claim.ends_at..self.as_of, unused),
                 Algorithm::SlidingWindow => 0,
@@ -410,14 +462,15 @@ impl Bucket {
         self.fill.take(terms, self.as_of, cost);
     }
 
-    /// Takes a cost, and leaves a debt if it doesn't fit.
+    /// Takes `cost` even if the bucket has fewer tokens. The shortfall becomes a debt, which later refills pay off.
     pub(crate) fn charge(&mut self, terms: &Terms, cost: u64) {
         if cost > 0 {
             self.fill.charge(terms, self.as_of, cost);
         }
     }
 
-    /// Gives back what was taken at `taken_at` in `epoch`, and returns how much of it arrived.
+    /// Refunds tokens that were taken at `taken_at`, and returns how many the bucket accepted. That is none if the key
+    /// has been reset since, which `epoch` tells.
     pub(crate) fn refund(&mut self, epoch: u64, taken_at: ShardTime, cost: u64) -> u64 {
         if epoch != self.epoch {
             return 0;
@@ -425,14 +478,15 @@ impl Bucket {
         self.fill.refund(self.as_of, taken_at, cost, self.outstanding())
     }
 
-    /// Begins a new epoch, in which only grants still lack.
+    /// Fills the bucket, and drops its leases and its ban. Only the reservations of formats 2 and 3 survive a reset.
     pub(crate) fn reset(&mut self, terms: Terms) {
         self.epoch = self.epoch.saturating_add(1);
         self.books = Books { plan: self.books.plan.take(), plan_state: self.books.plan_state, ..Books::default() };
         self.refill_but_for_grants(&terms);
     }
 
-    /// Full under every policy, with nothing to come: the row says no more than an absent one.
+    /// Returns whether the bucket is at capacity, without reservations or a ban. Its row can then be deleted, because a
+    /// key without a row is full too.
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
         let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
         let Books { listed, ledger, ban, .. } = &self.books;

@@ -1,4 +1,4 @@
-//! What a result says of a bucket.
+//! Computes what a check's result tells its caller about a bucket: the remaining tokens, the waits and the usage.
 
 use super::Owed;
 use crate::format::Format;
@@ -8,8 +8,11 @@ use crate::limits::policy::{Allowance, Terms};
 use crate::limits::results::{ItemResult, Mark, Usage};
 
 impl Bucket {
-    /// µs until `tokens` can be taken if nobody else asks; `None` when never. Holds count as spent now: most are
-    /// settled within milliseconds, and only those of a coordinator that died last until they lapse.
+    /// Returns the microseconds until the bucket has `tokens`, if nothing else takes any. Returns `None` if it never
+    /// will.
+    ///
+    /// Tokens that multi-shard checks have reserved count as spent now, because nearly all of those checks end within
+    /// milliseconds.
     pub(crate) fn wait_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
         if self.held > 0 {
             let mut spent = Bucket { held: 0, ..self.clone() };
@@ -28,7 +31,8 @@ impl Bucket {
     fn wait_without_owed_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
         let reserved = self.outstanding();
         let leased = self.books.ledger.reserved.total();
-        // Most leases run for a while. Everything else is taken to be spent now, and so are leases that are in the way.
+        // Leases usually last a while, so assume that they stay reserved, if the tokens can fit beside them. Otherwise
+        // assume that all reservations are spent now.
         if leased > 0 && tokens.saturating_add(reserved) <= terms.burst() {
             return self.fill.wait_us(terms, self.as_of, tokens, reserved);
         }
@@ -39,18 +43,20 @@ impl Bucket {
         spent.wait_us(terms, self.as_of, tokens, 0)
     }
 
-    /// Returns the wait that a refusal names. Nobody knows when the leases will be settled that are in the way.
+    /// Returns the `Retry-After` of a denied check, in microseconds. If the cost can only fit after open leases are
+    /// settled, which may happen at any time, it is at least a second.
     fn retry_after_us(&self, terms: &Terms, cost: u64) -> Option<u64> {
         let needs_settlement = cost.saturating_add(self.books.ledger.reserved.total()) > terms.burst();
         self.wait_us(terms, cost).map(|us| if needs_settlement { us.max(RETURN_RETRY_US) } else { us })
     }
 
-    /// µs until the bucket is at capacity again; `u64::MAX` when it doesn't refill.
+    /// Returns the microseconds until the bucket is full again, or `u64::MAX` if it never refills.
     pub(crate) fn full_after_us(&self, terms: &Terms) -> u64 {
         self.wait_us(terms, terms.burst()).unwrap_or(u64::MAX)
     }
 
-    /// What is told about the bucket as it stands; `cost` is what was asked for and, if not `allowed`, not taken.
+    /// Builds a check's result from the bucket's current state. If the check is not `allowed`, the result says when
+    /// `cost` will fit.
     pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, format: Format) -> ItemResult {
         let remaining = self.left(terms);
         let has_usage = !format.has_short_results();

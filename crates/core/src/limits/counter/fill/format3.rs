@@ -1,12 +1,13 @@
-//! Formats 2 and 3 carry no debt over a change of the algorithm.
+//! How storage formats 2 and 3 convert a bucket when its policy changes between token bucket and sliding window. They
+//! don't carry a debt over.
 
 use super::Fill;
 use crate::limits::policy::{Algorithm, Terms};
 use crate::time::ShardTime;
 
 impl Fill {
-    /// Goes over to the algorithm of `to`. A window counts a bucket's debt once, and a bucket begins no lower than
-    /// empty.
+    /// Converts the level to the algorithm of `to`, and ends any debt. A sliding window counts the debt as tokens taken
+    /// now, and a token bucket starts no lower than empty.
     pub(crate) fn convert_without_debt(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
         match (&mut *self, to.algorithm()) {
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {

@@ -1,7 +1,31 @@
-//! A fill says how full a bucket is, and has the exact arithmetic on it.
+//! The arithmetic of rate limits. A *fill* is the level of one bucket, under either of two algorithms.
 //!
-//! `reserved` are the tokens that are set aside, which the caller keeps: a token bucket was debited for them already,
-//! and a sliding window counts them on top.
+//! # Problem
+//!
+//! Replicas must agree to the last token, and rounding errors must not add up to extra admissions. So everything is
+//! computed in integers.
+//!
+//! # Technique
+//!
+//! A **token bucket** ([`tokens`]) is a fixed-point number whose unit is one token divided by the window's length in
+//! microseconds. The refill of each microsecond is then a whole number of units. Under `100/min`, a token is 60 000 000
+//! units, and each microsecond adds 100. So a token comes back every 600 ms exactly, however often the bucket is
+//! updated.
+//!
+//! A **sliding window counter** ([`window`]) has one count for each sixteenth of the window, and adds up every count
+//! that overlaps the last window. Under `100/min`, a sixteenth is 3.75 s. Tokens taken at 1 s fall into the first one,
+//! and count until 63.75 s instead of 61 s.
+//!
+//! # Invariant
+//!
+//! In any interval of length d, a token bucket admits at most its burst plus rate × d. A sliding window admits at most
+//! its limit in any interval of the window's length. Where a conversion has to round, it rounds against the caller.
+//!
+//! # Reserved tokens
+//!
+//! The caller keeps the total of the tokens that are reserved for leases and undecided checks, and passes it as
+//! `reserved`. A token bucket has already subtracted them, and refills only up to its capacity less `reserved`. A
+//! sliding window adds them to its counts.
 
 mod format3;
 mod tokens;
@@ -13,10 +37,11 @@ use self::{tokens::Tokens, window::Window};
 use crate::limits::policy::{Algorithm, Terms};
 use crate::time::ShardTime;
 
-/// It says itself in what measure it counts, so that it can be carried over to other terms whatever it came from.
+/// The level of a bucket. It includes its own units and capacity, so it can be converted to another limit without
+/// knowing the policy that it was computed under.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fill {
-    /// At capacity, whatever that is: a full bucket is full under any policy.
+    /// The bucket is full. This state has no number, so it stays full when the policy's capacity changes.
     #[default]
     #[serde(rename = "f")]
     Full,
@@ -27,7 +52,7 @@ pub enum Fill {
 }
 
 impl Fill {
-    /// At capacity but for what was `taken` at `at`.
+    /// Returns the level of a full bucket from which `taken` tokens were taken at the time `at`.
     pub(crate) fn after(terms: &Terms, at: ShardTime, taken: u64) -> Fill {
         match terms.algorithm() {
             Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, taken)),
@@ -39,7 +64,8 @@ impl Fill {
         }
     }
 
-    /// Lets time pass. The counts of a sliding window age by their index, so it only has to pay its debt.
+    /// Adds the refill between `from` and `until`. A sliding window's counts age without an update, so it only pays off
+    /// its debt.
     pub(crate) fn refill(&mut self, terms: &Terms, (from, until): (ShardTime, ShardTime), reserved: u64) {
         match self {
             Fill::Full => {}
@@ -48,7 +74,7 @@ impl Fill {
         }
     }
 
-    /// Whole tokens that can be taken.
+    /// Returns how many whole tokens are available at the time `at`.
     pub(crate) fn left(&self, terms: &Terms, at: ShardTime, reserved: u64) -> u64 {
         match self {
             Fill::Full => terms.burst().saturating_sub(reserved),
@@ -57,7 +83,7 @@ impl Fill {
         }
     }
 
-    /// Takes tokens, of which there must be enough.
+    /// Takes tokens. The caller has checked that there are enough: a token bucket stops at zero, and starts no debt.
     pub(crate) fn take(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
         self.open(terms, at);
         match self {
@@ -68,7 +94,8 @@ impl Fill {
         }
     }
 
-    /// Takes tokens that were admitted, even if they no longer fit.
+    /// Takes tokens that have already been admitted, even if there aren't enough. A token bucket goes into debt, and a
+    /// sliding window counts beyond its limit.
     pub(crate) fn charge(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
         self.open(terms, at);
         match self {
@@ -77,7 +104,8 @@ impl Fill {
         }
     }
 
-    /// Takes tokens. Those that don't fit become a debt, which is paid before anything else is admitted.
+    /// Takes tokens, and under both algorithms turns the shortfall into a debt. Nothing is admitted until the debt is
+    /// paid.
     pub(crate) fn owe(&mut self, terms: &Terms, at: ShardTime, cost: u64, reserved: u64) {
         self.open(terms, at);
         match self {
@@ -86,7 +114,7 @@ impl Fill {
         }
     }
 
-    /// Returns the tokens that have to come back before any is left, rounded up.
+    /// Returns the bucket's debt: how many tokens must refill before its level is back at zero, rounded up.
     pub(crate) fn debt(&self, at: ShardTime, reserved: u64) -> u64 {
         match self {
             Fill::Full => 0,
@@ -98,7 +126,8 @@ impl Fill {
         }
     }
 
-    /// The terms of another plan come into force, and as much is missing of the new capacity as was of the old.
+    /// Converts the level to another plan's limit, and keeps the number of used tokens. For example, 70 left of 100
+    /// become 970 left of 1000.
     pub(crate) fn switch(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
         let (Fill::Tokens(tokens), Algorithm::TokenBucket) = (&mut *self, to.algorithm()) else {
             return self.change(to, at, reserved);
@@ -109,7 +138,8 @@ impl Fill {
         tokens.gain(tokens.units(to.burst().saturating_sub(before)), reserved);
     }
 
-    /// Sets tokens aside, which the caller adds to `reserved`.
+    /// Reserves tokens. A token bucket subtracts them from its level. The caller must add them to the `reserved` that
+    /// it passes from now on.
     pub(crate) fn set_aside(&mut self, terms: &Terms, at: ShardTime, granted: u64) {
         self.open(terms, at);
         if let Fill::Tokens(tokens) = self {
@@ -117,22 +147,23 @@ impl Fill {
         }
     }
 
-    /// Tokens that `reserved` no longer has are spent, as of `taken_at`.
+    /// Turns reserved tokens into tokens spent at `taken_at`. Only a sliding window has to record that, because a token
+    /// bucket subtracted them when they were reserved.
     pub(crate) fn spend_aside(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) {
         if let Fill::Window(window) = self {
             window.count_since(at, taken_at, tokens);
         }
     }
 
-    /// Tokens that `reserved` no longer has go back unspent.
+    /// Releases reserved tokens unspent. `reserved` is the total that stays reserved afterwards.
     pub(crate) fn put_back(&mut self, tokens: u64, reserved: u64) {
         if let Fill::Tokens(own) = self {
             own.gain(own.units(tokens), reserved);
         }
     }
 
-    /// Gives back what was taken at `taken_at`, as far as there is room. Returns how many tokens arrived, a part of one
-    /// counted as one: a bucket has refilled a little since, and what is told must not be less than what was given.
+    /// Refunds up to `cost` tokens that were taken at `taken_at`, without exceeding the capacity. Returns how many were
+    /// added, rounded up, so that the caller is never told of less than it got.
     pub(crate) fn refund(&mut self, at: ShardTime, taken_at: ShardTime, cost: u64, reserved: u64) -> u64 {
         match self {
             Fill::Full => 0,
@@ -147,7 +178,8 @@ impl Fill {
         }
     }
 
-    /// A bucket at capacity with nothing reserved becomes [`Fill::Full`], so that other terms find it full.
+    /// Replaces a level that is at capacity with [`Fill::Full`], so that the bucket stays full if its capacity grows.
+    /// The caller has checked that nothing is reserved.
     pub(crate) fn note_if_full(&mut self, at: ShardTime) {
         let full = match self {
             Fill::Full => true,
@@ -159,9 +191,13 @@ impl Fill {
         }
     }
 
-    /// Other terms come into force. Between token buckets what is left stays, cut to the new capacity and never topped
-    /// up. A sliding window keeps its counts while its length stays. Otherwise what was taken and has not come back
-    /// counts as taken now. A debt stays a debt, and what is reserved lacks in full, so giving that back gains nothing.
+    /// Converts the level when the policy's limit changes to `to`.
+    ///
+    /// - From one token bucket to another, the remaining tokens stay, up to the new capacity.
+    /// - A sliding window keeps its counts if its length stays the same.
+    /// - In all other cases, the tokens that are still used count as taken at `at`.
+    ///
+    /// A debt stays a debt. Reserved tokens stay subtracted in full, so releasing them later can't create tokens.
     pub(crate) fn change(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
         let (taken, debt) = match (&mut *self, to.algorithm()) {
             (Fill::Full, _) => return,
@@ -172,7 +208,8 @@ impl Fill {
                 return;
             }
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
-                // A bucket larger than the window may miss more than the window's limit. What was left in it stays.
+                // The bucket's capacity may exceed the window's limit. Count as many tokens as leave the window with
+                // what the bucket had left.
                 let room = tokens.burst.min(to.burst()).saturating_sub(reserved);
                 (room.saturating_sub(tokens.whole()), tokens.whole_debt())
             }
@@ -189,7 +226,8 @@ impl Fill {
         self.owe(to, at, debt, reserved);
     }
 
-    /// Returns the µs from `at` until `tokens` can be taken if nobody else takes any, or `None` if that never comes.
+    /// Returns the microseconds from `at` until `tokens` are available, if nothing else takes any. Returns `None` if
+    /// they never will be.
     pub(crate) fn wait_us(&self, terms: &Terms, at: ShardTime, tokens: u64, reserved: u64) -> Option<u64> {
         match self {
             _ if tokens.saturating_add(reserved) > terms.burst() => None,
@@ -199,7 +237,8 @@ impl Fill {
         }
     }
 
-    /// Counts from now on in the measure of these terms, also where it is full.
+    /// Replaces [`Fill::Full`] with the explicit level of a full bucket under `terms`, so that tokens can be subtracted
+    /// from it.
     pub(crate) fn open(&mut self, terms: &Terms, at: ShardTime) {
         if *self == Fill::Full {
             *self = Fill::after(terms, at, 0);

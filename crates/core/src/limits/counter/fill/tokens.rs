@@ -1,4 +1,5 @@
-//! The level of a token bucket, in units of 1/window token. So each µs brings a whole number of units.
+//! The level of a token bucket, as a fixed-point number. One token is as many units as the window has microseconds, so
+//! each microsecond refills a whole number of units.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,13 +8,14 @@ use crate::limits::policy::Terms;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
-    /// In 1/`window_us` tokens.
+    /// The available tokens, multiplied by `window_us`.
     pub(super) level: u128,
     #[serde(deserialize_with = "Terms::deserialize_window_us")]
     pub(super) window_us: u64,
-    /// The capacity in tokens.
+    /// The bucket's capacity, in whole tokens.
     pub(super) burst: u64,
-    /// What the level is below zero, in the same units. A refill pays it off first.
+    /// How far the bucket is overdrawn, in the same units as `level`. A refill pays this off before it raises the
+    /// level.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(super) debt: u128,
 }
@@ -24,7 +26,7 @@ impl Tokens {
         Tokens { level: empty.brim(taken), ..empty }
     }
 
-    /// The level at capacity, less what is reserved.
+    /// Returns the highest level that the bucket can refill to: its capacity less the `reserved` tokens.
     pub(super) fn brim(&self, reserved: u64) -> u128 {
         self.units(self.burst.saturating_sub(reserved))
     }
@@ -37,7 +39,8 @@ impl Tokens {
         u64::try_from(self.level / u128::from(self.window_us)).unwrap_or(u64::MAX)
     }
 
-    /// Pays off the debt, and raises the level by the rest.
+    /// Adds `units` to the bucket. They pay off any debt first, and the rest raises the level, up to the capacity less
+    /// `reserved`.
     pub(super) fn gain(&mut self, units: u128, reserved: u64) {
         self.level = self.level.saturating_add(units.saturating_sub(self.debt)).min(self.brim(reserved));
         self.debt = self.debt.saturating_sub(units);
@@ -52,7 +55,8 @@ impl Tokens {
         if self.debt == 0 { 0 } else { u64::try_from(self.debt.div_ceil(self.window_us.into())).unwrap_or(u64::MAX) }
     }
 
-    /// The same level in another measure, rounded down. Whole tokens and the rest apart, so that nothing overflows.
+    /// Converts the level and the debt to the units of another window length. The level is rounded down, and the debt
+    /// up. Whole tokens and the remainder are scaled separately to avoid an overflow.
     pub(super) fn rescale(&mut self, window_us: u64) {
         if window_us != self.window_us {
             let (from, to) = (u128::from(self.window_us), u128::from(window_us));

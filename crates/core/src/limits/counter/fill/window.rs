@@ -1,13 +1,14 @@
-//! The counts of a sliding window, in sixteenths of its length.
+//! A sliding window counter, which keeps one count of taken tokens for each sixteenth of the window.
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::policy::Terms;
 use crate::{codec, time::ShardTime};
 
-/// Parts of a sliding window. At worst 1/16 of a window stricter than counting each token's own time.
+/// The number of parts that a sliding window is divided into. A token counts for up to one part longer than an exact
+/// window would count it.
 const SUB_WINDOWS: u64 = 16;
-/// Sub-windows that touch the last window: the one that is running, and those 16 before it.
+/// The number of sub-windows that can overlap the sliding window: the current one, and the 16 before it.
 const COUNTERS: usize = SUB_WINDOWS as usize + 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,11 +16,12 @@ pub struct Window {
     #[serde(deserialize_with = "Terms::deserialize_window_us")]
     pub(super) window_us: u64,
     pub(super) limit: u64,
-    /// Index, since the clock's zero, of the sub-window that `counts` begins with.
+    /// The number of the sub-window that `counts[0]` belongs to. Sub-windows are numbered from time zero.
     newest: u64,
-    /// What was taken in sub-windows `newest`, `newest` − 1, …
+    /// The tokens taken in each sub-window, from the newest to the oldest.
     counts: [u64; COUNTERS],
-    /// What was charged and didn't fit. It is counted as soon as a sub-window begins with room for it.
+    /// Tokens that were charged beyond the limit. They move into the counts as old sub-windows expire and free
+    /// capacity.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(super) debt: u64,
 }
@@ -39,7 +41,7 @@ impl Window {
         ShardTime(u64::try_from(at).unwrap_or(u64::MAX))
     }
 
-    /// Moves on to the sub-window that runs at `at`; what has left the window is dropped.
+    /// Shifts the counts so that the first one is the sub-window of `at`, and drops those that have left the window.
     fn turn_to(&mut self, at: ShardTime) {
         let index = Window::index(self.window_us, at);
         let steps = usize::try_from(index.saturating_sub(self.newest)).unwrap_or(COUNTERS).min(COUNTERS);
@@ -54,7 +56,7 @@ impl Window {
         self.counts[..COUNTERS - steps].iter().fold(0, |sum, &count| sum.saturating_add(count))
     }
 
-    /// Returns what the limit leaves beside the counts and the reserved tokens.
+    /// Returns the limit less the counted and the reserved tokens. It ignores the debt.
     fn room(&self, at: ShardTime, reserved: u64) -> u64 {
         self.limit.saturating_sub(self.counted(at)).saturating_sub(reserved)
     }
@@ -63,14 +65,15 @@ impl Window {
         self.room(at, reserved).saturating_sub(self.debt)
     }
 
-    /// Counts as many tokens as fit, and owes the rest.
+    /// Counts as many of the tokens as the limit allows, and adds the rest to the debt.
     pub(super) fn charge(&mut self, at: ShardTime, tokens: u64, reserved: u64) {
         let fitting = tokens.min(self.left(at, reserved));
         self.count(at, fitting);
         self.debt = self.debt.saturating_add(tokens - fitting);
     }
 
-    /// Pays the debt in each sub-window that begins until `until`. Returns when it was paid off, or else `until`.
+    /// Moves debt into the counts as each new sub-window frees capacity, up to the time `until`. Returns when the debt
+    /// reached zero, or `until` if it didn't.
     pub(super) fn pay_debt(&mut self, until: ShardTime, reserved: u64) -> ShardTime {
         let (last, each_cycle) = (Window::index(self.window_us, until), self.limit.saturating_sub(reserved));
         while self.debt > 0 && self.newest < last && each_cycle > 0 {
@@ -82,7 +85,8 @@ impl Window {
             if self.debt == 0 {
                 return at;
             }
-            // From here on each count is replaced by an equal one when it leaves, so whole cycles change only the debt.
+            // The window is saturated, so each count that expires is replaced by an equal one. Skip whole rotations of
+            // the counts at once, and only reduce the debt.
             if self.counted(at) == each_cycle {
                 let cycles = (last.saturating_sub(self.newest) / COUNTERS as u64).min((self.debt - 1) / each_cycle);
                 self.newest += cycles * COUNTERS as u64;
@@ -95,7 +99,8 @@ impl Window {
         until
     }
 
-    /// Counts tokens in the sub-window of `taken_at`, unless that has left the window.
+    /// Adds tokens to the count of the past sub-window that contains `taken_at`. It does nothing if that has left the
+    /// window.
     pub(super) fn count_since(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) {
         self.turn_to(at);
         if let Some(age) = self.age_of(taken_at) {
@@ -113,8 +118,9 @@ impl Window {
         self.counts[0] = self.counts[0].saturating_add(tokens);
     }
 
-    /// Takes back up to `tokens` of what was counted at `taken_at` or later (a policy change may have moved it), the
-    /// oldest first; what has left the window came back by itself.
+    /// Refunds up to `tokens` that were taken at `taken_at`, and returns how many it found. It searches from that
+    /// sub-window to the newest, because a policy change may have moved them to a later one. Tokens that have left the
+    /// window need no refund.
     pub(super) fn uncount(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) -> u64 {
         self.turn_to(at);
         let Some(oldest) = self.age_of(taken_at) else { return 0 };
@@ -140,7 +146,7 @@ impl Window {
             return Some(0);
         }
         (0..COUNTERS).rev().find_map(|age| {
-            // What was taken in a sub-window counts until the 17th after it begins.
+            // A sub-window's count expires when the 17th sub-window after it begins.
             let released_at = self.begins_at(self.newest.checked_sub(age as u64)?.saturating_add(COUNTERS as u64));
             excess = excess.saturating_sub(if released_at > at { self.counts[age] } else { 0 });
             (excess == 0).then(|| released_at.since_us(at))
