@@ -95,16 +95,16 @@ pub(crate) struct Dispatcher {
     /// are unknown.
     leads_since: Instant,
     /// The end of a pause in starting attempts, which began when this leader lost contact with its majority.
-    rests_until: Option<Instant>,
+    paused_until: Option<Instant>,
     lanes: Lanes,
     apps: HashMap<AppId, AppThrottle>,
     unrecorded: Unrecorded,
     running: usize,
     /// The state of the request for a concurrency permit, for each class of [`EndpointHealth`].
-    awaited: [Awaited; EndpointHealth::ALL.len()],
+    permit_requests: [PermitRequest; EndpointHealth::ALL.len()],
     timer: Option<(Instant, AbortHandle)>,
     /// Notified when the actor has received a set of changed endpoints, so that the watching task may send the next.
-    heard: Arc<Notify>,
+    touched_received: Arc<Notify>,
     watches: Vec<AbortHandle>,
     /// Set during shutdown, when no new attempt may start.
     stopping: bool,
@@ -120,7 +120,7 @@ struct AppThrottle {
 
 /// The dispatcher's request for one of the node's concurrency permits. It is either still waiting, or has been granted.
 #[derive(Default)]
-struct Awaited {
+struct PermitRequest {
     granted: Option<Permit>,
     waits: bool,
 }
@@ -135,10 +135,10 @@ impl Actor for DispatcherActor {
         myself: ActorRef<Signal>,
         (node, feed): (Arc<Node>, Arc<dyn Feed>),
     ) -> Result<Dispatcher, ActorProcessingErr> {
-        let heard = Arc::<Notify>::default();
+        let touched_received = Arc::<Notify>::default();
         let watches = vec![
             tokio::spawn(vital(watch_terms(feed.clone(), myself.clone()))).abort_handle(),
-            tokio::spawn(vital(watch_touched(feed.clone(), heard.clone(), myself))).abort_handle(),
+            tokio::spawn(vital(watch_touched(feed.clone(), touched_received.clone(), myself))).abort_handle(),
         ];
         Ok(Dispatcher {
             lanes: Lanes::new(node.clone()),
@@ -147,13 +147,13 @@ impl Actor for DispatcherActor {
             phase: Phase::Following,
             term: watch::Sender::new(None),
             leads_since: Instant::now(),
-            rests_until: None,
+            paused_until: None,
             apps: HashMap::new(),
             unrecorded: Unrecorded::default(),
             running: 0,
-            awaited: Default::default(),
+            permit_requests: Default::default(),
             timer: None,
-            heard,
+            touched_received,
             watches,
             stopping: false,
             stopped: None,
@@ -167,7 +167,7 @@ impl Actor for DispatcherActor {
         state: &mut Dispatcher,
     ) -> Result<(), ActorProcessingErr> {
         match signal {
-            Signal::Term(term) => state.turn_to(term, &myself),
+            Signal::Term(term) => state.change_term(term, &myself),
             Signal::CaughtUp { term, covered } => state.caught_up(term, covered, &myself),
             Signal::Load { term, after } => state.load(term, after, &myself)?,
             Signal::Recall { term, after } => state.recall(term, after, &myself)?,
@@ -177,7 +177,7 @@ impl Actor for DispatcherActor {
                 state.pass_time();
             }
             Signal::Permit(health, permit) => {
-                state.awaited[health as usize] = Awaited { granted: Some(permit), waits: false };
+                state.permit_requests[health as usize] = PermitRequest { granted: Some(permit), waits: false };
             }
             Signal::Ended(delivery, ended) => state.ended(delivery, ended),
             Signal::Recorded { applied } => state.recorded(applied),
@@ -205,7 +205,7 @@ impl Dispatcher {
         matches!(self.phase, Phase::Leading(_))
     }
 
-    fn turn_to(&mut self, term: Option<u64>, myself: &ActorRef<Signal>) {
+    fn change_term(&mut self, term: Option<u64>, myself: &ActorRef<Signal>) {
         let present = match self.phase {
             Phase::Following => None,
             Phase::CatchingUp(term) | Phase::Leading(term) => Some(term),
@@ -225,7 +225,7 @@ impl Dispatcher {
     /// attempts continue, but the next leader may repeat them.
     fn stand_down(&mut self) {
         self.phase = Phase::Following;
-        self.rests_until = None;
+        self.paused_until = None;
         for delivery in self.unrecorded.forget() {
             self.give_up(delivery, Duration::ZERO);
         }
@@ -296,7 +296,7 @@ impl Dispatcher {
     }
 
     fn touched(&mut self, touched: Touched, myself: &ActorRef<Signal>) {
-        self.heard.notify_one();
+        self.touched_received.notify_one();
         let Phase::Leading(term) = self.phase else { return };
         let endpoints = match touched {
             Touched::Endpoints(endpoints) => endpoints.into_iter().collect(),
@@ -313,7 +313,7 @@ impl Dispatcher {
 
     fn pass_time(&mut self) {
         let now = Instant::now();
-        self.rests_until = self.rests_until.filter(|until| now < *until);
+        self.paused_until = self.paused_until.filter(|until| now < *until);
         for endpoint in self.lanes.pass_time(now) {
             let idle = |app: &AppThrottle| now.saturating_duration_since(app.used) >= LANE_IDLE;
             if self.apps.get(&endpoint.app).is_some_and(idle) {
@@ -325,7 +325,7 @@ impl Dispatcher {
     /// Starts delivery attempts, round-robin over the endpoints, until none is ready or the node has no concurrency
     /// permit left.
     fn start_attempts(&mut self, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
-        let may_start = self.leads() && !self.stopping && self.is_sure_to_lead();
+        let may_start = self.leads() && !self.stopping && self.has_majority();
         for health in EndpointHealth::ALL {
             while may_start && self.lanes.is_anyone_waiting(health) {
                 let Some(permit) = self.permit(health, myself) else { break };
@@ -336,7 +336,7 @@ impl Dispatcher {
                 self.lanes.settle(endpoint);
             }
             // Release a permit that was granted but not used, so that other shards can have it.
-            self.awaited[health as usize].granted = None;
+            self.permit_requests[health as usize].granted = None;
         }
         Ok(())
     }
@@ -344,21 +344,21 @@ impl Dispatcher {
     /// Returns whether attempts may start, which needs a majority that still confirms this leader. Without one, it
     /// pauses all endpoints for a while. Otherwise each would keep reading its rows and starting an attempt, only to
     /// find the same.
-    fn is_sure_to_lead(&mut self) -> bool {
+    fn has_majority(&mut self) -> bool {
         let is_anyone_waiting = EndpointHealth::ALL.into_iter().any(|health| self.lanes.is_anyone_waiting(health));
-        if self.rests_until.is_none() && is_anyone_waiting && !self.feed.leads() {
-            self.rests_until = Some(Instant::now() + LEAD_PAUSE);
+        if self.paused_until.is_none() && is_anyone_waiting && !self.feed.leads() {
+            self.paused_until = Some(Instant::now() + LEAD_PAUSE);
         }
-        self.rests_until.is_none()
+        self.paused_until.is_none()
     }
 
     /// Returns a permit for one concurrent attempt if the node has one free. Otherwise it starts waiting for one, which
     /// arrives as [`Signal::Permit`].
     fn permit(&mut self, health: EndpointHealth, myself: &ActorRef<Signal>) -> Option<Permit> {
         let node = self.node.clone();
-        let awaited = &mut self.awaited[health as usize];
-        let permit = awaited.granted.take().or_else(|| node.permits.try_take(health));
-        if permit.is_none() && !std::mem::replace(&mut awaited.waits, true) {
+        let request = &mut self.permit_requests[health as usize];
+        let permit = request.granted.take().or_else(|| node.permits.try_take(health));
+        if permit.is_none() && !std::mem::replace(&mut request.waits, true) {
             let myself = myself.clone();
             tokio::spawn(async move {
                 let permit = node.permits.take(health).await;
@@ -470,7 +470,7 @@ impl Dispatcher {
         self.running = self.running.saturating_sub(1);
         self.lanes.end(delivery, Instant::now());
         match ended {
-            Ended::Made(outcome, urgency) => self.made(delivery, *outcome, urgency),
+            Ended::Made(outcome, urgency) => self.queue_outcome(delivery, *outcome, urgency),
             Ended::Probed { was_sent, status } => {
                 if let Some(lane) = self.lanes.get(delivery.endpoint).filter(|_| was_sent) {
                     lane.probes.back_off(delivery.item.message, status, Instant::now());
@@ -486,7 +486,7 @@ impl Dispatcher {
         self.lanes.settle(delivery.endpoint);
     }
 
-    fn made(&mut self, delivery: Delivery, outcome: DeliveryOutcome, urgency: Urgency) {
+    fn queue_outcome(&mut self, delivery: Delivery, outcome: DeliveryOutcome, urgency: Urgency) {
         if self.phase == Phase::Following {
             debug!(shard = %self.feed.shard(), message_id = %outcome.message, "an outcome is left to the next leader");
             self.give_up(delivery, Duration::ZERO);
@@ -546,7 +546,7 @@ impl Dispatcher {
     }
 
     fn set_timer(&mut self, myself: &ActorRef<Signal>) {
-        let times = [self.lanes.next_look(), self.rests_until, self.unrecorded.next_report_at()];
+        let times = [self.lanes.next_look(), self.paused_until, self.unrecorded.next_report_at()];
         let Some(at) = times.into_iter().flatten().min() else { return };
         if self.timer.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
@@ -645,8 +645,8 @@ async fn watch_terms(feed: Arc<dyn Feed>, actor: ActorRef<Signal>) {
 
 /// Forwards changed endpoints to the actor, and waits for it to receive each set before fetching the next. While the
 /// actor is busy, changes collect in the shard's bounded set, and not in the unbounded mailbox.
-async fn watch_touched(feed: Arc<dyn Feed>, heard: Arc<Notify>, actor: ActorRef<Signal>) {
+async fn watch_touched(feed: Arc<dyn Feed>, touched_received: Arc<Notify>, actor: ActorRef<Signal>) {
     while actor.cast(Signal::Touched(feed.touched().await)).is_ok() {
-        heard.notified().await;
+        touched_received.notified().await;
     }
 }

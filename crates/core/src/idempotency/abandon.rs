@@ -25,7 +25,7 @@ impl AbandonCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<AbandonReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
         match found.present() {
-            Some((record, _)) if !record.is_of(self.token) => Ok(AbandonReply::Fenced),
+            Some((record, _)) if !record.is_owned_by(self.token) => Ok(AbandonReply::Fenced),
             None => Ok(AbandonReply::Fenced),
             Some((_, Phase::Completed)) => Ok(AbandonReply::AlreadyCompleted),
             Some(_) => {

@@ -51,7 +51,7 @@ impl BeginCommand {
     pub(crate) fn apply(&self, tx: &mut RecordTx<'_>) -> Result<BeginReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
         if let Some((record, phase)) = found.present() {
-            if !record.is_for(&self.fingerprint) {
+            if !record.matches_fingerprint(&self.fingerprint) {
                 return Ok(BeginReply::FingerprintMismatch);
             }
             match (phase, record.attempt()) {
@@ -75,7 +75,7 @@ impl BeginCommand {
                 // `attempt_id`.
                 _ => {}
             }
-        } else if tx.doubts_unknown_keys()? {
+        } else if tx.may_have_lost_records()? {
             return Ok(BeginReply::Indeterminate);
         }
         let created_wall_ms = found.present().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);

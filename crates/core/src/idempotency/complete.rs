@@ -104,7 +104,7 @@ impl Publishing {
     }
 
     /// Returns whether this is a retry of the stored completion, with the same response and the same messages.
-    pub(super) fn repeats(
+    pub(super) fn is_retry_of(
         &self,
         tx: &RecordTx<'_>,
         (found, completion): (&RecordSlot, &Completion),
@@ -157,11 +157,11 @@ impl CompleteCommand {
         subscribers: &mut Subscribers,
     ) -> Result<CompleteReply, RowsError> {
         let found = tx.find(&self.account, &self.key)?;
-        let Some((record, phase)) = found.present().filter(|(record, _)| record.is_of(self.token)) else {
+        let Some((record, phase)) = found.present().filter(|(record, _)| record.is_owned_by(self.token)) else {
             return Ok(CompleteReply::Fenced);
         };
         if let (Phase::Completed, Some(completion)) = (phase, record.completion()) {
-            return Ok(if self.publishing.repeats(tx, (&found, completion), &self.response)? {
+            return Ok(if self.publishing.is_retry_of(tx, (&found, completion), &self.response)? {
                 CompleteReply::Completed {
                     completed_wall_ms: completion.completed_wall_ms,
                     expires_wall_ms: record.expires_wall_ms(completion),

@@ -48,7 +48,7 @@ pub(crate) fn replay(
     let now = read_clock(rows)?;
     let Some((row, record)) = find(rows, account, key)? else { return Ok(None) };
     match completion(&record, now) {
-        Some(completion) if record.is_for(fingerprint) => {
+        Some(completion) if record.matches_fingerprint(fingerprint) => {
             let completed_wall_ms = completion.completed_wall_ms;
             Ok(Some(Replay { response: response(rows, &row)?, completed_wall_ms }))
         }

@@ -139,7 +139,7 @@ impl Record {
 
     /// Returns whether a request with this fingerprint is a retry of the record's request. A record that was rebuilt
     /// after a restore matches every fingerprint.
-    pub(super) fn is_for(&self, fingerprint: &str) -> bool {
+    pub(super) fn matches_fingerprint(&self, fingerprint: &str) -> bool {
         self.fingerprint == fingerprint || self.token == NEVER_BEGUN
     }
 
@@ -154,7 +154,7 @@ impl Record {
     }
 
     /// Returns whether `token` is the fencing token of the latest attempt, which alone may change the record.
-    pub(super) fn is_of(&self, token: u64) -> bool {
+    pub(super) fn is_owned_by(&self, token: u64) -> bool {
         self.token == token || faults::active(Fault::ForgetToken)
     }
 

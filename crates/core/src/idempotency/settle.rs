@@ -63,14 +63,14 @@ impl SettleRecordCommand {
         let response = StoredResponse::from(self.response.clone());
         if let Some((record, phase)) = found.present() {
             if let Some(completion) = record.completion() {
-                let is_same = self.publishing.repeats(tx, (&found, completion), &response)?;
+                let is_same = self.publishing.is_retry_of(tx, (&found, completion), &response)?;
                 return Ok(if is_same { completed(record, completion) } else { SettleRecordReply::AlreadyCompleted });
             }
             if phase != Phase::Indeterminate {
                 let ends_at = record.attempt().map_or(tx.now, |attempt| attempt.lease_ends_at);
                 return Ok(SettleRecordReply::InProgress { lease_remaining_us: ends_at.since_us(tx.now) });
             }
-        } else if !tx.doubts_unknown_keys()? {
+        } else if !tx.may_have_lost_records()? {
             return Ok(SettleRecordReply::NotFound);
         }
         let stamp = Stamp { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };

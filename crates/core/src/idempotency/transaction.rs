@@ -72,7 +72,7 @@ impl<'a> RecordTx<'a> {
 
     /// Returns whether a restore may have lost recent records. If so, a key without a record may have been used
     /// already, and counts as indeterminate.
-    pub(super) fn doubts_unknown_keys(&self) -> Result<bool, RowsError> {
+    pub(super) fn may_have_lost_records(&self) -> Result<bool, RowsError> {
         Ok(Restored::of(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 
@@ -139,20 +139,20 @@ impl<'a> RecordTx<'a> {
     /// Writes a record and updates its indexes. It adds an entry to the expiry table, unless an existing one comes due
     /// at least as early.
     pub(super) fn put(&mut self, found: RecordSlot, record: &Record) {
-        let filed_until = found.stored.as_ref().and_then(|stored| stored.due(self.now));
+        let scheduled_at = found.stored.as_ref().and_then(|stored| stored.due(self.now));
         if let Some(due) = record.due(self.now)
-            && filed_until.is_none_or(|filed| due < filed)
+            && scheduled_at.is_none_or(|scheduled| due < scheduled)
         {
-            self.file(&found.row, due);
+            self.schedule_expiry(&found.row, due);
         }
         self.note_indeterminate(&found, record);
         if record.completion().is_none() {
             self.remove_response(&found);
         }
         // Wake the calls that wait for the previous attempt, unless this write only extends its lease.
-        let goes_on =
+        let continues =
             |stored: &Record| stored.token == record.token && matches!(record.state, StoredState::InProgress(_));
-        if found.stored.as_ref().is_some_and(|stored| stored.attempt().is_some() && !goes_on(stored)) {
+        if found.stored.as_ref().is_some_and(|stored| stored.attempt().is_some() && !continues(stored)) {
             self.moved.push(found.row.clone());
         }
         self.rows.put(Table::State, found.row, codec::encode(record));
@@ -188,7 +188,7 @@ impl<'a> RecordTx<'a> {
 
     /// Adds the record to the expiry table. The time is moved into the future if necessary, or the running `Expire`
     /// command would find the same record again and again.
-    fn file(&mut self, row: &Bytes, due: ShardTime) {
+    fn schedule_expiry(&mut self, row: &Bytes, due: ShardTime) {
         self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
     }
 

@@ -88,11 +88,11 @@ impl Shard {
         let mut memory = self.buckets.lock();
         let due_before = memory.entry_due();
         let result = act(&mut memory);
-        let is_news = memory.entry_due() != due_before;
+        let has_changed = memory.entry_due() != due_before;
         #[cfg(feature = "faults")]
         crate::actor::unapplied::note(self.id, &memory);
         drop(memory);
-        if is_news {
+        if has_changed {
             self.tell(Message::Flush);
         }
         result

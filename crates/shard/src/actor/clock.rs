@@ -57,10 +57,10 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
     // During a membership change, both the old and the new voters need a majority.
     let agreed = sets.iter().map(|set| {
         let of_set = others.iter().filter(|(node, _)| set.iter().any(|voter| voter.node == *node));
-        // `agree` always counts the leader's own reading. In a set without the leader, raise the majority by one to
+        // `choose_time` always counts the leader's own reading. In a set without the leader, raise the majority by one to
         // make up for that.
         let size = if set.contains(&group.me()) { set.len() } else { set.len() + 2 };
-        agree(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)
+        choose_time(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)
     });
     match agreed.min().flatten() {
         Some(stamp) => {
@@ -93,7 +93,7 @@ pub(crate) fn answer(reading: ClockReading, request: &Bytes) -> Bytes {
 /// `None` without readings from a majority whose logs have reached the leader's term. A replica that lags may not know
 /// that the clock has run slow since.
 ///
-/// A reading has a *running* clock if its process has received entries since it started, and always has an estimate
+/// A reading has a *running* clock (`living`) if its process has received entries since it started, and always has an estimate
 /// from a stored pair of shard time and wall clock. The rules are:
 ///
 /// - The smallest running clock of that majority is safe, because a running clock is never fast.
@@ -104,17 +104,17 @@ pub(crate) fn answer(reading: ClockReading, request: &Bytes) -> Bytes {
 /// An estimate is too late if the wall clock is ahead now, or was behind when the pair was stored. So each stored pair
 /// is also combined with every other replica's wall clock. Then it is enough that one wall clock was right before the
 /// downtime, and one is right after it.
-fn agree(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option<ShardTime> {
+fn choose_time(leader: ClockReading, others: &[ClockReading], voters: usize) -> Option<ShardTime> {
     let readings = || iter::once(&leader).chain(others).filter(|reading| reading.log_term.is_some());
-    let level = || readings().filter(|reading| reading.log_term == leader.log_term);
-    if level().count() <= voters / 2 {
+    let up_to_date = || readings().filter(|reading| reading.log_term == leader.log_term);
+    if up_to_date().count() <= voters / 2 {
         return None;
     }
-    let least_living = level().filter_map(|reading| reading.living).min();
+    let least_living = up_to_date().filter_map(|reading| reading.living).min();
     let downtimes = || readings().filter_map(|reading| reading.downtime);
-    let crossed =
+    let combined =
         downtimes().flat_map(|one| downtimes().map(move |other| one.since.guess(other.until_ms, ShardTime::ZERO)));
-    let guess = readings().map(|reading| reading.guess).chain(crossed).min()?;
+    let guess = readings().map(|reading| reading.guess).chain(combined).min()?;
     let is_confirmed = leader.downtime.is_none() || leader.guess.since_us(guess) <= GUESSES_APART_MAX_US;
     Some(match least_living {
         Some(living) if is_confirmed => living.max(guess),
@@ -146,14 +146,14 @@ mod tests {
 
     #[test]
     fn a_wall_clock_set_forward_does_not_lead_the_majority() {
-        assert_eq!(agree(guess(3_600_000_000), &[guess(5)], 3), Some(ShardTime(5)));
+        assert_eq!(choose_time(guess(3_600_000_000), &[guess(5)], 3), Some(ShardTime(5)));
     }
 
     #[test]
     fn one_wall_clock_that_was_behind_and_another_that_is_ahead_add_only_the_time_that_passed() {
         let (was_behind, is_ahead) = (rebooted(0, 5_002), rebooted(5_000, 9_000));
-        assert_eq!(agree(was_behind, &[is_ahead], 3), Some(ShardTime(2_000)));
-        assert_eq!(agree(is_ahead, &[was_behind], 3), Some(ShardTime(2_000)));
+        assert_eq!(choose_time(was_behind, &[is_ahead], 3), Some(ShardTime(2_000)));
+        assert_eq!(choose_time(is_ahead, &[was_behind], 3), Some(ShardTime(2_000)));
     }
 
     #[test]
@@ -166,36 +166,36 @@ mod tests {
 
     #[test]
     fn a_living_clock_beats_every_guess() {
-        assert_eq!(agree(guess(5), &[living(70)], 3), Some(ShardTime(70)));
+        assert_eq!(choose_time(guess(5), &[living(70)], 3), Some(ShardTime(70)));
     }
 
     #[test]
     fn a_clock_that_old_entries_have_started_gives_way_only_to_a_confirmed_guess() {
         let caught_up = ClockReading { living: Some(ShardTime(70)), ..rebooted(0, 20_000) };
-        assert_eq!(agree(guess(19_000_000), &[caught_up], 3), Some(ShardTime(19_000_000)));
-        assert_eq!(agree(rebooted(0, 20_100), &[caught_up], 3), Some(ShardTime(20_000_000)));
-        assert_eq!(agree(rebooted(0, 3_600_000), &[caught_up], 3), Some(ShardTime(70)));
+        assert_eq!(choose_time(guess(19_000_000), &[caught_up], 3), Some(ShardTime(19_000_000)));
+        assert_eq!(choose_time(rebooted(0, 20_100), &[caught_up], 3), Some(ShardTime(20_000_000)));
+        assert_eq!(choose_time(rebooted(0, 3_600_000), &[caught_up], 3), Some(ShardTime(70)));
     }
 
     #[test]
     fn one_that_lags_behind_the_leaders_log_does_not_count() {
         let an_hour = ShardTime(3_600_000_000);
         let lagging = ClockReading { log_term: Some(6), living: Some(an_hour), ..guess(an_hour.0) };
-        assert_eq!(agree(guess(5), &[lagging], 3), None);
-        assert_eq!(agree(guess(5), &[lagging, guess(6)], 3), Some(ShardTime(5)));
+        assert_eq!(choose_time(guess(5), &[lagging], 3), None);
+        assert_eq!(choose_time(guess(5), &[lagging, guess(6)], 3), Some(ShardTime(5)));
     }
 
     #[test]
     fn the_guess_of_one_that_lags_counts_if_it_is_the_smallest_unless_it_has_nothing() {
         let (fast, slow) = (guess(3_600_000_000), ClockReading { log_term: Some(6), ..guess(5) });
-        assert_eq!(agree(fast, &[fast, slow], 3), Some(ShardTime(5)));
+        assert_eq!(choose_time(fast, &[fast, slow], 3), Some(ShardTime(5)));
         let empty = ClockReading { log_term: None, ..guess(0) };
-        assert_eq!(agree(guess(7), &[guess(8), empty], 3), Some(ShardTime(7)));
+        assert_eq!(choose_time(guess(7), &[guess(8), empty], 3), Some(ShardTime(7)));
     }
 
     #[test]
     fn alone_is_a_majority_only_of_one() {
-        assert_eq!(agree(guess(5), &[], 1), Some(ShardTime(5)));
-        assert_eq!(agree(guess(5), &[], 3), None);
+        assert_eq!(choose_time(guess(5), &[], 1), Some(ShardTime(5)));
+        assert_eq!(choose_time(guess(5), &[], 3), None);
     }
 }

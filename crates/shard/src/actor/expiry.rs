@@ -37,7 +37,7 @@ pub(crate) fn commands(up_to: ShardTime, rows: u32) -> Vec<Command> {
 pub(crate) struct Pace {
     rows_max: u32,
     under_way: Option<Step>,
-    rests_until: Instant,
+    paused_until: Instant,
 }
 
 struct Step {
@@ -53,7 +53,7 @@ struct Step {
 
 impl Pace {
     pub(crate) fn new(now: Instant) -> Pace {
-        Pace { rows_max: COMMAND_ROWS_MAX, under_way: None, rests_until: now }
+        Pace { rows_max: COMMAND_ROWS_MAX, under_way: None, paused_until: now }
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
@@ -61,8 +61,8 @@ impl Pace {
     }
 
     /// Returns how long to wait before the next step of expiry may begin.
-    pub(crate) fn rest(&self, now: Instant) -> Duration {
-        self.rests_until.saturating_duration_since(now)
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        self.paused_until.saturating_duration_since(now)
     }
 
     /// Begins a step of expiry, and returns how many rows it may handle. `late` is how long the oldest expired row has
@@ -84,8 +84,8 @@ impl Pace {
         let allowed = took.saturating_sub(own).mul_f64(share / (1.0 - share)).clamp(STEP_TIME, STEP_TIME_MAX);
         let fitting = f64::from(rows) * allowed.div_duration_f64(own);
         self.rows_max = (fitting as u32).clamp(ROWS_MIN, (2 * rows).min(ROWS_MAX));
-        self.rests_until = began + every.max(own.div_f64(share));
-        self.rest(now)
+        self.paused_until = began + every.max(own.div_f64(share));
+        self.delay(now)
     }
 }
 
@@ -109,8 +109,8 @@ mod tests {
             // A step first waits for the log entry in flight, and is then applied together with another one.
             (now, spent, longest) =
                 (now + 2 * entry + own, spent + own, if spent.is_zero() { longest } else { longest.max(own) });
-            let rest = pace.end(now, spent);
-            (now, due) = (now + rest, due - rows + (2 * entry + rest).div_duration_f64(row));
+            let delay = pace.end(now, spent);
+            (now, due) = (now + delay, due - rows + (2 * entry + delay).div_duration_f64(row));
         }
         (late, spent.div_duration_f64(now - start), longest)
     }

@@ -10,14 +10,14 @@ pub(crate) struct Pace {
     /// The shortest time between the starts of two batches of background work.
     every: Duration,
     under_way_since: Option<Instant>,
-    rests_until: Instant,
+    paused_until: Instant,
 }
 
 impl Pace {
     /// Creates a pace at which all background jobs of the shard together redeliver up to `job_rate` messages a second.
     pub(crate) fn new(now: Instant, job_rate: u32) -> Pace {
         let every = Duration::from_secs(PIECE_SENT_MAX as u64) / job_rate.max(1);
-        Pace { every, under_way_since: None, rests_until: now }
+        Pace { every, under_way_since: None, paused_until: now }
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
@@ -25,8 +25,8 @@ impl Pace {
     }
 
     /// Returns how long to wait before the next batch of background work may begin.
-    pub(crate) fn rest(&self, now: Instant) -> Duration {
-        self.rests_until.saturating_duration_since(now)
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        self.paused_until.saturating_duration_since(now)
     }
 
     pub(crate) fn begin(&mut self, now: Instant) {
@@ -37,8 +37,8 @@ impl Pace {
     /// batch took.
     pub(crate) fn end(&mut self, now: Instant) -> Duration {
         let took = self.under_way_since.take().map_or(Duration::ZERO, |since| now - since);
-        self.rests_until = now + self.every.saturating_sub(took).max(took);
-        self.rest(now)
+        self.paused_until = now + self.every.saturating_sub(took).max(took);
+        self.delay(now)
     }
 }
 

@@ -52,7 +52,7 @@ use crate::{
 };
 
 /// The retry interval of a leader that needs to log its cached bucket levels, but has lost contact with its majority.
-const ENTRY_AGAIN: Duration = Duration::from_millis(100);
+const ENTRY_RETRY: Duration = Duration::from_millis(100);
 /// After this long without an outcome of a proposed log entry, its callers are told that the outcome is unknown. Raft
 /// may leave it open for much longer.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,7 +60,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// entry. A late deletion is harmless, because commands check expiry times themselves.
 const SCAN_DELAY: Duration = Duration::from_millis(100);
 /// How soon a leader that has lost its majority scans for expired rows and background work again.
-const SCAN_AGAIN: Duration = Duration::from_secs(1);
+const SCAN_RETRY: Duration = Duration::from_secs(1);
 /// The longest pause between two scans for expired rows and background work.
 const SCAN_SLEEP_MAX: Duration = Duration::from_secs(3600);
 
@@ -461,12 +461,12 @@ impl Actor for ShardActor {
                 state.scan(&myself)?;
             }
             Message::Expired => {
-                let rest = state.expiry.end(Instant::now(), state.shard.group.apply_stats().expiry_time);
-                state.next_scan.within(rest, &myself);
+                let delay = state.expiry.end(Instant::now(), state.shard.group.apply_stats().expiry_time);
+                state.next_scan.within(delay, &myself);
             }
             Message::RanPieces => {
-                let rest = state.pieces.end(Instant::now());
-                state.next_scan.within(rest, &myself);
+                let delay = state.pieces.end(Instant::now());
+                state.next_scan.within(delay, &myself);
             }
             #[cfg(test)]
             Message::Panic => panic!("asked to by a test"),
@@ -496,7 +496,7 @@ impl ShardActorState {
         if let Err(why) = self.shard.leads() {
             self.shard.pending.refuse_all(why);
             if is_due {
-                self.entry_due.within(ENTRY_AGAIN, myself);
+                self.entry_due.within(ENTRY_RETRY, myself);
             }
             return;
         }
@@ -527,10 +527,10 @@ impl ShardActorState {
         if std::mem::replace(&mut self.recovering_clock, true) {
             return;
         }
-        let (shard, nudge) = (self.shard.clone(), Nudge::new(myself, Message::ClockRecovered));
+        let (shard, notify) = (self.shard.clone(), NotifyOnDrop::new(myself, Message::ClockRecovered));
         tokio::spawn(async move {
             clock::recover(&shard.group, shard.id, &shard.context).await;
-            drop(nudge);
+            drop(notify);
         });
     }
 
@@ -541,7 +541,7 @@ impl ShardActorState {
             Ok(()) => {}
             // Nothing wakes the actor when the majority comes back, so poll for that.
             Err(NotApplied::NoQuorum) => {
-                self.next_scan.within(SCAN_AGAIN, myself);
+                self.next_scan.within(SCAN_RETRY, myself);
                 return Ok(());
             }
             Err(_) => return Ok(()),
@@ -558,8 +558,8 @@ impl ShardActorState {
 
     /// Returns whether background work may start now: it must be `due`, and its pacing must ask for no `delay`.
     /// Otherwise this schedules a scan for the time when it may.
-    fn may_begin(&mut self, due: ShardTime, now: ShardTime, rest: Duration, myself: &ActorRef<Message>) -> bool {
-        let wait = Duration::from_micros(due.since_us(now)).max(rest);
+    fn may_begin(&mut self, due: ShardTime, now: ShardTime, delay: Duration, myself: &ActorRef<Message>) -> bool {
+        let wait = Duration::from_micros(due.since_us(now)).max(delay);
         if !wait.is_zero() {
             self.next_scan.within(wait.clamp(Duration::from_millis(1), SCAN_SLEEP_MAX), myself);
         }
@@ -569,11 +569,11 @@ impl ShardActorState {
     fn expire_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
         if !self.expiry.is_under_way()
             && let Some(due) = self.shard.group.next_due()?
-            && self.may_begin(due, now, self.expiry.rest(Instant::now()), myself)
+            && self.may_begin(due, now, self.expiry.delay(Instant::now()), myself)
         {
             let late = Duration::from_micros(now.since_us(due));
             let rows = self.expiry.begin(late, Instant::now(), self.shard.group.apply_stats().expiry_time);
-            self.execute_own(expiry::commands(now, rows), Nudge::new(myself, Message::Expired));
+            self.execute_own(expiry::commands(now, rows), NotifyOnDrop::new(myself, Message::Expired));
         }
         Ok(())
     }
@@ -581,17 +581,17 @@ impl ShardActorState {
     fn run_pieces_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
         if !self.pieces.is_under_way()
             && let Some(due) = self.shard.group.read(|rows| next_piece(rows))?
-            && self.may_begin(due, now, self.pieces.rest(Instant::now()), myself)
+            && self.may_begin(due, now, self.pieces.delay(Instant::now()), myself)
         {
             self.pieces.begin(Instant::now());
-            self.execute_own(vec![Command::RunPieces], Nudge::new(myself, Message::RanPieces));
+            self.execute_own(vec![Command::RunPieces], NotifyOnDrop::new(myself, Message::RanPieces));
         }
         Ok(())
     }
 
     /// Runs the shard's own background commands in a separate task, and notifies the actor through `then` when they
     /// have ended.
-    fn execute_own(&self, commands: Vec<Command>, then: Nudge) {
+    fn execute_own(&self, commands: Vec<Command>, then: NotifyOnDrop) {
         let shard = self.shard.clone();
         tokio::spawn(async move {
             let deadline = Instant::now() + PROPOSAL_TIMEOUT;
@@ -608,18 +608,18 @@ impl ShardActorState {
 
 /// A guard that sends a message to the actor when it is dropped. So the actor learns that a task has ended even if that
 /// task panics.
-struct Nudge {
+struct NotifyOnDrop {
     actor: ActorRef<Message>,
     message: Message,
 }
 
-impl Nudge {
-    fn new(actor: &ActorRef<Message>, message: Message) -> Nudge {
-        Nudge { actor: actor.clone(), message }
+impl NotifyOnDrop {
+    fn new(actor: &ActorRef<Message>, message: Message) -> NotifyOnDrop {
+        NotifyOnDrop { actor: actor.clone(), message }
     }
 }
 
-impl Drop for Nudge {
+impl Drop for NotifyOnDrop {
     fn drop(&mut self) {
         // The message is lost if the actor has crashed. That is harmless, because a restarted actor checks all its
         // state.
@@ -736,9 +736,9 @@ mod tests {
     async fn the_actor_is_told_that_its_work_is_over_also_when_that_panics() {
         let (sender, mut heard) = mpsc::unbounded_channel();
         let (actor, _) = Actor::spawn(None, Listener(sender), ()).await.unwrap();
-        let nudge = Nudge::new(&actor, Message::Proposed);
+        let notify = NotifyOnDrop::new(&actor, Message::Proposed);
         let crashed = tokio::spawn(async move {
-            let _nudge = nudge;
+            let _notify = notify;
             panic!("asked to by a test");
         });
         assert!(crashed.await.is_err());

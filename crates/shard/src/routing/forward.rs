@@ -209,7 +209,11 @@ type Outcomes = Vec<(usize, Outcome<Reply>)>;
 fn outcomes_in(part: &[u8]) -> Outcomes {
     let forwarded = wire::decode::<Forwarded>(part);
     let outcomes = forwarded.inspect_err(|error| debug!(error, "a part of a bundle's answer can't be read"));
-    outcomes.into_iter().flat_map(|it| it.outcomes).map(|(place, outcome)| (place.into(), outcome.into())).collect()
+    outcomes
+        .into_iter()
+        .flat_map(|it| it.outcomes)
+        .map(|(position, outcome)| (position.into(), outcome.into()))
+        .collect()
 }
 
 /// The reply channels of the commands in one forwarded message, in their order. A channel is taken out once its outcome
@@ -225,8 +229,8 @@ impl Callers {
     fn tell(&self, part: &[u8]) {
         let outcomes = outcomes_in(part);
         let mut callers = self.0.lock();
-        for (place, outcome) in outcomes {
-            if let Some(reply) = callers.get_mut(place).and_then(Option::take) {
+        for (position, outcome) in outcomes {
+            if let Some(reply) = callers.get_mut(position).and_then(Option::take) {
                 let _ = reply.send(outcome);
             }
         }
@@ -339,7 +343,7 @@ impl ForwardedChecks {
             Some(Err(error)) => not_carried_out(&error),
             None => None,
         };
-        (0..self.count).map(|place| (place, why_not.map_or(Outcome::Unknown, Outcome::NotApplied))).collect()
+        (0..self.count).map(|position| (position, why_not.map_or(Outcome::Unknown, Outcome::NotApplied))).collect()
     }
 }
 

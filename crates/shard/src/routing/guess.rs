@@ -14,7 +14,7 @@ use onceward_core::cluster::NodeId;
 pub(super) struct LeaderGuess {
     leader: ArcSwap<Option<NodeId>>,
     /// A round-robin counter that selects the voter to try while no leader is known.
-    turn: AtomicUsize,
+    round_robin: AtomicUsize,
 }
 
 impl LeaderGuess {
@@ -22,8 +22,8 @@ impl LeaderGuess {
         **self.leader.load()
     }
 
-    pub(super) fn in_turn(&self, voters: &[NodeId], attempt: u32) -> Option<NodeId> {
-        voters.get(self.turn.load(Relaxed).wrapping_add(attempt as usize) % voters.len().max(1)).copied()
+    pub(super) fn next_voter(&self, voters: &[NodeId], attempt: u32) -> Option<NodeId> {
+        voters.get(self.round_robin.load(Relaxed).wrapping_add(attempt as usize) % voters.len().max(1)).copied()
     }
 
     pub(super) fn served_by(&self, node: NodeId) {
@@ -33,11 +33,11 @@ impl LeaderGuess {
     }
 
     /// Records that `node` has failed to answer, so that the next call tries another voter.
-    pub(super) fn doubt(&self, node: NodeId) {
+    pub(super) fn suspect(&self, node: NodeId) {
         if self.leader() == Some(node) {
             self.leader.store(Arc::new(None));
         }
-        self.turn.fetch_add(1, Relaxed);
+        self.round_robin.fetch_add(1, Relaxed);
     }
 
     /// Adopts the leader that a replica has named in its refusal, unless another node than that replica is believed to
@@ -60,14 +60,14 @@ mod tests {
         let [former, leader, next] = VOTERS;
         let guess = LeaderGuess::default();
         guess.served_by(leader);
-        guess.doubt(former);
+        guess.suspect(former);
         guess.take_hint(Some(former), None);
         guess.take_hint(Some(former), Some(next));
         guess.served_by(former);
         assert_eq!(guess.leader(), Some(leader));
         guess.take_hint(Some(leader), Some(next));
         assert_eq!(guess.leader(), Some(next));
-        guess.doubt(next);
+        guess.suspect(next);
         assert_eq!(guess.leader(), None);
     }
 
@@ -75,9 +75,9 @@ mod tests {
     fn silent_voters_are_asked_in_turn() {
         let guess = LeaderGuess::default();
         for voter in VOTERS {
-            assert_eq!(guess.in_turn(&VOTERS, 0), Some(voter));
-            guess.doubt(voter);
+            assert_eq!(guess.next_voter(&VOTERS, 0), Some(voter));
+            guess.suspect(voter);
         }
-        assert_eq!(guess.in_turn(&[], 1), None);
+        assert_eq!(guess.next_voter(&[], 1), None);
     }
 }

@@ -17,7 +17,7 @@ use crate::routing::router::Router;
 /// A leader counts as down when it has been silent for this many heartbeat intervals.
 const SILENT_HEARTBEATS: u32 = 2;
 /// How often a timed-out check polls for a sign of life from the shard's leader.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_EVERY: Duration = Duration::from_millis(20);
 /// A timer that fires later than this shows that this node itself is overloaded, and may not have read a peer's
 /// messages yet.
 const LATENESS_MIN: Duration = Duration::from_millis(10);
@@ -26,7 +26,7 @@ const LATENESS_MIN: Duration = Duration::from_millis(10);
 const ROUND_TRIP_TASKS: u32 = 8;
 /// The most extra silence that an overloaded node tolerates from a leader, on the assumption that the delay is its own
 /// fault.
-const EXCUSE_MAX: Duration = Duration::from_millis(1_500);
+const GRACE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Estimates how much this node's own overload adds to a round trip, given how late one of its timers has fired.
 pub(crate) fn delay_by_load(lateness: Duration) -> Duration {
@@ -60,7 +60,7 @@ impl Wait {
 /// A record of which node a check was sent to and when, from which a missing reply can later be judged as "busy" or
 /// "down".
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Asked {
+pub(crate) struct PendingCall {
     pub shard: ShardId,
     pub leader: Option<NodeId>,
     pub wait: Wait,
@@ -68,10 +68,10 @@ pub(crate) struct Asked {
 
 /// This node's recent observations of whether a shard is making progress.
 #[derive(Default)]
-pub(super) struct Pulse(Mutex<Signs>);
+pub(super) struct Liveness(Mutex<Observations>);
 
 #[derive(Default)]
-struct Signs {
+struct Observations {
     answered_at: Option<Instant>,
     /// The shard's progress as timed-out checks have seen it, and since when it has been unchanged.
     unchanged: Option<(Progress, Instant)>,
@@ -83,27 +83,27 @@ struct Signs {
 /// node.
 type Progress = (Option<Instant>, Option<u64>);
 
-impl Pulse {
+impl Liveness {
     pub(super) fn note_answer(&self) {
         self.0.lock().answered_at = Some(Instant::now());
     }
 
     /// Records how late a timer has fired, and returns how much extra silence to tolerate from the leader because this
     /// node itself is overloaded.
-    fn excuse(&self, lateness: Duration, now: Instant) -> Duration {
+    fn grace(&self, lateness: Duration, now: Instant) -> Duration {
         let late = &mut self.0.lock().late;
-        let recent = late.filter(|(_, at)| now < *at + EXCUSE_MAX);
+        let recent = late.filter(|(_, at)| now < *at + GRACE_MAX);
         *late = recent.max((lateness > LATENESS_MIN).then_some((lateness, now)));
-        late.map_or(Duration::ZERO, |(lateness, _)| EXCUSE_MAX.min(ROUND_TRIP_TASKS * lateness))
+        late.map_or(Duration::ZERO, |(lateness, _)| GRACE_MAX.min(ROUND_TRIP_TASKS * lateness))
     }
 
     /// Returns for how long the shard has neither replied nor applied an entry, counted from the first timed-out check
     /// that noticed.
     fn stuck_for(&self, applied: Option<u64>, now: Instant) -> Duration {
-        let mut signs = self.0.lock();
-        let progress = (signs.answered_at, applied);
-        let since = signs.unchanged.filter(|(known, _)| *known == progress).map_or(now, |(_, since)| since);
-        signs.unchanged = Some((progress, since));
+        let mut seen = self.0.lock();
+        let progress = (seen.answered_at, applied);
+        let since = seen.unchanged.filter(|(known, _)| *known == progress).map_or(now, |(_, since)| since);
+        seen.unchanged = Some((progress, since));
         now.saturating_duration_since(since)
     }
 }
@@ -111,14 +111,14 @@ impl Pulse {
 impl Router {
     /// Notes which node currently leads the shard, just before a check is sent to it. [`Router::is_busy`] needs that if
     /// the check times out.
-    pub(crate) fn asking(&self, shard: ShardId, wait: Wait) -> Asked {
-        Asked { shard, leader: self.first_to_try(shard), wait }
+    pub(crate) fn begin_call(&self, shard: ShardId, wait: Wait) -> PendingCall {
+        PendingCall { shard, leader: self.first_to_try(shard), wait }
     }
 
     /// Returns true if a shard that hasn't replied is overloaded, and false if it is down. If that isn't clear yet, it
     /// waits for the leader's next heartbeat.
-    pub(crate) async fn is_busy(&self, Asked { shard, leader, wait }: Asked) -> bool {
-        let (Some(leader), Some(pulse)) = (leader, self.pulse(shard)) else { return false };
+    pub(crate) async fn is_busy(&self, PendingCall { shard, leader, wait }: PendingCall) -> bool {
+        let (Some(leader), Some(liveness)) = (leader, self.liveness(shard)) else { return false };
         let (timing, began) = (&self.context.tuning.timing, Instant::now());
         // Only a sign of life from the second half of the wait counts. An earlier one may have been the leader's last.
         let recent = wait.since + (began.min(wait.answer_by).saturating_duration_since(wait.since)) / 2;
@@ -127,25 +127,25 @@ impl Router {
         let mut due = wait.answer_by;
         loop {
             let (local, now) = (self.settled(shard), Instant::now());
-            let excuse = pulse.excuse(now.saturating_duration_since(due), now);
+            let grace = liveness.grace(now.saturating_duration_since(due), now);
             let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
             let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.silence()?));
-            let heard_at = pulse.0.lock().answered_at.max(by_raft);
+            let heard_at = liveness.0.lock().answered_at.max(by_raft);
             if is_linked && leads && heard_at.is_some_and(|at| at >= recent) {
                 // A leader whose disk hangs still sends heartbeats, so the shard must also have made progress.
                 let applied = local.map(|local| *local.group.applied_index().borrow());
-                return pulse.stuck_for(applied, now) < timing.leader_lease() + excuse;
+                return liveness.stuck_for(applied, now) < timing.leader_lease() + grace;
             }
-            let silence_max = SILENT_HEARTBEATS * timing.heartbeat + excuse;
+            let silence_max = SILENT_HEARTBEATS * timing.heartbeat + grace;
             let down_at = heard_at.filter(|_| leads).map_or(began, |at| at + silence_max);
             let verdict_at = down_at.min(wait.verdict_by).max(listened_at);
             if !is_linked || now >= verdict_at {
                 // The deadline has come before the leader was silent for long enough. The shard then counts as busy
                 // only if this node is so overloaded that it is the likelier cause.
-                return is_linked && now < down_at && excuse == EXCUSE_MAX;
+                return is_linked && now < down_at && grace == GRACE_MAX;
             }
-            due = verdict_at.min(now + LOOK_EVERY);
+            due = verdict_at.min(now + POLL_EVERY);
             sleep_until(due).await;
         }
     }
@@ -157,9 +157,9 @@ mod tests {
 
     #[test]
     fn a_late_timer_excuses_silence_for_all_checks_but_only_for_a_while() {
-        let (pulse, began, ms) = (Pulse::default(), Instant::now(), Duration::from_millis);
-        for (at, lateness, excuse) in [(0, 5, 0), (0, 50, 400), (900, 20, 400), (1_500, 0, 0), (1_600, 9_000, 1_500)] {
-            assert_eq!(pulse.excuse(ms(lateness), began + ms(at)), ms(excuse), "at {at} ms");
+        let (liveness, began, ms) = (Liveness::default(), Instant::now(), Duration::from_millis);
+        for (at, lateness, grace) in [(0, 5, 0), (0, 50, 400), (900, 20, 400), (1_500, 0, 0), (1_600, 9_000, 1_500)] {
+            assert_eq!(liveness.grace(ms(lateness), began + ms(at)), ms(grace), "at {at} ms");
         }
     }
 }

@@ -39,14 +39,14 @@ use crate::{
         forward::{self, Check, Forwarder, not_carried_out},
         guess::LeaderGuess,
         leaders,
-        liveness::{Asked, Pulse},
+        liveness::{Liveness, PendingCall},
     },
 };
 
 /// The first backoff between two tries while a shard has no leader. It doubles each time, because an election takes
 /// hundreds of milliseconds, and thousands of callers may be waiting for it.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_millis(320);
 /// After this long without a reply, a query is sent again, unless this node's replica still hears from that leader.
 /// Repeating a query is safe, but it goes to the back of the leader's queue.
 const QUERY_TRY_MAX: Duration = Duration::from_millis(700);
@@ -73,7 +73,7 @@ pub(crate) struct Router {
 struct RemoteView {
     guess: LeaderGuess,
     leaderless: Mutex<Option<Leaderless>>,
-    pulse: Pulse,
+    liveness: Liveness,
 }
 
 /// Since when a shard has had no known leader, and when a request may next test whether it is back.
@@ -229,9 +229,9 @@ impl Router {
         if let Err(why) = self.expect_format(sent.needs()) {
             return Outcome::NotApplied(why);
         }
-        let mut tries = Tries::new(deadline);
+        let mut backoff = Backoff::new(deadline);
         loop {
-            let route = self.route(shard, tries.number);
+            let route = self.route(shard, backoff.number);
             // Boxing the rare paths keeps this future small for the common case, a check that a remote leader answers
             // from memory.
             let outcome = match (&route, sent) {
@@ -246,13 +246,13 @@ impl Router {
             };
             match (outcome, route) {
                 (Outcome::NotApplied(why), route) => {
-                    if let Err(why) = Box::pin(self.pause_after(shard, &route, why, &mut tries)).await {
+                    if let Err(why) = Box::pin(self.back_off(shard, &route, why, &mut backoff)).await {
                         return Outcome::NotApplied(why);
                     }
                 }
                 (Outcome::Unknown, route) => {
                     if let Route::There(node) = route {
-                        self.doubt(shard, node);
+                        self.suspect(shard, node);
                     }
                     return Outcome::Unknown;
                 }
@@ -279,9 +279,9 @@ impl Router {
         let mut resent = Resent(false);
         loop {
             match self.submit_command(shard, Sent::Command(&command), deadline).await {
-                Outcome::Unknown if Instant::now() + RETRY_PAUSE_MIN < deadline => {
+                Outcome::Unknown if Instant::now() + BACKOFF_MIN < deadline => {
                     resent = Resent(true);
-                    sleep(RETRY_PAUSE_MIN).await;
+                    sleep(BACKOFF_MIN).await;
                 }
                 // This copy was refused, but an earlier one may have been applied. So the overall outcome is still
                 // unknown.
@@ -312,9 +312,9 @@ impl Router {
         {
             return read_here(&local, &query).await;
         }
-        let mut tries = Tries::new(deadline);
+        let mut backoff = Backoff::new(deadline);
         loop {
-            let route = self.route(shard, tries.number);
+            let route = self.route(shard, backoff.number);
             let outcome = match &route {
                 Route::Here(local) => timeout_at(deadline, answer_here(local, &query))
                     .await
@@ -329,7 +329,7 @@ impl Router {
                 }
                 return outcome;
             };
-            if let Err(why) = self.pause_after(shard, &route, why, &mut tries).await {
+            if let Err(why) = self.back_off(shard, &route, why, &mut backoff).await {
                 return Outcome::NotApplied(why);
             }
         }
@@ -367,7 +367,7 @@ impl Router {
                 // caller's time.
                 let may_lead = |voter: &NodeId| map.better_leaders(*voter, &all, all.len() / 2 + 1).is_empty();
                 let voters: Vec<NodeId> = all.iter().copied().filter(|voter| *voter != me).filter(may_lead).collect();
-                view.guess.in_turn(&voters, attempt).map_or(Route::Nowhere, Route::There)
+                view.guess.next_voter(&voters, attempt).map_or(Route::Nowhere, Route::There)
             }
         }
     }
@@ -398,7 +398,7 @@ impl Router {
             Err(error) => {
                 debug!(%node, %shard, %error, "query not answered");
                 if matches!(error, CallError::TimedOut | CallError::Lost(_)) {
-                    self.doubt(shard, node);
+                    self.suspect(shard, node);
                 }
                 let why = not_carried_out(&error).unwrap_or(NotApplied::NotLeader { hint: None });
                 return Outcome::NotApplied(why);
@@ -415,22 +415,22 @@ impl Router {
         }
     }
 
-    pub(super) fn pulse(&self, shard: ShardId) -> Option<&Pulse> {
-        self.remote.get(&shard).map(|view| &view.pulse)
+    pub(super) fn liveness(&self, shard: ShardId) -> Option<&Liveness> {
+        self.remote.get(&shard).map(|view| &view.liveness)
     }
 
     /// Updates what is known of the shard's leader, from the outcome of a command that the caller has sent by itself.
-    pub(crate) fn note_outcome<R>(&self, asked: Asked, outcome: &Outcome<R>) {
+    pub(crate) fn note_outcome<R>(&self, asked: PendingCall, outcome: &Outcome<R>) {
         match (outcome, asked.leader) {
             (Outcome::Applied(_), _) => self.note_served(asked.shard),
-            (Outcome::Unknown, Some(node)) => self.doubt(asked.shard, node),
+            (Outcome::Unknown, Some(node)) => self.suspect(asked.shard, node),
             _ => {}
         }
     }
 
     fn note_served(&self, shard: ShardId) {
         if let Some(view) = self.remote.get(&shard) {
-            view.pulse.note_answer();
+            view.liveness.note_answer();
             let mut leaderless = view.leaderless.lock();
             if leaderless.is_some() {
                 *leaderless = None;
@@ -445,23 +445,23 @@ impl Router {
         }
     }
 
-    fn doubt(&self, shard: ShardId, node: NodeId) {
+    fn suspect(&self, shard: ShardId, node: NodeId) {
         if let Some(view) = self.remote.get(&shard) {
-            view.guess.doubt(node);
+            view.guess.suspect(node);
         }
     }
 
     /// Handles a refused try: it notes any leader hint, and waits before the next try. It returns the refusal instead
     /// if a retry can't help or the deadline is too close.
-    async fn pause_after(
+    async fn back_off(
         &self,
         shard: ShardId,
         route: &Route,
         why: NotApplied,
-        tries: &mut Tries,
+        backoff: &mut Backoff,
     ) -> Result<(), NotApplied> {
         let Some(view) = self.remote.get(&shard) else { return Err(why) };
-        tries.number += 1;
+        backoff.number += 1;
         match why {
             NotApplied::Overloaded
             | NotApplied::DeadlinePassed
@@ -474,18 +474,18 @@ impl Router {
                 match hint {
                     // Follow the hint without a pause, but only for the first three tries, in case nodes with stale
                     // hints point at each other.
-                    Some(_) if tries.number <= 3 && Instant::now() < tries.deadline => return Ok(()),
+                    Some(_) if backoff.number <= 3 && Instant::now() < backoff.deadline => return Ok(()),
                     Some(_) => {}
                     None => self.note_leaderless(view),
                 }
             }
         }
-        let pause = tries.next_pause(Instant::now()).ok_or(NotApplied::NoQuorum)?;
+        let pause = backoff.next_pause(Instant::now()).ok_or(NotApplied::NoQuorum)?;
         match self.settled(shard) {
             // Wake up early if a new leader is elected. It may need a moment to become ready, so reset the backoff too.
             Some(local) => {
                 if timeout(pause, local.leadership_change()).await.is_ok() {
-                    tries.pause = RETRY_PAUSE_MIN;
+                    backoff.pause = BACKOFF_MIN;
                 }
             }
             None => sleep(pause).await,
@@ -514,22 +514,22 @@ impl Leaderless {
     }
 }
 
-struct Tries {
+struct Backoff {
     number: u32,
     pause: Duration,
     deadline: Instant,
 }
 
-impl Tries {
-    fn new(deadline: Instant) -> Tries {
-        Tries { number: 0, pause: RETRY_PAUSE_MIN, deadline }
+impl Backoff {
+    fn new(deadline: Instant) -> Backoff {
+        Backoff { number: 0, pause: BACKOFF_MIN, deadline }
     }
 
     /// Returns the next backoff, or `None` if the deadline leaves no time for another try.
     fn next_pause(&mut self, now: Instant) -> Option<Duration> {
-        let left = self.deadline.saturating_duration_since(now).checked_sub(RETRY_PAUSE_MIN)?;
+        let left = self.deadline.saturating_duration_since(now).checked_sub(BACKOFF_MIN)?;
         let pause = self.pause.min(left);
-        self.pause = (self.pause * 2).min(RETRY_PAUSE_MAX);
+        self.pause = (self.pause * 2).min(BACKOFF_MAX);
         Some(pause).filter(|pause| !pause.is_zero())
     }
 }
@@ -613,11 +613,11 @@ mod tests {
     #[test]
     fn tries_pause_ever_longer_and_leave_time_for_a_last_one() {
         let now = Instant::now();
-        let mut tries = Tries::new(now + Duration::from_secs(60));
-        let pauses: Vec<_> = (0..6).filter_map(|_| tries.next_pause(now)).map(|pause| pause.as_millis()).collect();
+        let mut backoff = Backoff::new(now + Duration::from_secs(60));
+        let pauses: Vec<_> = (0..6).filter_map(|_| backoff.next_pause(now)).map(|pause| pause.as_millis()).collect();
         assert_eq!(pauses, [20, 40, 80, 160, 320, 320]);
-        let last = tries.deadline - Duration::from_millis(50);
-        assert_eq!(tries.next_pause(last), Some(Duration::from_millis(30)));
-        assert_eq!(tries.next_pause(tries.deadline - RETRY_PAUSE_MIN), None);
+        let last = backoff.deadline - Duration::from_millis(50);
+        assert_eq!(backoff.next_pause(last), Some(Duration::from_millis(30)));
+        assert_eq!(backoff.next_pause(backoff.deadline - BACKOFF_MIN), None);
     }
 }

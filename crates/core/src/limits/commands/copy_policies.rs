@@ -175,7 +175,7 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
         let bucket = view.bucket_without_row(of, plan)?;
         if !bucket.is_full(of.counted(plan)) {
             let terms = next.counted(of.key, plan).terms().unwrap_or(next.terms());
-            owing.push((bucket.left_under(&terms), Reverse(bucket.lacks(&of.terms(plan))), plan));
+            owing.push((bucket.left_under(&terms), Reverse(bucket.deficit(&of.terms(plan))), plan));
         }
     }
     let Some((_, _, plan)) = owing.into_iter().min() else { return Ok(()) };

@@ -22,7 +22,7 @@ impl LocalBucket {
     /// Returns a bucket that was full until `taken` tokens were taken at `at_us`.
     pub fn after(share: &Terms, taken: u64, at_us: u64) -> LocalBucket {
         let as_of = ShardTime(at_us);
-        LocalBucket { share: *share, fill: Fill::after(share, as_of, taken), as_of }
+        LocalBucket { share: *share, fill: Fill::full_minus(share, as_of, taken), as_of }
     }
 
     /// Reports the bucket under the terms that it has.
@@ -56,7 +56,7 @@ impl LocalBucket {
         self.fill.refill(&self.share, (self.as_of, now), 0);
         self.as_of = now;
         if *share != self.share {
-            self.fill.note_if_full(now);
+            self.fill.normalize_if_full(now);
             self.fill.change(share, now, 0);
             self.share = *share;
         }

@@ -1,15 +1,15 @@
 //! Decides rate-limit checks from the leader's cache, without a log entry. A peek is a check that takes no tokens.
 
-use super::cached::{CachedBucket, Log};
+use super::cached::{CachedBucket, Flush};
 use super::{LeaderBuckets, LeaderRows, Leading};
 use crate::limits::items::{CheckItem, Mode};
 use crate::limits::results::{CheckReply, ItemResult, Verdict};
 
 /// One item of a check, after its bucket has been found in the cache.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Asked {
+pub(super) struct AssessedItem {
     /// The bucket's index in the cache.
-    pub(super) at: usize,
+    pub(super) index: usize,
     /// The total cost of all items of the check that use this bucket.
     pub(super) cost: u64,
     verdict: Verdict,
@@ -31,7 +31,7 @@ impl LeaderBuckets {
     ) -> Option<CheckReply> {
         let verdict = self.assess(items, mode, leading, rows)?;
         if mode != Mode::Peek && verdict == Verdict::Fits {
-            self.for_each_asked(|memory, Asked { at, cost, .. }| memory.take(at, cost));
+            self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| memory.take(index, cost));
         }
         Some(verdict.reply(self.results()))
     }
@@ -48,67 +48,66 @@ impl LeaderBuckets {
         leading: Leading,
         rows: &dyn LeaderRows,
     ) -> Option<Verdict> {
-        if leading.term != self.term || !self.has_begun() || self.is_closing {
+        if leading.term != self.term || !self.is_caught_up() || self.is_closing {
             return None;
         }
         self.renewed = self.renewed.max(leading.renewed);
-        self.pass(leading.now);
+        self.tick(leading.now);
         // Eviction changes the indexes of buckets, so it must happen before any are looked up.
-        self.make_room();
+        self.evict();
         self.assessed.clear();
         let mut may_admit = true;
-        for (place, item) in items.iter().enumerate() {
+        for (position, item) in items.iter().enumerate() {
             let assessed = match self.find(item, mode, rows)? {
                 Err(result) => Err(result),
-                Ok(at) => {
-                    let (cached, cost) = (&mut self.buckets[at], item.cost_among(items));
-                    cached.is_leaving = false;
+                Ok(index) => {
+                    let (cached, cost) = (&mut self.buckets[index], item.cost_among(items));
+                    cached.is_evicting = false;
                     cached.refresh(&self.succession, self.renewed, self.now);
                     // A cost above the bucket's capacity may be the caller's mistake. It goes to the log, which
                     // produces the error.
                     let verdict = (cost <= cached.terms.burst()).then(|| cached.bucket.verdict(&cached.terms, cost))?;
                     may_admit &=
                         self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
-                    let is_first = !items[..place].iter().any(|other| other.is_on_counter_of(item));
-                    Ok(Asked { at, cost, verdict, is_first })
+                    let is_first = !items[..position].iter().any(|other| other.is_on_counter_of(item));
+                    Ok(AssessedItem { index, cost, verdict, is_first })
                 }
             };
             self.assessed.push(assessed);
         }
         let verdict =
             self.assessed.iter().map(|it| it.as_ref().map_or_else(ItemResult::verdict, |it| it.verdict)).max()?;
-        for asked in
-            self.assessed.iter().flatten().filter(|it| verdict == Verdict::AwaitsHolds && it.verdict == verdict)
+        for item in self.assessed.iter().flatten().filter(|it| verdict == Verdict::AwaitsHolds && it.verdict == verdict)
         {
-            self.buckets[asked.at].pause_holds();
+            self.buckets[item.index].pause_holds();
         }
         (may_admit || verdict != Verdict::Fits || mode == Mode::Peek).then_some(verdict)
     }
 
     /// Calls `change` once for each distinct bucket that the last assessed check uses.
-    pub(super) fn for_each_asked(&mut self, mut change: impl FnMut(&mut LeaderBuckets, Asked)) {
-        for place in 0..self.assessed.len() {
-            if let Ok(asked @ Asked { is_first: true, .. }) = self.assessed[place] {
-                change(self, asked);
+    pub(super) fn for_each_assessed(&mut self, mut change: impl FnMut(&mut LeaderBuckets, AssessedItem)) {
+        for position in 0..self.assessed.len() {
+            if let Ok(item @ AssessedItem { is_first: true, .. }) = self.assessed[position] {
+                change(self, item);
             }
         }
     }
 
     /// Takes an admitted cost from a cached bucket, and schedules writing its level to the log if that is needed.
-    pub(super) fn take(&mut self, at: usize, cost: u64) {
-        match self.buckets[at].take(cost) {
-            Log::No => {}
-            Log::WithOthers => self.log_with_others(at),
-            Log::By(by) => self.log_by(at, by),
+    pub(super) fn take(&mut self, index: usize, cost: u64) {
+        match self.buckets[index].take(cost) {
+            Flush::No => {}
+            Flush::Piggyback => self.queue_flush(index),
+            Flush::By(by) => self.flush_by(index, by),
         }
     }
 
     /// Returns a result for each item of the last assessed check, with the buckets' current levels.
     pub(super) fn results(&self) -> Vec<ItemResult> {
-        let result = |Asked { at, cost, verdict, .. }| {
-            let CachedBucket { bucket, terms, chain, .. } = &self.buckets[at];
+        let result = |AssessedItem { index, cost, verdict, .. }| {
+            let CachedBucket { bucket, terms, chain, .. } = &self.buckets[index];
             bucket.report(terms, cost, verdict == Verdict::Fits, self.format).under(chain.spec())
         };
-        self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |asked| result(*asked))).collect()
+        self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |item| result(*item))).collect()
     }
 }

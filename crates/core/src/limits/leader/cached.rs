@@ -11,8 +11,8 @@ use crate::time::ShardTime;
 /// long. That keeps the waiting check from starving.
 const HOLDS_PAUSE_US: u64 = 1_000_000;
 /// The bounds on how long a bucket's level waits in memory, once the leader has decided to write it to the log.
-const LOG_AFTER_US_MIN: u64 = 1_000;
-pub(super) const LOG_AFTER_US_MAX: u64 = 1_000_000;
+const FLUSH_DELAY_US_MIN: u64 = 1_000;
+pub(super) const FLUSH_DELAY_US_MAX: u64 = 1_000_000;
 /// If a bucket will use up its allowance of unlogged tokens within this time, its level is written to the log as soon
 /// as half of that allowance is gone. Slower buckets wait until three quarters are.
 const HURRY_US: u64 = 20_000;
@@ -42,21 +42,21 @@ pub(super) struct CachedBucket {
     pub(super) undecided: u64,
     no_holds_until: ShardTime,
     /// Set while a proposed, not yet applied log entry may change this bucket. It can't be evicted then.
-    pub(super) is_named: bool,
+    pub(super) is_in_flight: bool,
     /// Set while the bucket is in the queue of those whose levels will be written to the log.
-    pub(super) is_due: bool,
+    pub(super) is_queued: bool,
     /// Set if the bucket was chosen for eviction, which must wait until its level is in the log.
-    pub(super) is_leaving: bool,
+    pub(super) is_evicting: bool,
     /// The reference bit of the CLOCK eviction. A check sets it, and a passing sweep clears it.
-    pub(super) was_asked: bool,
+    pub(super) referenced: bool,
 }
 
 /// How urgently the cached level of a bucket must be written to the log.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Log {
+pub(super) enum Flush {
     No,
     /// The next log entry should carry it, but it doesn't justify an entry of its own.
-    WithOthers,
+    Piggyback,
     By(ShardTime),
 }
 
@@ -78,10 +78,10 @@ impl CachedBucket {
             unsent_since: ShardTime::ZERO,
             undecided: 0,
             no_holds_until: ShardTime::ZERO,
-            is_named: false,
-            is_due: false,
-            is_leaving: false,
-            was_asked: false,
+            is_in_flight: false,
+            is_queued: false,
+            is_evicting: false,
+            referenced: false,
         }
     }
 
@@ -101,11 +101,11 @@ impl CachedBucket {
     pub(super) fn refresh(&mut self, succession: &Succession, renewed: ShardTime, now: ShardTime) {
         let limit = Allowance::Limit(self.terms);
         let certain = if faults::active(Fault::RefillBeyondLease) { now } else { renewed };
-        if self.unlogged > 0 && !self.is_named && self.bucket.as_of <= certain {
-            self.bucket.go_on(limit, &self.chain, succession, certain);
-            self.unlogged = self.unlogged.min(self.bucket.lacks(&self.terms));
+        if self.unlogged > 0 && !self.is_in_flight && self.bucket.as_of <= certain {
+            self.bucket.elapse(limit, &self.chain, succession, certain);
+            self.unlogged = self.unlogged.min(self.bucket.deficit(&self.terms));
         }
-        self.bucket.go_on(limit, &self.chain, succession, now);
+        self.bucket.elapse(limit, &self.chain, succession, now);
     }
 
     /// Returns whether `cost` may be admitted from memory. It must keep the tokens that a crash could lose within the
@@ -120,7 +120,7 @@ impl CachedBucket {
     ///
     /// A log entry costs as much as fifty levels in it. So a bucket asks for an entry as late as its rate of spending
     /// allows, and joins other buckets' entries if it would soon need its own.
-    pub(super) fn take(&mut self, cost: u64) -> Log {
+    pub(super) fn take(&mut self, cost: u64) -> Flush {
         let now = self.bucket.as_of;
         if self.unsent() == 0 {
             self.unsent_since = now;
@@ -131,16 +131,16 @@ impl CachedBucket {
         self.unlogged += cost;
         let unsent = self.unsent();
         if unsent <= (self.advance / 4).max(1) {
-            return Log::No;
+            return Flush::No;
         }
         let rest = self.advance.saturating_sub(self.unlogged);
         let rest_lasts_us = now.since_us(self.unsent_since).saturating_mul(rest) / unsent;
         if unsent <= self.advance / 2 {
-            if rest_lasts_us < LOG_AFTER_US_MAX { Log::WithOthers } else { Log::No }
+            if rest_lasts_us < FLUSH_DELAY_US_MAX { Flush::Piggyback } else { Flush::No }
         } else if 4 * unsent > 3 * self.advance || rest_lasts_us < HURRY_US {
-            Log::By(now.plus_us((rest_lasts_us / 3).clamp(LOG_AFTER_US_MIN, LOG_AFTER_US_MAX)))
+            Flush::By(now.plus_us((rest_lasts_us / 3).clamp(FLUSH_DELAY_US_MIN, FLUSH_DELAY_US_MAX)))
         } else {
-            Log::By(now.plus_us(LOG_AFTER_US_MAX))
+            Flush::By(now.plus_us(FLUSH_DELAY_US_MAX))
         }
     }
 

@@ -25,7 +25,7 @@ use crate::{command::Command, time::ShardTime};
 /// long. The change's sender retries within that time.
 const DRAIN_US: u64 = 2_000_000;
 /// How long the cache waits before it asks for another log entry, after Raft has refused one.
-const REST_US: u64 = 20_000;
+const BACKOFF_US: u64 = 20_000;
 /// Stands for "until the proposed log entry is applied or refused", as the end of a policy's pause.
 const IN_FLIGHT: ShardTime = ShardTime(u64::MAX);
 
@@ -35,7 +35,7 @@ impl LeaderBuckets {
     pub fn entry_due(&self) -> Option<ShardTime> {
         let closes_at =
             (self.is_closing && self.succession.is_open() && self.holds.is_empty()).then_some(ShardTime::ZERO);
-        [self.opens_at(), closes_at, self.due_at].into_iter().flatten().min().map(|at| at.max(self.rests_until))
+        [self.opens_at(), closes_at, self.flush_at].into_iter().flatten().min().map(|at| at.max(self.backoff_until))
     }
 
     /// Returns the earliest time at which the leader may log `Open`, which permits answers from memory. Returns `None`
@@ -46,24 +46,24 @@ impl LeaderBuckets {
     }
 
     /// Queues a bucket's level for the next log entry. This asks for an entry only if the queue is full.
-    pub(super) fn log_with_others(&mut self, at: usize) {
-        let (row, cached) = self.buckets.get_index_mut(at).expect("the caller has found it");
-        if !std::mem::replace(&mut cached.is_due, true) {
-            self.due.push(row.clone());
+    pub(super) fn queue_flush(&mut self, index: usize) {
+        let (row, cached) = self.buckets.get_index_mut(index).expect("the caller has found it");
+        if !std::mem::replace(&mut cached.is_queued, true) {
+            self.flush_queue.push(row.clone());
         }
-        if self.due.len() >= DUE_FILLS_MAX {
+        if self.flush_queue.len() >= DUE_FILLS_MAX {
             self.ask_for_entry(self.now);
         }
     }
 
     /// Queues a bucket's level for the log, and asks for an entry no later than `by`.
-    pub(super) fn log_by(&mut self, at: usize, by: ShardTime) {
-        self.log_with_others(at);
+    pub(super) fn flush_by(&mut self, index: usize, by: ShardTime) {
+        self.queue_flush(index);
         self.ask_for_entry(by);
     }
 
     fn ask_for_entry(&mut self, by: ShardTime) {
-        self.due_at = Some(self.due_at.map_or(by, |due_at| due_at.min(by)));
+        self.flush_at = Some(self.flush_at.map_or(by, |flush_at| flush_at.min(by)));
     }
 
     /// Prepares a log entry just before it is proposed, and returns the time to stamp it with. No other entry may be in
@@ -79,12 +79,12 @@ impl LeaderBuckets {
         rows: &dyn LeaderRows,
     ) -> ShardTime {
         self.enter(term);
-        if term != self.term || !self.has_begun() {
+        if term != self.term || !self.is_caught_up() {
             return now;
         }
-        self.pass(now);
+        self.tick(now);
         for command in &*commands {
-            self.name_buckets(command, rows);
+            self.mark_in_flight(command, rows);
         }
         let changes = self.drain_for_changes(commands);
         let closes = self.is_closing && self.succession.is_open();
@@ -93,7 +93,7 @@ impl LeaderBuckets {
         }
         let fills = self.fills();
         self.send_or_defer(&changes, commands);
-        let is_drained = self.holds.is_empty() && self.due.is_empty();
+        let is_drained = self.holds.is_empty() && self.flush_queue.is_empty();
         if closes && (is_drained || faults::active(Fault::CloseUndrained)) {
             self.will_be_open = Some(false);
             commands.push(Command::Ahead(AheadCommand::Close));
@@ -102,14 +102,14 @@ impl LeaderBuckets {
             commands.push(Command::Ahead(AheadCommand::Open));
         }
         if !fills.is_empty() {
-            let place = if faults::active(Fault::LogSpendsLast) { commands.len() } else { 0 };
-            commands.insert(place, Command::Ahead(AheadCommand::SetFills(fills)));
+            let position = if faults::active(Fault::LogSpendsLast) { commands.len() } else { 0 };
+            commands.insert(position, Command::Ahead(AheadCommand::SetFills(fills)));
         }
         self.now
     }
 
     /// Marks the buckets that a command in the next log entry may change.
-    fn name_buckets(&mut self, command: &Command, rows: &dyn LeaderRows) {
+    fn mark_in_flight(&mut self, command: &Command, rows: &dyn LeaderRows) {
         match command {
             Command::Check(check) => {
                 for item in &check.items {
@@ -118,57 +118,57 @@ impl LeaderBuckets {
                     if check.request_id.is_none() {
                         self.find(item, Mode::Enforce, rows);
                     }
-                    self.name_item(item, item.cost);
+                    self.mark_item(item, item.cost);
                 }
             }
             Command::Hold(HoldCommand { items, .. })
             | Command::Decide(DecideCommand { check: CheckCommand { items, .. }, .. }) => {
-                items.iter().for_each(|item| self.name_item(item, item.cost));
+                items.iter().for_each(|item| self.mark_item(item, item.cost));
             }
             Command::EndHold(end) => {
                 let hold = cached_row::<Hold>(&keys::hold(end.id), rows);
-                hold.iter().flat_map(|hold| &hold.items).for_each(|item| self.name(&item.policy, &item.key, 0));
+                hold.iter().flat_map(|hold| &hold.items).for_each(|item| self.mark_bucket(&item.policy, &item.key, 0));
             }
-            Command::NoteRefusal(note) => note.items.iter().for_each(|item| self.name_item(item, 0)),
+            Command::NoteRefusal(note) => note.items.iter().for_each(|item| self.mark_item(item, 0)),
             Command::Lease(lease) => {
                 for item in &lease.items {
                     let cost = if let LeaseAction::Settle { cost: Some(cost) } = item.action { cost } else { 0 };
-                    self.name(&item.policy, &item.key, cost);
+                    self.mark_bucket(&item.policy, &item.key, cost);
                 }
             }
             Command::Assign(assign) => {
-                assign.changes.iter().for_each(|change| self.name_row(&assign.policy, &change.key, 0, |_| true));
+                assign.changes.iter().for_each(|change| self.mark_row(&assign.policy, &change.key, 0, |_| true));
             }
-            Command::Refund(refund) => self.name(&refund.policy, &refund.key, 0),
-            Command::GiveBack(gift) => self.name(&gift.policy, &gift.key, 0),
-            Command::Ban(ban) => self.name(&ban.policy, &ban.key, 0),
-            Command::Reset(reset) => self.name(&reset.policy, &reset.key, 0),
-            other => self.name_for_lapsing_hold(other, rows),
+            Command::Refund(refund) => self.mark_bucket(&refund.policy, &refund.key, 0),
+            Command::GiveBack(gift) => self.mark_bucket(&gift.policy, &gift.key, 0),
+            Command::Ban(ban) => self.mark_bucket(&ban.policy, &ban.key, 0),
+            Command::Reset(reset) => self.mark_bucket(&reset.policy, &reset.key, 0),
+            other => self.mark_lapsing_hold(other, rows),
         }
     }
 
-    pub(super) fn name(&mut self, policy: &str, key: &str, cost: u64) {
-        self.name_row(policy, key, cost, |_| false);
+    pub(super) fn mark_bucket(&mut self, policy: &str, key: &str, cost: u64) {
+        self.mark_row(policy, key, cost, |_| false);
     }
 
-    pub(super) fn name_item(&mut self, item: &CheckItem, cost: u64) {
-        self.name_row(&item.policy, &item.key, cost, |cached| !cached.has_plan(&item.options.plan));
+    pub(super) fn mark_item(&mut self, item: &CheckItem, cost: u64) {
+        self.mark_row(&item.policy, &item.key, cost, |cached| !cached.has_plan(&item.options.plan));
     }
 
     /// Records that the next log entry may change this bucket and take `cost` from it. `switches` tells whether the
     /// entry may also move the key to another plan.
-    fn name_row(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&CachedBucket) -> bool) {
+    fn mark_row(&mut self, policy: &str, key: &str, cost: u64, switches: impl FnOnce(&CachedBucket) -> bool) {
         let row = keys::bucket(policy, key);
         if let Some(cached) = self.buckets.get_mut(&row) {
             cached.refresh(&self.succession, self.renewed, self.now);
-            cached.is_named = true;
+            cached.is_in_flight = true;
             cached.is_switching |= switches(cached);
             cached.undecided = cached.undecided.saturating_add(cost);
             if cached.bucket.held > 0 && cached.undecided > cached.bucket.left(&cached.terms) {
                 cached.pause_holds();
             }
         }
-        self.named.insert(row);
+        self.in_flight.insert(row);
     }
 
     /// Returns the policy changes among `commands`, and queues the cached levels of the buckets that they affect. Those
@@ -206,13 +206,13 @@ impl LeaderBuckets {
     }
 
     /// Queues the levels of all selected buckets that have unlogged tokens, for an immediate log entry.
-    fn drain(&mut self, is_meant: impl Fn(&[u8], &CachedBucket) -> bool) {
-        for at in 0..self.buckets.len() {
-            let (row, cached) = self.buckets.get_index_mut(at).expect("the index is below the length");
-            if cached.unlogged > 0 && is_meant(row, cached) {
+    fn drain(&mut self, is_selected: impl Fn(&[u8], &CachedBucket) -> bool) {
+        for index in 0..self.buckets.len() {
+            let (row, cached) = self.buckets.get_index_mut(index).expect("the index is below the length");
+            if cached.unlogged > 0 && is_selected(row, cached) {
                 cached.refresh(&self.succession, self.renewed, self.now);
                 if cached.unlogged > 0 {
-                    self.log_by(at, self.now);
+                    self.flush_by(index, self.now);
                 }
             }
         }
@@ -221,14 +221,14 @@ impl LeaderBuckets {
     /// Returns the cached levels to put into the next log entry: those of the buckets that its commands may change, and
     /// a bounded number from the flush queue.
     fn fills(&mut self) -> Vec<LeaderFill> {
-        for row in self.due.drain(..self.due.len().min(DUE_FILLS_MAX)) {
+        for row in self.flush_queue.drain(..self.flush_queue.len().min(DUE_FILLS_MAX)) {
             if let Some(cached) = self.buckets.get_mut(&row) {
                 cached.refresh(&self.succession, self.renewed, self.now);
-                (cached.is_due, cached.is_named) = (false, true);
-                self.named.insert(row);
+                (cached.is_queued, cached.is_in_flight) = (false, true);
+                self.in_flight.insert(row);
             }
         }
-        self.due_at = (!self.due.is_empty()).then_some(self.now);
+        self.flush_at = (!self.flush_queue.is_empty()).then_some(self.now);
         let fill = |row: &Bytes| {
             // A level is normally logged only if it differs from the row. But a key with a plan may have no row yet,
             // and needs one so that the state machine can notice a change of plan.
@@ -242,14 +242,14 @@ impl LeaderBuckets {
             let (fill, plan) = (cached.bucket.fill.clone(), cached.bucket.books.plan.clone());
             Some(LeaderFill { policy: policy.to_owned(), key: key.to_owned(), fill, held, plan })
         };
-        self.named.iter().filter_map(fill).collect()
+        self.in_flight.iter().filter_map(fill).collect()
     }
 
     /// Handles a proposed entry that Raft has definitely refused. The levels that it carried are queued for the next
     /// one.
     pub fn entry_refused(&mut self, term: u64) {
         if term == self.term {
-            self.rests_until = self.now.plus_us(REST_US);
+            self.backoff_until = self.now.plus_us(BACKOFF_US);
             self.end_flight(faults::active(Fault::ForgetRefusedSpends));
         }
     }
@@ -276,7 +276,7 @@ impl LeaderBuckets {
             // Start from the row that the entry wrote, and charge again what was admitted from memory since it was
             // proposed. Charging that now instead of then can only give a lower level, which is safe.
             bucket.catch_up(&cached.chain, key, &self.succession, cached.bucket.as_of);
-            bucket.fill.open(&cached.terms, bucket.as_of);
+            bucket.fill.materialize(&cached.terms, bucket.as_of);
             bucket.charge(&cached.terms, cached.unlogged);
             bucket.held = cached.bucket.held;
             cached.bucket = bucket;
@@ -287,17 +287,17 @@ impl LeaderBuckets {
     fn end_flight(&mut self, is_logged: bool) {
         self.will_be_open = None;
         self.changing.retain(|_, until| *until != IN_FLIGHT);
-        while let Some(row) = self.named.pop() {
-            let Some((at, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
+        while let Some(row) = self.in_flight.pop() {
+            let Some((index, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
             let sent = std::mem::take(&mut cached.sent);
-            (cached.is_named, cached.is_switching, cached.undecided) = (false, false, 0);
+            (cached.is_in_flight, cached.is_switching, cached.undecided) = (false, false, 0);
             if is_logged {
                 cached.unlogged = cached.unlogged.saturating_sub(sent);
             }
-            if cached.is_leaving && cached.is_drained() {
-                self.buckets.swap_remove_index(at);
+            if cached.is_evicting && cached.is_drained() {
+                self.buckets.swap_remove_index(index);
             } else if sent > 0 && !is_logged {
-                self.log_by(at, self.now);
+                self.flush_by(index, self.now);
             }
         }
     }

@@ -6,12 +6,12 @@ use crate::{codec::keys, command::Command};
 
 impl LeaderBuckets {
     /// Marks the buckets that such a command in the next log entry may change.
-    pub(super) fn name_for_lapsing_hold(&mut self, command: &Command, rows: &dyn LeaderRows) {
+    pub(super) fn mark_lapsing_hold(&mut self, command: &Command, rows: &dyn LeaderRows) {
         match command {
-            Command::LapsingHold(hold) => hold.items.iter().for_each(|item| self.name_item(item, item.cost)),
+            Command::LapsingHold(hold) => hold.items.iter().for_each(|item| self.mark_item(item, item.cost)),
             Command::EndLapsingHold(end) => {
                 let held = cached_row::<LapsingHoldRow>(&keys::lapsing_hold(end.id), rows).and_then(|row| row.held);
-                held.iter().flat_map(|held| &held.items).for_each(|item| self.name(&item.policy, &item.key, 0));
+                held.iter().flat_map(|held| &held.items).for_each(|item| self.mark_bucket(&item.policy, &item.key, 0));
             }
             _ => {}
         }

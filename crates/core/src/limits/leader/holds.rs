@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{LeaderBuckets, LeaderRows, Leading, answer::Asked};
+use super::{LeaderBuckets, LeaderRows, Leading, answer::AssessedItem};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{CACHED_HOLDS_MAX, HOLD_LEASE_US};
 use crate::limits::items::{CheckItem, HoldId, Mode};
@@ -65,7 +65,7 @@ impl LeaderBuckets {
             }
             Some(Verdict::AwaitsHolds) | None => return HeldAhead::AskTheLog,
         }
-        let is_paused = self.assessed.iter().flatten().any(|asked| !self.buckets[asked.at].takes_holds());
+        let is_paused = self.assessed.iter().flatten().any(|item| !self.buckets[item.index].takes_holds());
         if (is_paused && others == Others::Unknown)
             || self.holds.len() >= CACHED_HOLDS_MAX
             || self.holds.contains_key(&id)
@@ -73,8 +73,8 @@ impl LeaderBuckets {
             return HeldAhead::AskTheLog;
         }
         let (untaken, mut costs) = (self.results(), Vec::with_capacity(items.len()));
-        self.for_each_asked(|memory, Asked { at, cost, .. }| {
-            let (row, cached) = memory.buckets.get_index_mut(at).expect("the assessment has found it");
+        self.for_each_assessed(|memory, AssessedItem { index, cost, .. }| {
+            let (row, cached) = memory.buckets.get_index_mut(index).expect("the assessment has found it");
             cached.bucket.held += cost;
             costs.push((row.clone(), cost));
         });
@@ -85,7 +85,7 @@ impl LeaderBuckets {
     /// Ends a reservation: it takes the tokens if `spent`, and releases them otherwise. Returns whether the reservation
     /// still existed. It admits nothing new, so it needs no leader lease.
     pub fn settle(&mut self, id: HoldId, spent: bool, now: ShardTime) -> bool {
-        self.pass(now);
+        self.tick(now);
         self.holds.swap_remove(&id).map(|hold| self.end_hold(hold, spent)).is_some()
     }
 
@@ -101,11 +101,11 @@ impl LeaderBuckets {
 
     fn end_hold(&mut self, hold: MemoryHold, spent: bool) {
         for (row, cost) in hold.costs {
-            let Some((at, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
+            let Some((index, _, cached)) = self.buckets.get_full_mut(&row) else { continue };
             cached.bucket.held = cached.bucket.held.saturating_sub(cost);
             if spent {
                 cached.refresh(&self.succession, self.renewed, self.now);
-                self.take(at, cost);
+                self.take(index, cost);
             } else if faults::active(Fault::GiveBackAdds) {
                 cached.bucket.refund(cached.bucket.epoch, self.now, cost);
             }

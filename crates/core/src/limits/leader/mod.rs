@@ -44,11 +44,11 @@
 //! clock, and passes the time in.
 
 mod answer;
+mod cache;
 mod cached;
 mod entry;
 mod format3;
 mod holds;
-mod room;
 
 use std::hash::{BuildHasher, DefaultHasher, Hasher};
 use std::{collections::BTreeMap, sync::Arc};
@@ -57,7 +57,7 @@ use bytes::Bytes;
 use indexmap::{IndexMap, IndexSet};
 
 pub use self::holds::*;
-use self::{answer::Asked, cached::CachedBucket, room::CachedPolicy};
+use self::{answer::AssessedItem, cache::CachedPolicy, cached::CachedBucket};
 use crate::limits::bounds::CACHED_BUCKETS_MAX;
 use crate::limits::counter::{Bucket, Succession};
 use crate::limits::items::HoldId;
@@ -105,38 +105,38 @@ pub struct LeaderBuckets {
     /// Policies that are about to change, each with a deadline. Until then, their checks go through the log.
     changing: BTreeMap<String, ShardTime>,
     /// The cached buckets, by the keys of their rows.
-    buckets: IndexMap<Bytes, CachedBucket, Seed>,
+    buckets: IndexMap<Bytes, CachedBucket, KeyedHasher>,
     /// The hand of the CLOCK eviction: the index in `buckets` that was examined last.
-    hand: usize,
+    clock_hand: usize,
     /// How many buckets the next check should try to evict.
-    searches: usize,
-    holds: IndexMap<HoldId, MemoryHold, Seed>,
+    pending_sweeps: usize,
+    holds: IndexMap<HoldId, MemoryHold, KeyedHasher>,
     /// A lower bound for the time at which the next hold expires, so that most checks can skip scanning the holds.
     next_lapse: ShardTime,
     /// The row keys of the buckets whose levels wait to be written to the log.
-    due: Vec<Bytes>,
+    flush_queue: Vec<Bytes>,
     /// The deadline for proposing a log entry that flushes the queue.
-    due_at: Option<ShardTime>,
+    flush_at: Option<ShardTime>,
     /// The end of the backoff after Raft has refused a log entry. The cache asks for no new entry before then.
-    rests_until: ShardTime,
+    backoff_until: ShardTime,
     /// The row keys of all buckets that the proposed, not yet applied log entry may change, whether they are cached or
     /// not.
-    named: IndexSet<Bytes, Seed>,
+    in_flight: IndexSet<Bytes, KeyedHasher>,
     /// `Some(true)` if the proposed log entry opens the shard for answers from memory, and `Some(false)` if it closes
     /// it.
     will_be_open: Option<bool>,
     /// A buffer for encoding row keys, which is reused so that a check allocates nothing.
-    row: Vec<u8>,
+    key_buffer: Vec<u8>,
     /// The outcome of the last [`Self::assess`] for each item of the check. `Err` is the result of an item that needs
     /// no bucket, such as an exempt key.
-    assessed: Vec<Result<Asked, ItemResult>>,
+    assessed: Vec<Result<AssessedItem, ItemResult>>,
 }
 
 /// A keyed hasher, so that callers can't craft colliding keys (HashDoS).
 #[derive(Debug, Clone, Copy, Default)]
-struct Seed(u128);
+struct KeyedHasher(u128);
 
-impl BuildHasher for Seed {
+impl BuildHasher for KeyedHasher {
     type Hasher = DefaultHasher;
 
     fn build_hasher(&self) -> DefaultHasher {
@@ -154,9 +154,16 @@ impl LeaderBuckets {
 
     /// Creates an empty cache that holds at most `buckets_max` buckets.
     pub fn with_room(seed: u128, seat: Seat, buckets_max: usize) -> LeaderBuckets {
-        let seed = Seed(seed);
+        let seed = KeyedHasher(seed);
         let (buckets, holds) = (IndexMap::with_hasher(seed), IndexMap::with_hasher(seed));
-        LeaderBuckets { seat, buckets_max, buckets, holds, named: IndexSet::with_hasher(seed), ..Default::default() }
+        LeaderBuckets {
+            seat,
+            buckets_max,
+            buckets,
+            holds,
+            in_flight: IndexSet::with_hasher(seed),
+            ..Default::default()
+        }
     }
 
     /// Clears the cache when a new term starts, because another leader may have changed the buckets.
@@ -191,12 +198,12 @@ impl LeaderBuckets {
 
     /// Returns whether a log entry of this leader's term has been applied. Before that, the rows may still lack entries
     /// of earlier leaders.
-    fn has_begun(&self) -> bool {
+    fn is_caught_up(&self) -> bool {
         self.term > 0 && self.succession.term == self.term
     }
 
     /// Moves the cache's clock forward to `now`, and expires the holds and policy pauses that have run out.
-    fn pass(&mut self, now: ShardTime) {
+    fn tick(&mut self, now: ShardTime) {
         self.now = self.now.max(now);
         self.lapse_holds();
         if !self.changing.is_empty() {

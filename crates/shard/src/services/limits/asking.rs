@@ -6,12 +6,12 @@ use onceward_core::{
     limits::{CheckReply, Decision, HoldReply, Mode, Refusal},
 };
 
-use super::Limits;
+use super::{CheckError, Limits};
 use crate::{
-    protocol::outcome::{NotApplied, Outcome},
+    protocol::outcome::{NotApplied, Outcome, ServiceError},
     routing::{
         forward::Check,
-        liveness::{Asked, Wait},
+        liveness::{PendingCall, Wait},
     },
 };
 
@@ -74,12 +74,12 @@ impl Limits {
         if self.router.quorum_is_lost(shard) {
             return ShardReply::Silent { may_have_counted: false };
         }
-        let asked = self.router.asking(shard, wait);
+        let asked = self.router.begin_call(shard, wait);
         let outcome = send().await;
         self.interpret(asked, outcome).await
     }
 
-    pub(super) async fn interpret<R: Into<ShardReply>>(&self, asked: Asked, outcome: Outcome<R>) -> ShardReply {
+    pub(super) async fn interpret<R: Into<ShardReply>>(&self, asked: PendingCall, outcome: Outcome<R>) -> ShardReply {
         let may_have_counted = match outcome {
             Outcome::Applied(reply) => return reply.into(),
             Outcome::NotApplied(NotApplied::Overloaded) => return ShardReply::Overloaded { may_have_counted: false },
@@ -93,6 +93,12 @@ impl Limits {
             false => ShardReply::Silent { may_have_counted },
         }
     }
+}
+
+/// Returns the error for a check whose shard is overloaded: "unknown outcome" if the shard may have counted it, and
+/// "not applied" otherwise.
+pub(super) fn overloaded(may_have_counted: bool) -> CheckError {
+    CheckError::Service(if may_have_counted { ServiceError::Unknown } else { NotApplied::Overloaded.into() })
 }
 
 impl From<CheckReply> for ShardReply {

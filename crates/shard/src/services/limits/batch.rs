@@ -17,7 +17,7 @@ use crate::{
     protocol::outcome::{NotApplied, Outcome},
     routing::{
         forward::{Check, ForwardedChecks},
-        liveness::{Asked, Wait},
+        liveness::{PendingCall, Wait},
     },
 };
 
@@ -30,7 +30,7 @@ struct Batch<'b> {
 }
 
 /// A check that has been forwarded: its index in the batch, and where and when it was sent.
-type Sent = (usize, Asked);
+type Sent = (usize, PendingCall);
 
 impl Limits {
     pub(crate) async fn check_batch(self: &Arc<Self>, requests: &[CheckRequest<'_>], on_checked: OnChecked<'_>) {
@@ -47,7 +47,7 @@ impl Limits {
                 Some((shard, node)) if node == self.context.me.node => here.push((index, shard)),
                 Some((shard, node)) => {
                     let wait = Wait::new(shard_timeout(&placing.policies, request.items), request.deadline);
-                    elsewhere.entry(node).or_default().push((index, Asked { shard, leader, wait }));
+                    elsewhere.entry(node).or_default().push((index, PendingCall { shard, leader, wait }));
                 }
                 None => rest.push(batch.alone(index)),
             }
@@ -95,19 +95,19 @@ impl<'b> Batch<'b> {
             };
             let outcomes = outcomes.unwrap_or_else(|_| {
                 let now = tokio::time::Instant::now();
-                let is_due = |place: &usize| open[*place].is_some_and(|(_, asked)| asked.wait.answer_by <= now);
-                (0..open.len()).filter(is_due).map(|place| (place, Outcome::Unknown)).collect()
+                let is_due = |position: &usize| open[*position].is_some_and(|(_, asked)| asked.wait.answer_by <= now);
+                (0..open.len()).filter(is_due).map(|position| (position, Outcome::Unknown)).collect()
             });
-            for (place, outcome) in outcomes {
-                let Some(sent) = open.get_mut(place).and_then(Option::take) else { continue };
-                rest.extend(self.go_on(sent, outcome.reply_to::<CheckCommand>()));
+            for (position, outcome) in outcomes {
+                let Some(sent) = open.get_mut(position).and_then(Option::take) else { continue };
+                rest.extend(self.resume(sent, outcome.reply_to::<CheckCommand>()));
             }
         }
         while rest.next().await.is_some() {}
     }
 
     /// Reports a check's outcome if the leader's reply is final. Otherwise it returns a future that finishes the check.
-    fn go_on(self, (index, asked): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
+    fn resume(self, (index, asked): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
         self.limits.router.note_outcome(asked, &outcome);
         match outcome {
             Outcome::Applied(CheckReply::Decided(decision))

@@ -34,14 +34,14 @@ use crate::{
     zones,
 };
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The leader corrects a shard's date when it differs from the wall clocks by more than this.
 const OFF_MS_MAX: u64 = 100;
 /// The leader logs a shard's date at least this often, which also refreshes the UTC offsets of its time zones.
 const AGE_US_MAX: u64 = 3_600_000_000;
 /// How far the date that an operator confirms may be from the wall clocks. It is read as noon in UTC, and they may mean
 /// that day in any time zone.
-const SAID_OFF_MS_MAX: u64 = 26 * 3_600_000;
+const CONFIRMED_OFF_MS_MAX: u64 = 26 * 3_600_000;
 /// After a majority has reported its wall clocks, the wait for the remaining nodes. Without their readings, the slowest
 /// clock of that majority would set the date.
 const GRACE: Duration = Duration::from_millis(100);
@@ -114,8 +114,12 @@ async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Ins
 }
 
 /// Sets the date of all data shards from the wall clocks, however large the jump, after an operator has confirmed that
-/// today is `said_ms`. Returns the clocks' time, as `Err` and without changing anything if it isn't the operator's day.
-pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> Result<Result<u64, u64>, ServiceError> {
+/// today is `confirmed_ms`. Returns the clocks' time, as `Err` and without changing anything if it isn't the operator's day.
+pub(crate) async fn order(
+    router: &Router,
+    confirmed_ms: u64,
+    deadline: Instant,
+) -> Result<Result<u64, u64>, ServiceError> {
     router.expect_format(Capability::GuardedDate.format())?;
     let (context, layout) = (&router.context, router.context.layout());
     let policies = policies::list(router, deadline).await?;
@@ -125,9 +129,9 @@ pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> R
     let shards = context.manifest.shards().filter(|shard| !shard.is_system());
     let dates: Option<Vec<_>> = shards.map(|shard| Some((shard, clocks.of_majority(&layout.voters(shard))?))).collect();
     let dates = dates.ok_or(NotApplied::NoQuorum)?;
-    let furthest_ms = dates.iter().map(|(_, wall_ms)| *wall_ms).max_by_key(|wall_ms| wall_ms.abs_diff(said_ms));
+    let furthest_ms = dates.iter().map(|(_, wall_ms)| *wall_ms).max_by_key(|wall_ms| wall_ms.abs_diff(confirmed_ms));
     let furthest_ms = furthest_ms.expect("a cluster has data shards");
-    if furthest_ms.abs_diff(said_ms) > SAID_OFF_MS_MAX {
+    if furthest_ms.abs_diff(confirmed_ms) > CONFIRMED_OFF_MS_MAX {
         return Ok(Err(furthest_ms));
     }
     let ordered = |wall_ms| SetDate { is_ordered: true, ..setting(router, wall_ms, &zones) };
@@ -139,11 +143,11 @@ pub(crate) async fn order(router: &Router, said_ms: u64, deadline: Instant) -> R
 /// local replica's date looks wrong. It sends nothing while no shard has a date.
 pub(crate) async fn keep(router: Arc<Router>) {
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
         let layout = router.context.layout();
         let dated: Vec<_> = router.local_shards().filter(|shard| date_of(shard).is_some()).collect();
         let voters = dated.iter().flat_map(|shard| layout.voters(shard.id)).collect();
-        let clocks = Clocks::read(&router.context, voters, Instant::now() + LOOK_EVERY).await;
+        let clocks = Clocks::read(&router.context, voters, Instant::now() + POLL_EVERY).await;
         let wall_ms = |shard: &Shard| clocks.of_majority(&layout.voters(shard.id));
         let wrong = dated.iter().find_map(|shard| wrong_date(shard, wall_ms(shard)?));
         match (std::mem::replace(&mut *router.context.stats.wrong_date.lock(), wrong), wrong) {
@@ -168,7 +172,7 @@ async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option
         return None;
     }
     let zones: Vec<String> = shard.group.read(ShardDate::zones).ok()?.into_iter().map(|zone| zone.name).collect();
-    Some(submit(router, shard.id, setting(router, wall_ms, &zones), Instant::now() + LOOK_EVERY).await)
+    Some(submit(router, shard.id, setting(router, wall_ms, &zones), Instant::now() + POLL_EVERY).await)
 }
 
 fn wrong_date(shard: &Shard, wall_ms: u64) -> Option<WrongDate> {

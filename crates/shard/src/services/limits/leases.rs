@@ -57,8 +57,8 @@ impl Limits {
             for at in open.drain(..) {
                 parts.entry(placing.shard(&asked.items[at].policy, &asked.items[at].key)).or_default().push(at);
             }
-            let reply = join_all(parts.iter().map(|(&shard, places)| {
-                let items = places.iter().map(|&at| asked.items[at].clone()).collect();
+            let reply = join_all(parts.iter().map(|(&shard, positions)| {
+                let items = positions.iter().map(|&at| asked.items[at].clone()).collect();
                 self.router.submit_until_known(
                     shard,
                     LeaseCommand { request_id: asked.request_id.clone(), items, by_tenant: asked.by_tenant },
@@ -68,9 +68,9 @@ impl Limits {
             .await;
             let (mut may_go_on, may_set_date) = (BTreeMap::new(), !dates.is_empty());
             let mut has_paused = None;
-            for ((shard, places), (reply, _)) in parts.into_iter().zip(reply) {
+            for ((shard, positions), (reply, _)) in parts.into_iter().zip(reply) {
                 let reply = reply.into_result().map_err(|why| error = Some(why)).unwrap_or_default();
-                for (at, outcome) in places.into_iter().zip(reply) {
+                for (at, outcome) in positions.into_iter().zip(reply) {
                     let is_open = match &outcome {
                         LeaseOutcome::Refused(Refusal::Misplaced { policy }) => {
                             *may_go_on.entry(policy.clone()).or_insert_with(|| placing.correct(policy))

@@ -36,20 +36,18 @@ mod attempt;
 mod bans;
 mod batch;
 pub(crate) mod date;
-mod held;
 mod leases;
-mod logged;
 pub(crate) mod overdue;
 mod placing;
+mod steps;
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
-    format::Capability,
     limits::{
-        Allowance, CheckItem, Decision, Escrow, Mode, Others, Policy, RefundCommand, RefundReply, Refusal,
+        CheckItem, Decision, Mode, Policy, RefundCommand, RefundReply, Refusal,
         bounds::{CHECKS_MAX, TIMEOUT_MS_MAX},
     },
     operation::Operation,
@@ -57,9 +55,7 @@ use onceward_core::{
 use tokio::time::{Instant, sleep};
 
 use self::{
-    asking::ShardReply,
-    held::{InMemory, Undecided},
-    logged::{Run, overloaded},
+    asking::{ShardReply, overloaded},
     placing::Placing,
 };
 use crate::{
@@ -73,7 +69,7 @@ use crate::{
 };
 
 /// The pause before retrying a refund, a settlement or a ban that its shard has asked to wait.
-const AGAIN_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a node tries to commit or release the tokens that a multi-shard check has reserved.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a shard's reply if this node knows none of the check's policies yet, and so not their `timeout_ms`.
@@ -261,46 +257,6 @@ impl Limits {
             _ => Ok(reply),
         }
     }
-
-    /// Decides a check that spans several shards, that must read before it takes, or that its one shard could not
-    /// decide at once. In the last case, `reply` is what that shard has said.
-    async fn decide_in_steps(
-        self: &Arc<Self>,
-        request: CheckRequest<'_>,
-        placing: &mut Placing<'_>,
-        reply: Option<ShardReply>,
-    ) -> Checked {
-        let (parts, wait_max) = (placing.parts(request.items), shard_timeout(&placing.policies, request.items));
-        let mut undecided = None;
-        if parts.len() > 1 && self.may_hold_ahead(request, &placing.policies) {
-            let wait = Wait::new(wait_max, request.deadline).for_first_step();
-            undecided = Some(match held::decide(&self.router, &parts, Others::Unknown, wait).await? {
-                InMemory::Decided(decision) => return Ok(decision.into()),
-                InMemory::AwaitsHolds(_) => Undecided::default(),
-                InMemory::Undecided(undecided) => undecided,
-            });
-        }
-        let looks_first = reply.is_none() && reads_first(request, &placing.policies);
-        Box::pin(Run::new(self.clone(), request, wait_max, reply, undecided).finish(parts, looks_first)).await
-    }
-
-    /// Returns whether the leaders can probably reserve the check's cost in memory, as far as this node's copies of the
-    /// policies tell. If not, asking them would waste a round trip.
-    fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &Known) -> bool {
-        let has_advance = |item: &CheckItem| {
-            policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
-                Allowance::Limit(terms) => {
-                    let may_fit = item.cost <= terms.advance() || !policy.spec.plans.is_empty();
-                    policy.spec.escrow_in_effect() == Escrow::Auto && may_fit
-                }
-                Allowance::Exempt | Allowance::Deny => true,
-            })
-        };
-        request.mode != Mode::Peek
-            && request.request_id.is_none()
-            && self.router.has_format(Capability::AnsweringAhead.format())
-            && request.items.iter().all(has_advance)
-    }
 }
 
 /// Returns whether a check must read its buckets before it tries to take tokens, even on a single shard. That is so for
@@ -312,9 +268,9 @@ fn reads_first(request: CheckRequest<'_>, policies: &Known) -> bool {
 
 /// Sleeps briefly before a retry and returns true, or returns false at once if the deadline is too close for one.
 async fn pause_before(deadline: Instant) -> bool {
-    let has_time = Instant::now() + 5 * AGAIN_PAUSE < deadline;
+    let has_time = Instant::now() + 5 * RETRY_PAUSE < deadline;
     if has_time {
-        sleep(AGAIN_PAUSE).await;
+        sleep(RETRY_PAUSE).await;
     }
     has_time
 }

@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 use super::{SETTLE_TIMEOUT, attempt::Attempt};
 use crate::{actor::shard_actor::Shard, routing::router::Router};
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 /// How many unfinished multi-shard checks a leader resolves concurrently.
 const PAGE: usize = 256;
 
 pub(crate) async fn finish(router: Arc<Router>) {
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_EVERY).await;
         let led = router.local_shards().filter(|shard| !shard.id.is_system() && shard.leads().is_ok());
         join_all(led.map(|shard| finish_all(&router, shard))).await;
     }

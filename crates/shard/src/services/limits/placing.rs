@@ -35,7 +35,7 @@ pub(super) struct Placing<'r> {
 #[derive(Clone)]
 pub(super) struct Part {
     pub shard: ShardId,
-    pub places: Vec<usize>,
+    pub positions: Vec<usize>,
     pub items: Vec<CheckItem>,
 }
 
@@ -101,10 +101,10 @@ impl Placing<'_> {
     /// Groups the items by shard, in the order of the shards' ids.
     pub(super) fn parts(&mut self, items: &[CheckItem]) -> Vec<Part> {
         let mut parts: BTreeMap<ShardId, Part> = BTreeMap::new();
-        for (place, item) in items.iter().enumerate() {
+        for (position, item) in items.iter().enumerate() {
             let shard = self.shard(&item.policy, &item.key);
-            let part = parts.entry(shard).or_insert_with(|| Part { shard, places: Vec::new(), items: Vec::new() });
-            part.places.push(place);
+            let part = parts.entry(shard).or_insert_with(|| Part { shard, positions: Vec::new(), items: Vec::new() });
+            part.positions.push(position);
             part.items.push(item.clone());
         }
         parts.into_values().collect()

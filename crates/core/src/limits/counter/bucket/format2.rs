@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Owed;
+use super::PendingDebit;
 use crate::limits::counter::{Bucket, Succession};
 use crate::limits::policy::{Algorithm, Allowance, Escrow, Terms};
 use crate::time::ShardTime;
@@ -30,36 +30,37 @@ impl Bucket {
         if gives_row_advance(succession, self.as_of) {
             let tokens = row_advance(terms, escrow);
             self.advance = (tokens > 0).then_some(RowAdvance { term: succession.term, tokens });
-        } else if succession.was_ever_open() && self.owed.is_none() {
+        } else if succession.was_ever_open() && self.row_debit.is_none() {
             self.advance = None;
         }
         if self.advance.is_some() {
             // Store an explicit level instead of "full". A new leader may deduct the allowance, and that deduction must
             // survive a later change of the policy.
-            self.fill.open(terms, self.as_of);
+            self.fill.materialize(terms, self.as_of);
         }
     }
 
     /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader. That
     /// leader may have used it without logging.
-    pub(super) fn owe_row_advance(&mut self, succession: &Succession) {
+    pub(super) fn schedule_row_debit(&mut self, succession: &Succession) {
         let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
         let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.former_silent_at);
-        self.owed = used.map(|advance| Owed { tokens: advance.tokens, taken_at: silent_at.unwrap_or_default() });
+        self.row_debit =
+            used.map(|advance| PendingDebit { tokens: advance.tokens, taken_at: silent_at.unwrap_or_default() });
     }
 
     /// Refills the bucket until `until`, and deducts a former format 2 leader's allowance if that falls due. The caller
     /// handles the deductions of later formats.
-    pub(super) fn pass(&mut self, allowance: Allowance, until: ShardTime) {
-        self.pay_row_advance(allowance, until);
+    pub(super) fn elapse_between_debits(&mut self, allowance: Allowance, until: ShardTime) {
+        self.pay_row_debit(allowance, until);
         self.refill(allowance, until);
     }
 
     /// Deducts a former leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies the
     /// key altogether, the deduction waits, because the bucket neither refills nor admits then.
-    pub(super) fn pay_row_advance(&mut self, allowance: Allowance, until: ShardTime) {
+    pub(super) fn pay_row_debit(&mut self, allowance: Allowance, until: ShardTime) {
         if let Allowance::Limit(terms) = allowance
-            && let Some(owed) = self.owed.take_if(|owed| owed.taken_at <= until)
+            && let Some(owed) = self.row_debit.take_if(|owed| owed.taken_at <= until)
         {
             self.pay(&terms, owed);
             self.advance = None;

@@ -72,11 +72,11 @@ pub struct Bucket {
     /// A deduction that is not due yet, for what a former format 2 leader may have admitted from this row without
     /// logging it.
     #[serde(skip)]
-    owed: Option<Owed>,
+    row_debit: Option<PendingDebit>,
     /// The sum of the deductions for crashed leaders that fall due after `as_of`. These tokens can't be admitted
     /// meanwhile.
     #[serde(skip)]
-    coming: Option<Owed>,
+    pending_debits: Option<PendingDebit>,
     /// The tokens that undecided multi-shard checks have reserved in the leader's memory. The level still includes
     /// them.
     #[serde(skip)]
@@ -154,17 +154,20 @@ impl Books {
 
 /// A scheduled deduction from a bucket, for the tokens that a former leader may have admitted without logging them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Owed {
+pub(super) struct PendingDebit {
     tokens: u64,
     /// When the tokens are deducted. Until then they stay in the bucket, but no check may take them.
     taken_at: ShardTime,
 }
 
-impl Owed {
+impl PendingDebit {
     /// Merges two scheduled deductions into one, which is due at the later of their times.
-    fn sum(one: Option<Owed>, other: Option<Owed>) -> Option<Owed> {
+    fn sum(one: Option<PendingDebit>, other: Option<PendingDebit>) -> Option<PendingDebit> {
         let (Some(one), Some(other)) = (one, other) else { return one.or(other) };
-        Some(Owed { tokens: one.tokens.saturating_add(other.tokens), taken_at: one.taken_at.max(other.taken_at) })
+        Some(PendingDebit {
+            tokens: one.tokens.saturating_add(other.tokens),
+            taken_at: one.taken_at.max(other.taken_at),
+        })
     }
 }
 
@@ -194,38 +197,38 @@ impl Bucket {
             books: Books { plan: plan.map(str::to_owned), ..Books::default() },
             ..Bucket::default()
         };
-        bucket.go_on(counted, chain, succession, now);
+        bucket.elapse(counted, chain, succession, now);
         bucket
     }
 
     /// Brings the bucket up to `now`, by replaying in order the policy changes, the deductions for crashed leaders and
     /// the expiry of reservations since its last update. Returns whether the policy has changed in between.
     pub(crate) fn catch_up(&mut self, chain: &PolicyChain, key: &str, succession: &Succession, now: ShardTime) -> bool {
-        self.owe_row_advance(succession);
+        self.schedule_row_debit(succession);
         let lagged = self.revision != chain.revision();
         if lagged {
-            self.follow(chain, key, succession);
+            self.replay_policy_changes(chain, key, succession);
             self.revision = chain.revision();
         }
-        self.go_on(chain.spec().counted(key, self.plan()), chain, succession, now);
+        self.elapse(chain.spec().counted(key, self.plan()), chain, succession, now);
         lagged
     }
 
-    fn follow(&mut self, chain: &PolicyChain, key: &str, succession: &Succession) {
+    fn replay_policy_changes(&mut self, chain: &PolicyChain, key: &str, succession: &Succession) {
         let course = chain.course(key, self.plan(), self.revision);
         let mut before = course.first;
         for &(stamp, counted) in &course.then {
             // The shard may have forgotten which limit applied in this span. Then assume the worst: nothing refilled,
             // and any leader's crash emptied the bucket.
             let loses_all = before.is_none() && succession.has_debit_within(self.as_of, stamp);
-            self.go_on(before.unwrap_or(Allowance::Deny), chain, succession, stamp);
+            self.elapse(before.unwrap_or(Allowance::Deny), chain, succession, stamp);
             if loses_all {
                 self.take(&chain.spec().terms(), BURST_MAX);
             }
             // A full bucket stays full under the next limit, even a larger one. That is only safe if no tokens are
             // reserved and no deduction is pending.
             if matches!(before, Some(Allowance::Limit(_))) && self.is_settled() {
-                self.fill.note_if_full(self.as_of);
+                self.fill.normalize_if_full(self.as_of);
             }
             if let Allowance::Limit(terms) = counted {
                 self.convert_by_old_rules(chain, &terms);
@@ -237,14 +240,14 @@ impl Bucket {
 
     /// Refills the bucket until `until` under one unchanging limit, and applies the deductions for crashed leaders that
     /// fall due on the way. Later ones are noted as pending.
-    pub(crate) fn go_on(
+    pub(crate) fn elapse(
         &mut self,
         allowance: Allowance,
         chain: &PolicyChain,
         succession: &Succession,
         until: ShardTime,
     ) {
-        self.coming = None;
+        self.pending_debits = None;
         let debits = succession.debits_after(self.as_of);
         if let Allowance::Limit(terms) = allowance
             && !debits.is_empty()
@@ -253,20 +256,20 @@ impl Bucket {
             if let Some(due) = succession.forgotten_after(self.as_of)
                 && !chain.had_escrow_off(self.as_of, due)
             {
-                self.pass(allowance, due.min(until));
+                self.elapse_between_debits(allowance, due.min(until));
                 self.take(&terms, terms.burst());
             }
             for &due in debits.iter().filter(|&&due| !chain.had_escrow_off(ShardTime(due.0.saturating_sub(1)), due)) {
-                let debit = Owed { tokens: advance, taken_at: due };
+                let debit = PendingDebit { tokens: advance, taken_at: due };
                 if due > until {
-                    self.coming = Owed::sum(self.coming, Some(debit));
+                    self.pending_debits = PendingDebit::sum(self.pending_debits, Some(debit));
                 } else {
-                    self.pay_row_advance(allowance, due);
+                    self.pay_row_debit(allowance, due);
                     self.pay(&terms, debit);
                 }
             }
         }
-        self.pass(allowance, until);
+        self.elapse_between_debits(allowance, until);
         self.books.listed.lapse(until);
         let is_forgotten =
             faults::active(Fault::ForgetBan) && allowance.terms().is_some_and(|it| self.full_after_us(&it) == 0);
@@ -294,17 +297,17 @@ impl Bucket {
         // What it has paid is recorded, so that switching back and forth doesn't charge it again.
         let debit = succession.debits_after(ShardTime::ZERO).last().copied().filter(|_| !format.has_rough_debits());
         let before = self.books.paid_at_switches.filter(|(due, _)| Some(*due) == debit).map_or(0, |(_, tokens)| tokens);
-        let coming = self.coming.map_or(0, |coming| coming.tokens);
-        let mut paid = self.take_up_to(&from, coming.saturating_sub(before));
+        let pending_debits = self.pending_debits.map_or(0, |pending_debits| pending_debits.tokens);
+        let mut paid = self.take_up_to(&from, pending_debits.saturating_sub(before));
         if faults::active(Fault::SwitchRefills) {
             self.fill = Fill::Full;
         }
         self.convert_by_old_rules(&of.chain, &to);
         self.fill.switch(&to, self.as_of, self.outstanding());
-        paid += self.take_up_to(&to, without_row.lacks(&to).saturating_sub(before));
+        paid += self.take_up_to(&to, without_row.deficit(&to).saturating_sub(before));
         self.books.paid_at_switches =
             debit.map(|due| (due, before.saturating_add(paid))).filter(|(_, tokens)| *tokens > 0);
-        self.go_on(Allowance::Limit(to), &of.chain, succession, self.as_of);
+        self.elapse(Allowance::Limit(to), &of.chain, succession, self.as_of);
     }
 
     /// Returns how many tokens the bucket would have if its limit changed to `terms` now.
@@ -326,12 +329,12 @@ impl Bucket {
     /// key would escape part of its debt.
     pub(crate) fn delays_close(&self, terms: &Terms, claim: &Claim, cost: u64) -> bool {
         !claim.is_listed
-            && (self.coming.is_some() || self.held > 0)
+            && (self.pending_debits.is_some() || self.held > 0)
             && cost.saturating_sub(claim.cost) > self.left(terms)
     }
 
     /// Refills the bucket until a deduction for a crashed leader is due, and then deducts it.
-    fn pay(&mut self, terms: &Terms, debit: Owed) {
+    fn pay(&mut self, terms: &Terms, debit: PendingDebit) {
         self.refill(Allowance::Limit(*terms), debit.taken_at);
         if !faults::active(Fault::ForgetAdvance) {
             self.take(terms, debit.tokens);
@@ -368,12 +371,12 @@ impl Bucket {
 
     /// Returns whether the row has no reserved tokens, and no pending deduction for a format 2 leader.
     fn is_settled(&self) -> bool {
-        self.grants.is_empty() && self.books.ledger.total() == 0 && self.owed.is_none()
+        self.grants.is_empty() && self.books.ledger.total() == 0 && self.row_debit.is_none()
     }
 
     /// Returns the tokens that no check may take, because a former leader may have admitted them without logging.
-    fn kept_back(&self) -> u64 {
-        let owed = Owed::sum(self.owed, self.coming);
+    fn withheld(&self) -> u64 {
+        let owed = PendingDebit::sum(self.row_debit, self.pending_debits);
         owed.filter(|_| !faults::active(Fault::KeepNothingBack)).map_or(0, |owed| owed.tokens)
     }
 
@@ -384,11 +387,11 @@ impl Bucket {
 
     fn left_with_held(&self, terms: &Terms) -> u64 {
         let left = self.fill.left(terms, self.as_of, self.outstanding());
-        left.saturating_sub(self.kept_back()).min(terms.burst())
+        left.saturating_sub(self.withheld()).min(terms.burst())
     }
 
     /// Returns how far the level is below the bucket's capacity, rounded up to whole tokens.
-    pub(crate) fn lacks(&self, terms: &Terms) -> u64 {
+    pub(crate) fn deficit(&self, terms: &Terms) -> u64 {
         terms.burst().saturating_sub(self.fill.left(terms, self.as_of, self.outstanding()))
     }
 
@@ -410,7 +413,7 @@ impl Bucket {
         }
         let (mut fill, reserved) = (self.fill.clone(), self.outstanding() - held);
         fill.put_back(held, reserved);
-        cost <= fill.left(terms, self.as_of, reserved).saturating_sub(self.kept_back())
+        cost <= fill.left(terms, self.as_of, reserved).saturating_sub(self.withheld())
     }
 
     /// Returns the list of reservations that `claim` belongs in, or `None` if the key was reset or its row expired

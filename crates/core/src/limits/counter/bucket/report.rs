@@ -1,6 +1,6 @@
 //! Computes what a check's result tells its caller about a bucket: the remaining tokens, the waits and the usage.
 
-use super::Owed;
+use super::PendingDebit;
 use crate::format::Format;
 use crate::limits::bounds::RETURN_RETRY_US;
 use crate::limits::counter::Bucket;
@@ -19,11 +19,13 @@ impl Bucket {
             spent.take(terms, self.held);
             return spent.wait_us(terms, tokens);
         }
-        let Some(owed) = Owed::sum(self.owed, self.coming) else { return self.wait_without_owed_us(terms, tokens) };
+        let Some(owed) = PendingDebit::sum(self.row_debit, self.pending_debits) else {
+            return self.wait_without_owed_us(terms, tokens);
+        };
         let before = self.wait_without_owed_us(terms, tokens.saturating_add(owed.tokens));
         before.filter(|&wait_us| self.as_of.plus_us(wait_us) < owed.taken_at).or_else(|| {
-            let mut later = Bucket { owed: Some(owed), ..self.clone() };
-            later.pass(Allowance::Limit(*terms), owed.taken_at);
+            let mut later = Bucket { row_debit: Some(owed), ..self.clone() };
+            later.elapse_between_debits(Allowance::Limit(*terms), owed.taken_at);
             Some(later.as_of.since_us(self.as_of).saturating_add(later.wait_without_owed_us(terms, tokens)?))
         })
     }

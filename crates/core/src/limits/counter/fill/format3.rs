@@ -17,7 +17,7 @@ impl Fill {
                 self.take(to, at, debt);
             }
             (Fill::Window(window), Algorithm::TokenBucket) => {
-                *self = Fill::after(to, at, window.counted(at).saturating_add(reserved));
+                *self = Fill::full_minus(to, at, window.counted(at).saturating_add(reserved));
             }
             _ => {}
         }

@@ -53,7 +53,7 @@ pub enum Fill {
 
 impl Fill {
     /// Returns the level of a full bucket from which `taken` tokens were taken at the time `at`.
-    pub(crate) fn after(terms: &Terms, at: ShardTime, taken: u64) -> Fill {
+    pub(crate) fn full_minus(terms: &Terms, at: ShardTime, taken: u64) -> Fill {
         match terms.algorithm() {
             Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, taken)),
             Algorithm::SlidingWindow => {
@@ -85,7 +85,7 @@ impl Fill {
 
     /// Takes tokens. The caller has checked that there are enough: a token bucket stops at zero, and starts no debt.
     pub(crate) fn take(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
-        self.open(terms, at);
+        self.materialize(terms, at);
         match self {
             Fill::Full => {}
             Fill::Tokens(tokens) if tokens.debt > 0 => tokens.charge(tokens.units(cost)),
@@ -97,7 +97,7 @@ impl Fill {
     /// Takes tokens that have already been admitted, even if there aren't enough. A token bucket goes into debt, and a
     /// sliding window counts beyond its limit.
     pub(crate) fn charge(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
-        self.open(terms, at);
+        self.materialize(terms, at);
         match self {
             Fill::Tokens(tokens) => tokens.charge(tokens.units(cost)),
             _ => self.take(terms, at, cost),
@@ -107,7 +107,7 @@ impl Fill {
     /// Takes tokens, and under both algorithms turns the shortfall into a debt. Nothing is admitted until the debt is
     /// paid.
     pub(crate) fn owe(&mut self, terms: &Terms, at: ShardTime, cost: u64, reserved: u64) {
-        self.open(terms, at);
+        self.materialize(terms, at);
         match self {
             Fill::Window(window) => window.charge(at, cost, reserved),
             _ => self.charge(terms, at, cost),
@@ -141,7 +141,7 @@ impl Fill {
     /// Reserves tokens. A token bucket subtracts them from its level. The caller must add them to the `reserved` that
     /// it passes from now on.
     pub(crate) fn set_aside(&mut self, terms: &Terms, at: ShardTime, granted: u64) {
-        self.open(terms, at);
+        self.materialize(terms, at);
         if let Fill::Tokens(tokens) = self {
             tokens.level = tokens.level.saturating_sub(tokens.units(granted));
         }
@@ -168,8 +168,8 @@ impl Fill {
         match self {
             Fill::Full => 0,
             Fill::Tokens(tokens) => {
-                let room = tokens.brim(reserved).saturating_sub(tokens.level).saturating_add(tokens.debt);
-                let given = tokens.units(cost).min(room);
+                let headroom = tokens.max_level(reserved).saturating_sub(tokens.level).saturating_add(tokens.debt);
+                let given = tokens.units(cost).min(headroom);
                 tokens.level = tokens.level.saturating_add(given.saturating_sub(tokens.debt));
                 tokens.debt = tokens.debt.saturating_sub(given);
                 u64::try_from(given.div_ceil(u128::from(tokens.window_us))).unwrap_or(cost)
@@ -180,10 +180,10 @@ impl Fill {
 
     /// Replaces a level that is at capacity with [`Fill::Full`], so that the bucket stays full if its capacity grows.
     /// The caller has checked that nothing is reserved.
-    pub(crate) fn note_if_full(&mut self, at: ShardTime) {
+    pub(crate) fn normalize_if_full(&mut self, at: ShardTime) {
         let full = match self {
             Fill::Full => true,
-            Fill::Tokens(tokens) => tokens.level >= tokens.brim(0),
+            Fill::Tokens(tokens) => tokens.level >= tokens.max_level(0),
             Fill::Window(window) => window.counted(at) == 0 && window.debt == 0,
         };
         if full {
@@ -204,14 +204,14 @@ impl Fill {
             (Fill::Tokens(tokens), Algorithm::TokenBucket) => {
                 tokens.rescale(to.window_us());
                 tokens.burst = to.burst();
-                tokens.level = tokens.level.min(tokens.brim(reserved));
+                tokens.level = tokens.level.min(tokens.max_level(reserved));
                 return;
             }
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
                 // The bucket's capacity may exceed the window's limit. Count as many tokens as leave the window with
                 // what the bucket had left.
-                let room = tokens.burst.min(to.burst()).saturating_sub(reserved);
-                (room.saturating_sub(tokens.whole()), tokens.whole_debt())
+                let headroom = tokens.burst.min(to.burst()).saturating_sub(reserved);
+                (headroom.saturating_sub(tokens.whole()), tokens.whole_debt())
             }
             (Fill::Window(window), Algorithm::SlidingWindow) if window.window_us == to.window_us() => {
                 window.limit = to.burst();
@@ -222,7 +222,7 @@ impl Fill {
                 (window.counted(at), window.debt.saturating_add(reserved))
             }
         };
-        *self = Fill::after(to, at, taken);
+        *self = Fill::full_minus(to, at, taken);
         self.owe(to, at, debt, reserved);
     }
 
@@ -239,9 +239,9 @@ impl Fill {
 
     /// Replaces [`Fill::Full`] with the explicit level of a full bucket under `terms`, so that tokens can be subtracted
     /// from it.
-    pub(crate) fn open(&mut self, terms: &Terms, at: ShardTime) {
+    pub(crate) fn materialize(&mut self, terms: &Terms, at: ShardTime) {
         if *self == Fill::Full {
-            *self = Fill::after(terms, at, 0);
+            *self = Fill::full_minus(terms, at, 0);
         }
     }
 }

@@ -23,11 +23,11 @@ pub struct Tokens {
 impl Tokens {
     pub(super) fn full(terms: &Terms, taken: u64) -> Tokens {
         let empty = Tokens { level: 0, window_us: terms.window_us(), burst: terms.burst(), debt: 0 };
-        Tokens { level: empty.brim(taken), ..empty }
+        Tokens { level: empty.max_level(taken), ..empty }
     }
 
     /// Returns the highest level that the bucket can refill to: its capacity less the `reserved` tokens.
-    pub(super) fn brim(&self, reserved: u64) -> u128 {
+    pub(super) fn max_level(&self, reserved: u64) -> u128 {
         self.units(self.burst.saturating_sub(reserved))
     }
 
@@ -42,7 +42,7 @@ impl Tokens {
     /// Adds `units` to the bucket. They pay off any debt first, and the rest raises the level, up to the capacity less
     /// `reserved`.
     pub(super) fn gain(&mut self, units: u128, reserved: u64) {
-        self.level = self.level.saturating_add(units.saturating_sub(self.debt)).min(self.brim(reserved));
+        self.level = self.level.saturating_add(units.saturating_sub(self.debt)).min(self.max_level(reserved));
         self.debt = self.debt.saturating_sub(units);
     }
 

@@ -42,7 +42,7 @@ impl Window {
     }
 
     /// Shifts the counts so that the first one is the sub-window of `at`, and drops those that have left the window.
-    fn turn_to(&mut self, at: ShardTime) {
+    fn rotate_to(&mut self, at: ShardTime) {
         let index = Window::index(self.window_us, at);
         let steps = usize::try_from(index.saturating_sub(self.newest)).unwrap_or(COUNTERS).min(COUNTERS);
         self.counts.copy_within(..COUNTERS - steps, steps);
@@ -57,12 +57,12 @@ impl Window {
     }
 
     /// Returns the limit less the counted and the reserved tokens. It ignores the debt.
-    fn room(&self, at: ShardTime, reserved: u64) -> u64 {
+    fn headroom(&self, at: ShardTime, reserved: u64) -> u64 {
         self.limit.saturating_sub(self.counted(at)).saturating_sub(reserved)
     }
 
     pub(super) fn left(&self, at: ShardTime, reserved: u64) -> u64 {
-        self.room(at, reserved).saturating_sub(self.debt)
+        self.headroom(at, reserved).saturating_sub(self.debt)
     }
 
     /// Counts as many of the tokens as the limit allows, and adds the rest to the debt.
@@ -78,8 +78,8 @@ impl Window {
         let (last, each_cycle) = (Window::index(self.window_us, until), self.limit.saturating_sub(reserved));
         while self.debt > 0 && self.newest < last && each_cycle > 0 {
             let at = self.begins_at(self.newest + 1);
-            self.turn_to(at);
-            let paid = self.debt.min(self.room(at, reserved));
+            self.rotate_to(at);
+            let paid = self.debt.min(self.headroom(at, reserved));
             self.count(at, paid);
             self.debt -= paid;
             if self.debt == 0 {
@@ -94,7 +94,7 @@ impl Window {
             }
         }
         if self.debt > 0 {
-            self.turn_to(until);
+            self.rotate_to(until);
         }
         until
     }
@@ -102,7 +102,7 @@ impl Window {
     /// Adds tokens to the count of the past sub-window that contains `taken_at`. It does nothing if that has left the
     /// window.
     pub(super) fn count_since(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) {
-        self.turn_to(at);
+        self.rotate_to(at);
         if let Some(age) = self.age_of(taken_at) {
             self.counts[age] = self.counts[age].saturating_add(tokens);
         }
@@ -114,7 +114,7 @@ impl Window {
     }
 
     pub(super) fn count(&mut self, at: ShardTime, tokens: u64) {
-        self.turn_to(at);
+        self.rotate_to(at);
         self.counts[0] = self.counts[0].saturating_add(tokens);
     }
 
@@ -122,7 +122,7 @@ impl Window {
     /// sub-window to the newest, because a policy change may have moved them to a later one. Tokens that have left the
     /// window need no refund.
     pub(super) fn uncount(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) -> u64 {
-        self.turn_to(at);
+        self.rotate_to(at);
         let Some(oldest) = self.age_of(taken_at) else { return 0 };
         let mut left = tokens;
         for count in self.counts[..=oldest].iter_mut().rev() {

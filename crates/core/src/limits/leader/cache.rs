@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
-use super::cached::{CachedBucket, LOG_AFTER_US_MAX};
+use super::cached::{CachedBucket, FLUSH_DELAY_US_MAX};
 use super::{LeaderBuckets, LeaderRows};
 use crate::codec::{self, keys};
 use crate::faults::{self, Fault};
@@ -19,9 +19,9 @@ use crate::limits::tx::{Assignment, read_chain, read_default};
 /// rate is cached as a policy.
 const CACHED_POLICIES_MAX: usize = 2 * POLICIES_MAX as usize;
 /// How many buckets one sweep of the CLOCK hand examines before it gives up on finding one to evict.
-const SEARCH_STEPS: usize = 8;
+const SWEEP_STEPS: usize = 8;
 /// The most eviction sweeps that one check performs, which bounds its latency.
-const SEARCHES_MAX: usize = 32;
+const SWEEPS_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct CachedPolicy {
@@ -45,15 +45,19 @@ impl LeaderBuckets {
         if self.changing.contains_key(&item.policy) {
             return None;
         }
-        self.row.clear();
-        keys::write_bucket(&mut self.row, &item.policy, &item.key);
-        if let Some((at, _, cached)) = self.buckets.get_full_mut(self.row.as_slice()) {
-            cached.was_asked = true;
+        self.key_buffer.clear();
+        keys::write_bucket(&mut self.key_buffer, &item.policy, &item.key);
+        if let Some((index, _, cached)) = self.buckets.get_full_mut(self.key_buffer.as_slice()) {
+            cached.referenced = true;
             if cached.is_switching || !cached.has_plan(&item.options.plan) {
                 return None;
             }
             let spec = cached.chain.spec();
-            return Some(if spec.exempt.contains(&item.key) { Err(ItemResult::exempt(&spec.terms())) } else { Ok(at) });
+            return Some(if spec.exempt.contains(&item.key) {
+                Err(ItemResult::exempt(&spec.terms()))
+            } else {
+                Ok(index)
+            });
         }
         if !self.policies.contains_key(&item.policy) {
             self.load_policy(&item.policy, rows);
@@ -82,19 +86,23 @@ impl LeaderBuckets {
             Ok(terms) => terms,
             Err(result) => return Some(Err(result)),
         };
-        if spec.escrow_in_effect() == Escrow::Off || self.named.contains(self.row.as_slice()) || is_elsewhere() {
+        if spec.escrow_in_effect() == Escrow::Off
+            || self.in_flight.contains(self.key_buffer.as_slice())
+            || is_elsewhere()
+        {
             return None;
         }
         // Eviction starts when the cache is 7/8 full, because a bucket with unlogged tokens can only leave after a log
         // entry.
         if self.buckets.len() >= self.buckets_max - self.buckets_max / 8 {
-            self.searches = (self.searches + 2).min(SEARCHES_MAX);
+            self.pending_sweeps = (self.pending_sweeps + 2).min(SWEEPS_MAX);
         }
         if self.buckets.len() >= self.buckets_max {
             return None;
         }
         // If the row can't be decoded, the check goes through the log, which reports the error.
-        let stored: Option<Bucket> = rows.get_cached(&self.row)?.map(|row| codec::decode(&row)).transpose().ok()?;
+        let stored: Option<Bucket> =
+            rows.get_cached(&self.key_buffer)?.map(|row| codec::decode(&row)).transpose().ok()?;
         let bucket = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {
             // A row from the future was written by a newer leader, so this node must no longer answer.
             Some(bucket) if bucket.as_of > self.now => return None,
@@ -109,7 +117,7 @@ impl LeaderBuckets {
             }
         };
         let cached = CachedBucket::new(bucket, of, terms, assigned);
-        Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.row), cached).0))
+        Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.key_buffer), cached).0))
     }
 
     fn load_policy(&mut self, name: &str, rows: &dyn LeaderRows) {
@@ -132,19 +140,23 @@ impl LeaderBuckets {
     }
 
     /// Runs the eviction sweeps that earlier checks have requested.
-    pub(super) fn make_room(&mut self) {
-        for _ in 0..std::mem::take(&mut self.searches) {
-            self.let_one_go();
+    pub(super) fn evict(&mut self) {
+        for _ in 0..std::mem::take(&mut self.pending_sweeps) {
+            self.evict_one();
         }
     }
 
     /// Moves the CLOCK hand to a bucket that no check has used since the last pass, and evicts it. If the bucket has
     /// unlogged tokens, it is evicted only after a log entry has recorded them.
-    fn let_one_go(&mut self) {
-        for _ in 0..SEARCH_STEPS.min(self.buckets.len()) {
-            self.hand = (self.hand + 1) % self.buckets.len();
-            let cached = &mut self.buckets[self.hand];
-            if std::mem::take(&mut cached.was_asked) || cached.is_leaving || cached.is_named || cached.bucket.held > 0 {
+    fn evict_one(&mut self) {
+        for _ in 0..SWEEP_STEPS.min(self.buckets.len()) {
+            self.clock_hand = (self.clock_hand + 1) % self.buckets.len();
+            let cached = &mut self.buckets[self.clock_hand];
+            if std::mem::take(&mut cached.referenced)
+                || cached.is_evicting
+                || cached.is_in_flight
+                || cached.bucket.held > 0
+            {
                 continue;
             }
             cached.refresh(&self.succession, self.renewed, self.now);
@@ -152,10 +164,10 @@ impl LeaderBuckets {
                 continue;
             }
             if cached.unlogged == 0 || faults::active(Fault::EvictUnlogged) {
-                self.buckets.swap_remove_index(self.hand);
+                self.buckets.swap_remove_index(self.clock_hand);
             } else {
-                cached.is_leaving = true;
-                self.log_by(self.hand, self.now.plus_us(LOG_AFTER_US_MAX));
+                cached.is_evicting = true;
+                self.flush_by(self.clock_hand, self.now.plus_us(FLUSH_DELAY_US_MAX));
             }
             return;
         }

@@ -7,9 +7,12 @@
 //!    have peeked, because those rarely release them.
 //! 4. Otherwise it takes its cost through the log, with the two-phase commit in [`logged`].
 //!
-//! If only other checks' reservations are in the way, the check releases its own, backs off, and starts again at step
-//! 2. It holds nothing while it waits, so checks can't deadlock, and one that is denied in the end never makes another
-//! fail. At any step, the policy's `on_unavailable` decides for a shard that is down.
+//! If only other checks' reservations are in the way, the check releases its own, backs off, and peeks again. It holds
+//! nothing while it waits, so checks can't deadlock, and one that is denied in the end never makes another fail. At any
+//! step, the policy's `on_unavailable` decides for a shard that is down.
+
+mod in_memory;
+mod logged;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,31 +20,85 @@ use futures::future::join_all;
 use onceward_core::{
     cluster::ShardId,
     faults::{self, Fault},
+    format::Capability,
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, ItemResult, Mode, NoteRefusal, OnUnavailable, Others, PeekQuery,
-        PolicyKind, Refusal,
+        Allowance, CheckItem, CheckReply, Decision, Escrow, ItemResult, Mode, NoteRefusal, OnUnavailable, Others,
+        PeekQuery, PolicyKind, Refusal,
     },
     query::Query,
     seams::Entropy,
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 use tracing::{Instrument, error};
 
+use self::in_memory::{InMemory, Undecided};
 use super::{
-    CheckAnswer, CheckError, CheckRequest, Degraded, Limits,
-    asking::ShardReply,
+    CheckAnswer, CheckError, CheckRequest, Checked, Degraded, Limits,
+    asking::{ShardReply, overloaded},
     attempt::Attempt,
-    held::{self, InMemory, Undecided},
-    placing::Part,
+    placing::{Part, Placing},
+    reads_first, shard_timeout,
 };
 use crate::{
     protocol::outcome::{NotApplied, ServiceError},
     routing::{forward::Check, liveness::Wait},
+    services::policies::Known,
 };
 
 /// The first backoff of a check that waits for other checks' reservations, about as long as most checks take. It
 /// doubles each time, so even two seconds of waiting need only about ten tries.
-const HOLDS_PAUSE_MIN: Duration = Duration::from_millis(2);
+const BACKOFF_MIN: Duration = Duration::from_millis(2);
+
+impl Limits {
+    /// Decides a check that spans several shards, that must read before it takes, or that its one shard could not
+    /// decide at once. In the last case, `reply` is what that shard has said.
+    pub(super) async fn decide_in_steps(
+        self: &Arc<Self>,
+        request: CheckRequest<'_>,
+        placing: &mut Placing<'_>,
+        reply: Option<ShardReply>,
+    ) -> Checked {
+        let (parts, wait_max) = (placing.parts(request.items), shard_timeout(&placing.policies, request.items));
+        let mut undecided = None;
+        if parts.len() > 1 && self.may_hold_ahead(request, &placing.policies) {
+            let wait = Wait::new(wait_max, request.deadline).for_first_step();
+            undecided = Some(match in_memory::decide(&self.router, &parts, Others::Unknown, wait).await? {
+                InMemory::Decided(decision) => return Ok(decision.into()),
+                InMemory::AwaitsHolds(_) => Undecided::default(),
+                InMemory::Undecided(undecided) => undecided,
+            });
+        }
+        let peeks_first = reply.is_none() && reads_first(request, &placing.policies);
+        Box::pin(Coordinator::new(self.clone(), request, wait_max, reply, undecided).finish(parts, peeks_first)).await
+    }
+
+    /// Returns whether the leaders can probably reserve the check's cost in memory, as far as this node's copies of the
+    /// policies tell. If not, asking them would waste a round trip.
+    fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &Known) -> bool {
+        let has_advance = |item: &CheckItem| {
+            policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
+                Allowance::Limit(terms) => {
+                    let may_fit = item.cost <= terms.advance() || !policy.spec.plans.is_empty();
+                    policy.spec.escrow_in_effect() == Escrow::Auto && may_fit
+                }
+                Allowance::Exempt | Allowance::Deny => true,
+            })
+        };
+        request.mode != Mode::Peek
+            && request.request_id.is_none()
+            && self.router.has_format(Capability::AnsweringAhead.format())
+            && request.items.iter().all(has_advance)
+    }
+
+    async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> ShardReply {
+        let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.answer_by);
+        match self.ask(shard, wait, query).await {
+            ShardReply::Silent { .. } => ShardReply::Silent { may_have_counted: false },
+            ShardReply::Overloaded { .. } => ShardReply::Overloaded { may_have_counted: false },
+            reply => reply,
+        }
+    }
+}
 
 /// An owned copy of a [`CheckRequest`], so that the check can finish in its own task after its client has disconnected.
 struct Request {
@@ -70,19 +127,8 @@ enum Verdict {
     Denied,
 }
 
-impl Limits {
-    async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> ShardReply {
-        let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.answer_by);
-        match self.ask(shard, wait, query).await {
-            ShardReply::Silent { .. } => ShardReply::Silent { may_have_counted: false },
-            ShardReply::Overloaded { .. } => ShardReply::Overloaded { may_have_counted: false },
-            reply => reply,
-        }
-    }
-}
-
 /// The state of one check, while this node coordinates it across its shards.
-pub(super) struct Run {
+struct Coordinator {
     limits: Arc<Limits>,
     request: Request,
     /// How long each call to a shard may take.
@@ -99,7 +145,7 @@ pub(super) struct Run {
     unsure: Vec<ShardId>,
     /// Whether all tokens that this check has reserved and not spent are certain to be released. If not, an error must
     /// not claim that nothing was counted.
-    given_back: bool,
+    is_all_released: bool,
     /// The latest result of each item, in the order of the request.
     results: Vec<Option<ItemResult>>,
     degraded: Vec<Option<Degraded>>,
@@ -110,22 +156,22 @@ pub(super) struct Run {
     awaiting: Option<Vec<Option<ItemResult>>>,
 }
 
-impl Run {
+impl Coordinator {
     /// Creates the state for coordinating a check. `undecided` is the result of an earlier try in the leaders' memory,
     /// if there was one.
-    pub(super) fn new(
+    fn new(
         limits: Arc<Limits>,
         request: CheckRequest<'_>,
         wait_max: Duration,
         reply: Option<ShardReply>,
         undecided: Option<Undecided>,
-    ) -> Run {
+    ) -> Coordinator {
         let CheckRequest { mode, items, request_id, deadline } = request;
         let request = Request { mode, items: items.to_vec(), request_id: request_id.map(str::to_owned), deadline };
         let count = request.items.len();
         let attempt = Attempt::new(&limits.router, request.check(&request.items));
         let (may_hold_ahead, undecided) = (undecided.is_some() && !attempt.lapses, undecided.unwrap_or_default());
-        Run {
+        Coordinator {
             limits,
             request,
             wait_max,
@@ -134,7 +180,7 @@ impl Run {
             reply,
             held: Vec::new(),
             unsure: Vec::new(),
-            given_back: !undecided.may_have_counted,
+            is_all_released: !undecided.may_have_counted,
             results: vec![None; count],
             degraded: vec![None; count],
             silent: undecided.silent,
@@ -149,7 +195,7 @@ impl Run {
 
     /// Runs the check to its end. A multi-shard check always reads its buckets before it takes tokens, and
     /// `peeks_first` makes a check on one shard do that too.
-    pub(super) async fn finish(self, mut parts: Vec<Part>, looks_first: bool) -> Result<CheckAnswer, CheckError> {
+    async fn finish(self, mut parts: Vec<Part>, peeks_first: bool) -> Result<CheckAnswer, CheckError> {
         if !self.attempt.lapses {
             // The last shard records the decision, so put the shards with fail-closed policies last. The check can't be
             // admitted while such a shard is down, so every admission gets recorded.
@@ -160,7 +206,7 @@ impl Run {
             parts.sort_by_key(|part| part.items.iter().any(denies));
         }
         if parts.len() == 1 || self.request.mode == Mode::Peek {
-            return self.decide(&parts, looks_first).await;
+            return self.decide(&parts, peeks_first).await;
         }
         // Run in a separate task, so that the reservations are committed or released even if the client disconnects.
         match tokio::spawn(async move { self.decide(&parts, true).await }.in_current_span()).await {
@@ -172,12 +218,12 @@ impl Run {
         }
     }
 
-    async fn decide(mut self, parts: &[Part], mut looks_first: bool) -> Result<CheckAnswer, CheckError> {
+    async fn decide(mut self, parts: &[Part], mut peeks_first: bool) -> Result<CheckAnswer, CheckError> {
         let entropy = self.limits.context.entropy.clone();
-        let mut pauses = Pauses::new(self.wait().answer_by);
+        let mut backoff = Backoff::new(self.wait().answer_by);
         loop {
-            let mut verdict = match looks_first {
-                true => self.look(parts).await.map_err(|error| told(self.given_back, error))?,
+            let mut verdict = match peeks_first {
+                true => self.peek_all(parts).await.map_err(|error| client_error(self.is_all_released, error))?,
                 false => Verdict::Allowed,
             };
             // This injected bug only shows when reservations are released. Ignore the first read's denial, so that
@@ -190,7 +236,7 @@ impl Run {
                 Verdict::Allowed => {
                     verdict = match self.take_in_memory(parts).await? {
                         Some(verdict) => verdict,
-                        None => self.take(parts).await?,
+                        None => self.take_through_log(parts).await?,
                     }
                 }
                 Verdict::Denied => self.note_refusal(parts).await,
@@ -202,29 +248,21 @@ impl Run {
                 Verdict::AwaitsHolds => self.awaiting = Some(self.results.clone()),
                 Verdict::Again => {}
             }
-            let Some(pause) = pauses.next(Instant::now(), entropy.as_ref()) else {
+            let Some(pause) = backoff.next(Instant::now(), entropy.as_ref()) else {
                 return if verdict == Verdict::Again {
-                    Err(told(self.given_back, overloaded(false)))
+                    Err(client_error(self.is_all_released, overloaded(false)))
                 } else {
                     self.denied()
                 };
             };
             sleep(pause).await;
-            looks_first = true;
-            self.begin_anew();
+            peeks_first = true;
+            self.start_over();
         }
     }
 
-    /// Prepares another try of the check. It gets a new attempt id, so that shards can recognise and refuse delayed
-    /// commands of the old one.
-    fn begin_anew(&mut self) {
-        self.degraded.fill(None);
-        self.silent.clear();
-        self.attempt = Attempt::new(&self.limits.router, self.request.check(&self.request.items));
-    }
-
     /// Reads the check's buckets on all its shards concurrently, without taking any tokens.
-    async fn look(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
+    async fn peek_all(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
         let wait = if self.request.mode == Mode::Peek { self.wait() } else { self.wait().for_first_step() };
         let reply = join_all(parts.iter().map(|part| async {
             if self.silent.contains(&part.shard) {
@@ -242,7 +280,7 @@ impl Run {
                 ShardReply::AwaitsHolds(decision) => self.note(part, decision, Verdict::AwaitsHolds),
                 ShardReply::Refused(refusal) => return Err(CheckError::Refused(refusal)),
                 ShardReply::Silent { .. } | ShardReply::Overloaded { .. } if self.awaiting.is_some() => {
-                    return Ok(self.await_no_longer());
+                    return Ok(self.deny_with_last_results());
                 }
                 ShardReply::Overloaded { .. } | ShardReply::Again => return Err(overloaded(false)),
                 ShardReply::Silent { .. } => {
@@ -255,28 +293,18 @@ impl Run {
         Ok(verdict)
     }
 
-    /// Logs the denial on the shards whose quota has yet to send its event about a first denial, because a read can't
-    /// publish one. If this fails, the next denial tries again.
-    async fn note_refusal(&self, parts: &[Part]) {
-        let owes =
-            |&place: &usize| self.results[place].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
-        let owing = parts.iter().filter(|part| part.places.iter().any(owes));
-        let note = |part: &Part| NoteRefusal { items: part.items.clone() };
-        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().answer_by))).await;
-    }
-
     /// Tries to reserve the cost in the leaders' memory again, now that a read has shown enough tokens everywhere.
     /// Returns `None` if the check needs the log after all.
     async fn take_in_memory(&mut self, parts: &[Part]) -> Result<Option<Verdict>, CheckError> {
         if !self.may_hold_ahead || !self.silent.is_empty() {
             return Ok(None);
         }
-        let answer = held::decide(&self.limits.router, parts, Others::HadRoom, self.wait().for_first_step()).await;
-        let (decision, otherwise) = match answer.map_err(|error| told(self.given_back, error))? {
+        let answer = in_memory::decide(&self.limits.router, parts, Others::HadRoom, self.wait().for_first_step()).await;
+        let (decision, otherwise) = match answer.map_err(|error| client_error(self.is_all_released, error))? {
             InMemory::Decided(decision) => (decision, Verdict::Denied),
             InMemory::AwaitsHolds(decision) => (decision, Verdict::AwaitsHolds),
             InMemory::Undecided(Undecided { silent, may_have_counted }) => {
-                (self.silent, self.given_back) = (silent, self.given_back && !may_have_counted);
+                (self.silent, self.is_all_released) = (silent, self.is_all_released && !may_have_counted);
                 return Ok(None);
             }
         };
@@ -284,89 +312,22 @@ impl Run {
         Ok(Some(if decision.allowed { Verdict::Allowed } else { otherwise }))
     }
 
-    /// Takes the cost on all shards or on none, with a two-phase commit through the log. Each shard but the last
-    /// reserves its part, and the last one decides.
-    async fn take(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
-        let (mut taken, mut decided_by) = (Vec::with_capacity(parts.len()), None);
-        let decider = parts[parts.len() - 1].shard;
-        for (number, part) in parts.iter().enumerate() {
-            let is_last = number + 1 == parts.len();
-            let reply = match self.silent.contains(&part.shard) {
-                // This shard has just failed to reply, so treat it as down without waiting again.
-                true => ShardReply::Silent { may_have_counted: false },
-                false => match self.reply.take() {
-                    Some(reply) => reply,
-                    None => self.ask(part, decider).await,
-                },
-            };
-            let is_in_doubt = reply.may_have_counted() && is_last && !self.attempt.lapses && !self.holders().is_empty();
-            if reply.may_have_counted() && !is_last {
-                self.unsure.push(part.shard);
-            }
-            let verdict = match reply {
-                ShardReply::Decided(decision) if decision.allowed => {
-                    match is_last {
-                        true => decided_by = Some(part.shard),
-                        false => self.held.push(part.shard),
-                    }
-                    // These results assume that the cost is taken, so keep them aside until all shards have allowed it.
-                    taken.push((part, decision));
-                    continue;
-                }
-                ShardReply::Decided(decision) => Ok(self.note(part, decision, Verdict::Denied)),
-                ShardReply::AwaitsHolds(decision) => Ok(self.note(part, decision, Verdict::AwaitsHolds)),
-                ShardReply::Refused(refusal) => Err(CheckError::Refused(refusal)),
-                ShardReply::Again => Ok(Verdict::Again),
-                ShardReply::Silent { may_have_counted: false } | ShardReply::Overloaded { may_have_counted: false }
-                    if self.awaiting.is_some() =>
-                {
-                    Ok(self.await_no_longer())
-                }
-                ShardReply::Overloaded { may_have_counted } => Err(overloaded(may_have_counted)),
-                ShardReply::Silent { may_have_counted } => self.take_without(part, may_have_counted),
-            };
-            if verdict != Ok(Verdict::Allowed) {
-                // The deciding shard may have admitted the check, so the reservations must not be released. Their
-                // shards will ask it for the outcome later.
-                if is_in_doubt {
-                    return if self.request.mode == Mode::Shadow { verdict } else { Err(overloaded(true)) };
-                }
-                self.abort().await;
-                return verdict.map_err(|error| told(self.given_back, error));
-            }
-        }
-        for (part, decision) in taken {
-            self.note(part, decision, Verdict::Allowed);
-        }
-        self.commit(decided_by).await;
-        Ok(Verdict::Allowed)
+    /// Logs the denial on the shards whose quota has yet to send its event about a first denial, because a read can't
+    /// publish one. If this fails, the next denial tries again.
+    async fn note_refusal(&self, parts: &[Part]) {
+        let owes =
+            |&position: &usize| self.results[position].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
+        let owing = parts.iter().filter(|part| part.positions.iter().any(owes));
+        let note = |part: &Part| NoteRefusal { items: part.items.clone() };
+        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().answer_by))).await;
     }
 
-    fn holders(&self) -> Vec<ShardId> {
-        [&self.held[..], &self.unsure].concat()
-    }
-
-    async fn ask(&self, part: &Part, decider: ShardId) -> ShardReply {
-        let (check, holders) = (self.request.check(&part.items), self.holders());
-        if part.shard != decider {
-            self.attempt.hold(&self.limits, part.shard, check, decider, self.wait()).await
-        } else if holders.is_empty() || self.attempt.lapses {
-            self.limits.ask_to_check(decider, check, || self.wait()).await
-        } else {
-            self.attempt.decide(&self.limits, decider, check, holders, self.wait()).await
-        }
-    }
-
-    /// Lets the policies' `on_unavailable` decide the items on a shard that is down. A denial becomes an "unknown
-    /// outcome" error if that shard may have counted the check.
-    fn take_without(&mut self, part: &Part, may_have_counted: bool) -> Result<Verdict, CheckError> {
-        let silent = if may_have_counted { ServiceError::Unknown } else { NotApplied::NoQuorum.into() };
-        let verdict = self.degrade(part, true, silent.clone())?;
-        let denied_by_mode = part.places.iter().any(|place| self.degraded[*place] == Some(Degraded::Denied));
-        if denied_by_mode && may_have_counted && self.request.mode != Mode::Shadow {
-            return Err(CheckError::Service(silent));
-        }
-        Ok(verdict)
+    /// Prepares another try of the check. It gets a new attempt id, so that shards can recognise and refuse delayed
+    /// commands of the old one.
+    fn start_over(&mut self) {
+        self.degraded.fill(None);
+        self.silent.clear();
+        self.attempt = Attempt::new(&self.limits.router, self.request.check(&self.request.items));
     }
 
     /// Decides the items of an unreachable shard as their policies say: by failing open, by failing closed, or from
@@ -377,7 +338,7 @@ impl Run {
         let known: Option<Vec<_>> = part.items.iter().map(|item| policies.get(&item.policy)).collect();
         let known = known.ok_or(CheckError::Service(silent))?;
         let mut denied = false;
-        for ((place, item), policy) in part.places.iter().zip(&part.items).zip(&known) {
+        for ((position, item), policy) in part.positions.iter().zip(&part.items).zip(&known) {
             // Exempt and blocked keys have no bucket, so their results are exact even without the shard, and aren't
             // marked as degraded.
             let Allowance::Limit(terms) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
@@ -393,7 +354,7 @@ impl Run {
                 return Err(CheckError::Refused(Refusal::CostExceedsBurst { policy, key, cost, burst }));
             }
             denied |= policy.spec.on_unavailable == OnUnavailable::Deny;
-            self.degraded[*place] = Some(match policy.spec.on_unavailable {
+            self.degraded[*position] = Some(match policy.spec.on_unavailable {
                 OnUnavailable::Local => Degraded::Local,
                 OnUnavailable::Allow => Degraded::Allowed,
                 OnUnavailable::Deny => Degraded::Denied,
@@ -408,15 +369,15 @@ impl Run {
     /// Stores one shard's results at their items' positions. Returns `Allowed` if that shard allows them, and
     /// `otherwise` if not.
     fn note(&mut self, part: &Part, decision: Decision, otherwise: Verdict) -> Verdict {
-        for (place, result) in part.places.iter().zip(decision.results) {
-            self.results[*place] = Some(result);
+        for (position, result) in part.positions.iter().zip(decision.results) {
+            self.results[*position] = Some(result);
         }
         if decision.allowed { Verdict::Allowed } else { otherwise }
     }
 
     /// Denies a check that has run out of time while waiting for other checks' reservations, with the last results that
     /// it got.
-    fn await_no_longer(&mut self) -> Verdict {
+    fn deny_with_last_results(&mut self) -> Verdict {
         if let Some(results) = self.awaiting.take() {
             self.results = results;
             self.degraded.fill(None);
@@ -424,39 +385,9 @@ impl Run {
         Verdict::Denied
     }
 
-    /// Releases the check's reservations on all shards. A shard that this doesn't reach releases its own later, after
-    /// asking the deciding shard. Only under older storage formats does that reservation count as spent.
-    async fn abort(&mut self) {
-        let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
-        let abort = |&shard: &ShardId| self.attempt.end_hold(&self.limits.router, shard, false);
-        let ended = join_all(held.iter().chain(&unsure).map(abort)).await;
-        let (held, unsure) = ended.split_at(held.len());
-        let is_back = held.iter().all(|ended| *ended == Some(true)) && unsure.iter().all(Option::is_some);
-        self.given_back &= is_back || !self.attempt.lapses;
-    }
-
-    /// Commits the check's reservations, usually in the background. It waits for the commit in two cases:
-    ///
-    /// - No shard has recorded the admission, because the deciding one was down. The others would later release their
-    ///   reservations.
-    /// - Under an older storage format, the check has a `request_id`, so a refund may follow and must find it
-    ///   committed.
-    async fn commit(&mut self, decided_by: Option<ShardId>) {
-        let (holders, lapses) = (self.holders(), self.attempt.lapses);
-        if holders.is_empty() {
-            return;
-        }
-        let commit =
-            tokio::spawn(self.attempt.commit(self.limits.router.clone(), holders, decided_by.filter(|_| !lapses)));
-        let waits = if lapses { self.request.request_id.is_some() } else { decided_by.is_none() };
-        if waits {
-            drop(timeout_at(self.wait().answer_by, commit).await);
-        }
-    }
-
     fn denied(self) -> Result<CheckAnswer, CheckError> {
         if self.degraded.contains(&Some(Degraded::Denied)) && self.request.mode != Mode::Shadow {
-            return Err(told(self.given_back, CheckError::DeniedUnavailable(self.answer())));
+            return Err(client_error(self.is_all_released, CheckError::DeniedUnavailable(self.answer())));
         }
         Ok(self.answer())
     }
@@ -469,20 +400,14 @@ impl Run {
     }
 }
 
-/// Returns the error for a check whose shard is overloaded: "unknown outcome" if the shard may have counted it, and
-/// "not applied" otherwise.
-pub(super) fn overloaded(may_have_counted: bool) -> CheckError {
-    CheckError::Service(if may_have_counted { ServiceError::Unknown } else { NotApplied::Overloaded.into() })
-}
-
 /// Turns an error that would claim that nothing was counted into "unknown outcome", unless all of the check's
 /// reservations were certainly released.
-fn told(given_back: bool, error: CheckError) -> CheckError {
+fn client_error(is_all_released: bool, error: CheckError) -> CheckError {
     match error {
         CheckError::Service(_)
         | CheckError::DeniedUnavailable(_)
         | CheckError::Refused(Refusal::NoDate { .. } | Refusal::Misplaced { .. })
-            if !given_back =>
+            if !is_all_released =>
         {
             CheckError::Service(ServiceError::Unknown)
         }
@@ -491,14 +416,14 @@ fn told(given_back: bool, error: CheckError) -> CheckError {
 }
 
 /// Exponential backoff with jitter, for a check that waits for other checks' reservations to end.
-struct Pauses {
+struct Backoff {
     longest: Duration,
     until: Instant,
 }
 
-impl Pauses {
-    fn new(until: Instant) -> Pauses {
-        Pauses { longest: HOLDS_PAUSE_MIN, until }
+impl Backoff {
+    fn new(until: Instant) -> Backoff {
+        Backoff { longest: BACKOFF_MIN, until }
     }
 
     /// Returns the next pause, or `None` at the deadline. Half of it is random, so that checks that wait for the same
@@ -519,21 +444,21 @@ mod tests {
     #[test]
     fn a_check_that_may_have_cost_something_is_not_said_to_be_uncounted() {
         let overloaded = || CheckError::Service(NotApplied::Overloaded.into());
-        assert_eq!(told(true, overloaded()), overloaded());
-        assert_eq!(told(false, overloaded()), CheckError::Service(ServiceError::Unknown));
+        assert_eq!(client_error(true, overloaded()), overloaded());
+        assert_eq!(client_error(false, overloaded()), CheckError::Service(ServiceError::Unknown));
         let undated = CheckError::Refused(Refusal::NoDate { time_zone: "UTC".to_owned() });
-        assert_eq!(told(false, undated), CheckError::Service(ServiceError::Unknown));
+        assert_eq!(client_error(false, undated), CheckError::Service(ServiceError::Unknown));
         let refusal = || CheckError::Refused(Refusal::PolicyNotFound { policy: "p".to_owned() });
-        assert_eq!(told(false, refusal()), refusal(), "it can never be decided");
+        assert_eq!(client_error(false, refusal()), refusal(), "it can never be decided");
     }
 
     #[test]
     fn a_check_that_waits_for_holds_asks_ten_times_in_two_seconds_and_never_past_its_time() {
         let began = Instant::now();
         let (mut now, until) = (began, began + Duration::from_secs(2));
-        let mut pauses = Pauses::new(until);
+        let mut backoff = Backoff::new(until);
         let mut asked = 0;
-        while let Some(pause) = pauses.next(now, &OsEntropy) {
+        while let Some(pause) = backoff.next(now, &OsEntropy) {
             now += pause;
             asked += 1;
         }

@@ -14,10 +14,10 @@ use onceward_core::{
 use onceward_transport::{CallError, Lane, Request};
 use tokio::time::Instant;
 
-use super::{CheckError, SETTLE_TIMEOUT, logged::overloaded, placing::Part};
 use crate::{
     protocol::wire::{self, Method, Traced},
     routing::{forward, liveness::Wait, router::Router},
+    services::limits::{CheckError, SETTLE_TIMEOUT, asking::overloaded, placing::Part},
 };
 
 /// What a failed attempt to decide a check in the leaders' memory passes on to the slower steps that follow.
@@ -53,7 +53,7 @@ pub(super) async fn decide(
     others: Others,
     wait: Wait,
 ) -> Result<InMemory, CheckError> {
-    let asked: Vec<_> = parts.iter().map(|part| router.asking(part.shard, wait)).collect();
+    let asked: Vec<_> = parts.iter().map(|part| router.begin_call(part.shard, wait)).collect();
     let answer = hold_all(router, parts, others, wait.answer_by).await;
     if let InMemory::Undecided(undecided) = &answer {
         let silent = asked.into_iter().filter(|asked| undecided.silent.contains(&asked.shard));
@@ -82,9 +82,9 @@ async fn hold_all(router: &Arc<Router>, parts: &[Part], others: Others, deadline
             Ok(HeldAhead::Denied(decision) | HeldAhead::AwaitsHolds(decision)) => decision.results,
             Ok(HeldAhead::AskTheLog) | Err(_) => return InMemory::Undecided(undecided),
         };
-        placed.extend(part.places.iter().zip(results));
+        placed.extend(part.positions.iter().zip(results));
     }
-    placed.sort_unstable_by_key(|(place, _)| **place);
+    placed.sort_unstable_by_key(|(position, _)| **position);
     let decision = Decision { allowed: holds.spent, results: placed.into_iter().map(|(_, result)| result).collect() };
     match is_final {
         true => InMemory::Decided(decision),

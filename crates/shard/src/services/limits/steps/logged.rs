@@ -1,0 +1,137 @@
+//! The slow path of a check: a two-phase commit through the shards' logs.
+//!
+//! The shards are asked one after the other. Each but the last logs a hold, which reserves its part of the cost. The
+//! last one is the *decider*: if it admits its own part, it records the admission of the whole check in the same entry.
+//! That entry is the commit point. The node then commits or releases the holds. If it dies first, their shards
+//! [ask the decider](crate::services::limits::overdue).
+
+use futures::future::join_all;
+use onceward_core::{cluster::ShardId, limits::Mode};
+use tokio::time::timeout_at;
+
+use super::{Coordinator, Verdict, client_error};
+use crate::{
+    protocol::outcome::{NotApplied, ServiceError},
+    services::limits::{
+        CheckError, Degraded,
+        asking::{ShardReply, overloaded},
+        placing::Part,
+    },
+};
+
+impl Coordinator {
+    /// Takes the cost on all shards or on none, with a two-phase commit through the log. Each shard but the last
+    /// reserves its part, and the last one decides.
+    pub(super) async fn take_through_log(&mut self, parts: &[Part]) -> Result<Verdict, CheckError> {
+        let (mut taken, mut decided_by) = (Vec::with_capacity(parts.len()), None);
+        let decider = parts[parts.len() - 1].shard;
+        for (number, part) in parts.iter().enumerate() {
+            let is_last = number + 1 == parts.len();
+            let reply = match self.silent.contains(&part.shard) {
+                // This shard has just failed to reply, so treat it as down without waiting again.
+                true => ShardReply::Silent { may_have_counted: false },
+                false => match self.reply.take() {
+                    Some(reply) => reply,
+                    None => self.ask(part, decider).await,
+                },
+            };
+            let is_in_doubt = reply.may_have_counted() && is_last && !self.attempt.lapses && !self.holders().is_empty();
+            if reply.may_have_counted() && !is_last {
+                self.unsure.push(part.shard);
+            }
+            let verdict = match reply {
+                ShardReply::Decided(decision) if decision.allowed => {
+                    match is_last {
+                        true => decided_by = Some(part.shard),
+                        false => self.held.push(part.shard),
+                    }
+                    // These results assume that the cost is taken, so keep them aside until all shards have allowed it.
+                    taken.push((part, decision));
+                    continue;
+                }
+                ShardReply::Decided(decision) => Ok(self.note(part, decision, Verdict::Denied)),
+                ShardReply::AwaitsHolds(decision) => Ok(self.note(part, decision, Verdict::AwaitsHolds)),
+                ShardReply::Refused(refusal) => Err(CheckError::Refused(refusal)),
+                ShardReply::Again => Ok(Verdict::Again),
+                ShardReply::Silent { may_have_counted: false } | ShardReply::Overloaded { may_have_counted: false }
+                    if self.awaiting.is_some() =>
+                {
+                    Ok(self.deny_with_last_results())
+                }
+                ShardReply::Overloaded { may_have_counted } => Err(overloaded(may_have_counted)),
+                ShardReply::Silent { may_have_counted } => self.decide_without_shard(part, may_have_counted),
+            };
+            if verdict != Ok(Verdict::Allowed) {
+                // The deciding shard may have admitted the check, so the reservations must not be released. Their
+                // shards will ask it for the outcome later.
+                if is_in_doubt {
+                    return if self.request.mode == Mode::Shadow { verdict } else { Err(overloaded(true)) };
+                }
+                self.abort().await;
+                return verdict.map_err(|error| client_error(self.is_all_released, error));
+            }
+        }
+        for (part, decision) in taken {
+            self.note(part, decision, Verdict::Allowed);
+        }
+        self.commit(decided_by).await;
+        Ok(Verdict::Allowed)
+    }
+
+    fn holders(&self) -> Vec<ShardId> {
+        [&self.held[..], &self.unsure].concat()
+    }
+
+    async fn ask(&self, part: &Part, decider: ShardId) -> ShardReply {
+        let (check, holders) = (self.request.check(&part.items), self.holders());
+        if part.shard != decider {
+            self.attempt.hold(&self.limits, part.shard, check, decider, self.wait()).await
+        } else if holders.is_empty() || self.attempt.lapses {
+            self.limits.ask_to_check(decider, check, || self.wait()).await
+        } else {
+            self.attempt.decide(&self.limits, decider, check, holders, self.wait()).await
+        }
+    }
+
+    /// Lets the policies' `on_unavailable` decide the items on a shard that is down. A denial becomes an "unknown
+    /// outcome" error if that shard may have counted the check.
+    fn decide_without_shard(&mut self, part: &Part, may_have_counted: bool) -> Result<Verdict, CheckError> {
+        let silent = if may_have_counted { ServiceError::Unknown } else { NotApplied::NoQuorum.into() };
+        let verdict = self.degrade(part, true, silent.clone())?;
+        let denied_by_mode = part.positions.iter().any(|position| self.degraded[*position] == Some(Degraded::Denied));
+        if denied_by_mode && may_have_counted && self.request.mode != Mode::Shadow {
+            return Err(CheckError::Service(silent));
+        }
+        Ok(verdict)
+    }
+
+    /// Releases the check's reservations on all shards. A shard that this doesn't reach releases its own later, after
+    /// asking the deciding shard. Only under older storage formats does that reservation count as spent.
+    async fn abort(&mut self) {
+        let (held, unsure) = (std::mem::take(&mut self.held), std::mem::take(&mut self.unsure));
+        let abort = |&shard: &ShardId| self.attempt.end_hold(&self.limits.router, shard, false);
+        let ended = join_all(held.iter().chain(&unsure).map(abort)).await;
+        let (held, unsure) = ended.split_at(held.len());
+        let is_back = held.iter().all(|ended| *ended == Some(true)) && unsure.iter().all(Option::is_some);
+        self.is_all_released &= is_back || !self.attempt.lapses;
+    }
+
+    /// Commits the check's reservations, usually in the background. It waits for the commit in two cases:
+    ///
+    /// - No shard has recorded the admission, because the deciding one was down. The others would later release their
+    ///   reservations.
+    /// - Under an older storage format, the check has a `request_id`, so a refund may follow and must find it
+    ///   committed.
+    async fn commit(&mut self, decided_by: Option<ShardId>) {
+        let (holders, lapses) = (self.holders(), self.attempt.lapses);
+        if holders.is_empty() {
+            return;
+        }
+        let commit =
+            tokio::spawn(self.attempt.commit(self.limits.router.clone(), holders, decided_by.filter(|_| !lapses)));
+        let waits = if lapses { self.request.request_id.is_some() } else { decided_by.is_none() };
+        if waits {
+            drop(timeout_at(self.wait().answer_by, commit).await);
+        }
+    }
+}
