@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use bytes::Bytes;
 use onceward_yaml::Node;
 use serde_json::value::RawValue;
 
@@ -26,6 +27,40 @@ pub fn is_confirmed(question: &str) -> bool {
     io::stdin().lines().next().and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes"))
 }
 
+/// Returns the name of a file for messages, and its reader. The path `-` means the standard input.
+fn open(path: &Path) -> Result<(String, Box<dyn Read>), Failure> {
+    if path == Path::new("-") {
+        return Ok(("standard input".to_owned(), Box::new(io::stdin())));
+    }
+    let name = path.display().to_string();
+    let file = File::open(path).map_err(|error| Failure::new(error.to_string()).at(&name))?;
+    Ok((name, Box::new(file)))
+}
+
+/// A file or the standard input in memory, so that it can be read more than once.
+pub struct Buffered {
+    name: String,
+    bytes: Bytes,
+}
+
+impl Buffered {
+    pub fn read(path: &Path, bytes_max: u64) -> Result<Buffered, Failure> {
+        let ((name, source), mut bytes) = (open(path)?, Vec::new());
+        source
+            .take(bytes_max + 1)
+            .read_to_end(&mut bytes)
+            .map_err(|error| Failure::new(error.to_string()).at(&name))?;
+        if bytes.len() as u64 > bytes_max {
+            return Err(Failure::new(format!("{name} has more than {bytes_max} bytes, so split it")));
+        }
+        Ok(Buffered { name, bytes: bytes.into() })
+    }
+
+    pub fn lines(&self) -> Result<Lines, Failure> {
+        Lines::new(self.name.clone(), Cursor::new(self.bytes.clone()))
+    }
+}
+
 /// A text that is read line by line.
 pub struct Lines {
     pub name: String,
@@ -41,12 +76,8 @@ pub struct Lines {
 impl Lines {
     /// The path `-` means the standard input.
     pub fn open(path: &Path) -> Result<Lines, Failure> {
-        if path == Path::new("-") {
-            return Lines::new("standard input".to_owned(), io::stdin());
-        }
-        let name = path.display().to_string();
-        let file = File::open(path).map_err(|error| Failure::new(error.to_string()).at(&name))?;
-        Lines::new(name, file)
+        let (name, source) = open(path)?;
+        Lines::new(name, source)
     }
 
     pub fn new(name: String, mut source: impl Read + 'static) -> Result<Lines, Failure> {

@@ -215,13 +215,18 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
 
     let keys = |policy: &str| shell.expect(&format!("limit assignments {policy}"), 0, &[]).matches("\nkey-").count();
     let good: String = (1..=1_500).map(|n| format!("key-{n},pro\n")).collect();
-    let parts =
-        ["standard input, line 1501: no policy has the plan \"\\u{1b}[2J\"", "Stored: 1500 assignments, all before"];
+    let parts = ["standard input, line 1501: no policy has the plan \"\\u{1b}[2J\"", "Nothing was stored"];
     shell.fed(&format!("{good}key-a,\x1b[2J\nkey-b,pro\n"), "limit import -", 3, &parts);
-    assert_eq!((keys("daily"), keys("rate")), (1_500, 1_500));
     // Only a node knows the range of anchors.
-    let parts = ["line 1501: for daily, the anchor must be", "Stored: 1000 assignments", "Lines 1001 to 1501 may"];
+    let parts = ["line 1501: for daily, the anchor must be", "Nothing was stored"];
     shell.fed(&format!("{good}key-0,pro,1969-01-01\n"), "limit import -", 3, &parts);
+    std::fs::write(&file, format!("{good}key-1,pro,31/01/2026\nkey-2,pro,04/03/2026\n")).unwrap();
+    shell.expect(&import, 3, &["line 1502: ", "--date-order", "Nothing was stored"]);
+    shell.expect(&format!("{import} --date-order month-first"), 3, &["line 1501: ", "Nothing was stored"]);
+    assert_eq!((keys("daily"), keys("rate")), (0, 0));
+    shell.expect(&format!("{import} --date-order day-first"), 0, &["stored 1502"]);
+    shell.expect("limit assignments daily", 0, &["key-1,pro,2026-01-31T", "key-2,pro,2026-03-04T"]);
+    assert_eq!((keys("daily"), keys("rate")), (1_500, 1_500));
     shell.fed(&good.replace("pro", "-"), "limit import - --policy rate", 0, &["stored 1500"]);
     assert_eq!((keys("daily"), keys("rate")), (1_500, 0));
     // In JSON, these keys are six times as long, so a batch has fewer of them.
@@ -325,18 +330,17 @@ async fn options_take_what_is_printed_and_operators_find_what_waits_for_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_stores_while_it_reads_and_outlasts_a_node() {
+async fn an_import_stores_nothing_before_its_input_ends_and_outlasts_a_node() {
     let mut cluster = Cluster::builder().data_shards(3).start().await;
     let shell = Shell::of(&cluster);
     until("the policy is stored", WAIT_MAX, async || shell.run("policy set api 1/s --plan pro=9/s", "").0 == 0).await;
     let rows = |from: u32, to: u32| (from..to).map(|n| format!("{n:05},pro,\n")).collect::<String>();
     let mut import = shell.start("limit import -");
     let mut input = import.stdin.take().unwrap();
-    input.write_all(rows(0, 1_500).as_bytes()).unwrap();
-    until("the first batch is stored", WAIT_MAX, async || shell.run("limit assignments api", "").1.contains("00999"))
-        .await;
+    // This is more than a pipe holds, so the import has called node 1 and is reading when the write returns.
+    input.write_all(rows(0, 10_500).as_bytes()).unwrap();
+    assert!(!shell.expect("limit assignments api", 0, &[]).contains("pro"));
     cluster.kill(1);
-    input.write_all(rows(1_500, 10_500).as_bytes()).unwrap();
     drop(input);
     assert_eq!(finish(import), (0, "stored 10500 assignments: 10500 in api\n10000 assignments so far\n".to_owned()));
     let expected = format!("key,plan,anchor\n{}", rows(0, 10_500));

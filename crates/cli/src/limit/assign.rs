@@ -8,7 +8,7 @@ use hyper::Method;
 use jiff::{Timestamp, civil::DateTime};
 use serde_json::{Map, Value};
 
-use super::spreadsheet;
+use super::spreadsheet::{self, DateOrder};
 use crate::{
     client::{ApiRequest, Client},
     escape,
@@ -83,7 +83,7 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
         |given: Option<String>, remove| given.map_or(if remove { Change::Remove } else { Change::Keep }, Change::Set);
     let mut assignment = Assignment { key, plan: change(plan, no_plan), anchor: change(anchor, no_anchor) };
     let client = target.client()?;
-    let parts = Policies::read(&client, only).await?.divide(&mut assignment).map_err(Failure::new)?;
+    let parts = Policies::read(&client, only).await?.divide(&mut assignment, None).map_err(Failure::new)?;
     for (policy, fields) in parts {
         let changes = fields.iter().map(|(field, value)| match value.as_str() {
             Some(value) => format!("the {field} {value}"),
@@ -115,7 +115,9 @@ impl Assignment {
         }
         match &self.anchor {
             Change::Set(text) if text.parse::<Timestamp>().is_err() && text.parse::<DateTime>().is_err() => {
-                Err(format!("the anchor must be like 2026-01-31 or 2026-01-31T09:30:00Z, not {text:?}"))
+                let is_ambiguous = spreadsheet::iso_date(text, Some(DateOrder::DayFirst)) != *text;
+                let advice = if is_ambiguous { "; an import can read that with --date-order" } else { "" };
+                Err(format!("the anchor must be like 2026-01-31 or 2026-01-31T09:30:00Z, not {text:?}{advice}"))
             }
             _ => Ok(()),
         }
@@ -133,9 +135,13 @@ impl Policies {
     }
 
     /// Returns the policies that the assignment changes, each with its fields. Only calendars get the anchor.
-    pub fn divide(&mut self, assignment: &mut Assignment) -> Result<Vec<(String, Fields)>, String> {
+    pub fn divide(
+        &mut self,
+        assignment: &mut Assignment,
+        order: Option<DateOrder>,
+    ) -> Result<Vec<(String, Fields)>, String> {
         if let Change::Set(anchor) = &mut assignment.anchor {
-            *anchor = spreadsheet::iso_date(anchor);
+            *anchor = spreadsheet::iso_date(anchor, order);
         }
         // No plan has a capital in its name.
         if let Change::Set(plan) = &mut assignment.plan

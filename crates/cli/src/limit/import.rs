@@ -1,4 +1,4 @@
-//! `onceward limit import`: stores the assignments of a file in batches, while it reads the file.
+//! `onceward limit import`: checks all assignments of a file, and then stores them in batches.
 
 use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
@@ -9,11 +9,12 @@ use serde_json::json;
 use super::{
     assign::{Fields, Only, Policies},
     rows::Rows,
+    spreadsheet::DateOrder,
 };
 use crate::{
     client::{ApiRequest, Client},
     failure::Failure,
-    input::Lines,
+    input::Buffered,
     output::{Progress, counted, joined, print},
     target::Target,
 };
@@ -22,6 +23,8 @@ use crate::{
 const BATCH_ROWS_MAX: u64 = 1_000;
 /// A node takes a body of 1 MiB, and a byte of a key may need six bytes in JSON.
 const BATCH_KEY_BYTES_MAX: usize = 128 << 10;
+/// The file is kept in memory, because a pipe can't be read twice. This is over ten million rows.
+const FILE_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Args)]
 pub struct ImportArgs {
@@ -31,7 +34,10 @@ pub struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     only: Only,
-    /// Checks the whole file, and stores nothing.
+    /// How to read a date like 04/03/2026. Without this, it is refused.
+    #[arg(long, value_name = "ORDER")]
+    date_order: Option<DateOrder>,
+    /// Only checks the file, and stores nothing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -42,9 +48,8 @@ struct Import {
     client: Client,
     policies: Policies,
     rows: Rows,
-    dry_run: bool,
-    stored: Progress,
-    /// How many of them each policy got.
+    date_order: Option<DateOrder>,
+    /// How many assignments each policy has got from the rows that were read.
     by_policy: BTreeMap<String, u64>,
 }
 
@@ -70,52 +75,58 @@ struct FieldError {
     message: String,
 }
 
-pub async fn run(ImportArgs { file, only, dry_run, target }: ImportArgs) -> Result<ExitCode, Failure> {
+pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
     let policies = Policies::read(&client, only).await?;
-    let rows = Rows::new(Lines::open(&file)?);
+    let text = Buffered::read(&file, FILE_BYTES_MAX)?;
     let mut import =
-        Import { client, policies, rows, dry_run, stored: Progress::new("assignment"), by_policy: BTreeMap::new() };
-    let outcome = import.all().await;
-    let stored = import.stored.end();
-    outcome?;
+        Import { client, policies, rows: Rows::new(text.lines()?), date_order, by_policy: BTreeMap::new() };
+    let checked = import.check().await.map_err(|failure| failure.after("Nothing was stored."))?;
     let counts = joined(import.by_policy.iter().map(|(policy, count)| format!("{count} in {policy}")), ", ");
     let counts = counts.map(|counts| format!(": {counts}")).unwrap_or_default();
+    if !dry_run {
+        import.rows.restart(text.lines()?);
+        let mut stored = Progress::new("assignment");
+        let outcome = import.store(&mut stored).await;
+        stored.end();
+        outcome?;
+    }
     let verb = if dry_run { "would store" } else { "stored" };
-    print(&format!("{verb} {}{counts}", counted(stored, "assignment")))?;
+    print(&format!("{verb} {}{counts}", counted(checked, "assignment")))?;
     Ok(ExitCode::SUCCESS)
 }
 
 impl Import {
-    async fn all(&mut self) -> Result<(), Failure> {
-        const REPEAT: &str = "It is safe to import the whole file again.";
+    /// Checks all rows, here and with a dry run on a node. Returns their number, or what is wrong with the first bad one.
+    async fn check(&mut self) -> Result<u64, Failure> {
+        let mut rows = 0;
         loop {
             let mut batch = Batch::default();
             let has_more = self.fill(&mut batch);
-            // The rows before a wrong one are stored too, so that its line is the exact border.
-            if let Err(failure) = self.store(&batch).await {
-                if self.dry_run {
-                    return Err(failure.after("Nothing was stored."));
-                }
-                let Batch { first_line, last_line, .. } = batch;
-                let stored = counted(self.stored.count, "assignment");
-                let done = format!(
-                    "Stored: {stored}, all before line {first_line}. Lines {first_line} to {last_line} may be stored in \
-                     part, and later ones are not. {REPEAT}"
-                );
-                return Err(failure.after(done));
+            // The node may refuse an earlier row than the one that has ended the batch.
+            self.send(&batch, true).await?;
+            rows += batch.rows;
+            if !has_more? {
+                return Ok(rows);
             }
-            self.stored.add(batch.rows);
-            match has_more {
-                Ok(true) => {}
-                Ok(false) => return Ok(()),
-                Err(failure) if self.dry_run || self.stored.count == 0 => {
-                    return Err(failure.after("Nothing was stored."));
-                }
-                Err(failure) => {
-                    let stored = counted(self.stored.count, "assignment");
-                    return Err(failure.after(format!("Stored: {stored}, all before this line. {REPEAT}")));
-                }
+        }
+    }
+
+    /// Stores the rows, which have been checked. It can still fail if the cluster does, or if a policy changes.
+    async fn store(&mut self, stored: &mut Progress) -> Result<(), Failure> {
+        loop {
+            let mut batch = Batch::default();
+            let has_more = self.fill(&mut batch)?;
+            if let Err(failure) = self.send(&batch, false).await {
+                let (Batch { first_line, last_line, .. }, stored) = (batch, counted(stored.count, "assignment"));
+                return Err(failure.after(format!(
+                    "Stored: {stored}, all before line {first_line}. Lines {first_line} to {last_line} may be stored in \
+                     part, and later ones are not. It is safe to import the whole file again."
+                )));
+            }
+            stored.add(batch.rows);
+            if !has_more {
+                return Ok(());
             }
         }
     }
@@ -124,7 +135,8 @@ impl Import {
     fn fill(&mut self, batch: &mut Batch) -> Result<bool, Failure> {
         while batch.rows < BATCH_ROWS_MAX && batch.key_bytes < BATCH_KEY_BYTES_MAX {
             let Some((line, mut assignment)) = self.rows.next()? else { return Ok(false) };
-            let parts = self.policies.divide(&mut assignment).map_err(|why| self.rows.failure(line, why))?;
+            let parts =
+                self.policies.divide(&mut assignment, self.date_order).map_err(|why| self.rows.failure(line, why))?;
             for (policy, fields) in parts {
                 *self.by_policy.entry(policy.clone()).or_default() += 1;
                 let (last_line, all) =
@@ -142,13 +154,13 @@ impl Import {
         Ok(true)
     }
 
-    async fn store(&self, batch: &Batch) -> Result<(), Failure> {
+    async fn send(&self, batch: &Batch, is_dry_run: bool) -> Result<(), Failure> {
         for (policy, changes) in &batch.parts {
             let with_key = |(key, (_, fields)): (&String, &(u64, Fields))| {
                 fields.clone().into_iter().chain([("key".to_owned(), key.as_str().into())]).collect::<Fields>()
             };
             let mut body = json!({ "assignments": changes.iter().map(with_key).collect::<Vec<_>>() });
-            if self.dry_run {
+            if is_dry_run {
                 body["dry_run"] = true.into();
             }
             let answer =

@@ -41,6 +41,11 @@ impl Rows {
         Rows { lines, is_json: None, separator: None, columns: None, first_row: None, ignored: BTreeSet::new() }
     }
 
+    /// Begins again with the same text, without repeating its warnings.
+    pub fn restart(&mut self, lines: Lines) {
+        *self = Rows { ignored: std::mem::take(&mut self.ignored), ..Rows::new(lines) };
+    }
+
     /// Returns the next assignment, with the number of the line in which it begins.
     pub fn next(&mut self) -> Result<Option<(u64, Assignment)>, Failure> {
         while let Some(line) = self.lines.next(ROW_BYTES_MAX)? {

@@ -1,6 +1,8 @@
 //! What a spreadsheet makes of a cell. An apostrophe before a key keeps it text: the export writes it, and the import
 //! drops it.
 
+use clap::ValueEnum;
+
 use crate::escape;
 
 /// Returns whether this is how a spreadsheet writes a long number, like `1.23457E+11`. The other digits are lost.
@@ -50,23 +52,30 @@ const MONTHS: [&str; 12] = [
     "december",
 ];
 
+/// The order of the day and the month in a date that ends with the year.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum DateOrder {
+    DayFirst,
+    MonthFirst,
+}
+
 /// Writes a date that has one meaning as ISO 8601 does: `15 Mar 2026 9:30` becomes `2026-03-15 09:30`, and ` UTC`
-/// becomes `Z`. Other text stays, such as `03/04/2026`.
-pub fn iso_date(text: &str) -> String {
+/// becomes `Z`. Other text stays, such as `03/04/2026` without an `order`.
+pub fn iso_date(text: &str, order: Option<DateOrder>) -> String {
     let converted = || {
         let end = text.find(':').map_or(Some(text.len()), |colon| text[..colon].rfind([' ', 'T']))?;
         let (date, time) = text.split_at(end);
-        let [year, month, day] = numbers_of(&date.to_lowercase())?;
+        let [year, month, day] = numbers_of(&date.to_lowercase(), order)?;
         let time = if time.find(':') == Some(2) { format!(" 0{}", &time[1..]) } else { time.to_owned() };
         let time = time.replace(" +0000 UTC", "Z").replace(" UTC", "Z").replace(" GMT", "Z");
         let time = time.replace(" +", "+").replace(" -", "-");
-        (year >= 1_000).then(|| format!("{year}-{month:0>2}-{day:0>2}{time}"))
+        (year >= 1_000 && month <= 12).then(|| format!("{year}-{month:0>2}-{day:0>2}{time}"))
     };
     converted().unwrap_or_else(|| text.to_owned())
 }
 
-/// Returns the year, the month and the day. Dates with dots have the day first.
-fn numbers_of(date: &str) -> Option<[usize; 3]> {
+/// Returns the year, the month and the day. Without an `order`, dates with dots have the day first.
+fn numbers_of(date: &str, order: Option<DateOrder>) -> Option<[usize; 3]> {
     let words = date.split(|it: char| it.is_whitespace() || "-/.,".contains(it)).filter(|word| !word.is_empty());
     let words: [&str; 3] = words.collect::<Vec<_>>().try_into().ok()?;
     let named = |word: &str| Some(MONTHS.iter().position(|month| word.len() >= 3 && month.starts_with(word))? + 1);
@@ -74,6 +83,8 @@ fn numbers_of(date: &str) -> Option<[usize; 3]> {
         [Some(year @ 1_000..), month, day] => Some([year, month.or(named(words[1]))?, day?]),
         [None, day, year] => Some([year?, named(words[0])?, day?]),
         [day, None, year] => Some([year?, named(words[1])?, day?]),
+        [day, month, year] if order == Some(DateOrder::DayFirst) => Some([year?, month?, day?]),
+        [month, day, year] if order == Some(DateOrder::MonthFirst) => Some([year?, month?, day?]),
         [Some(day), Some(month), year] if date.contains('.') || day > 12 || day == month => Some([year?, month, day]),
         [Some(month), Some(day), year] => (day > 12).then_some([year?, month, day]),
     }
@@ -83,17 +94,28 @@ fn numbers_of(date: &str) -> Option<[usize; 3]> {
 fn a_date_is_read_if_it_has_one_meaning() {
     for text in ["15.03.2026", "15. 3. 2026", "15 Mar 2026", "15-MAR-2026", "March 15, 2026", "3/15/2026", "2026/3/15"]
     {
-        assert_eq!([iso_date(text), iso_date(&format!("{text} 9:30"))], ["2026-03-15", "2026-03-15 09:30"]);
+        assert_eq!([iso_date(text, None), iso_date(&format!("{text} 9:30"), None)], ["2026-03-15", "2026-03-15 09:30"]);
     }
     for text in ["03/04/2026", "15.03.26", "15 Ma 2026", "46096", "2026-03-15T09"] {
-        assert_eq!(iso_date(text), text);
+        assert_eq!(iso_date(text, None), text);
     }
+}
+
+#[test]
+fn with_an_order_every_day_of_a_year_is_read_and_never_in_the_other_order() {
+    for day in jiff::civil::date(2028, 1, 1).series(jiff::Span::new().days(1)).take(366) {
+        for (form, order) in [("%d/%m/%Y", DateOrder::DayFirst), ("%-m.%-d.%Y", DateOrder::MonthFirst)] {
+            assert_eq!(iso_date(&day.strftime(form).to_string(), Some(order)), day.to_string());
+            assert_eq!(iso_date(&day.to_string(), Some(order)), day.to_string());
+        }
+    }
+    assert_eq!(iso_date("31/01/2026", Some(DateOrder::MonthFirst)), "31/01/2026");
 }
 
 #[test]
 fn the_dates_of_databases_become_instants() {
     for end in ["00:00:00 UTC", "0:00:00.000 GMT", "00:00:00+00", "01:00:00 +0100", "00:00:00 +0000 UTC"] {
-        let instant = iso_date(&format!("2026-03-15 {end}")).parse::<jiff::Timestamp>();
+        let instant = iso_date(&format!("2026-03-15 {end}"), None).parse::<jiff::Timestamp>();
         assert_eq!(instant.unwrap().to_string(), "2026-03-15T00:00:00Z");
     }
 }
