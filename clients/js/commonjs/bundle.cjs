@@ -75,7 +75,7 @@ var [clearInterval2, clearTimeout2, setInterval2, setTimeout2] = [real("clearInt
 var import_node_crypto = require("node:crypto");
 
 // src/copies.js
-var NAME = "onceward-client 0.5.0";
+var NAME = "onceward-client 0.6.0";
 var values = (
   /** @type {any} */
   globalThis[Symbol.for(NAME)] ??= {}
