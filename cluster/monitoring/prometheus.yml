@@ -1,5 +1,5 @@
 # Prometheus for a cluster on this machine: prometheus --config.file=cluster/monitoring/prometheus.yml
-# With tokens, add `authorization: { credentials: TOKEN }`. The token needs the right `metrics`.
+# With tokens, add `authorization: { credentials: TOKEN }`. The token needs the permission `metrics`.
 global:
   scrape_interval: 15s
 

@@ -15,7 +15,7 @@ use crate::{
 
 const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
 
-/// The oldest event comes first. The token needs the right `cluster`.
+/// The oldest event comes first. The token needs the permission `cluster`.
 #[derive(Args)]
 pub struct AuditArgs {
     /// Prints only events with greater numbers.

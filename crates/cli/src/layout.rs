@@ -23,7 +23,7 @@ const SILENT_LOOKS_MAX: u32 = 100;
 /// A join doesn't wait for a member that is unreachable at this many looks in a row.
 const DOWN_LOOKS: u32 = 20;
 
-/// Start the node with an empty data directory, before or after this. The token needs the right `cluster`.
+/// Start the node with an empty data directory, before or after this. The token needs the permission `cluster`.
 #[derive(Args)]
 pub struct JoinArgs {
     /// Its node.id.
@@ -36,7 +36,7 @@ pub struct JoinArgs {
     asking: Asking,
 }
 
-/// The nodes may be down. The token needs the right `cluster`.
+/// The nodes may be down. The token needs the permission `cluster`.
 #[derive(Args)]
 pub struct DrainArgs {
     /// Several are drained together or not at all, and no replica moves to one of them.
@@ -46,7 +46,7 @@ pub struct DrainArgs {
     asking: Asking,
 }
 
-/// The token needs the right `cluster`.
+/// The token needs the permission `cluster`.
 #[derive(Args)]
 pub struct ReplicasArgs {
     /// 3 or 5.

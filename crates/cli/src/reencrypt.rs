@@ -8,7 +8,8 @@ use serde::Deserialize;
 
 use crate::{EXIT_NO, client::ApiRequest, failure::Failure, output::print, target::Target};
 
-/// The token needs the right `cluster`. The exit status is 1 if some values can't be decrypted. It is safe to repeat.
+/// The token needs the permission `cluster`. The exit status is 1 if some values can't be decrypted. It is safe to
+/// repeat.
 #[derive(Args)]
 pub struct ReencryptArgs {
     #[command(flatten)]

@@ -7,7 +7,8 @@ use hyper::Method;
 
 use crate::{client::ApiRequest, failure::Failure, output::print, target::Target};
 
-/// The token needs the right `cluster`. It is refused unless the other nodes that are up are a majority in each shard.
+/// The token needs the permission `cluster`. It is refused unless the other nodes that are up are a majority in each
+/// shard.
 #[derive(Args)]
 pub struct ReplaceArgs {
     /// The node that lost its disk.

@@ -13,7 +13,7 @@ use crate::{
     target::Target,
 };
 
-/// The token needs the right `cluster`. It is safe to repeat.
+/// The token needs the permission `cluster`. It is safe to repeat.
 #[derive(Args)]
 pub struct RestoredArgs {
     /// Without one, it only shows the state.

@@ -14,7 +14,7 @@ use crate::{
     target::Target,
 };
 
-/// Keys keep what they have used. The token needs the right `cluster`. It is safe to repeat.
+/// Keys keep what they have used. The token needs the permission `cluster`. It is safe to repeat.
 #[derive(Args)]
 pub struct SetDateArgs {
     /// Today's date, like 2026-01-31. Nothing is changed unless the clocks of most nodes agree with it.

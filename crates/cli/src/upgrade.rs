@@ -15,7 +15,8 @@ use crate::{
 
 #[derive(Subcommand)]
 pub enum UpgradeCommand {
-    /// Upgrades to the newest storage format. You can't roll back afterwards. The API token needs the right `cluster`.
+    /// Upgrades to the newest storage format. You can't roll back afterwards. The API token needs the permission
+    /// `cluster`.
     Finish {
         #[command(flatten)]
         reading: Reading,

@@ -83,15 +83,15 @@ object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endp
 
 /// Checks a configuration, and lists the changes that would apply it. It changes nothing.
 ///
-/// The API token needs the right to change each section in the body. With `read_only=true`, the right `diff` is enough,
-/// and so is `limits` for policies and Envoy's domains.
+/// The API token needs the permission to change each section in the body. With `read_only=true`, the permission `diff`
+/// is enough, and so is `limits` for policies and Envoy's domains.
 #[utoipa::path(
     post, path = "/v1/configuration/diff", tag = "configuration", request_body = DiffBody,
     params(("read_only" = Option<bool>, Query, description = "true: the caller will make none of the changes")),
     responses(
         (status = 200, description = "the changes, in the order in which they can be made", body = DiffOut),
         (status = 400, description = "invalid_request; each error has a field like policies[\"api\"].rate"),
-        (status = 403, description = "forbidden: the token lacks the right for a section"),
+        (status = 403, description = "forbidden: the token lacks the permission for a section"),
         (status = 413, description = "too_large: the body has more than 8 MiB"),
         NoQuorum,
     )

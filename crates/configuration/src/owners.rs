@@ -106,7 +106,7 @@ object!(OwnerBody { owner });
 
 /// Sets an entry's owner. Only that owner's files prune it.
 ///
-/// The API token needs the right to change the section.
+/// The API token needs the permission to change the section.
 #[utoipa::path(
     put, path = "/v1/configuration/owners/{section}/{name}", tag = "configuration", request_body = OwnerBody,
     params(("section" = Section, Path), ("name" = String, Path)),

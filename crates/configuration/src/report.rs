@@ -46,7 +46,7 @@ impl Section {
         }
     }
 
-    /// The calls that change the section need this right.
+    /// The calls that change the section need this permission.
     pub fn right(self) -> Right {
         match self {
             Section::Policies | Section::EnvoyDomains => Right::Policies,

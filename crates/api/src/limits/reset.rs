@@ -34,7 +34,8 @@ pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
 
 /// Resets one bucket to full, and lifts its ban.
 ///
-/// The right `support` resets only rates. Tokens that a check over several shards is holding at this moment stay taken.
+/// The permission `support` resets only rates. Tokens that a check over several shards is holding at this moment stay
+/// taken.
 #[utoipa::path(
     delete, path = "/v1/limits/{policy}/{key}", tag = "limits",
     params(
@@ -100,8 +101,8 @@ object!(ResetBody { policy, rate, key });
 
 /// Resets a key's usage of a rate, for example after a successful login.
 ///
-/// The right `limits` is enough, unless the API token is bound to an account. The call is not audited. It never resets
-/// quotas or slots. It lifts a ban that `ban_ms` has begun, but none that a person has set.
+/// The permission `limits` is enough, unless the API token is bound to an account. The call is not audited. It never
+/// resets quotas or slots. It lifts a ban that `ban_ms` has begun, but none that a person has set.
 #[utoipa::path(
     post, path = "/v1/limits/reset", tag = "limits", request_body = ResetBody,
     responses(

@@ -206,7 +206,7 @@ pub struct ExampleBody {
     /// Which of the schema's `examples` is sent. Default: 0, the first.
     #[schema(value_type = u64, required = false, rename = "exampleIndex")]
     example_index: Field<u64>,
-    /// Sent instead of the schema's example. That needs the right `publish`, too.
+    /// Sent instead of the schema's example. That needs the permission `publish`, too.
     #[schema(value_type = Object, required = false)]
     payload: Field<RawObject>,
 }

@@ -77,7 +77,7 @@ pub struct MessageBody {
     /// The same in hours. If both are given, the hours apply.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 2160, rename = "payloadRetentionHours")]
     payload_retention_hours: Field<u64>,
-    /// Created first if the application in the path doesn't exist. That needs the right `webhooks`.
+    /// Created first if the application in the path doesn't exist. That needs the permission `webhooks`.
     #[schema(value_type = AppBody, required = false)]
     application: Field<Object<AppBody>>,
     /// Not supported: a message with this field is refused, because delivering it too early would be worse.

@@ -196,17 +196,18 @@ fn state_access(operation: &mut Operation, access: Access) {
         Access::Open => return operation.security = Some(vec![SecurityRequirement::default()]),
         Access::AnyToken => (None, String::new()),
         Access::Right(right) | Access::Proxy(right) | Access::Customer(right) => {
-            (Some(right), format!("the API token lacks the right `{}`, or ", right.as_str()))
+            (Some(right), format!("the API token lacks the permission `{}`, or ", right.as_str()))
         }
-        Access::Unbound(right) => {
-            (Some(right), format!("the API token lacks the right `{}` or is bound to an account, or ", right.as_str()))
-        }
+        Access::Unbound(right) => (
+            Some(right),
+            format!("the API token lacks the permission `{}` or is bound to an account, or ", right.as_str()),
+        ),
         Access::OrSupport(right) => {
-            (Some(right), format!("the API token lacks both rights `{}` and `support`, or ", right.as_str()))
+            (Some(right), format!("the API token lacks both permissions `{}` and `support`, or ", right.as_str()))
         }
         Access::Either(one, other) => {
             let rights = format!("`{}` and `{}`", one.as_str(), other.as_str());
-            (Some(one), format!("the API token lacks both rights {rights} or is bound to an account, or "))
+            (Some(one), format!("the API token lacks both permissions {rights} or is bound to an account, or "))
         }
     };
     let security = operation.security.insert(vec![SecurityRequirement::new("token", right.map(Right::as_str))]);

@@ -17,8 +17,8 @@ use crate::support::{allowed, answer, api};
 const INTRODUCTION: &str = "\
 # Metrics
 
-This page is made from `GET /metrics`, which every node serves in the OpenMetrics format. An API token needs the right
-`metrics`. Each node counts its own work, and a metric with labels may be missing until it has a value.
+This page is made from `GET /metrics`, which every node serves in the OpenMetrics format. An API token needs the
+permission `metrics`. Each node counts its own work, and a metric with labels may be missing until it has a value.
 [Operations](operations.md) says what to watch.
 
 | metric | type | labels | meaning |

@@ -97,7 +97,7 @@ pub fn sign_in(why: Option<&Problem>) -> Markup {
     html! {
         h1 { "Sign in" }
         @if let Some(problem) = why { (ui::error(problem)) }
-        p.quiet { "Enter a token of this cluster with the right " code { "cluster" } " or " code { "support" } ". It stays in this browser until you sign out." }
+        p.quiet { "Enter a token of this cluster with the permission " code { "cluster" } " or " code { "support" } ". It stays in this browser until you sign out." }
         form method="post" action="/console/session" {
             div.field {
                 label for="token" { "Token" }
