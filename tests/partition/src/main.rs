@@ -73,7 +73,7 @@ struct Arguments {
     #[arg(long, value_name = "FORMAT", value_parser = old_format, conflicts_with = "old")]
     old_format: Option<u16>,
     /// Sets cluster.self_healing. Nodes that are wiped or damaged must then come back by themselves, while nodes are
-    /// killed.
+    /// killed. Each turn waits for that, so the run takes two to three times as long as --time.
     #[arg(long, conflicts_with_all = ["old", "old_format"])]
     self_healing: bool,
 }

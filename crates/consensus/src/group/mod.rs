@@ -22,8 +22,8 @@
 //! - An entry is proposed only in the term for which it was built, so a former leader's timestamp never lands among a
 //!   successor's entries.
 //! - A proposal is reported as refused only if it can never be applied. Otherwise its outcome is reported as unknown.
-//! - A replica that finds that it has lost acknowledged entries ends its process, and never votes again
-//!   ([`answering`]).
+//! - A replica that finds that it has lost acknowledged entries ends its process, and marks its data directory so that
+//!   it can't start and vote again ([`answering`]).
 
 mod answering;
 

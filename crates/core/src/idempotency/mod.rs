@@ -1,4 +1,4 @@
-//! Idempotency keys: a retried request gets the stored response, and its work doesn't run again.
+//! Idempotency keys: a retry of a completed request gets the stored response, and its work doesn't run again.
 //!
 //! # Problem
 //!
@@ -9,33 +9,38 @@
 //!
 //! Each key of an account has one *record*, which works as a lock with a lease and a fencing token. A caller sends
 //! `begin` before it does the work. If the key is free, the caller gets a lease and a new token, which is greater than
-//! all earlier ones. It then does the work, and sends `complete` with that token and its response. Any other `begin` is
-//! told that the key is in progress, or gets the stored response.
+//! all earlier ones of the shard. Only then does it do the work, and send `complete` with that token and its response.
+//! Any other `begin` is told that the key is in progress, or gets the stored response. One with a different request, as
+//! its *fingerprint* shows, is refused.
+//!
+//! A slow attempt can `extend` its lease, and one whose work had no effect can `abandon` the key. If a reply is lost,
+//! `begin` with the same attempt id and `complete` with the same content can be repeated safely.
 //!
 //! Every change of a record is a command in the shard's Raft log, and is acknowledged only once a majority has stored
-//! it. So concurrent `begin`s are decided one after the other, and a new leader knows all that were acknowledged.
-//! Leases end by the time in the log entries, never by a node's own clock.
+//! it. So concurrent `begin`s are decided one after the other, and a new leader knows all that were acknowledged. Each
+//! command judges leases by its entry's timestamp, so all replicas agree on when one has ended.
 //!
 //! # Invariants
 //!
 //! - At most one attempt has the lease of a key. Only the newest token can complete, extend or abandon the record.
-//! - A record is completed once. Until it expires, every retry gets that response, and none gets a lease.
+//! - A record is completed once. Until it expires, by default after a day, every retry gets that response, and none
+//!   gets a lease.
 //!
 //! # When a lease ends
 //!
 //! If an attempt goes silent, nobody knows whether its work was done. The caller chooses in advance what happens then:
 //!
-//! - With `Hold`, the record becomes *indeterminate*. No retry may start, so the work never runs twice. The late
-//!   attempt or a person resolves it.
-//! - With `Takeover`, the next `begin` gets the key with a greater token, and the old attempt can no longer complete
-//!   it. The work may then run again. It takes effect once only if the caller's own database rejects the older token or
-//!   recognises the key.
+//! - With `Hold`, the record becomes *indeterminate*. No retry may start, so the work never runs twice. Such a record
+//!   never expires. It waits until the late attempt completes it, or a person settles or deletes it.
+//! - With `Takeover`, the default of the API, the next `begin` gets the key with a greater token, and the old attempt
+//!   can no longer complete it. The work may then run again. To take effect once, it must record the key in the
+//!   caller's own database, in the same transaction as its effects.
 //!
 //! # Example
 //!
 //! Attempt A begins at 0 s, and gets token 7 with a lease of 30 s. Retry B at 5 s is told that the key is in progress.
-//! A completes at 8 s, and B's next `begin` gets A's response. Had A been silent until 31 s under `Takeover`, B would
-//! have got token 8, and A's `complete` with token 7 would be refused.
+//! A completes at 8 s, and B's next `begin` gets A's response. Had A been silent until 31 s under `Takeover`, B's next
+//! `begin` would have got token 8, and A's `complete` with token 7 would be refused.
 //!
 //! Each command has its own file.
 

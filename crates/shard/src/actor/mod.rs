@@ -14,8 +14,8 @@
 //!
 //! # Invariants
 //!
-//! - A shard has at most one entry in flight. The leader's cache of rate-limit buckets relies on that: if Raft refuses
-//!   an entry, the next one must carry the bucket levels that it had.
+//! - A shard has at most one entry in flight. The leader's cache of rate-limit buckets relies on that. It writes its
+//!   levels into the entries, and if Raft refuses one, must put them into the very next.
 //! - A caller is told "not applied" only if its command never left the queue, or Raft definitely refused it. Any other
 //!   failure is reported as "unknown".
 //! - The queue and all replicated state live outside the actor, so its [`supervisor`] can restart it without losing

@@ -9,33 +9,39 @@
 //!
 //! This is a write-behind cache with a bounded loss, also known as escrow. For each bucket, the leader counts the
 //! *unlogged* tokens: those that it has admitted, and that the replicated row doesn't show yet. It keeps that count
-//! within the bucket's *advance*, a small allowance that every replica can compute from the policy. Long before the
-//! advance is used up, it *flushes* the bucket: it writes its own level into a log entry. If the advance runs out
-//! anyway, checks wait for the log.
+//! within the bucket's *advance*, a small allowance that every replica computes from the policy, at most an eighth or
+//! so of the capacity. When over half of the advance is used, it *flushes* the bucket: it writes its own level into a
+//! log entry. The tokens stay unlogged until that entry is applied. If the advance runs out anyway, checks wait for the
+//! log.
 //!
-//! The log also records whether the shard is *open*, which means that its leader may admit from memory. A leader that
-//! hands over in order flushes everything and closes the shard. A successor that finds the shard open doesn't know what
-//! was admitted, so it assumes the worst and charges every bucket its whole advance. That charge is the *debit*.
+//! The log also records whether the shard is *open*, and a leader admits from memory only after it has applied that.
+//! Before a planned handover, it stops answering, flushes everything and closes the shard. A successor that finds the
+//! shard open doesn't know what was admitted, so it assumes the worst and charges every bucket its whole advance. That
+//! charge is the *debit*. Each crash adds one, and keys without a row pay it too.
 //!
-//! The former leader may be cut off instead of dead, so it answers only under a leader lease, which ends a second after
-//! its last contact with a majority. Without a majority it can't flush either, so it never gets a second advance. The
-//! debit is charged two seconds into the successor's term, when that lease has certainly ended. Until then, the
-//! successor withholds the same amount from its own checks.
+//! The former leader may be cut off instead of dead. So it answers only under a leader lease, which ends one second
+//! after it sent the last append that a majority acknowledged. Once a majority follows the successor, it can neither
+//! renew that lease nor flush, so it never gets a second advance.
+//!
+//! The debit is charged two seconds after the successor's first entry, when that lease has ended even if the clocks
+//! drift. An earlier charge could refill while the former leader is still admitting. Until then, the successor
+//! withholds the same amount from its own checks. All these times are monotonic, and no wall clock takes part.
 //!
 //! # Invariants
 //!
 //! - The level in a bucket's row exceeds the leader's own level by at most the unlogged tokens.
 //! - The unlogged tokens and the tokens held in memory for undecided checks together never exceed the advance.
-//! - The leader's level, less those holds and any pending debit, is never above the true level.
+//! - A successor answers only after it has applied the whole earlier log, and no policy changes before the debit is
+//!   charged.
 //!
-//! So the debit covers whatever a former leader has admitted. A crash can cost a key some tokens, but never gives it
-//! more.
+//! So the row that a successor starts from is too high by at most one advance, and the debit removes that much. A crash
+//! can cost a key some tokens, but never gives it more.
 //!
 //! # Example
 //!
-//! Under `100/min`, a bucket holds 100 tokens and has an advance of 12. A leader admits 10 checks from memory, and
-//! crashes before it flushes. Its successor reads a level of 100 and subtracts 12, so it admits 88 more, besides what
-//! refills. That makes 98 in all, and the crash has cost the key 2 tokens.
+//! Under `100/min`, a bucket holds 100 tokens and has an advance of 12. A leader admits 5 checks from memory, and
+//! crashes before it flushes. Its successor reads a level of 100 and subtracts 12, so it admits 88 more at once. That
+//! makes 93 in all, within the limit. The 7 tokens that nobody used refill like any others.
 //!
 //! # Files
 //!

@@ -60,7 +60,7 @@ impl Limits {
         for (index, shard) in here {
             match self.answer_here(shard, batch.check(index)) {
                 Some(CheckReply::Decided(decision)) => batch.report(index, decision),
-                // No tokens have been taken in these cases, so the check can safely start over by itself.
+                // No tokens have been taken in these cases, so the check can safely start over as a single check.
                 Some(CheckReply::AwaitsHolds(_) | CheckReply::Refused(_)) | None => rest.push(batch.alone(index)),
             }
         }

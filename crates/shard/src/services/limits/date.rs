@@ -86,8 +86,8 @@ pub(super) async fn set(router: &Router, shard: ShardId, zone: &str, deadline: I
     set_with_zones(router, shard, &[zone.to_owned()], deadline).await
 }
 
-/// Sets a shard's date before it receives changed quota policies, because it records when each change takes effect.
-/// Returns whether the changes may be sent now.
+/// Tells a shard the current calendar date before it receives changed quota policies, because it must know in which
+/// period each change takes effect. Returns false if that has failed, and the changes must wait.
 pub(crate) async fn set_for_edits(router: &Router, shard: ShardId, copy: &CopyPolicies, deadline: Instant) -> bool {
     let zone = |change: &PolicyChange| Some(change.policy.as_ref()?.spec.kind.calendar()?.time_zone.clone());
     let zones = Vec::from_iter(copy.changes.iter().filter_map(zone).collect::<BTreeSet<_>>());

@@ -79,8 +79,9 @@ impl Placing<'_> {
         placement.shard(policy, key, self.router.context.manifest.data_shards)
     }
 
-    /// Switches a policy to its other placement, after a shard has refused its bucket as misplaced. Returns false if
-    /// that was already tried. Both shards can refuse while a recreated policy has reached only one of them.
+    /// A policy chooses its buckets' shards by hashing either the key alone, or the policy and the key. This switches
+    /// to the other of the two, after a shard has refused a bucket as misplaced. Returns false if that was already
+    /// tried. Both shards can refuse while a recreated policy has reached only one of them.
     pub(super) fn correct(&mut self, policy: &str) -> bool {
         let is_first = !self.is_corrected(policy) && !self.is_reversed;
         self.corrected.extend(is_first.then(|| policy.to_owned()));

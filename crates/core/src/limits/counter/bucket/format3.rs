@@ -60,7 +60,8 @@ impl Bucket {
         }
     }
 
-    /// Returns how many tokens would become available if all undecided checks that carry a format 3 lease were aborted.
+    /// Returns how many tokens would come back if all undecided multi-shard checks were aborted, counting only the
+    /// estimates that the older storage format 3 has charged for them in advance.
     pub(super) fn listed_in_holds(&self) -> u64 {
         self.books.listed.in_holds().saturating_sub(self.fill.debt(self.as_of, 0))
     }

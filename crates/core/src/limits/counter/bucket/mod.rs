@@ -14,19 +14,21 @@
 //! - changes of the policy;
 //! - *debits*: after a leader's crash, every bucket is charged the most that this leader could have admitted without
 //!   logging it, which is the bucket's *advance*;
-//! - the expiry of *claims*: tokens reserved for a lease or for an undecided check, which the bucket lists in its
-//!   *ledger*. An expired claim counts as spent.
+//! - the expiry of *claims*: reserved tokens, which the bucket lists in its *ledger*. A *lease* reserves the estimated
+//!   cost of a running call until that is settled. A *hold* reserves the cost of a check that spans several shards
+//!   until all have decided. An expired claim counts as spent.
 //!
 //! # Invariant
 //!
-//! Catching up late gives the same level as updating the row at each event. If the shard has forgotten an event, the
-//! bucket assumes the case with the fewest tokens. So laziness never admits too much.
+//! Catching up late gives the same level as updating the row at each event. The exception is a very old row: a shard
+//! remembers only its recent debits and policy changes, and for older ones the bucket assumes the case with the fewest
+//! tokens. So laziness never admits too much.
 //!
 //! # Example
 //!
-//! Under `100/min`, a bucket refills 5 tokens in 3 s and has an advance of 12. Its row has 20 tokens at 0 s, and a
-//! debit is due at 6 s. At 3 s, the level is 25, but 12 are withheld for the debit, so a check can take 13. If the next
-//! use is at 12 s instead, the bucket refills to 30, pays 12, and refills to 28.
+//! Under `100/min`, a bucket refills 5 tokens in 3 s and has an advance of 12. Its row has 20 tokens at 0 s. A new
+//! leader starts at 4 s, so a debit is due at 6 s. At 4.8 s, the level is 28, but 12 are withheld for the debit, so a
+//! check can take 16. If the next use is at 12 s instead, the bucket refills to 30 by 6 s, pays 12, and refills to 28.
 
 mod ban;
 pub(super) mod format2;
@@ -92,7 +94,8 @@ pub struct Bucket {
 pub(crate) struct Books {
     /// The plan whose limit the level is computed under, or `None` for the policy's default limit.
     pub(crate) plan: Option<String>,
-    /// The open leases of storage format 3. Their estimates were charged in full, and not just reserved.
+    /// The unsettled leases that were made under the older storage format 3. It charged a running call's estimated cost
+    /// at once instead of reserving it, and only listed the lease here for the later correction.
     listed: Ledger,
     #[serde(default)]
     ledger: Ledger,

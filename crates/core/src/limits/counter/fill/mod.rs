@@ -18,8 +18,9 @@
 //!
 //! # Invariant
 //!
-//! In any interval of length d, a token bucket admits at most its burst plus rate × d. A sliding window admits at most
-//! its limit in any interval of the window's length. Where a conversion has to round, it rounds against the caller.
+//! In any interval of length d, a token bucket admits at most its capacity (the burst) plus rate × d. A sliding window
+//! admits at most its limit in any interval of the window's length. When a policy changes and a level has to be
+//! converted, it is rounded down.
 //!
 //! # Reserved tokens
 //!
@@ -64,8 +65,8 @@ impl Fill {
         }
     }
 
-    /// Adds the refill between `from` and `until`. A sliding window's counts age without an update, so it only pays off
-    /// its debt.
+    /// Adds the refill between `from` and `until`. A sliding window needs none, because its counts expire by their age.
+    /// For a window, this only uses the freed capacity to pay off tokens that were charged beyond its limit.
     pub(crate) fn refill(&mut self, terms: &Terms, (from, until): (ShardTime, ShardTime), reserved: u64) {
         match self {
             Fill::Full => {}

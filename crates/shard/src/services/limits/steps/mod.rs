@@ -1,14 +1,15 @@
 //! Coordinates a check that one reply from one shard can't decide. The file reads in the order of the steps:
 //!
 //! 1. A check that spans several shards tries to reserve its cost [`in_memory`] on all leaders at once. That decides
-//!    most.
+//!    most such checks.
 //! 2. It peeks at all its buckets, without taking anything. If one denies, that is the answer.
-//! 3. If all have enough, it tries the leaders' memory once more. A busy bucket grants reservations only to checks that
-//!    have peeked, because those rarely release them.
-//! 4. Otherwise it takes its cost through the log, with the two-phase commit in [`logged`].
+//! 3. If all have enough, it tries the leaders' memory once more. A bucket for which another check is waiting grants
+//!    reservations only to checks that have peeked, because those rarely release them.
+//! 4. If the leaders can't reserve it in memory, it takes its cost through the log, with the two-phase commit in
+//!    [`logged`].
 //!
 //! If only other checks' reservations are in the way, the check releases its own, backs off, and peeks again. It holds
-//! nothing while it waits, so checks can't deadlock, and one that is denied in the end never makes another fail. At any
+//! nothing while it waits, so checks can't deadlock, and one that is denied in the end only delays the others. At any
 //! step, the policy's `on_unavailable` decides for a shard that is down.
 
 mod in_memory;
