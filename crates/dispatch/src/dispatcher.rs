@@ -4,7 +4,8 @@
 //! the only queue (a transactional outbox). The dispatcher reads the due deliveries, makes the HTTP attempts, and
 //! writes their outcomes to the log in batches, which are called *reports*. A delivery stays due until its outcome is
 //! applied. That gives at-least-once delivery: if the leader dies between an attempt and its report, the next leader
-//! sends the message again. Everything in the actor is a cache that it can rebuild from the rows.
+//! sends the message again. So a crash of the actor loses no delivery, but only unreported outcomes, and the state of
+//! its rate limits and probes.
 //!
 //! Each endpoint with work has a *lane*: its due deliveries, its rate limit and its running attempts. Lanes are served
 //! round-robin, one attempt each. An attempt needs a *permit* from the node, and failing endpoints draw from their own

@@ -197,6 +197,7 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
     let import = format!("limit import {}", file.display());
     shell.expect(&format!("{import} --dry-run"), 0, &["would store 5 assignments"]);
     assert_eq!(shell.expect("limit assignments daily --json", 0, &[]), "");
+    shell.expect("audit --section services", 0, &["dry_run"]);
     shell.expect(&import, 0, &["stored 5 assignments: 5 in daily, 4 in rate", "\"Owner\" is ignored"]);
     let listed = shell.expect("limit assignments daily --json", 0, &[]);
     assert!(!listed.contains(['\x1b', '\u{9b}']), "{listed:?}");
@@ -222,7 +223,11 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
     shell.fed(&format!("{good}key-0,pro,1969-01-01\n"), "limit import -", 3, &parts);
     std::fs::write(&file, format!("{good}key-1,pro,31/01/2026\nkey-2,pro,04/03/2026\n")).unwrap();
     shell.expect(&import, 3, &["line 1502: ", "--date-order", "Nothing was stored"]);
-    shell.expect(&format!("{import} --date-order month-first"), 3, &["line 1501: ", "Nothing was stored"]);
+    shell.expect(
+        &format!("{import} --date-order month-first"),
+        3,
+        &["line 1501: ", "doesn't fit", "Nothing was stored"],
+    );
     assert_eq!((keys("daily"), keys("rate")), (0, 0));
     shell.expect(&format!("{import} --date-order day-first"), 0, &["stored 1502"]);
     shell.expect("limit assignments daily", 0, &["key-1,pro,2026-01-31T", "key-2,pro,2026-03-04T"]);
@@ -342,7 +347,8 @@ async fn an_import_stores_nothing_before_its_input_ends_and_outlasts_a_node() {
     assert!(!shell.expect("limit assignments api", 0, &[]).contains("pro"));
     cluster.kill(1);
     drop(input);
-    assert_eq!(finish(import), (0, "stored 10500 assignments: 10500 in api\n10000 assignments so far\n".to_owned()));
+    let said = "stored 10500 assignments: 10500 in api\n10000 checked rows so far\n10000 assignments so far\n";
+    assert_eq!(finish(import), (0, said.to_owned()));
     let expected = format!("key,plan,anchor\n{}", rows(0, 10_500));
     until("all are listed", WAIT_MAX, async || shell.run("limit assignments api", "").1 == expected).await;
 }

@@ -206,6 +206,9 @@ pub async fn import_assignments(
         }
     }
     let dry_run = validator.optional(body.dry_run, || "dry_run".to_owned(), "true or false");
+    if dry_run == Some(true) {
+        onceward_http::audit::about("dry_run", true);
+    }
     let changes: Vec<_> = validator.finish(Some(changes.into_values().collect()))?;
     if dry_run == Some(true) {
         return expect_plans(&app, "an assignment").map(|()| Json(StoredBody { assigned: changes.len() }));

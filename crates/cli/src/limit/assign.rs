@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, process::ExitCode};
 
-use clap::{ArgGroup, Args};
+use clap::{ArgGroup, Args, ValueEnum};
 use hyper::Method;
 use jiff::{Timestamp, civil::DateTime};
 use serde_json::{Map, Value};
@@ -113,15 +113,25 @@ impl Assignment {
         if !(1..=KEY_BYTES_MAX).contains(&self.key.len()) {
             return Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, and this one has {}", self.key.len()));
         }
-        match &self.anchor {
-            Change::Set(text) if text.parse::<Timestamp>().is_err() && text.parse::<DateTime>().is_err() => {
-                let is_ambiguous = spreadsheet::iso_date(text, Some(DateOrder::DayFirst)) != *text;
-                let advice = if is_ambiguous { "; an import can read that with --date-order" } else { "" };
-                Err(format!("the anchor must be like 2026-01-31 or 2026-01-31T09:30:00Z, not {text:?}{advice}"))
-            }
-            _ => Ok(()),
-        }
+        Ok(())
     }
+}
+
+/// Returns the anchor as a node takes it.
+fn read_anchor(text: &str, order: Option<DateOrder>) -> Result<String, String> {
+    let read = |order| {
+        let iso = spreadsheet::iso_date(text, order);
+        (iso.parse::<Timestamp>().is_ok() || iso.parse::<DateTime>().is_ok()).then_some(iso)
+    };
+    read(order).ok_or_else(|| {
+        let has_other_reading = DateOrder::value_variants().iter().any(|other| read(Some(*other)).is_some());
+        let advice = match order {
+            _ if !has_other_reading => "",
+            None => "; an import can read that with --date-order",
+            Some(_) => "; that doesn't fit the given --date-order",
+        };
+        format!("the anchor must be like 2026-01-31 or 2026-01-31T09:30:00Z, not {text:?}{advice}")
+    })
 }
 
 impl Policies {
@@ -141,7 +151,7 @@ impl Policies {
         order: Option<DateOrder>,
     ) -> Result<Vec<(String, Fields)>, String> {
         if let Change::Set(anchor) = &mut assignment.anchor {
-            *anchor = spreadsheet::iso_date(anchor, order);
+            *anchor = read_anchor(anchor, order)?;
         }
         // No plan has a capital in its name.
         if let Change::Set(plan) = &mut assignment.plan

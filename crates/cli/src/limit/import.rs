@@ -81,7 +81,10 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
     let text = Buffered::read(&file, FILE_BYTES_MAX)?;
     let mut import =
         Import { client, policies, rows: Rows::new(text.lines()?), date_order, by_policy: BTreeMap::new() };
-    let checked = import.check().await.map_err(|failure| failure.after("Nothing was stored."))?;
+    let mut checked = Progress::new("checked row");
+    let outcome = import.check(&mut checked).await;
+    let checked = checked.end();
+    outcome.map_err(|failure| failure.after("Nothing was stored."))?;
     let counts = joined(import.by_policy.iter().map(|(policy, count)| format!("{count} in {policy}")), ", ");
     let counts = counts.map(|counts| format!(": {counts}")).unwrap_or_default();
     if !dry_run {
@@ -97,17 +100,16 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
 }
 
 impl Import {
-    /// Checks all rows, here and with a dry run on a node. Returns their number, or what is wrong with the first bad one.
-    async fn check(&mut self) -> Result<u64, Failure> {
-        let mut rows = 0;
+    /// Checks all rows, here and with a dry run on a node. The error names the first bad one.
+    async fn check(&mut self, checked: &mut Progress) -> Result<(), Failure> {
         loop {
             let mut batch = Batch::default();
             let has_more = self.fill(&mut batch);
             // The node may refuse an earlier row than the one that has ended the batch.
             self.send(&batch, true).await?;
-            rows += batch.rows;
+            checked.add(batch.rows);
             if !has_more? {
-                return Ok(rows);
+                return Ok(());
             }
         }
     }

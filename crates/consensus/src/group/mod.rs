@@ -498,8 +498,9 @@ impl Group {
         self.inner.log.last().map(|last| last.index)
     }
 
-    /// Returns the current shard time, which is monotonic and never runs fast. After a restart, it is `None` until an
-    /// entry or a snapshot arrives from a leader, or until [`Group::adopt_clock`].
+    /// Returns the current shard time: the timestamp of the last entry from a leader, plus the local time since. It may
+    /// run slow, but never fast. After a restart, it is `None` until an entry or a snapshot arrives from a leader, or
+    /// until [`Group::adopt_clock`].
     pub fn shard_clock(&self) -> Option<ShardTime> {
         self.inner.clock.now()
     }

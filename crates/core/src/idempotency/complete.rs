@@ -30,7 +30,8 @@ pub struct CompleteCommand {
     pub key: Key,
     pub token: u64,
     pub response: StoredResponse,
-    /// The wall-clock time of the node that received the call. It is only shown to users, and decides nothing.
+    /// The wall-clock time of the node that received the call. It becomes the shown time of the completion, and the
+    /// creation time of its messages. The record's expiry doesn't depend on it.
     pub wall_ms: u64,
     /// Webhook messages to publish atomically with the completion: either both happen, or neither does.
     #[serde(default)]

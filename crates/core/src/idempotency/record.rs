@@ -153,7 +153,8 @@ impl Record {
         }
     }
 
-    /// Returns whether `token` is the fencing token of the latest attempt, which alone may change the record.
+    /// Returns whether `token` is the fencing token of the latest attempt, which alone may complete, extend or abandon
+    /// the key.
     pub(super) fn is_owned_by(&self, token: u64) -> bool {
         self.token == token || faults::active(Fault::ForgetToken)
     }

@@ -10,7 +10,8 @@ use crate::sha256::Sha256;
 /// A SHA-256 hash of a completion's response and messages, used to recognise a retry of that completion.
 pub(super) type Digest = [u8; 32];
 
-/// The HTTP response that is stored for an idempotency key, and replayed to its retries.
+/// The HTTP response that is stored for an idempotency key, and replayed to retries of the same request until the key
+/// expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Response {
     pub status: u16,

@@ -19,7 +19,8 @@ pub struct SettleRecordCommand {
     pub account: Account,
     pub key: Key,
     pub response: Response,
-    /// The wall-clock time of the node that received the call. It is only shown to users, and decides nothing.
+    /// The wall-clock time of the node that received the call. It becomes the shown time of the completion, and the
+    /// creation time of its messages. The record's expiry doesn't depend on it.
     pub wall_ms: u64,
     /// Webhook messages to publish atomically with the completion. They need storage format 5.
     #[serde(default, skip_serializing_if = "Publishing::is_empty")]

@@ -1,6 +1,6 @@
 //! Recovers a shard's clock on a leader that has restarted.
 //!
-//! The shard clock is a monotonic time that may run slow, but never fast, or buckets would refill and leases would end
+//! The shard clock measures durations. It may run slow, but never fast, or buckets would refill and leases would end
 //! early. A replica normally takes it from the leader's log entries. A restarted leader has received none, so it asks
 //! the other replicas for their readings.
 

@@ -9,8 +9,9 @@
 //!
 //! This is group commit, driven by one actor for each shard. Callers put commands into a bounded, fair queue
 //! ([`pending`]) and wait. Whenever no entry is *in flight* (proposed, but not yet applied), the actor
-//! ([`shard_actor`]) proposes all that is queued as one entry. There is no batching timer. If an entry takes 2 ms and
-//! 10 000 commands arrive in a second, each entry carries about 20. On an idle shard, a command goes out at once.
+//! ([`shard_actor`]) proposes what is queued as one entry, up to a size limit. There is no batching timer. If an entry
+//! takes 2 ms and 10 000 commands arrive in a second, each entry carries about 20. On an idle shard, a command goes out
+//! at once.
 //!
 //! # Invariants
 //!

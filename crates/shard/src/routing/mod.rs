@@ -8,9 +8,9 @@
 //! # Technique
 //!
 //! This is leader forwarding with at-most-once semantics. The [`router`] sends a command to the node that it believes
-//! to lead, and gets one of three outcomes: applied, certainly not applied, or unknown. After "not applied", it follows
-//! the leader hint in the refusal, or retries with exponential backoff: 20, 40, 80, 160 and then 320 ms, until the
-//! caller's deadline.
+//! to lead, and gets one of three outcomes: applied, certainly not applied, or unknown. If it was not applied for lack
+//! of a leader, the router follows the leader hint in the refusal, or retries with exponential backoff: 20, 40, 80, 160
+//! and then 320 ms, until the caller's deadline.
 //!
 //! # Invariant
 //!

@@ -1,7 +1,7 @@
 //! Sends commands and queries to the leader of their shard, from any node.
 //!
-//! It follows changes of the leader, and retries commands that were certainly not applied. A command that may have been
-//! applied is sent again only if its caller knows that it is idempotent.
+//! It follows changes of the leader, and retries commands that were refused for lack of one. A command that may have
+//! been applied is sent again only if its caller knows that it is idempotent.
 
 use std::{
     collections::BTreeMap,
@@ -198,8 +198,8 @@ impl Router {
         }
     }
 
-    /// Sends a command to the leader of its shard, and returns the outcome by `deadline`. It retries only while the
-    /// command has certainly not been applied.
+    /// Sends a command to the leader of its shard, and returns the outcome by `deadline`. It retries only after
+    /// refusals that are due to a change or a lack of the leader.
     pub(crate) async fn submit<O: Operation>(
         &self,
         shard: ShardId,

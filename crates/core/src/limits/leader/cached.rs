@@ -7,14 +7,14 @@ use crate::limits::counter::{Bucket, Subject, Succession};
 use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, Terms};
 use crate::time::ShardTime;
 
-/// When a check has to wait for the tokens that other checks hold, the bucket grants no new holds from memory for this
-/// long. That keeps the waiting check from starving.
+/// When a check has to wait for the tokens that other checks hold, the bucket grants new holds from memory only to
+/// checks that are likely to be admitted, for this long. That keeps the waiting check from starving.
 const HOLDS_PAUSE_US: u64 = 1_000_000;
 /// The bounds on how long a bucket's level waits in memory, once the leader has decided to write it to the log.
 const FLUSH_DELAY_US_MIN: u64 = 1_000;
 pub(super) const FLUSH_DELAY_US_MAX: u64 = 1_000_000;
-/// If a bucket will use up its allowance of unlogged tokens within this time, its level is written to the log as soon
-/// as half of that allowance is gone. Slower buckets wait until three quarters are.
+/// Once half of a bucket's allowance of unlogged tokens is used, its level is logged within a second. If the rest would
+/// last for less than this, or three quarters are used, it is logged sooner.
 const HURRY_US: u64 = 20_000;
 
 #[derive(Debug)]
@@ -118,8 +118,9 @@ impl CachedBucket {
 
     /// Takes an admitted cost, and returns how soon the bucket's level should be written to the log.
     ///
-    /// A log entry costs as much as fifty levels in it. So a bucket asks for an entry as late as its rate of spending
-    /// allows, and joins other buckets' entries if it would soon need its own.
+    /// Making a log entry is about fifty times as expensive as adding one more bucket's level to it. So a bucket asks
+    /// for an entry as late as its rate of spending allows, and joins other buckets' entries if it would soon need its
+    /// own.
     pub(super) fn take(&mut self, cost: u64) -> Flush {
         let now = self.bucket.as_of;
         if self.unsent() == 0 {
@@ -153,8 +154,8 @@ impl CachedBucket {
         self.unlogged == 0 && self.bucket.held == 0
     }
 
-    /// Stops granting holds from memory for a while, so that new checks can't overtake one that waits for the current
-    /// holds.
+    /// Restricts new holds from memory for a while, so that they don't starve a check that waits for the current ones
+    /// to end.
     pub(super) fn pause_holds(&mut self) {
         self.no_holds_until = self.bucket.as_of.plus_us(HOLDS_PAUSE_US);
     }

@@ -11,8 +11,8 @@
 //! *unlogged* tokens: those that it has admitted, and that the replicated row doesn't show yet. It keeps that count
 //! within the bucket's *advance*, a small allowance that every replica computes from the policy, at most an eighth or
 //! so of the capacity. When over half of the advance is used, it *flushes* the bucket: it writes its own level into a
-//! log entry. The tokens stay unlogged until that entry is applied. If the advance runs out anyway, checks wait for the
-//! log.
+//! log entry. The tokens stay unlogged until that entry is applied, or until the refill has replaced them. If the
+//! advance runs out anyway, checks wait for the log.
 //!
 //! The log also records whether the shard is *open*, and a leader admits from memory only after it has applied that.
 //! Before a planned handover, it stops answering, flushes everything and closes the shard. A successor that finds the
@@ -25,7 +25,8 @@
 //!
 //! The debit is charged two seconds after the successor's first entry, when that lease has ended even if the clocks
 //! drift. An earlier charge could refill while the former leader is still admitting. Until then, the successor
-//! withholds the same amount from its own checks. All these times are monotonic, and no wall clock takes part.
+//! withholds the same amount from its own checks. All these times are durations, which setting a wall clock doesn't
+//! change.
 //!
 //! # Invariants
 //!
@@ -131,7 +132,7 @@ pub struct LeaderBuckets {
     /// `Some(true)` if the proposed log entry opens the shard for answers from memory, and `Some(false)` if it closes
     /// it.
     will_be_open: Option<bool>,
-    /// A buffer for encoding row keys, which is reused so that a check allocates nothing.
+    /// A buffer for encoding row keys, which is reused so that a lookup needs no allocation.
     key_buffer: Vec<u8>,
     /// The outcome of the last [`Self::assess`] for each item of the check. `Err` is the result of an item that needs
     /// no bucket, such as an exempt key.

@@ -13,7 +13,7 @@
 //! coordinates. It first *holds* (reserves) the cost on the shards, and then commits or releases the holds.
 //!
 //! If a shard doesn't reply, [`asking`] finds out why. An overloaded shard fails the check. For a shard that is down,
-//! the policy's `on_unavailable` decides, which chooses between failing open and failing closed.
+//! the policy's `on_unavailable` decides: it fails open, fails closed, or applies this node's own share of the limit.
 //!
 //! # Invariants
 //!

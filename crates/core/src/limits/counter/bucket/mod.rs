@@ -491,8 +491,8 @@ impl Bucket {
         self.refill_but_for_grants(&terms);
     }
 
-    /// Returns whether the bucket is at capacity, without reservations or a ban. Its row can then be deleted, because a
-    /// key without a row is full too.
+    /// Returns whether the bucket is at capacity, without reservations or a ban. Its row can then be deleted, because
+    /// the state of a key without a row can be rebuilt.
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
         let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
         let Books { listed, ledger, ban, .. } = &self.books;

@@ -1,8 +1,8 @@
 //! The fast path of a check that spans several shards: a two-phase commit in the leaders' memory, without log entries.
 //!
 //! All leaders are asked at once to hold (reserve) the cost. If all do, the check is admitted, and the holds are
-//! committed in the background. Otherwise they are released before the check continues. If this node dies in between,
-//! the holds expire and count as spent, which can cost tokens but never admits too much.
+//! committed in the background. Otherwise the confirmed ones are released before the check continues. If this node dies
+//! in between, the holds expire and count as spent, which can cost tokens but never admits too much.
 
 use std::sync::Arc;
 
