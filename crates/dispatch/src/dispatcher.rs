@@ -75,7 +75,8 @@ pub(crate) enum Signal {
     Recorded {
         applied: bool,
     },
-    /// Stops starting attempts. The sender is notified once the running ones have ended and their outcomes are logged.
+    /// Stops starting attempts. The sender is notified once the running ones have ended, and their outcomes are logged
+    /// or left to the next leader.
     Stop(oneshot::Sender<()>),
 }
 
@@ -109,7 +110,7 @@ pub(crate) struct Dispatcher {
     watches: Vec<AbortHandle>,
     /// Set during shutdown, when no new attempt may start.
     stopping: bool,
-    /// Notified at shutdown, once all attempts have ended and their outcomes are logged.
+    /// Notified at shutdown, once all attempts have ended, and their outcomes are logged or left to the next leader.
     stopped: Option<oneshot::Sender<()>>,
 }
 

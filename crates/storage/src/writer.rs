@@ -297,7 +297,8 @@ impl Worker {
         }
     }
 
-    /// Syncs a written batch if any of its writes has asked for that, and then calls their callbacks in order.
+    /// Syncs a written batch if any of its writes has asked for that, or if the writer is stopping. It then calls their
+    /// callbacks in order, with an error if this or an earlier batch has failed.
     fn finish(&mut self, round: &mut Vec<Queued>, joined: &WriteSet, next: Next) {
         let outcome = match &self.failed {
             Some(error) => Err(error.clone()),

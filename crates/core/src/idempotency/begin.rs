@@ -75,7 +75,7 @@ impl BeginCommand {
                 // `attempt_id`.
                 _ => {}
             }
-        } else if tx.may_have_lost_records()? {
+        } else if tx.doubts_unknown_keys()? {
             return Ok(BeginReply::Indeterminate);
         }
         let created_wall_ms = found.present().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);

@@ -13,8 +13,9 @@
 //! Any other `begin` is told that the key is in progress, or gets the stored response. One with a different request, as
 //! its *fingerprint* shows, is refused.
 //!
-//! A slow attempt can `extend` its lease, and one whose work had no effect can `abandon` the key. If a reply is lost,
-//! `begin` with the same attempt id and `complete` with the same content can be repeated safely.
+//! A slow attempt can `extend` its lease, and one whose work had no effect can `abandon` the key. Each attempt has a
+//! unique id. If a reply is lost, it can repeat its `begin` while the lease lasts, and its `complete` with the same
+//! content.
 //!
 //! Every change of a record is a command in the shard's Raft log, and is acknowledged only once a majority has stored
 //! it. So concurrent `begin`s are decided one after the other, and a new leader knows all that were acknowledged. Each
@@ -24,14 +25,15 @@
 //!
 //! - At most one attempt has the lease of a key. Only the newest token can complete, extend or abandon the record.
 //! - A record is completed once. Until it expires, by default after a day, every retry gets that response, and none
-//!   gets a lease.
+//!   gets a lease. Only an operator can undo that, by deleting the record or by restoring an older backup.
 //!
 //! # When a lease ends
 //!
 //! If an attempt goes silent, nobody knows whether its work was done. The caller chooses in advance what happens then:
 //!
 //! - With `Hold`, the record becomes *indeterminate*. No retry may start, so the work never runs twice. Such a record
-//!   never expires. It waits until the late attempt completes it, or a person settles or deletes it.
+//!   never expires. It waits until the late attempt completes, extends or abandons it, or a person settles or deletes
+//!   it.
 //! - With `Takeover`, the default of the API, the next `begin` gets the key with a greater token, and the old attempt
 //!   can no longer complete it. The work may then run again. To take effect once, it must record the key in the
 //!   caller's own database, in the same transaction as its effects.

@@ -71,7 +71,7 @@ impl SettleRecordCommand {
                 let ends_at = record.attempt().map_or(tx.now, |attempt| attempt.lease_ends_at);
                 return Ok(SettleRecordReply::InProgress { lease_remaining_us: ends_at.since_us(tx.now) });
             }
-        } else if !tx.may_have_lost_records()? {
+        } else if !tx.doubts_unknown_keys()? {
             return Ok(SettleRecordReply::NotFound);
         }
         let stamp = Stamp { nonce: self.publishing.nonce, wall_ms: self.wall_ms, trace: None };

@@ -70,9 +70,10 @@ impl<'a> RecordTx<'a> {
         Ok(token)
     }
 
-    /// Returns whether a restore may have lost recent records. If so, a key without a record may have been used
-    /// already, and counts as indeterminate.
-    pub(super) fn may_have_lost_records(&self) -> Result<bool, RowsError> {
+    /// Returns whether keys without a record count as indeterminate. An operator asks for that with
+    /// `--doubt-unknown-keys`, because a restore loses the records that were written after its backup. Otherwise such
+    /// keys run as new ones.
+    pub(super) fn doubts_unknown_keys(&self) -> Result<bool, RowsError> {
         Ok(Restored::of(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 

@@ -318,8 +318,8 @@ impl LeaderBuckets {
 }
 
 impl CachedBucket {
-    /// Returns whether the given version of the policy has the same limit for `key` as the version that this bucket is
-    /// cached under.
+    /// Returns whether this cached bucket stays valid under the given version of its policy. That needs the same limit
+    /// for `key` and the same `escrow`, and a policy that hasn't been deleted and created again.
     fn has_terms(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
             && spec.escrow_in_effect() == self.chain.spec().escrow_in_effect()

@@ -11,8 +11,9 @@
 //! *unlogged* tokens: those that it has admitted, and that the replicated row doesn't show yet. It keeps that count
 //! within the bucket's *advance*, a small allowance that every replica computes from the policy, at most an eighth or
 //! so of the capacity. When over half of the advance is used, it *flushes* the bucket: it writes its own level into a
-//! log entry. The tokens stay unlogged until that entry is applied, or until the refill has replaced them. If the
-//! advance runs out anyway, checks wait for the log.
+//! log entry. The tokens stay unlogged until that entry is applied, or until the refill has replaced them. Only the
+//! refill up to the last renewal of the leader's lease counts for that, because a successor may be spending any later
+//! one. If the advance runs out anyway, checks wait for the log.
 //!
 //! The log also records whether the shard is *open*, and a leader admits from memory only after it has applied that.
 //! Before a planned handover, it stops answering, flushes everything and closes the shard. A successor that finds the

@@ -383,7 +383,7 @@ impl Bucket {
         owed.filter(|_| !faults::active(Fault::KeepNothingBack)).map_or(0, |owed| owed.tokens)
     }
 
-    /// Returns how many whole tokens a check can take now.
+    /// Returns how many whole tokens are available as of the bucket's last update. It ignores a ban.
     pub(crate) fn left(&self, terms: &Terms) -> u64 {
         self.left_with_held(terms).saturating_sub(self.held)
     }
