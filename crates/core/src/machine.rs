@@ -36,7 +36,7 @@ pub struct Machine {
     shard: ShardId,
     /// The shard clock: the latest stamp of any applied entry. `None` until it has been read from the rows.
     clock: Option<ShardTime>,
-    /// The storage format of the shard after the last applied entry. It only increases.
+    /// The storage format after the last applied entry. It only increases, and is only tracked on data shards.
     format: Format,
     limits: LimitsState,
     subscribers: Subscribers,
@@ -230,7 +230,8 @@ impl Machine {
         self.clock.map_or_else(|| read_clock(rows), Ok)
     }
 
-    /// Returns the earliest time at which any row is due to expire.
+    /// Returns when the first entry of the expiry table is due. Its row is checked then, and stays if it is still
+    /// needed.
     pub fn next_due(&self, rows: &dyn ReadRows) -> Result<Option<ShardTime>, RowsError> {
         next_due(rows)
     }

@@ -39,8 +39,10 @@ impl LeaderBuckets {
     /// Works out whether all items fit into their buckets, without taking any tokens. The details stay in
     /// `self.assessed`.
     ///
-    /// Returns `None` if the check must go through the log: a bucket can't be cached, or the cost fits but would put
-    /// more tokens at risk in a crash than is allowed.
+    /// Returns `None` if the cache can't decide: the leader hasn't caught up or is handing over, an item can't be
+    /// decided from memory, or a cost exceeds its bucket's capacity. Except for a peek, it also returns `None` if the
+    /// check fits but may not be admitted before it is logged, because the shard isn't open or
+    /// [`CachedBucket::may_admit`] forbids it.
     pub(super) fn assess(
         &mut self,
         items: &[CheckItem],
@@ -64,8 +66,8 @@ impl LeaderBuckets {
                     let (cached, cost) = (&mut self.buckets[index], item.cost_among(items));
                     cached.is_evicting = false;
                     cached.refresh(&self.succession, self.renewed, self.now);
-                    // A cost above the bucket's capacity may be the caller's mistake. It goes to the log, which
-                    // produces the error.
+                    // A cost above the bucket's capacity is left to the log, which either denies it or reports it as
+                    // the caller's mistake.
                     let verdict = (cost <= cached.terms.burst()).then(|| cached.bucket.verdict(&cached.terms, cost))?;
                     may_admit &=
                         self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);

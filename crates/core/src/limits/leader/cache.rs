@@ -26,13 +26,14 @@ const SWEEPS_MAX: usize = 32;
 #[derive(Debug)]
 pub(super) struct CachedPolicy {
     chain: Arc<PolicyChain>,
-    /// For each plan, the bucket that keys without a stored row start from. The empty name stands for keys without a
-    /// plan.
+    /// The stored default buckets by plan, which keys without a row or an override start from. A plan may have none.
+    /// The empty name stands for keys without a plan.
     defaults: BTreeMap<String, Bucket>,
 }
 
 impl LeaderBuckets {
-    /// Finds the bucket of a check's item in the cache, and loads it if that needs no disk read.
+    /// Finds the bucket of a check's item in the cache, and loads it if its rows can be read without the disk. Only
+    /// loading the item's policy may block on the disk.
     ///
     /// Returns `Ok` with the bucket's index, or `Err` with the item's result if it needs no bucket, as for an exempt
     /// key. Returns `None` if the item can't be decided from memory.
@@ -100,7 +101,7 @@ impl LeaderBuckets {
         if self.buckets.len() >= self.buckets_max {
             return None;
         }
-        // If the row can't be decoded, the check goes through the log, which reports the error.
+        // If the row can't be decoded, the check goes through the log. The process ends when an entry needs that row.
         let stored: Option<Bucket> =
             rows.get_cached(&self.key_buffer)?.map(|row| codec::decode(&row)).transpose().ok()?;
         let bucket = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {

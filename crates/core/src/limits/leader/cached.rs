@@ -30,8 +30,8 @@ pub(super) struct CachedBucket {
     pub(super) is_switching: bool,
     /// The most tokens that may be admitted or held from memory without being in the log.
     advance: u64,
-    /// The tokens admitted from memory that the replicated row doesn't show. A crash would lose the record of at most
-    /// so many.
+    /// The tokens admitted from memory that the replicated row doesn't show, and that the refill hasn't replaced. The
+    /// row's level exceeds that of `bucket` by at most this many.
     pub(super) unlogged: u64,
     /// How many of the unlogged tokens are covered by the log entry that has been proposed but not yet applied.
     pub(super) sent: u64,

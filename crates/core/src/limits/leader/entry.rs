@@ -21,8 +21,8 @@ use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, PolicySpec};
 use crate::limits::tx::{AppliedLimits, Hold};
 use crate::{command::Command, time::ShardTime};
 
-/// When a policy change is postponed until its buckets' levels are logged, the policy's checks avoid the cache for this
-/// long. The change's sender retries within that time.
+/// When a policy change is postponed until its buckets' levels are logged and their holds have ended, the policy's
+/// checks avoid the cache for this long. The change's sender must retry within that time, or it may be postponed again.
 const DRAIN_US: u64 = 2_000_000;
 /// How long the cache waits before it asks for another log entry, after Raft has refused one.
 const BACKOFF_US: u64 = 20_000;
@@ -38,8 +38,8 @@ impl LeaderBuckets {
         [self.opens_at(), closes_at, self.flush_at].into_iter().flatten().min().map(|at| at.max(self.backoff_until))
     }
 
-    /// Returns the earliest time at which the leader may log `Open`, which permits answers from memory. Returns `None`
-    /// if the shard is open already, is being handed over, or has a format without this feature.
+    /// Returns the earliest time at which the leader may log `Open`, which lets it admit checks from memory. Returns
+    /// `None` if the shard is open already, is being handed over, or has a format without this feature.
     fn opens_at(&self) -> Option<ShardTime> {
         let wants = !self.is_closing && !self.succession.is_open() && !self.format.never_opens();
         wants.then(|| self.succession.opens_at())
@@ -70,7 +70,8 @@ impl LeaderBuckets {
     /// flight.
     ///
     /// It marks the buckets that `commands` may change, puts the cached levels before those commands, and adds `Open`
-    /// or `Close` if answering from memory should start or stop.
+    /// or `Close` if admitting from memory should start or stop. It replaces policy changes that have to wait with
+    /// empty commands. Until an entry of `term` has been applied, it leaves `commands` as they are.
     pub fn begin_entry(
         &mut self,
         commands: &mut Vec<Command>,
@@ -187,9 +188,9 @@ impl LeaderBuckets {
         changes
     }
 
-    /// Keeps the policy changes in the log entry if no affected bucket has tokens that exist only in memory. Otherwise
-    /// it replaces them with empty commands, whose replies make the senders retry. Either way, checks of those policies
-    /// stop using the cache for now.
+    /// Keeps the policy changes in the log entry if that entry carries all unlogged tokens of the affected buckets, and
+    /// none of them has holds in memory. Otherwise it replaces the changes with empty commands, whose replies make the
+    /// senders retry. Either way, checks of those policies stop using the cache for now.
     fn send_or_defer(&mut self, changes: &[PolicyChange], commands: &mut [Command]) {
         if changes.is_empty() {
             return;
@@ -230,8 +231,9 @@ impl LeaderBuckets {
         }
         self.flush_at = (!self.flush_queue.is_empty()).then_some(self.now);
         let fill = |row: &Bytes| {
-            // A level is normally logged only if it differs from the row. But a key with a plan may have no row yet,
-            // and needs one so that the state machine can notice a change of plan.
+            // A level is normally logged only if the bucket has unlogged or held tokens. It is also logged if the key's
+            // plan may change in this entry, or isn't the assigned one. The key may have no row yet, and without one
+            // the state machine wouldn't know its plan, and couldn't notice a change.
             let cached = self.buckets.get_mut(row);
             let cached = cached.filter(|cached| {
                 !cached.is_drained() || cached.is_switching || !cached.has_plan(&PlanChoice::Assigned)

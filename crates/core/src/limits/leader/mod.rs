@@ -31,6 +31,8 @@
 //!
 //! # Invariants
 //!
+//! - The leader's own level, less the tokens held in memory and the debits that are not due yet, never exceeds the true
+//!   level, which counts every check that any leader has admitted.
 //! - The level in a bucket's row exceeds the leader's own level by at most the unlogged tokens.
 //! - The unlogged tokens and the tokens held in memory for undecided checks together never exceed the advance.
 //! - A successor answers only after it has applied the whole earlier log, and no policy changes before the debit is
@@ -182,8 +184,8 @@ impl LeaderBuckets {
         }
     }
 
-    /// Starts or cancels the preparation for a handover. While it lasts, the leader stops answering from memory, writes
-    /// all cached levels to the log, and then logs `Close`.
+    /// Starts or cancels the preparation for a handover. While it lasts, the leader stops answering from memory,
+    /// flushes all buckets that have unlogged tokens, and then logs `Close`.
     pub fn set_closing(&mut self, is_closing: bool) {
         self.is_closing = is_closing;
     }

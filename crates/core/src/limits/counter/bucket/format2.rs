@@ -8,8 +8,8 @@ use crate::limits::counter::{Bucket, Succession};
 use crate::limits::policy::{Algorithm, Allowance, Escrow, Terms};
 use crate::time::ShardTime;
 
-/// After a change of leaders, format 2 lets nothing be admitted from memory for this long. The time counts from the end
-/// of the former leader's lease.
+/// After a change of leaders, format 2 gives rows no new advance for this long. The time counts from when the former
+/// leader is certain to have stopped answering.
 const ROW_ADVANCE_PAUSE_US: u64 = 30_000_000;
 /// For this long after a bucket's row was written, a leader of format 2 may admit checks on it from memory. The row
 /// must not expire earlier.
@@ -25,7 +25,8 @@ pub struct RowAdvance {
 
 impl Bucket {
     /// Sets the row's allowance for unlogged tokens, which leaders of format 2 rely on, just before the row is written.
-    /// Once the shard uses the scheme of later formats, this clears the field instead.
+    /// It sets none shortly after a change of leaders. Once the shard uses the scheme of later formats, this clears the
+    /// field instead, unless a former leader's allowance has yet to be deducted.
     pub(crate) fn set_row_advance(&mut self, terms: &Terms, escrow: Escrow, succession: &Succession) {
         if gives_row_advance(succession, self.as_of) {
             let tokens = row_advance(terms, escrow);
@@ -40,8 +41,9 @@ impl Bucket {
         }
     }
 
-    /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader. That
-    /// leader may have used it without logging.
+    /// Schedules the deduction of the row's allowance for unlogged tokens, if it was granted to an earlier leader,
+    /// which may have used it without logging. The leader that switched the shard to the scheme of later formats uses
+    /// no such allowance, and neither do its successors.
     pub(super) fn schedule_row_debit(&mut self, succession: &Succession) {
         let first_open_term = succession.debits.as_ref().map_or(succession.term, |debits| debits.first_term);
         let (used, silent_at) = (self.advance.filter(|it| it.term < first_open_term), succession.former_silent_at);

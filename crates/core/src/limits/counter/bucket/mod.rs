@@ -71,7 +71,7 @@ pub struct Bucket {
     pub(crate) advance: Option<RowAdvance>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) books: Books,
-    /// A deduction that is not due yet, for what a former format 2 leader may have admitted from this row without
+    /// A deduction that has yet to be made, for what a former format 2 leader may have admitted from this row without
     /// logging it.
     #[serde(skip)]
     row_debit: Option<PendingDebit>,
@@ -88,8 +88,8 @@ pub struct Bucket {
     pub(crate) taken_for_former: u64,
 }
 
-/// The optional parts of a bucket's row: its plan, its reservations and its ban. A plain rate limit stores none of
-/// them.
+/// The optional parts of a bucket's row: its plan, its reservations and its ban. The row leaves them out while all have
+/// their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Books {
     /// The plan whose limit the level is computed under, or `None` for the policy's default limit.
@@ -101,8 +101,8 @@ pub(crate) struct Books {
     ledger: Ledger,
     #[serde(default)]
     pub(crate) plan_state: PlanState,
-    /// The due time of the latest deduction for a crashed leader, and how much of it this key has paid while changing
-    /// plans. It keeps repeated plan changes from paying twice.
+    /// The due time of a deduction for a crashed leader, and how many tokens changes of plan have charged this key for
+    /// the deductions up to that one. It keeps repeated plan changes from paying twice.
     #[serde(default)]
     paid_at_switches: Option<(ShardTime, u64)>,
     /// When the first reservation was made since the row was created or reset. An older reservation belongs to a row
@@ -122,17 +122,16 @@ pub(crate) struct Books {
 pub(crate) enum PlanState {
     #[default]
     InUse,
-    /// The row was written by a policy change, which didn't know the key's plan. The next command that names a plan
-    /// sets it, and that doesn't count as a change of plans.
+    /// The row was written by a policy change, which didn't know the key's plan. The next command that uses the row
+    /// supplies the plan, or none. The key counts as having had that all along, so it isn't a change of plans.
     Unknown,
-    /// The key's plan has been taken away, so its checks are denied. The bucket keeps refilling under that plan's
-    /// limit.
+    /// The key has lost its plan, and the policy denies it now. The bucket keeps refilling under the lost plan's limit.
     Withdrawn,
 }
 
 impl Books {
-    /// Returns whether the key has no plan, lease or ban, so that its results need no usage details. Holds of
-    /// multi-shard checks are too brief to count.
+    /// Returns whether the key has no plan, lease or ban, so that its results need no usage details unless it is in
+    /// debt. Holds of multi-shard checks are too brief to count.
     fn is_plain(&self) -> bool {
         self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0 && self.ban.is_none()
     }
@@ -285,7 +284,7 @@ impl Bucket {
 
     /// Moves the bucket to another plan. `without_row` is the state that an unused key has under that plan.
     ///
-    /// The tokens already used stay used, and become a debt if the new limit is smaller. Tokens reserved in the
+    /// The tokens already used stay used, and any that exceed the new capacity become a debt. Tokens reserved in the
     /// leader's memory count as used.
     pub(crate) fn switch(&mut self, of: &Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
         let (from, to) = (of.terms(self.plan()), of.terms(without_row.plan()));
@@ -484,7 +483,8 @@ impl Bucket {
         self.fill.refund(self.as_of, taken_at, cost, self.outstanding())
     }
 
-    /// Fills the bucket, and drops its leases and its ban. Only the reservations of formats 2 and 3 survive a reset.
+    /// Fills the bucket, and drops its reservations and its ban. The plan stays, and so do the tokens that multi-shard
+    /// checks have reserved as grants in formats 2 and 3.
     pub(crate) fn reset(&mut self, terms: Terms) {
         self.epoch = self.epoch.saturating_add(1);
         self.books = Books { plan: self.books.plan.take(), plan_state: self.books.plan_state, ..Books::default() };

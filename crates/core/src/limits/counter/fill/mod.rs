@@ -84,7 +84,8 @@ impl Fill {
         }
     }
 
-    /// Takes tokens. The caller has checked that there are enough: a token bucket stops at zero, and starts no debt.
+    /// Takes tokens. If there aren't enough, a token bucket stops at zero unless it is in debt already, and a sliding
+    /// window counts beyond its limit. So the caller must check first that a check's cost fits.
     pub(crate) fn take(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
         self.materialize(terms, at);
         match self {
@@ -209,8 +210,8 @@ impl Fill {
                 return;
             }
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
-                // The bucket's capacity may exceed the window's limit. Count as many tokens as leave the window with
-                // what the bucket had left.
+                // If the bucket's capacity exceeds the window's limit, don't count all used tokens. The window then
+                // starts with what the bucket had left, up to its limit.
                 let headroom = tokens.burst.min(to.burst()).saturating_sub(reserved);
                 (headroom.saturating_sub(tokens.whole()), tokens.whole_debt())
             }
