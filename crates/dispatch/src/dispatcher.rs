@@ -7,9 +7,10 @@
 //! sends the message again. So a crash of the actor loses no delivery, but only unreported outcomes, and the state of
 //! its rate limits and probes.
 //!
-//! Each endpoint with work has a *lane*: its due deliveries, its rate limit and its running attempts. Lanes are served
-//! round-robin, one attempt each. An attempt needs a *permit* from the node, and failing endpoints draw from their own
-//! pool of permits (a bulkhead). So a receiver that hangs can't delay the healthy ones.
+//! Each endpoint with work has a *lane*: its due deliveries, its rate limit and its running attempts. Applications are
+//! served round-robin, and so are the lanes of each, one attempt at a time. An attempt needs a *permit* from the node.
+//! Failing endpoints may hold at most half of the permits, and together with untested ones three quarters (a bulkhead).
+//! So receivers that are known to hang can't take all permits from the healthy ones.
 //!
 //! Attempts and reports run in their own tasks, and send the actor a [`Signal`] when they end.
 
@@ -67,7 +68,8 @@ pub(crate) enum Signal {
         after: Option<EndpointKey>,
     },
     Touched(Touched),
-    /// The dispatcher's timer has fired: an endpoint's wait is over, or a batch of outcomes is due to be logged.
+    /// The dispatcher's timer has fired: an endpoint's wait or the dispatcher's own pause is over, or a batch of
+    /// outcomes is due to be logged.
     Tick,
     Permit(EndpointHealth, Permit),
     Ended(Delivery, Ended),
@@ -114,7 +116,8 @@ pub(crate) struct Dispatcher {
     stopped: Option<oneshot::Sender<()>>,
 }
 
-/// An application's rate limit for deliveries, which all of its endpoints share, and when it was last used.
+/// An application's rate limit for deliveries, which all of its endpoints on this shard share, and when it was last
+/// used.
 struct AppThrottle {
     throttle: Throttle,
     used: Instant,
@@ -223,8 +226,9 @@ impl Dispatcher {
         }
     }
 
-    /// Stops dispatching after this node has lost the leadership, and drops the outcomes that were not logged. Running
-    /// attempts continue, but the next leader may repeat them.
+    /// Stops dispatching when the term changes, and drops the outcomes that are not in a report yet. Running attempts
+    /// continue, but their outcomes are logged only if this node leads when they end. Otherwise the next leader repeats
+    /// them.
     fn stand_down(&mut self) {
         self.phase = Phase::Following;
         self.paused_until = None;
@@ -324,8 +328,8 @@ impl Dispatcher {
         }
     }
 
-    /// Starts delivery attempts, round-robin over the endpoints, until none is ready or the node has no concurrency
-    /// permit left.
+    /// Starts delivery attempts, round-robin over the endpoints, until none is ready or no concurrency permit is left
+    /// for those that are. It starts none unless this node leads with a majority and is not shutting down.
     fn start_attempts(&mut self, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
         let may_start = self.leads() && !self.stopping && self.has_majority();
         for health in EndpointHealth::ALL {
@@ -343,9 +347,9 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Returns whether attempts may start, which needs a majority that still confirms this leader. Without one, it
-    /// pauses all endpoints for a while. Otherwise each would keep reading its rows and starting an attempt, only to
-    /// find the same.
+    /// Returns whether attempts may start, which needs a majority that still confirms this leader. That is checked only
+    /// while an endpoint waits for its turn. Without a majority, it pauses all endpoints for a while. Otherwise each
+    /// would keep reading its rows and starting an attempt, only to find the same.
     fn has_majority(&mut self) -> bool {
         let is_anyone_waiting = EndpointHealth::ALL.into_iter().any(|health| self.lanes.is_anyone_waiting(health));
         if self.paused_until.is_none() && is_anyone_waiting && !self.feed.leads() {
@@ -507,8 +511,9 @@ impl Dispatcher {
         self.unrecorded.push(delivery, outcome, urgency);
     }
 
-    /// Forgets an attempt whose outcome won't be logged. Its delivery is still due in the rows, so it is read and tried
-    /// again, after `pause`.
+    /// Forgets an attempt that has no outcome, or whose outcome may not be logged, and pauses its endpoint for `pause`.
+    /// If the delivery is still pending in the rows, this leader or the next one reads it again and retries it when it
+    /// is due.
     fn give_up(&mut self, Delivery { endpoint, item, .. }: Delivery, pause: Duration) {
         let Some(lane) = self.lanes.get(endpoint) else { return };
         lane.give_up(item);

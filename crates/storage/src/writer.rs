@@ -1,9 +1,9 @@
 //! The thread that makes the Raft logs of all of a node's shards durable.
 //!
 //! A disk sync is slow, and costs about the same for one write as for many. So this is group commit: the thread works
-//! in *rounds*, and each round merges everything that is queued into one write and one sync. It never waits for more
-//! work, because what arrives during one round forms the next. If a sync takes 1 ms and eight shards each submit an
-//! entry in that time, all eight share the next sync.
+//! in *rounds*, and each round merges what is queued, up to a size limit, into one write and at most one sync. It never
+//! waits for more work, because what arrives during one round forms the next. If a sync takes 1 ms and eight shards
+//! each submit an entry in that time, all eight share the next sync.
 //!
 //! Writes reach the store in the order of their submission, and their callbacks run in that order. A callback that
 //! asked for a sync runs only after it. After any error, nothing more is written, because a failed sync may have
@@ -109,9 +109,9 @@ impl Drop for Queued {
 }
 
 impl LogWriter {
-    /// Starts the writer thread. At the store's first error, it calls `on_fatal` and writes nothing more, and the
-    /// process is expected to exit. If the disk hangs, a watchdog thread calls `on_fatal` instead, and aborts the
-    /// process shortly afterwards.
+    /// Starts the writer thread. At the store's first error, it calls `on_fatal` once and writes nothing more, and the
+    /// process is expected to exit. If the disk hangs, a watchdog calls `on_fatal` from another thread, and aborts the
+    /// process shortly afterwards, whether or not that call has returned.
     pub fn start(store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
         let watchdog = Watchdog::start(store.place(), Arc::clone(&on_fatal), ROUND_LOOK_EVERY);
         Self::watched(watchdog, store, on_fatal)
@@ -218,8 +218,8 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Writes the queued changes as one batch, without syncing them. Returns false if nothing was queued.
-    /// [`Rounds::finish`] must follow.
+    /// Writes the queued changes as one batch, up to a size limit, without syncing them. Returns false if nothing was
+    /// queued. Otherwise [`Rounds::finish`] must follow.
     pub fn begin(&mut self) -> bool {
         let Ok(first) = self.worker.submissions.try_recv() else { return false };
         self.next = self.worker.gather(first, &mut self.round);
@@ -227,8 +227,8 @@ impl Rounds {
         true
     }
 
-    /// Syncs the batch that [`Rounds::begin`] wrote, and calls its callbacks. Returns false if the writer has been
-    /// stopped, so that no batch will follow.
+    /// Syncs the batch that [`Rounds::begin`] wrote if it needs a sync, and calls its callbacks. Returns false if the
+    /// writer has been stopped, so that no batch will follow.
     pub fn finish(&mut self) -> bool {
         self.worker.finish(&mut self.round, &self.joined, self.next);
         self.next == Next::Round

@@ -144,7 +144,7 @@ impl Group {
 }
 
 /// Checks that a request comes from the candidate or leader that its vote names, so that no node can speak for another.
-/// A connection identifies only a node, so the replica's serial number is ignored.
+/// A connection identifies only a node and its generation, so the replica's serial number is ignored.
 fn expect_sender(from: MemberId, vote: &Vote) -> Result<(), String> {
     if member(vote.leader_id.voted_for).with_serial(0) == from {
         return Ok(());

@@ -1,4 +1,4 @@
-//! One shard's Raft group on this node. [`Group`] is the whole interface that the rest of the server has to consensus.
+//! One shard's Raft group on this node. The rest of the server uses a running replica only through [`Group`].
 //!
 //! # Problem
 //!
@@ -23,7 +23,7 @@
 //!   successor's entries.
 //! - A proposal is reported as refused only if it can never be applied. Otherwise its outcome is reported as unknown.
 //! - A replica that finds that it has lost acknowledged entries ends its process, and marks its data directory so that
-//!   it can't start and vote again ([`answering`]).
+//!   it can't start and vote again ([`answering`]). An operator can turn that off with `node.accept_old_copy`.
 
 mod answering;
 
@@ -247,8 +247,8 @@ impl Group {
         })
     }
 
-    /// Sets the callback that is told which rows each applied entry or snapshot has changed. Call this once, before the
-    /// group runs.
+    /// Sets the callback that is told of the applied changes that other tasks may be waiting for, which
+    /// [`Moved`](crate::Moved) lists. Call this once, before the group runs.
     pub fn set_on_moved(&self, on_moved: OnMoved) {
         self.inner.state.set_on_moved(on_moved);
     }
@@ -419,7 +419,8 @@ impl Group {
         self.inner.state.apply_stats()
     }
 
-    /// Returns the earliest time at which any of the shard's rows is due to expire.
+    /// Returns the earliest time in the shard's expiry table, when a row must be checked because it may have expired or
+    /// its lease may have ended.
     pub fn next_due(&self) -> Result<Option<ShardTime>, RowsError> {
         self.inner.state.next_due()
     }
@@ -488,7 +489,7 @@ impl Group {
     }
 
     /// Returns the term of the last entry in this replica's log. A reading of the shard clock that is taken afterwards
-    /// has already been corrected by that entry's timestamp.
+    /// is no later than that term's last timestamp in this log, plus the time that has really passed since.
     pub fn last_log_term(&self) -> Option<u64> {
         self.inner.log.last().map(|last| last.leader_id.term)
     }
@@ -498,27 +499,29 @@ impl Group {
         self.inner.log.last().map(|last| last.index)
     }
 
-    /// Returns the current shard time: the timestamp of the last entry from a leader, plus the local time since. It may
-    /// run slow, but never fast. After a restart, it is `None` until an entry or a snapshot arrives from a leader, or
-    /// until [`Group::adopt_clock`].
+    /// Returns the current shard time: the timestamp of the last entry or snapshot that arrived from another replica,
+    /// plus the local time since. A leader's own entries don't set it. It may run slow, but never fast. After a
+    /// restart, it is `None` until such an entry or snapshot arrives, or until [`Group::adopt_clock`] starts it.
     pub fn shard_clock(&self) -> Option<ShardTime> {
         self.inner.clock.now()
     }
 
-    /// Estimates the shard time from what this replica knew before it caught up on old entries. A clock that was set
-    /// from those entries would lack the time since they were written.
+    /// Returns this replica's best estimate of the shard time, which is normally its running clock. After a restart, or
+    /// while it catches up from a snapshot or from entries of former leaders, it estimates from the shard time and
+    /// wall-clock time that it had stored before. A clock set from old entries would lack the time since they were
+    /// written.
     pub fn clock_guess(&self) -> ShardTime {
         self.inner.clock.guess()
     }
 
-    /// Returns the stored and the current wall-clock times behind [`Group::clock_guess`], if the machine has rebooted
-    /// and so nothing but the wall clock tells how long it was down.
+    /// Returns the stored and the current times behind [`Group::clock_guess`], if that estimate rests on the wall clock
+    /// alone. That is so if it comes from stored times, and the machine may have rebooted since they were stored.
     pub fn downtime(&self) -> Option<Downtime> {
         self.inner.clock.downtime()
     }
 
-    /// Waits until a follower needs a fresh log entry to set its shard clock by. That happens when it has caught up
-    /// from old entries, whose timestamps are behind.
+    /// Waits until a follower needs a fresh log entry from this leader to set its shard clock by. That happens when it
+    /// has caught up from old entries or from a snapshot, whose timestamps are behind.
     pub async fn stamp_wanted(&self) {
         self.inner.clock.stamp_wanted().await;
     }
@@ -567,8 +570,9 @@ impl Group {
         leader == Some(self.inner.me) && !self.inner.network.campaigns.has_resigned(term)
     }
 
-    /// Gives up the leadership in any case. It passes to the first of `heirs` whose log is up to date. If there is
-    /// none, the other replicas hold an election.
+    /// Gives up the leadership, even if no follower can take over at once. It passes to the first of `heirs` whose
+    /// replica is up to date. If there is none, the other replicas hold an election. It does nothing if this replica
+    /// isn't the leader, or if none of `heirs` is a voter.
     pub fn resign<'a>(&'a self, heirs: &'a [NodeId]) -> Operation<'a, ()> {
         let Inner { raft, network, .. } = &*self.inner;
         Box::pin(membership::resign(raft, &network.campaigns, network.timing.election_max, heirs))
@@ -690,7 +694,9 @@ impl Group {
         Vec::from_iter(self.inner.outgoing.sent_bytes().clone())
     }
 
-    /// Limits the bandwidth of the snapshots that fill newly added replicas, including those being sent now.
+    /// Limits the bandwidth of the snapshots for replicas that are moving to a node, including those being sent now.
+    /// Snapshots for a voter or for its replacement on the same node are not limited, because the majority may need
+    /// them.
     pub fn set_move_pace(&self, bytes_per_s: u64) {
         self.inner.outgoing.set_pace(bytes_per_s);
     }

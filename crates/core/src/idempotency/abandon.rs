@@ -16,7 +16,7 @@ pub struct AbandonCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AbandonReply {
     Abandoned,
-    /// The caller no longer owns the key: another attempt has taken it over, or its record is gone.
+    /// There is no such record, or the token is not its latest, for example because another attempt has taken over.
     Fenced,
     AlreadyCompleted,
 }

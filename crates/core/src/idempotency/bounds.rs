@@ -19,7 +19,7 @@ pub const TTL_MS_DEFAULT: u64 = 86_400_000;
 pub const WAIT_MS_MAX: u64 = 30_000;
 
 /// The greatest fencing token. Tokens are JSON numbers, and every client reads those exactly up to here (RFC 8259,
-/// section 6). Counting from 1 never gets near 2⁴⁰, which leaves room for a restore to jump to
+/// section 6). Counting from 1 is not expected to reach 2⁴⁰, which leaves room for a restored shard to continue above
 /// [`crate::restore::Restored::floor`].
 pub const TOKEN_MAX: u64 = (1 << 53) - 1;
 

@@ -33,7 +33,8 @@ pub struct CompleteCommand {
     /// The wall-clock time of the node that received the call. It becomes the shown time of the completion, and the
     /// creation time of its messages. The record's expiry doesn't depend on it.
     pub wall_ms: u64,
-    /// Webhook messages to publish atomically with the completion: either both happen, or neither does.
+    /// Webhook messages to publish atomically with the completion: either both happen, or neither does. The exception
+    /// is a gate's event, whose refusal doesn't prevent the completion.
     #[serde(default)]
     pub publishing: Publishing,
     /// The OpenTelemetry context of the call, which the deliveries of its messages continue.
@@ -49,7 +50,8 @@ pub struct Publishing {
     pub retention_us: u64,
     /// Randomness for the messages' ids. The receiving node draws it, so that all replicas derive the same ids.
     pub nonce: Nonce,
-    /// An event that a gate's upstream has announced in its response, and that is published too.
+    /// An event that a gate's upstream has announced in its response. If it can't be published, that is reported to the
+    /// operational endpoints, and the key is still completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<Box<GateEvent>>,
 }
@@ -70,7 +72,7 @@ impl Publishing {
         self.messages.iter_mut().chain(of_event).for_each(|message| message.compress(true));
     }
 
-    /// Publishes all messages or none. If one is refused, the error has its index.
+    /// Publishes all of `messages` or none, but not the gate's `event`. If one is refused, the error has its index.
     pub(super) fn publish(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -142,7 +144,7 @@ pub enum CompleteReply {
         #[serde(default)]
         messages: Vec<PublishedMessage>,
     },
-    /// The caller no longer owns the key: another attempt has taken it over, or its record is gone.
+    /// There is no such record, or the token is not its latest, for example because another attempt has taken over.
     Fenced,
     /// The key has already been completed with a different response or different messages.
     AlreadyCompleted,

@@ -22,7 +22,7 @@ pub struct ExtendCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExtendReply {
     Extended(Lease),
-    /// The caller no longer owns the key: another attempt has taken it over, or its record is gone.
+    /// There is no such record, or the token is not its latest, for example because another attempt has taken over.
     Fenced,
     AlreadyCompleted,
 }

@@ -8,7 +8,8 @@ use crate::{codec, time::ShardTime};
 ///
 /// # Panics
 ///
-/// If the round trip changes the record, or if a live record has no expiry time although it isn't waiting for a person.
+/// If the round trip changes the record, or if a record that is neither expired nor indeterminate has no due time in
+/// the future.
 pub fn record(row: &[u8]) {
     let Ok(record) = codec::decode::<Record>(row) else { return };
     assert_eq!(codec::decode::<Record>(&codec::encode(&record)).as_ref(), Ok(&record));

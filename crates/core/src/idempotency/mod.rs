@@ -19,7 +19,7 @@
 //!
 //! Every change of a record is a command in the shard's Raft log, and is acknowledged only once a majority has stored
 //! it. So concurrent `begin`s are decided one after the other, and a new leader knows all that were acknowledged. Each
-//! command judges leases by its entry's timestamp, so all replicas agree on when one has ended.
+//! command judges leases and expiry by its entry's timestamp, never by a node's clock, so all replicas agree on them.
 //!
 //! # Invariants
 //!

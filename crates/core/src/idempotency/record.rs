@@ -39,11 +39,12 @@ pub(super) enum StoredState {
 pub enum OnLeaseExpiry {
     /// The next `begin` starts a new attempt, with a greater fencing token.
     Takeover,
-    /// Retries are refused until a person settles the key, or the late attempt completes it.
+    /// Retries are refused until the late attempt completes or abandons the key, or a person settles or deletes it.
     Hold,
 }
 
-/// Identifies an attempt. A repeated `begin` with the same id gets the same token again, so a lost reply does no harm.
+/// Identifies an attempt. While its lease lasts, a repeated `begin` with the same id gets the same token again, so a
+/// lost reply does no harm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptId {
     Given(String),
@@ -77,7 +78,8 @@ pub(super) struct Completion {
     pub(super) completed_wall_ms: u64,
     #[serde(with = "serde_bytes")]
     pub(super) digest: Digest,
-    /// The uncompressed size of the stored response, so that it is known without reading the response's row.
+    /// The approximate uncompressed size of the stored response, so that it is known without reading the response's
+    /// row.
     pub(super) response_bytes: u32,
     /// The webhook messages that were published with the completion, which a retry of it is told again.
     #[serde(default)]
@@ -175,8 +177,8 @@ impl Record {
         }
     }
 
-    /// Returns the next time at which the record's lease ends or the record expires. Returns `None` for an
-    /// indeterminate record, which stays until it is settled.
+    /// Returns when the record must be checked again, because its lease ends or it expires. That time may have passed.
+    /// Returns `None` once the record is stored as indeterminate, because it then never expires.
     pub(super) fn due(&self, now: ShardTime) -> Option<ShardTime> {
         match &self.state {
             StoredState::Completed(completion) => Some(completion.completed_at.plus_us(self.ttl_us)),

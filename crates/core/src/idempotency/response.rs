@@ -157,8 +157,8 @@ impl Response {
         header_bytes(&self.headers) + self.body.bytes().len()
     }
 
-    /// Returns how many strings and lists the encoded headers have at most. Callers use it to estimate the overhead of
-    /// encoding.
+    /// Returns the number of encoded parts of the headers: two for each header, and one for each value. Each part has a
+    /// tag and a length, so callers use this to estimate the overhead of encoding.
     pub(crate) fn parts(&self) -> usize {
         self.headers.iter().map(|(_, values)| 2 + values.all().len()).sum()
     }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::codec::{self, DecodeError};
 
-/// Responses below this size are stored uncompressed.
+/// Responses below this size are not worth compressing.
 const COMPRESSED_BYTES_MIN: usize = 1 << 10;
 /// An upper bound for the size of a decompressed response, which protects against a corrupt length.
 const ENCODED_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;

@@ -1,7 +1,7 @@
 //! Reads and writes idempotency records for one command, and keeps their indexes consistent.
 //!
 //! A record whose lease or lifetime will end always has an entry in the expiry table, for that time or an earlier one.
-//! An indeterminate record has an entry in the index of such records.
+//! A record that is stored as indeterminate has an entry in the index of such records.
 
 use bytes::Bytes;
 
@@ -77,8 +77,9 @@ impl<'a> RecordTx<'a> {
         Ok(Restored::of(self.rows)?.is_some_and(|restored| restored.doubts_keys))
     }
 
-    /// Makes a record from a backup indeterminate if it was not completed, and returns whether it did. The record gets
-    /// `token`, which no attempt has, because its owner may have lost the key to a retry after the backup was taken.
+    /// Makes a record from a backup indeterminate unless it is completed or has expired, and returns whether it did.
+    /// The record gets `token`, which no attempt has, because its owner may have lost the key to a retry after the
+    /// backup was taken.
     pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], token: u64) -> Result<bool, RowsError> {
         let found = RecordSlot { row: row.clone(), stored: Some(decode(row, value)?), now: self.now };
         let Some((record, attempt)) = found.present().and_then(|(record, _)| Some((record, record.attempt()?))) else {
