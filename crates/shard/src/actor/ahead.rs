@@ -82,8 +82,8 @@ impl Shard {
         self.with_memory(|memory| self.group.leading_now().map(|leading| act(memory, leading)))
     }
 
-    /// Runs `act` on the locked cache of buckets. If that changes when the cache needs its next log entry, the shard's
-    /// actor is woken.
+    /// Runs `act` on the locked cache of buckets. If that moves the time at which the cache needs its next log entry,
+    /// the shard's actor is woken.
     fn with_memory<R>(&self, act: impl FnOnce(&mut LeaderBuckets) -> R) -> R {
         let mut memory = self.buckets.lock();
         let due_before = memory.entry_due();

@@ -57,8 +57,8 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
     // During a membership change, both the old and the new voters need a majority.
     let agreed = sets.iter().map(|set| {
         let of_set = others.iter().filter(|(node, _)| set.iter().any(|voter| voter.node == *node));
-        // `choose_time` always counts the leader's own reading. In a set without the leader, raise the majority by one to
-        // make up for that.
+        // `choose_time` always counts the leader's own reading. In a set without the leader, raise the majority by one
+        // to make up for that.
         let size = if set.contains(&group.me()) { set.len() } else { set.len() + 2 };
         choose_time(own, &of_set.map(|(_, reading)| *reading).collect::<Vec<_>>(), size)
     });
@@ -93,13 +93,14 @@ pub(crate) fn answer(reading: ClockReading, request: &Bytes) -> Bytes {
 /// `None` without readings from a majority whose logs have reached the leader's term. A replica that lags may not know
 /// that the clock has run slow since.
 ///
-/// A reading has a *running* clock (`living`) if its process has received entries since it started, and always has an estimate
-/// from a stored pair of shard time and wall clock. The rules are:
+/// A reading has a *running* clock (`living`) if its process has received entries since it started. It always has an
+/// estimate (`guess`), which comes from a stored pair of shard time and wall clock unless the running clock is current.
+/// The rules are:
 ///
 /// - The smallest running clock of that majority is safe, because a running clock is never fast.
 /// - Without one, the smallest estimate wins. That includes lagging replicas, which can only make the result slower.
-/// - A clock that was just started from old entries lacks the time since they were written. A later estimate replaces
-///   it, if the leader's uptime limits that estimate, or if all estimates agree with the leader's.
+/// - A clock that was just started from old entries lacks the time since they were written. If the smallest estimate is
+///   later, it replaces that clock, provided that it agrees with the leader's own or the leader's uptime limits it.
 ///
 /// An estimate is too late if the wall clock is ahead now, or was behind when the pair was stored. So each stored pair
 /// is also combined with every other replica's wall clock. Then it is enough that one wall clock was right before the

@@ -15,9 +15,9 @@
 //!
 //! # Invariants
 //!
-//! - A shard has at most one entry in flight. The leader's cache of rate-limit buckets relies on that. It writes its
-//!   levels into the entries, and if Raft refuses one, must put them into the very next.
-//! - A caller is told "not applied" only if its command never left the queue, or Raft definitely refused it. Any other
+//! - A leader has at most one entry of its Raft term in flight. Its cache of rate-limit buckets relies on that. The
+//!   cache writes its levels into the entries, and if Raft refuses one, must put them into the very next.
+//! - A caller is told "not applied" only if its command was never proposed, or Raft definitely refused it. Any other
 //!   failure is reported as "unknown".
 //! - The queue and all replicated state live outside the actor, so its [`supervisor`] can restart it without losing
 //!   any.
@@ -28,8 +28,8 @@
 //! - [`ahead`] answers rate-limit checks from the leader's memory.
 //! - [`expiry`] and [`pieces`] pace the background work, which shares the log with requests.
 //! - [`clock`] recovers the shard's time after a restart, and [`catching_up`] says when a replica is ready.
-//! - [`waiting`] wakes calls that wait for an idempotency key. [`shard_port`] and [`touches`] serve the webhook
-//!   dispatcher.
+//! - [`waiting`] wakes calls that wait for an idempotency key or poll for webhook messages. [`shard_port`] and
+//!   [`touches`] serve the webhook dispatcher.
 
 pub(crate) mod ahead;
 mod alarm;

@@ -1,8 +1,8 @@
 //! A shard's queue of commands that wait for the next log entry. It provides the backpressure, because the actor's
 //! mailbox is unbounded.
 //!
-//! The queue is fair. No caller may fill it alone, and the large commands of different callers go out round-robin. Each
-//! entry keeps some space free for small commands, so they never wait behind large ones.
+//! The queue is fair. No caller may fill it alone, and the large commands of different callers go out round-robin. They
+//! may fill only part of an entry, so that small commands fit in too. Only a single very large one may take all of it.
 
 use std::{
     collections::VecDeque,

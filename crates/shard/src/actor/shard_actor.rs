@@ -97,7 +97,7 @@ pub(crate) struct Shard {
 /// harmless.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Message {
-    /// Commands have been queued, or the cache of buckets has changed when it needs a log entry.
+    /// Commands have been queued, or the time at which the cache of buckets needs a log entry has changed.
     Flush,
     /// The proposed log entry was applied or has failed, so the next one may be proposed.
     Proposed,
@@ -111,7 +111,7 @@ pub(crate) enum Message {
     Expired,
     /// The proposed batch of background work (`RunPieces`) was applied or has failed.
     RanPieces,
-    /// The deadline for writing cached bucket levels to the log has come.
+    /// The cache of buckets needs a log entry now, to write its levels or to start or stop answers from memory.
     EntryDue,
     /// A follower has caught up from old entries, and needs a new one to learn the current shard time.
     StampWanted,
@@ -210,7 +210,7 @@ impl Shard {
         }
     }
 
-    /// Filters out the nodes whose links are so bad that they would pass the leadership on again.
+    /// Filters out the nodes that are so slow or so badly connected that they would pass the leadership on again.
     pub(crate) fn fit_to_lead(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         nodes.iter().copied().filter(|node| self.better_leaders(*node).is_empty()).collect()
     }
@@ -283,8 +283,8 @@ impl Shard {
         }
     }
 
-    /// Claims the right to propose a log entry in `term`, or returns false if one is still unresolved. Only one may be
-    /// open at a time, because if Raft refuses it, the next entry must carry the cached bucket levels that it had.
+    /// Claims the right to propose a log entry in `term`, or returns false if one of that term is still unresolved.
+    /// Only one may be open at a time, because if Raft refuses it, the next entry must carry its cached bucket levels.
     fn begin_entry(&self, term: u64) -> bool {
         self.in_flight.swap(term, Ordering::AcqRel) != term || faults::active(Fault::TwoEntriesInFlight)
     }
@@ -375,8 +375,9 @@ pub(crate) struct ShardActor;
 
 pub(crate) struct ShardActorState {
     shard: Arc<Shard>,
-    /// The Raft term of the last entry that this actor proposed. If it isn't the current one, the leader proposes an
-    /// entry even without commands, so that all replicas learn of the new leader and its time.
+    /// The Raft term of the last entry that this actor proposed. It is reset to `None` when a follower needs a new
+    /// entry to set its clock. If it isn't the current term, the leader proposes an entry even without commands, so
+    /// that all replicas learn of the leader and its time.
     stamped_term: Option<u64>,
     entry_due: Alarm,
     /// Set while a task is asking the other replicas for the shard's time.
@@ -668,7 +669,7 @@ async fn propose(in_flight: InFlight, jobs: Vec<Job>) {
         }
     }
     let Some(batch) = shard.make_entry(commands, term) else {
-        // The shard's clock is no longer known, because this node has lost the leadership for which it was recovered.
+        // Without the shard's clock nothing is proposed. `flush` has checked the clock, so this is only a safeguard.
         return replies.into_iter().for_each(|reply| drop(reply.send(Outcome::NotApplied(NotApplied::NoQuorum))));
     };
     let (began, mut proposal) = (Instant::now(), shard.group.propose(batch));

@@ -1,6 +1,6 @@
-//! A file for tests, which shows the shards on which this node has admitted checks from memory that are not in the log
-//! yet. It survives a kill -9, so a test can tell whether its kill hit such a moment. Only builds with the feature
-//! `faults` write it.
+//! A file for tests, which shows the shards on which this node has admitted checks from memory that no applied log
+//! entry covers yet. It survives a kill -9, so a test can tell whether its kill hit such a moment. Only builds with the
+//! feature `faults` write it.
 //!
 //! The file has one byte for each shard: 1 if there are such checks, and otherwise 0.
 

@@ -1,8 +1,8 @@
-//! Wakes the calls that wait for another attempt of an idempotency key to end, when its record changes on this node's
-//! replica.
+//! Wakes the calls that wait for a row to change on this node's replica. Such a call waits for another attempt of an
+//! idempotency key to end, or polls a webhook endpoint for messages.
 //!
-//! A wake-up is only a hint. The call then asks the leader again, so a spurious or missed one can't cause a wrong
-//! answer.
+//! A wake-up is only a hint. The call gets its answer by asking the leader again, so a spurious or missed one can't
+//! cause a wrong answer.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub(crate) struct Waiting(Mutex<HashMap<Bytes, watch::Sender<()>>>);
 
-/// A call's subscription to the changes of one idempotency record. Dropping it unsubscribes.
+/// A call's subscription to the changes of one row. Dropping it unsubscribes.
 pub(crate) struct Waiter<'w> {
     waiting: &'w Waiting,
     row: Bytes,
@@ -23,7 +23,7 @@ pub(crate) struct Waiter<'w> {
 }
 
 impl Waiting {
-    /// Subscribes to the changes of the record stored under `row`. No change after this call is missed.
+    /// Subscribes to the changes of the row whose key is `row`. No change after this call is missed.
     pub(crate) fn join(&self, row: Bytes) -> Waiter<'_> {
         let woken = self.0.lock().entry(row.clone()).or_insert_with(|| watch::Sender::new(())).subscribe();
         Waiter { waiting: self, row, woken: Some(woken) }
@@ -43,7 +43,7 @@ impl Waiting {
 }
 
 impl Waiter<'_> {
-    /// Waits until the record has changed since the last call, or since the subscription began.
+    /// Waits until the row may have changed since the last call, or since the subscription began.
     pub(crate) async fn woken(&mut self) {
         let woken = self.woken.as_mut().expect("taken only when it is dropped");
         if woken.changed().await.is_err() {

@@ -8,8 +8,8 @@ use std::sync::{
 use arc_swap::ArcSwap;
 use onceward_core::cluster::NodeId;
 
-/// The node that is believed to lead a shard. Only a response or a failure of that node itself replaces it, so that a
-/// delayed response from a former leader can't undo newer knowledge.
+/// The node that is believed to lead a shard. Only a response or a failure of that node, or a hint from this node's own
+/// replica, replaces it. So a delayed response from a former leader can't undo newer knowledge.
 #[derive(Default)]
 pub(super) struct LeaderGuess {
     leader: ArcSwap<Option<NodeId>>,

@@ -10,8 +10,8 @@ tokio::task_local! {
     static LEADER: Cell<Option<NodeId>>;
 }
 
-/// Runs `work`, and also returns the node to which its command was forwarded, or `None` if it wasn't. If several nodes
-/// served it, this is the last one.
+/// Runs `work`, and also returns the other node that has served its command or query, or `None` if none was recorded.
+/// If several nodes served it, this is the last one.
 pub fn noting_leader<T>(work: impl Future<Output = T>) -> impl Future<Output = (T, Option<NodeId>)> {
     LEADER.scope(Cell::new(None), work.map(|done| (done, LEADER.with(Cell::get))))
 }

@@ -109,8 +109,8 @@ impl Liveness {
 }
 
 impl Router {
-    /// Notes which node currently leads the shard, just before a check is sent to it. [`Router::is_busy`] needs that if
-    /// the check times out.
+    /// Notes which node a check for the shard will go to, just before it is sent. [`Router::is_busy`] needs that if the
+    /// check times out.
     pub(crate) fn begin_call(&self, shard: ShardId, wait: Wait) -> PendingCall {
         PendingCall { shard, leader: self.first_to_try(shard), wait }
     }
@@ -141,8 +141,8 @@ impl Router {
             let down_at = heard_at.filter(|_| leads).map_or(began, |at| at + silence_max);
             let verdict_at = down_at.min(wait.verdict_by).max(listened_at);
             if !is_linked || now >= verdict_at {
-                // The deadline has come before the leader was silent for long enough. The shard then counts as busy
-                // only if this node is so overloaded that it is the likelier cause.
+                // If the deadline has come before the leader was silent for long enough, the shard counts as busy only
+                // if this node is so overloaded that it is the likelier cause. In all other cases it is down.
                 return is_linked && now < down_at && grace == GRACE_MAX;
             }
             due = verdict_at.min(now + POLL_EVERY);

@@ -135,8 +135,8 @@ impl Router {
         self.local(shard).filter(|local| local.is_settled())
     }
 
-    /// Returns this node's replica of the shard if it follows the leader closely enough that a call can wait for its
-    /// changes, instead of polling the leader.
+    /// Returns this node's replica of the shard if a call can wait for its changes, instead of polling the leader. That
+    /// excludes a replica that is moving in or out, and all replicas of a slow node, because they may lag.
     pub(crate) fn in_step(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.settled(shard).filter(|_| !self.context.is_slow())
     }
@@ -291,8 +291,8 @@ impl Router {
         }
     }
 
-    /// Runs a linearizable read on the shard's leader. Reads have no effect, so any failure is retried until
-    /// `deadline`.
+    /// Runs a linearizable read on the shard's leader. Reads have no effect, so it retries until `deadline` after a
+    /// lost reply, as well as after a change or a lack of the leader. Other refusals, such as overload, are returned.
     pub(crate) async fn query<A: TryFrom<Answer>>(
         &self,
         shard: ShardId,
@@ -558,8 +558,8 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     let answer = if let Query::Peek(peek) = query {
         let Some(now) = shard.clock_now() else { return Outcome::NotApplied(NotApplied::NoQuorum) };
         let mut policies = shard.policies.lock();
-        // Lock the cache of buckets before reading the rows, so that the cache and the rows reflect the same log
-        // entries.
+        // Lock the cache of buckets before reading the rows, so that the cache can't reflect a log entry that the rows
+        // lack.
         let buckets = shard.buckets.lock();
         shard.group.read(|rows| peek.answer(rows, &mut policies, Some(&*buckets), now)).map(Answer::Peek)
     } else if query.is_list() {

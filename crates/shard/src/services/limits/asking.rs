@@ -21,7 +21,7 @@ pub(super) enum ShardReply {
     Decided(Decision),
     AwaitsHolds(Decision),
     Refused(Refusal),
-    /// The shard is down, so the policy's `on_unavailable` decides the check.
+    /// The shard is down, or its leader's disk is nearly full, so the policy's `on_unavailable` decides the check.
     Silent {
         may_have_counted: bool,
     },

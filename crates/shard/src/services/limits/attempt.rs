@@ -66,7 +66,7 @@ impl Attempt {
     }
 
     /// Commits or releases the check's reservation on one shard. Returns whether the reservation still existed, or
-    /// `None` if the command got no reply.
+    /// `None` if the command was refused or its outcome is unknown.
     pub(super) async fn end_hold(self, router: &Router, shard: ShardId, is_admitted: bool) -> Option<bool> {
         let (id, attempt, deadline) = (self.hold, self.nonce, Instant::now() + SETTLE_TIMEOUT);
         if self.lapses {

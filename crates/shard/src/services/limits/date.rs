@@ -1,9 +1,9 @@
 //! Gives shards the calendar date, which quotas need for their days, weeks and months.
 //!
 //! A shard's own clock only measures durations, so the date comes through the log. It is the time that a majority of
-//! the shard's voters have reached on their wall clocks, so one wrong clock can't move it. It is first set when a quota
-//! is changed or checked, and the leader then keeps it current. If the wall clocks leap far ahead or fall behind it, an
-//! operator has to confirm the new date.
+//! the shard's voters have reached on their wall clocks, so one wrong clock can't move it. It is set when a quota is
+//! changed, or first checked in a Raft term, and the leader then keeps it current. If the wall clocks leap far ahead or
+//! fall behind it, an operator has to confirm the new date.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -114,7 +114,8 @@ async fn submit(router: &Router, shard: ShardId, setting: SetDate, deadline: Ins
 }
 
 /// Sets the date of all data shards from the wall clocks, however large the jump, after an operator has confirmed that
-/// today is `confirmed_ms`. Returns the clocks' time, as `Err` and without changing anything if it isn't the operator's day.
+/// today is `confirmed_ms`. Returns the clocks' time. If that is more than [`CONFIRMED_OFF_MS_MAX`] from
+/// `confirmed_ms`, nothing is changed, and the time is returned as the inner `Err`.
 pub(crate) async fn order(
     router: &Router,
     confirmed_ms: u64,
@@ -140,7 +141,7 @@ pub(crate) async fn order(
 }
 
 /// Runs forever. It keeps the dates of the shards that this node leads in step with the wall clocks, and warns if any
-/// local replica's date looks wrong. It sends nothing while no shard has a date.
+/// local replica's date looks wrong. It sends nothing while no local replica has a date.
 pub(crate) async fn keep(router: Arc<Router>) {
     loop {
         sleep(POLL_EVERY).await;

@@ -9,8 +9,9 @@
 //! # Technique
 //!
 //! Most checks have all their items on one shard. [`Limits::check`] sends those to its leader, which decides from
-//! memory or with one log entry. Every other check goes through [`steps`], a two-phase commit that this node
-//! coordinates. It first *holds* (reserves) the cost on the shards, and then commits or releases the holds.
+//! memory or with one log entry. A check on several shards goes through [`steps`], a two-phase commit that this node
+//! coordinates. It first *holds* (reserves) the cost on the shards, and then commits or releases the holds. A check on
+//! one shard goes there too if it must read before it takes, or if its leader's reply doesn't decide it.
 //!
 //! If a shard doesn't reply, [`asking`] finds out why. An overloaded shard fails the check. For a shard that is down,
 //! the policy's `on_unavailable` decides: it fails open, fails closed, or applies this node's own share of the limit.
@@ -28,8 +29,8 @@
 //! # Other files
 //!
 //! [`placing`] maps items to shards, [`batch`] shares messages among many checks, and [`bans`] logs the bans that
-//! denials cause. [`leases`] settles reservations, [`date`] gives quotas their calendar, and [`overdue`] finishes the
-//! checks of coordinators that have died.
+//! denials cause. [`leases`] extends and settles leases, [`date`] gives quotas their calendar, and [`overdue`] finishes
+//! the checks of coordinators that have died.
 
 mod asking;
 mod attempt;

@@ -61,8 +61,8 @@ impl Placing<'_> {
             .find(|it| *it != own)
     }
 
-    /// Returns whether a policy of this name has been deleted recently. It returns true if that can't be read, which at
-    /// worst costs an extra call.
+    /// Returns whether a deleted policy of this name can still be restored. It returns true if that can't be read,
+    /// which at worst costs an extra call.
     fn has_deleted_namesake(&self, policy: &str) -> bool {
         let system = self.router.local(ShardId::SYSTEM);
         let deleted = system.and_then(|system| system.group.read(|rows| deleted_policies(rows, policy)).ok());
@@ -81,7 +81,7 @@ impl Placing<'_> {
 
     /// A policy chooses its buckets' shards by hashing either the key alone, or the policy and the key. This switches
     /// to the other of the two, after a shard has refused a bucket as misplaced. Returns false if that was already
-    /// tried. Both shards can refuse while a recreated policy has reached only one of them.
+    /// tried, or if `is_reversed` is set. Both shards can refuse while a recreated policy has reached only one of them.
     pub(super) fn correct(&mut self, policy: &str) -> bool {
         let is_first = !self.is_corrected(policy) && !self.is_reversed;
         self.corrected.extend(is_first.then(|| policy.to_owned()));

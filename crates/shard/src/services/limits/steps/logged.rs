@@ -4,6 +4,8 @@
 //! last one is the *decider*: if it admits its own part, it records the admission of the whole check in the same entry.
 //! That entry is the commit point. The node then commits or releases the holds. If it dies first, their shards
 //! [ask the decider](crate::services::limits::overdue).
+//!
+//! Under older storage formats, the decider records nothing, and a hold that nobody ends expires and counts as spent.
 
 use futures::future::join_all;
 use onceward_core::{cluster::ShardId, limits::Mode};
@@ -93,8 +95,8 @@ impl Coordinator {
         }
     }
 
-    /// Lets the policies' `on_unavailable` decide the items on a shard that is down. A denial becomes an "unknown
-    /// outcome" error if that shard may have counted the check.
+    /// Lets the policies' `on_unavailable` decide the items on a shard that is down. If a policy fails closed and that
+    /// shard may have counted the check, the result is an "unknown outcome" error, except in shadow mode.
     fn decide_without_shard(&mut self, part: &Part, may_have_counted: bool) -> Result<Verdict, CheckError> {
         let silent = if may_have_counted { ServiceError::Unknown } else { NotApplied::NoQuorum.into() };
         let verdict = self.degrade(part, true, silent.clone())?;
@@ -118,8 +120,8 @@ impl Coordinator {
 
     /// Commits the check's reservations, usually in the background. It waits for the commit in two cases:
     ///
-    /// - No shard has recorded the admission, because the deciding one was down. The others would later release their
-    ///   reservations.
+    /// - Under a storage format that records admissions, no shard has recorded this one, because the deciding shard was
+    ///   down. The others would later release their reservations.
     /// - Under an older storage format, the check has a `request_id`, so a refund may follow and must find it
     ///   committed.
     async fn commit(&mut self, decided_by: Option<ShardId>) {

@@ -1,16 +1,17 @@
 //! Coordinates a check that one reply from one shard can't decide. The file reads in the order of the steps:
 //!
-//! 1. A check that spans several shards tries to reserve its cost [`in_memory`] on all leaders at once. That decides
-//!    most such checks.
+//! 1. A check that spans several shards tries to reserve its cost [`in_memory`] on all leaders at once, if it has no
+//!    `request_id` and its policies allow that. That decides most such checks.
 //! 2. It peeks at all its buckets, without taking anything. If one denies, that is the answer.
-//! 3. If all have enough, it tries the leaders' memory once more. A bucket for which another check is waiting grants
-//!    reservations only to checks that have peeked, because those rarely release them.
+//! 3. If all have enough and it has tried step 1, it tries the leaders' memory once more. A bucket for which another
+//!    check is waiting grants reservations only to checks that have peeked, because those rarely release them.
 //! 4. If the leaders can't reserve it in memory, it takes its cost through the log, with the two-phase commit in
 //!    [`logged`].
 //!
 //! If only other checks' reservations are in the way, the check releases its own, backs off, and peeks again. It holds
-//! nothing while it waits, so checks can't deadlock, and one that is denied in the end only delays the others. At any
-//! step, the policy's `on_unavailable` decides for a shard that is down.
+//! nothing while it waits, so checks can't deadlock, and one that is denied in the end only delays the others. The
+//! policy's `on_unavailable` decides for a shard that is down, except that a check that has been waiting is denied if
+//! that shard has certainly not counted it.
 
 mod in_memory;
 mod logged;
@@ -152,8 +153,9 @@ struct Coordinator {
     degraded: Vec<Option<Degraded>>,
     /// The shards that have failed to reply during this attempt. They are treated as down without another wait.
     silent: Vec<ShardId>,
-    /// The results of the last try that failed only because of other checks' reservations. If a later try times out,
-    /// these are reported as a denial, so that waiting never makes a check fail open.
+    /// The results of the last try that failed only because of other checks' reservations. If a shard doesn't answer a
+    /// later peek or log command, and has certainly not counted it, these are reported as a denial and `on_unavailable`
+    /// doesn't apply.
     awaiting: Option<Vec<Option<ItemResult>>>,
 }
 
@@ -198,8 +200,8 @@ impl Coordinator {
     /// `peeks_first` makes a check on one shard do that too.
     async fn finish(self, mut parts: Vec<Part>, peeks_first: bool) -> Result<CheckAnswer, CheckError> {
         if !self.attempt.lapses {
-            // The last shard records the decision, so put the shards with fail-closed policies last. The check can't be
-            // admitted while such a shard is down, so every admission gets recorded.
+            // The last shard records the decision, so put a shard with a fail-closed policy last, if there is one. The
+            // check can't be admitted while that shard is down, so its admission is then always recorded.
             let policies = self.limits.policies.load();
             let denies = |item: &CheckItem| {
                 policies.stored(&item.policy).is_some_and(|it| it.spec.on_unavailable == OnUnavailable::Deny)
@@ -340,8 +342,8 @@ impl Coordinator {
         let known = known.ok_or(CheckError::Service(silent))?;
         let mut denied = false;
         for ((position, item), policy) in part.positions.iter().zip(&part.items).zip(&known) {
-            // Exempt and blocked keys have no bucket, so their results are exact even without the shard, and aren't
-            // marked as degraded.
+            // The policy alone decides exempt and blocked keys, so they don't need the shard, and aren't marked as
+            // degraded.
             let Allowance::Limit(terms) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
             let (cost, burst) = (item.cost_among(&part.items), terms.burst());
             if policy.spec.kind == PolicyKind::Slots
@@ -402,7 +404,7 @@ impl Coordinator {
 }
 
 /// Turns an error that would claim that nothing was counted into "unknown outcome", unless all of the check's
-/// reservations were certainly released.
+/// reservations were certainly released. A refusal that no retry can fix, such as an unknown policy, is left as it is.
 fn client_error(is_all_released: bool, error: CheckError) -> CheckError {
     match error {
         CheckError::Service(_)
