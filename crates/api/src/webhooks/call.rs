@@ -254,11 +254,12 @@ where
     Page<T>: TryFrom<WebhookAnswer, Error = OtherReply>,
 {
     let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-    loop {
-        let found: Page<T> = ask(app, query(page), deadline).await?;
-        if found.done || !found.items.is_empty() || Instant::now() >= until {
-            return Ok(found);
-        }
+    let mut found: Page<T> = ask(app, query(page), deadline).await?;
+    while !found.done && found.items.is_empty() && Instant::now() < until {
         page.cursor = found.cursor;
+        // The empty page is a correct answer, so the call doesn't fail if the shard is too busy for more.
+        let Ok(next) = ask(app, query(page), deadline).await else { break };
+        found = next;
     }
+    Ok(found)
 }

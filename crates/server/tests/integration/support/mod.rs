@@ -77,6 +77,8 @@ pub struct Script {
     pub completed: Option<CompleteCommand>,
     /// An error with which all webhook calls fail, instead of the answers of the shards.
     pub webhooks: Result<(), ServiceError>,
+    /// This many webhook calls succeed before that error takes effect.
+    pub webhooks_before_error: usize,
     pub shards: Shards,
     pub abandon: Result<AbandonReply, ServiceError>,
     pub extend: Result<ExtendReply, ServiceError>,
@@ -126,7 +128,9 @@ impl Fake {
         let mut script = self.0.lock().unwrap();
         script.asked.push(what);
         script.time_left_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
-        Box::pin(ready(script.webhooks.clone().map(|()| answer(&mut script.shards))))
+        let outcome = if script.webhooks_before_error > 0 { Ok(()) } else { script.webhooks.clone() };
+        script.webhooks_before_error = script.webhooks_before_error.saturating_sub(1);
+        Box::pin(ready(outcome.map(|()| answer(&mut script.shards))))
     }
 
     pub fn asked(&self) -> Vec<String> {
@@ -668,6 +672,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
         }),
         completed: None,
         webhooks: Ok(()),
+        webhooks_before_error: 0,
         shards: Shards::default(),
         abandon: Ok(AbandonReply::Abandoned),
         extend: Ok(ExtendReply::Extended(lease())),

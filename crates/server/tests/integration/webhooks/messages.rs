@@ -1,5 +1,7 @@
 //! Publishing and listing messages.
 
+use onceward_core::paging::PAGE_READS_MAX;
+
 use super::*;
 
 #[tokio::test]
@@ -111,6 +113,25 @@ async fn messages_are_listed_newest_first_and_by_what_they_are() {
     }
     get(&api, "/app/acme/msg/nothing").await.assert_error(404, "not_found");
     get(&api, "/app/nobody/msg").await.assert_error(404, "not_found");
+}
+
+#[tokio::test]
+async fn a_search_reads_on_past_empty_pages_and_returns_the_last_one_if_the_shard_gets_busy() {
+    let api = with_endpoint().await;
+    let wanted = publish(&api, json!({"eventType": "a", "payload": {}, "tags": ["wanted"]})).await;
+    for _ in 0..PAGE_READS_MAX + 200 {
+        publish(&api, json!({"eventType": "a", "payload": {}})).await;
+    }
+    let busy = ServiceError::Unavailable { reason: "the node is overloaded".to_owned(), retry_after_ms: 1_000 };
+    api.fake.set(|script| (script.webhooks, script.webhooks_before_error) = (Err(busy), 1));
+    let empty = made(get(&api, "/app/acme/msg?tag=wanted").await, 200);
+    assert_eq!((&empty["data"], &empty["done"]), (&json!([]), &json!(false)));
+    get(&api, "/app/acme/msg?tag=wanted").await.assert_error(503, "unavailable");
+
+    api.fake.set(|script| script.webhooks = Ok(()));
+    for from in [String::new(), format!("&iterator={}", empty["iterator"].as_str().unwrap())] {
+        assert_eq!(ids(&made(get(&api, &format!("/app/acme/msg?tag=wanted{from}")).await, 200)), [id(&wanted)]);
+    }
 }
 
 #[tokio::test]
