@@ -125,13 +125,16 @@ async fn guesses_from_an_address_never_keep_a_right_token_out() {
     let admin = as_client(&cluster.api(1), "the-token-of-admin", 2);
     admin.put_policy("p", fixed(10)).await.expect_status(201);
     let guessing = as_client(&cluster.api(1), "the-token-of-nobody", 1);
-    let mut last = 0;
-    for _ in 0..300 {
-        last = guessing.get("/v1/policies").await.status;
+    // An address earns another try each second, so any single guess may get 401.
+    let mut slowed = 0;
+    for _ in 0..150 {
+        for answer in [guessing.get("/v1/policies").await, check("the-token-of-nobody").await] {
+            assert_eq!(answer.status, if answer.header("retry-after").is_some() { 429 } else { 401 });
+            slowed += u32::from(answer.status == 429);
+        }
     }
-    assert_eq!(last, 429, "wrong ones are slowed");
+    assert!(slowed > 150, "only {slowed} of 300 wrong tokens were slowed");
     check("the-token-of-orders").await.expect_status(200);
-    assert!(check("the-token-of-nobody").await.header("retry-after").is_some());
 
     // Only a trusted proxy may say that somebody else has sent the wrong tokens. A few clients may share a counter.
     for (host, name, expected) in [(1, "x-forwarded-for", 429), (3, "x-forwarded-for", 401), (3, "forwarded", 401)] {
