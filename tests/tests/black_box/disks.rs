@@ -219,6 +219,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
 
     disk.make_room();
     cluster.wait_ready(1).await;
+    assert_eq!(api.metric("onceward_disk_damaged").await, 0.0, "a lack of space is no damage");
     println!("{} completions before the disk was full", acknowledged.len());
     for key in acknowledged {
         let answer = begin(&api, key).await.expect_status(200);

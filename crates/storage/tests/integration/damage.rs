@@ -16,7 +16,7 @@ use crate::engine::{append, count, killed, newest, open};
 use crate::space::noise;
 
 /// Leaves 100 writes in table and blob files, and 200 in the log.
-fn write_and_close(dir: &Path) {
+pub fn write_and_close(dir: &Path) {
     for indexes in [0..100, 100..300] {
         let store = open(dir).unwrap();
         store.raise_format(Format::NEWEST).unwrap();
@@ -38,7 +38,7 @@ fn accepting_loss(dir: &Path) -> RocksStore {
     RocksStore::open(dir, &StoreOptions { accepts_loss: true, ..StoreOptions::default() }).unwrap()
 }
 
-fn count_all(store: RocksStore) -> Result<usize, StorageError> {
+pub fn count_all(store: RocksStore) -> Result<usize, StorageError> {
     Family::ALL.into_iter().map(|family| Ok(store.scan(family, &[], &[255; 11], usize::MAX, usize::MAX)?.len())).sum()
 }
 

@@ -6,6 +6,7 @@ mod cached;
 mod damage;
 mod disks;
 mod engine;
+mod shortages;
 mod snapshots;
 mod space;
 mod state;

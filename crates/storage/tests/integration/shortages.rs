@@ -1,0 +1,76 @@
+//! A lack of descriptors or permissions is no damage. Otherwise a node would set sound files aside to heal itself.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use std::{env, iter, thread};
+
+use onceward_storage::{Integrity, StorageError};
+use tempfile::tempdir;
+
+use crate::damage::{count_all, write_and_close};
+use crate::engine::open;
+
+/// This variable is set for the process that has the limit.
+const LIMITED: &str = "ONCEWARD_TEST_LIMITED";
+
+/// Runs the calling test again through a program that limits its process, and returns true when it has passed there.
+/// In that process, the same call returns false.
+fn rerun_through(program: &[&str]) -> bool {
+    if env::var_os(LIMITED).is_some() {
+        return false;
+    }
+    let mut command = Command::new(program[0]);
+    command.args(&program[1..]).arg(env::current_exe().unwrap()).args(["--exact", thread::current().name().unwrap()]);
+    let output = command.env(LIMITED, "1").output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && printed.contains(" 1 passed;"), "{printed}");
+    true
+}
+
+/// Opens a store and reads all of it until `end` drops the result of `begin`. Returns whether that has failed.
+fn fails_without_damage<S>(begin: impl FnOnce(&Path) -> S, end: impl FnOnce(S)) -> bool {
+    let dir = tempdir().unwrap();
+    write_and_close(dir.path());
+    let shortage = begin(dir.path());
+    let read = open(dir.path()).and_then(count_all);
+    end(shortage);
+    assert!(!matches!(read, Err(StorageError::Corrupt { .. })), "{read:?}");
+    let store = open(dir.path()).unwrap();
+    assert_eq!(store.damaged_file(), None, "after {read:?}");
+    assert_eq!(count_all(store).unwrap(), 600);
+    read.is_err()
+}
+
+#[test]
+fn a_lack_of_descriptors_at_any_step_is_no_damage() {
+    if rerun_through(&["prlimit", "--nofile=256"]) {
+        return;
+    }
+    let all_but = |spare: usize| {
+        let mut files = Vec::from_iter(iter::from_fn(|| File::open("/dev/null").ok()));
+        files.truncate(files.len() - spare);
+        files
+    };
+    let enough = (0..100).find(|spare| !fails_without_damage(|_| all_but(*spare), drop));
+    assert!(enough.is_some_and(|spare| spare > 3), "{enough:?}");
+}
+
+#[test]
+fn a_file_that_may_not_be_read_is_no_damage() {
+    // Root could read it all the same.
+    let without_privileges = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"];
+    if rustix::process::geteuid().is_root() && rerun_through(&without_privileges) {
+        return;
+    }
+    let set_mode = |file: &Path, mode| fs::set_permissions(file, Permissions::from_mode(mode)).unwrap();
+    for name in [".sst", ".blob", ".log", "MANIFEST", "CURRENT", "VERSION"] {
+        let forbid = |dir: &Path| {
+            let files = fs::read_dir(dir).unwrap().flatten();
+            let named = files.filter(|file| file.file_name().to_string_lossy().contains(name));
+            Vec::from_iter(named.map(|file| file.path()).inspect(|file| set_mode(file, 0)))
+        };
+        assert!(fails_without_damage(forbid, |files| files.iter().for_each(|file| set_mode(file, 0o600))), "{name}");
+    }
+}
