@@ -1,10 +1,11 @@
 //! A damaged node is noticed and leads no shard. With `cluster.self_healing`, a node that is damaged or has lost its disk
 //! comes back without a person, unless that could cost the last good copy.
 
-use std::{collections::BTreeSet, ffi::OsString, fs};
+use std::{collections::BTreeSet, ffi::OsString, fs, process::Command, time::Duration};
 
 use onceward_tests::{
     cluster::{Builder, Cluster},
+    config::{LAST_RELEASED_FORMAT, SECRET},
     damage::Damage,
 };
 
@@ -13,6 +14,10 @@ use crate::{
     damage::{assert_paid, damage_rows, pay},
     until,
 };
+
+/// With these filters, the scripts of the released charts find the members and the nodes that are up in `status`.
+const MEMBERS: &str = r"sed -n 's/^\([0-9][0-9]*\)  .*/\1/p'";
+const COUNT_UP: &str = "grep -Ec '^[123]  +[^ ]+  +up  '";
 
 fn healing() -> Builder {
     Cluster::builder().set("cluster.self_healing", true)
@@ -61,7 +66,14 @@ async fn told(cluster: &Cluster, node: u16, text: &str) -> (i32, String) {
         status.1.contains(text)
     })
     .await;
+    assert_eq!(as_charts_read(&status.1, MEMBERS), "1\n2\n3\n", "{}", status.1);
     status
+}
+
+/// Passes the output of `status` through a filter, and returns what that prints.
+fn as_charts_read(status: &str, filter: &str) -> String {
+    let output = Command::new("sh").args(["-c", &format!("echo \"$1\" | {filter}"), "sh", status]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn names(cluster: &mut Cluster, node: u16) -> BTreeSet<OsString> {
@@ -100,6 +112,7 @@ async fn a_damaged_node_says_so_and_lets_the_sound_one_refill_a_third() {
     cluster.wait_all_ready().await;
     let (status, said) = told(&cluster, 2, &file).await;
     assert!(status == 1 && said.starts_with("3 of 3 nodes are up"), "{said}");
+    assert_eq!(as_charts_read(&said, COUNT_UP), "3\n", "{said}");
     assert!(cluster.api(1).is_ready().await);
     assert_eq!(
         [cluster.api(1).metric("onceward_disk_damaged").await, cluster.api(2).metric("onceward_disk_damaged").await],
@@ -181,6 +194,53 @@ async fn an_empty_node_heals_itself_once_a_day() {
     told(&cluster, 2, "Node 1 can't heal itself yet: it has just done so").await;
     assert_eq!(command(&cluster, 2, &["replace", "1"]).0, 0);
     cluster.wait_ready(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_heals_only_at_its_own_address_with_the_secret_and_the_version_and_once_the_former_is_gone() {
+    let mut cluster = healing().data_shards(2).start().await;
+    pay(&cluster.api(1), 0..4).await;
+    cluster.node(3).stop().await;
+    // This process claims to be node 3, but listens at another address.
+    let twin = cluster.add_node();
+    let settings: toml::Table = fs::read_to_string(&cluster.node(3).config_file).unwrap().parse().unwrap();
+    cluster.set(twin, "cluster", settings["cluster"].clone());
+    cluster.set(twin, "node.id", 3);
+    let former = cluster.dir().join("former");
+    fs::rename(&cluster.node(3).data_dir, &former).unwrap();
+
+    // The empty twin has the secret, and the empty node at the right address has another one.
+    cluster.set(3, "peers.secret", "the secret of another cluster, long enough");
+    let logged = cluster.node(3).log().len();
+    for (node, skip) in [(twin, 0), (3, logged)] {
+        cluster.start(node);
+        cluster.node(node).wait_log(skip, "the node has started", WAIT_MAX).await;
+    }
+    // Permits are granted once a second.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    let (status, audited) = command(&cluster, 1, &["audit"]);
+    assert!(status == 0 && !audited.contains("HEAL"), "{audited}");
+    cluster.kill_together(&[3, twin]);
+
+    cluster.node(twin).wipe();
+    fs::rename(former, &cluster.node(twin).data_dir).unwrap();
+    cluster.start(twin);
+    cluster.node(twin).wait_log(0, "the node is a member of the cluster", WAIT_MAX).await;
+    cluster.set(3, "peers.secret", SECRET);
+    cluster.start(3);
+    told(&cluster, 1, "Node 3 can't heal itself yet: another process still runs with its former data directory").await;
+    cluster.kill_together(&[3, twin]);
+
+    cluster.set(3, "node.max_format", i64::from(LAST_RELEASED_FORMAT));
+    cluster.start(3);
+    told(&cluster, 1, "Node 3 can't heal itself yet: the nodes run different versions").await;
+    cluster.kill(3);
+
+    cluster.set(3, "node.max_format", i64::from(LAST_RELEASED_FORMAT + 1));
+    cluster.start(3);
+    told(&cluster, 1, "Node 3 had to heal itself").await;
+    cluster.wait_ready(3).await;
+    assert_paid(&cluster.api(3), 0..4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
