@@ -15,6 +15,8 @@ mod commands;
 #[cfg(not(mutants))]
 #[path = "../succession/dice.rs"]
 mod dice;
+#[cfg(not(mutants))]
+mod expiry;
 mod formats;
 #[cfg(not(mutants))]
 mod gates;
