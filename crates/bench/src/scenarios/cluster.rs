@@ -2,6 +2,8 @@
 
 use std::{
     collections::BTreeMap,
+    fs,
+    ops::Range,
     time::{Duration, Instant},
 };
 
@@ -32,7 +34,12 @@ pub async fn idle(target: &Target, options: &Options) {
     report::heading("idle", &format!("{} s without requests", options.seconds));
     tokio::time::sleep(SETTLE).await;
     let before = target.meter().read().await;
+    let sent_before = loopback_bytes();
     tokio::time::sleep(options.length()).await;
+    if let (Some(_), Some(before), Some(after)) = (target.own(), sent_before, loopback_bytes()) {
+        let each_kb = (after - before) as f64 / 1e3 / f64::from(options.nodes) / options.length().as_secs_f64();
+        report::line("kB/s on loopback, per node", format!("{each_kb:.1}"));
+    }
     let spent = before.until(&target.meter().read().await);
     if spent.cpu_us.is_finite() {
         let percent = spent.cpu_us * 100.0 / spent.elapsed.as_micros() as f64;
@@ -43,6 +50,12 @@ pub async fn idle(target: &Target, options: &Options) {
     report::resident(resident_mib(target));
 }
 
+/// Returns the bytes that all programs of this machine have sent over loopback.
+fn loopback_bytes() -> Option<u64> {
+    let devices = fs::read_to_string("/proc/net/dev").ok()?;
+    devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:")?.split_whitespace().next()?.parse().ok())
+}
+
 /// Each request creates 16 buckets of one shard, with one command.
 pub async fn buckets(target: &Target, options: &Options) {
     report::heading("buckets", &format!("{} buckets", options.buckets));
@@ -50,7 +63,7 @@ pub async fn buckets(target: &Target, options: &Options) {
     let disk = || cluster.ids().map(|id| disk_bytes(&cluster.dir().join(id.to_string()))).collect::<Vec<u64>>();
     let (disk_before, resident_before) = (disk(), resident_mib(target));
     report::resident(resident_before);
-    let batches = batches(target, options.buckets);
+    let batches = batches(target, 0..options.buckets);
     let total = batches.len();
     let began = Instant::now();
     let failed = make_buckets(target, batches).await;
@@ -67,10 +80,10 @@ pub async fn buckets(target: &Target, options: &Options) {
 }
 
 /// Groups the keys into batches for one shard each. The shards are as mixed as the keys.
-fn batches(target: &Target, count: u32) -> Vec<Vec<u32>> {
+pub fn batches(target: &Target, numbers: Range<u32>) -> Vec<Vec<u32>> {
     let mut open: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
     let mut batches = Vec::new();
-    for number in 0..count {
+    for number in numbers {
         let batch = open.entry(target.shards().of(&ENDLESS, number)).or_default();
         batch.push(number);
         if batch.len() == ITEMS_MAX {
@@ -82,7 +95,7 @@ fn batches(target: &Target, count: u32) -> Vec<Vec<u32>> {
 }
 
 /// Sends the batches over a few connections. Returns how many were not answered with 200.
-async fn make_buckets(target: &Target, batches: Vec<Vec<u32>>) -> usize {
+pub async fn make_buckets(target: &Target, batches: Vec<Vec<u32>>) -> usize {
     const CONNECTIONS: usize = 32;
     let shared = std::sync::Arc::new(std::sync::Mutex::new(batches));
     let mut tasks = tokio::task::JoinSet::new();
@@ -106,7 +119,7 @@ pub async fn restart(target: &mut Target, options: &Options) {
     if target.own().is_none() {
         return report::line("left out", "needs a cluster of its own");
     }
-    let failed = make_buckets(target, batches(target, options.buckets)).await;
+    let failed = make_buckets(target, batches(target, 0..options.buckets)).await;
     idempotency::make(&target.addresses, Run::new(options), options.records, |_| String::new()).await;
     report::line("requests that failed", failed);
     let bytes = live_bytes(target).await / target.apis.len() as f64;

@@ -27,7 +27,7 @@ use crate::{options::Options, systems::onceward::Target};
 
 const STEPS: u32 = 10;
 /// Longer than any retention.
-const DAYS_OFF: u64 = 3_700;
+pub const DAYS_OFF: u64 = 3_700;
 /// The disks count as settled when they have not shrunk for this many times `--seconds`.
 const SETTLED_AFTER: u32 = 10;
 
@@ -68,7 +68,7 @@ pub async fn growth(target: &mut Target, options: &Options, connections: usize) 
 }
 
 /// Publishes messages as fast as they are delivered, and returns the cells of a row.
-async fn publish(target: &Target, connections: usize, apps: &Rc<Apps>, board: &Rc<Board>, count: u32) -> String {
+pub async fn publish(target: &Target, connections: usize, apps: &Rc<Apps>, board: &Rc<Board>, count: u32) -> String {
     let cluster = target.own().expect("it has one");
     let used =
         || Vec::from_iter(cluster.pids().into_iter().map(|pid| [cpu_time(pid).as_micros() as u64, written_bytes(pid)]));

@@ -1,6 +1,7 @@
 //! A scenario does something to a cluster of Onceward, such as filling it or killing its nodes. It prints a line for
 //! each result.
 
+mod backlog;
 mod backup;
 mod cluster;
 mod command;
@@ -36,7 +37,7 @@ pub enum Scenario {
     /// Charges --buckets keys, and lets their periods end at once: what checks feel of it, and how long the export
     /// takes
     MonthEnd,
-    /// No requests at all: the CPU time and the memory of idle nodes
+    /// No requests at all: the CPU time, the traffic and the memory of idle nodes
     Idle,
     /// Creates --buckets buckets: the disk space and the memory that they take
     Buckets,
@@ -69,6 +70,8 @@ pub enum Scenario {
     WebhooksReceived,
     /// Publishes --messages in ten steps, and lets them expire: rate, latency, bytes written, memory and disk space
     Growth,
+    /// Lets --messages, and then --buckets, come due while new ones are added at full speed: whether expiry is faster
+    Backlog,
     /// A normal account next to a hostile one that does its worst, and next to a harmless one that calls as often
     Neighbours,
     /// An API by itself, behind nginx, and behind gates with and without limits and idempotency keys
@@ -108,6 +111,7 @@ impl Scenario {
                 webhooks::received(&Target::reach(options, Variant::WithGates).await?, options, connections).await?;
             }
             Scenario::Growth => growth::growth(&mut target().await?, options, connections).await?,
+            Scenario::Backlog => backlog::backlog(options, connections).await?,
             Scenario::Neighbours => neighbours::neighbours(options).await,
             Scenario::Edge => edge::edge(options, connections).await?,
         }

@@ -1,0 +1,78 @@
+//! The scenario of messages and buckets that expire while new ones come at full speed.
+
+use std::{
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, ensure};
+use onceward_tests::wall_clocks::WallClocks;
+use tokio::task::LocalSet;
+
+use super::{
+    cluster::{batches, make_buckets},
+    growth::{DAYS_OFF, publish},
+    publishing::Apps,
+    receiver::{self, Board},
+    report,
+};
+use crate::{
+    options::Options,
+    systems::onceward::{Target, Variant},
+};
+
+/// The load comes in this many steps for each backlog, and the metrics are read between them.
+const STEPS: u32 = 20;
+/// The rows of the backlog are years late, and no other row is this late.
+const BACKLOG_LATE: Duration = Duration::from_secs(86_400);
+
+pub async fn backlog(options: &Options, connections: usize) -> anyhow::Result<()> {
+    let Options { messages, buckets, .. } = *options;
+    report::heading("backlog", &format!("{messages} messages or {buckets} buckets come due under full load"));
+    println!("| of | added/s before | added/s meanwhile | expired/s |");
+    println!("|---|---|---|---|");
+    let measuring = async {
+        let (target, board) = (Target::reach(options, Variant::Usual).await?, Rc::new(Board::new(1)));
+        let apps = Rc::new(Apps::make(&target, 1, 1, &receiver::listen(board.clone()).await?).await);
+        let add = async |target: &Target, _, count| drop(publish(target, connections, &apps, &board, count).await);
+        println!("| messages | {} |", race(target, messages, add).await?);
+
+        let add = async |target: &Target, first, count| {
+            let failed = make_buckets(target, batches(target, first..first + count)).await;
+            assert_eq!(failed, 0, "requests for new buckets have failed");
+        };
+        println!("| buckets | {} |", race(Target::reach(options, Variant::Usual).await?, buckets, add).await?);
+        Ok(())
+    };
+    LocalSet::new().run_until(measuring).await
+}
+
+/// Adds `count` items, lets them come due, and adds more until they have expired. `add` takes the number of the first
+/// item, and how many to add. Returns the cells with the rates.
+async fn race(mut target: Target, count: u32, add: impl AsyncFn(&Target, u32, u32)) -> anyhow::Result<String> {
+    target.own().context("it needs a cluster of its own, without --url")?;
+    let began = Instant::now();
+    add(&target, 0, count).await;
+    let before = f64::from(count) / began.elapsed().as_secs_f64();
+
+    let (clocks, cluster) = (WallClocks::new(), target.own_mut().expect("it has one"));
+    ensure!(clocks.pass_days(cluster, DAYS_OFF).await, "it needs faketime, and root or user namespaces");
+    let sum = async |target: &Target, metric| {
+        let mut sum = 0.0;
+        for api in &target.apis {
+            sum += api.metric(metric).await;
+        }
+        sum
+    };
+    let (early_rows, began, mut added) = (sum(&target, "onceward_rows_expired_total").await, Instant::now(), 0);
+    while added == 0 || sum(&target, "onceward_expiry_late_seconds").await > BACKLOG_LATE.as_secs_f64() {
+        add(&target, count + added, count.div_ceil(STEPS)).await;
+        added += count.div_ceil(STEPS);
+    }
+    let (seconds, rows) = (began.elapsed().as_secs_f64(), sum(&target, "onceward_rows_expired_total").await);
+    ensure!(rows >= f64::from(count), "only {rows} rows have expired");
+    // Expiry began before the nodes were ready.
+    let expired = f64::from(count) * (1.0 - early_rows / rows);
+    target.own_mut().expect("it has one").kill_all();
+    Ok(format!("{before:.0} | {:.0} | {:.0}", f64::from(added) / seconds, expired / seconds))
+}
