@@ -84,7 +84,7 @@ pub struct Options {
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting, help_heading = "The cluster")]
     pub set: Vec<(String, toml::Value)>,
 
-    /// How many buckets `buckets` and `restart` create, and how many keys `plans` and `month-end` have
+    /// How many buckets `buckets`, `restart` and `backlog` create, and how many keys `plans` and `month-end` have
     #[arg(long, default_value_t = 1_000_000, help_heading = "Scenarios")]
     pub buckets: u32,
     /// How many idempotency records `records`, `restart`, `moves` and `backup` create
@@ -99,7 +99,7 @@ pub struct Options {
     /// How many idempotency keys a second expire on the shard of the job in `webhooks-replay`
     #[arg(long, default_value_t = 0, help_heading = "Scenarios")]
     pub expiring: u32,
-    /// How many messages `growth` publishes
+    /// How many messages `growth` and `backlog` publish
     #[arg(long, default_value_t = 500_000, value_parser = value_parser!(u32).range(1..), help_heading = "Scenarios")]
     pub messages: u32,
     /// Bytes in each of these messages
