@@ -69,7 +69,8 @@ async fn an_old_copy_is_refused_and_completed_keys_stay_completed() {
 
     cluster.start(1);
     cluster.start(2);
-    post(&cluster.api(1), "/v1/cluster/nodes/3/replace", json!({})).await.expect_status(200);
+    // That is refused until both have started, and know of each other.
+    until("node 3 may come back", WAIT_MAX, async || command(&cluster, 1, &["replace", "3"]).0 == 0).await;
     cluster.node(3).wipe();
     cluster.start(3);
     cluster.wait_all_ready().await;
