@@ -5,7 +5,12 @@ use std::{path::PathBuf, sync::LazyLock, time::Duration};
 use clap::{Parser, ValueEnum, builder::PossibleValue, builder::RangedU64ValueParser, value_parser};
 
 use crate::{
-    idempotency::BODY_BYTES, keys::KEYS_MAX, measuring::WARM_UP, plan::Rate, scenarios::Scenario, systems::System,
+    idempotency::{ACCOUNTS, BODY_BYTES},
+    keys::KEYS_MAX,
+    measuring::WARM_UP,
+    plan::Rate,
+    scenarios::Scenario,
+    systems::System,
     workloads::Workload,
 };
 
@@ -90,6 +95,11 @@ pub struct Options {
     /// How many idempotency records `records`, `restart`, `moves` and `backup` create
     #[arg(long, default_value_t = 100_000, help_heading = "Scenarios")]
     pub records: u32,
+    /// The numbers of accounts with which `sustained` runs, with commas between them. One account has one shard, which
+    /// then has all the load
+    #[arg(long, value_delimiter = ',', default_values_t = [1, ACCOUNTS], help_heading = "Scenarios")]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    pub accounts: Vec<u32>,
     /// Endpoints of `webhooks`, each with its own application, or applications of `webhooks-pending`
     #[arg(long, default_value_t = 16, help_heading = "Scenarios")]
     pub endpoints: u32,

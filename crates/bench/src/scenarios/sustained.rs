@@ -7,7 +7,7 @@ use anyhow::Context;
 use super::{growth::sizes, report};
 use crate::{
     generator::Load,
-    idempotency::{ACCOUNTS, Pattern, Run, counter},
+    idempotency::{Pattern, Run, counter},
     measuring::wait,
     options::Options,
     systems::onceward::{Target, Variant},
@@ -16,8 +16,7 @@ use crate::{
 const LIFETIMES: u32 = 10;
 
 pub async fn sustained(options: &Options, connections: usize) -> anyhow::Result<()> {
-    // One account has one shard, which then has all the load.
-    for accounts in [1, ACCOUNTS] {
+    for &accounts in &options.accounts {
         let target = Target::reach(options, Variant::Usual).await?;
         let cluster = target.own().context("it needs a cluster of its own, without --url")?;
         report::heading(
