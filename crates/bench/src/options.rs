@@ -2,7 +2,11 @@
 
 use std::{path::PathBuf, sync::LazyLock, time::Duration};
 
-use clap::{Parser, ValueEnum, builder::PossibleValue, builder::RangedU64ValueParser, value_parser};
+use clap::{
+    Parser, ValueEnum,
+    builder::{PossibleValue, PossibleValuesParser, RangedU64ValueParser, TypedValueParser},
+    value_parser,
+};
 
 use crate::{
     idempotency::{ACCOUNTS, BODY_BYTES},
@@ -81,6 +85,7 @@ pub struct Options {
     pub url: Vec<String>,
     /// Nodes of the cluster that is started
     #[arg(long, default_value_t = 3, help_heading = "The cluster")]
+    #[arg(value_parser = PossibleValuesParser::new(["1", "3", "5"]).try_map(|count| count.parse::<u16>()))]
     pub nodes: u16,
     /// Data shards of the cluster that is started
     #[arg(long, default_value_t = 8, help_heading = "The cluster")]
