@@ -23,7 +23,7 @@ pub fn noise(seed: u64, bytes: u64) -> Vec<u8> {
     Vec::from_iter((0..bytes / 16).map(|at| xxh3_128_with_seed(&at.to_be_bytes(), seed).to_be_bytes())).into_flattened()
 }
 
-/// The rows of one write are spread over the whole shard.
+/// Returns the key of a row. Reversing the bits spreads consecutive numbers over the whole shard.
 fn key(shard: u8, number: u64) -> Vec<u8> {
     [&[0, shard, 0, 0, 0, 0][..], &number.reverse_bits().to_be_bytes()].concat()
 }
