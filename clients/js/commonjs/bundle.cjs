@@ -1300,8 +1300,9 @@ var CheckQueue = class {
     return new Promise((resolve) => {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} checks are waiting already` });
       this.#open++;
-      this.#laneOf(terms).push({ call: call2, terms, expiresAt: import_node_perf_hooks.performance.now() + terms.queueMs, isAlone: false, answer: void 0, resolve });
-      if (this.#holding === void 0) this.#flush();
+      const now = import_node_perf_hooks.performance.now();
+      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: void 0, resolve });
+      if (this.#holding === void 0) this.#flush(now);
       else this.#holdTimer ??= setTimeout2(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
   }
@@ -1351,7 +1352,8 @@ var CheckQueue = class {
   #checksMax() {
     return import_node_perf_hooks.performance.now() < this.#shrunk.until ? this.#shrunk.checksMax : BATCH_CHECKS_MAX;
   }
-  #flush() {
+  /** @param {number} [now] Checks that have expired by then are not sent. */
+  #flush(now = import_node_perf_hooks.performance.now()) {
     clearTimeout2(this.#holdTimer);
     this.#holding = this.#holdTimer = void 0;
     if (this.#lanes.size === 0) return;
@@ -1359,7 +1361,7 @@ var CheckQueue = class {
     let latest;
     for (const [name, lane] of this.#lanes) {
       if (this.#inFlight >= IN_FLIGHT_MAX) return;
-      const checks = this.#take(lane, checksMax);
+      const checks = this.#take(lane, checksMax, now);
       this.#lanes.delete(name);
       if (lane.length > 0) this.#lanes.set(name, lane);
       if (checks.length > 0) {
@@ -1373,10 +1375,10 @@ var CheckQueue = class {
    * Takes the checks of one batch from the front of a lane.
    * @param {Check[]} lane
    * @param {number} checksMax
+   * @param {number} now
    * @returns {Check[]}
    */
-  #take(lane, checksMax) {
-    const now = import_node_perf_hooks.performance.now();
+  #take(lane, checksMax, now) {
     const checks = [];
     let [taken, bytes2] = [0, 0];
     for (const check of lane) {

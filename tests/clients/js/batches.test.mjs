@@ -83,6 +83,14 @@ test("a frozen node doesn't cost later checks their timeout", async (t) => {
   assert.deepEqual([await request("first"), await request("later"), frozen.checks()], [429, 429, ["later", "first"]]);
 });
 
+test("a lone check is sent even if the process stalls past its deadline", async (t) => {
+  // A minute passes between any two readings of the clock.
+  let now = 0;
+  t.mock.method(performance, "now", () => (now += 60_000));
+  const onceward = new Onceward("http://fake", { fetch: async () => new Response(null, { status: 502 }) });
+  await assert.rejects(onceward.check("api", "ann"), /status 502/);
+});
+
 test("a node without the route gets the checks singly over few connections, and is asked again after a minute", async (t) => {
   const mock = await mockNode(t, byParity, ({ isBatch }, response) => isBatch && response.writeHead(404).end());
   const request = limited(new Onceward(mock.url), PATIENT);

@@ -67,8 +67,10 @@ export class CheckQueue {
     return new Promise((resolve) => {
       if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} checks are waiting already` });
       this.#open++;
-      this.#laneOf(terms).push({ call, terms, expiresAt: performance.now() + terms.queueMs, isAlone: false, answer: undefined, resolve });
-      if (this.#holding === undefined) this.#flush();
+      // The flush gets the same time, so that a check which waits for no other is sent even if the process stalls here.
+      const now = performance.now();
+      this.#laneOf(terms).push({ call, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: undefined, resolve });
+      if (this.#holding === undefined) this.#flush(now);
       else this.#holdTimer ??= setTimeout(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
   }
@@ -126,7 +128,8 @@ export class CheckQueue {
     return performance.now() < this.#shrunk.until ? this.#shrunk.checksMax : BATCH_CHECKS_MAX;
   }
 
-  #flush() {
+  /** @param {number} [now] Checks that have expired by then are not sent. */
+  #flush(now = performance.now()) {
     clearTimeout(this.#holdTimer);
     this.#holding = this.#holdTimer = undefined;
     if (this.#lanes.size === 0) return;
@@ -135,7 +138,7 @@ export class CheckQueue {
     // A lane that isn't empty yet goes to the end of the map, so the lanes take turns.
     for (const [name, lane] of this.#lanes) {
       if (this.#inFlight >= IN_FLIGHT_MAX) return;
-      const checks = this.#take(lane, checksMax);
+      const checks = this.#take(lane, checksMax, now);
       this.#lanes.delete(name);
       if (lane.length > 0) this.#lanes.set(name, lane);
       if (checks.length > 0) {
@@ -151,10 +154,10 @@ export class CheckQueue {
    * Takes the checks of one batch from the front of a lane.
    * @param {Check[]} lane
    * @param {number} checksMax
+   * @param {number} now
    * @returns {Check[]}
    */
-  #take(lane, checksMax) {
-    const now = performance.now();
+  #take(lane, checksMax, now) {
     /** @type {Check[]} */
     const checks = [];
     let [taken, bytes] = [0, 0];
