@@ -15,6 +15,8 @@ use serde_json::{Value, json};
 
 /// Longer than any deadline of the product. A node that is silent for this long is broken or frozen.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// How long a call that has no deadline may compute before it counts as hung.
+const COMPUTING_MAX: Duration = Duration::from_secs(120);
 /// How long a write is repeated until all nodes have it.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
 /// What a leader wants to log is in an entry within a second.
@@ -168,19 +170,24 @@ pub struct StateHash {
 
 impl Api {
     pub fn new(url: String) -> Api {
-        Api::with(url, HeaderMap::new(), None)
+        Api::with(url, HeaderMap::new(), None, SILENCE_MAX)
+    }
+
+    /// A client for calls that have no deadline and take the debug build seconds of CPU time, like a large import.
+    pub fn patient(url: String) -> Api {
+        Api::with(url, HeaderMap::new(), None, COMPUTING_MAX)
     }
 
     /// A client with an access token, which connects from its own address.
     pub fn of_stranger(url: String, token: &str, from: IpAddr) -> Api {
         let value = HeaderValue::from_str(&format!("Bearer {token}")).expect("tokens are visible characters");
-        Api::with(url, HeaderMap::from_iter([(AUTHORIZATION, value)]), Some(from))
+        Api::with(url, HeaderMap::from_iter([(AUTHORIZATION, value)]), Some(from), SILENCE_MAX)
     }
 
-    fn with(url: String, headers: HeaderMap, from: Option<IpAddr>) -> Api {
+    fn with(url: String, headers: HeaderMap, from: Option<IpAddr>, timeout: Duration) -> Api {
         let http = reqwest::Client::builder()
             .no_proxy()
-            .timeout(SILENCE_MAX)
+            .timeout(timeout)
             .default_headers(headers)
             .local_address(from)
             .build()

@@ -24,7 +24,7 @@ const IMPORT: &str = "/event-type/import/openapi";
 async fn node() -> (Cluster, Api) {
     let loopback = toml::Value::Array(vec!["127.0.0.0/8".into()]);
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("webhooks.allow_private", loopback).start().await;
-    let api = cluster.api(1);
+    let api = Api::patient(cluster.api(1).url);
     api.create_app("acme").await;
     (cluster, api)
 }
