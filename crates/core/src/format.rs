@@ -200,8 +200,9 @@ impl Format {
     pub const FIVE: Format = Format(5);
     pub const SIX: Format = Format(6);
     pub const SEVEN: Format = Format(7);
+    pub const EIGHT: Format = Format(8);
     /// This build supports all formats up to this one.
-    pub const NEWEST: Format = Format::SEVEN;
+    pub const NEWEST: Format = Format::EIGHT;
 
     /// Returns the format of a shard.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Format, RowsError> {

@@ -43,6 +43,7 @@ class Cluster:
         self.has_format_4 = b"inbox" in subprocess.check_output([program, "--help"])
         self.has_format_5 = self.has_format_4 and b"wake" in subprocess.check_output([program, "inbox", "--help"])
         self.has_format_6 = self.has_format_5 and b"--no-restart" in subprocess.check_output([program, "dev", "--help"])
+        self.has_format_7 = b"self_healing" in settings
 
     def command(self, name, node):
         http, peer, gate = self.ports[node]
@@ -399,6 +400,32 @@ def format_6(cluster):
     return [*reads, *[check("ranges", "10.1.2.3", 1)] * 2, *[("GET", f"/v1/{path}") for path in paths]]
 
 
+def format_7(cluster):
+    """Stores a shadow, both kinds of bans, the options of endpoints, counts of deliveries, and a gate's readings."""
+    if not cluster.has_format_7:
+        return []
+    rate = {"rate": "1/365d", "burst": 2, "timeout_ms": 2000}
+    cluster.do("PUT", "/v1/policies/shadow", rate | {"shadow": True})
+    cluster.do("PUT", "/v1/policies/banning", rate | {"ban_ms": 30 * DAY_MS})
+    for _ in range(3):
+        cluster.ask(*check("shadow", "ann", 1))
+        cluster.ask(*check("banning", "ann", 1))
+    cluster.do("PUT", "/v1/limits/banning/bob/ban", {"ban_ms": 30 * DAY_MS})
+    oauth = {"tokenUrl": "http://127.0.0.1:9/token", "clientId": "shop", "clientSecret": "s3cret", "scopes": ["events"]}
+    reads = application(cluster, "shaped", filter={"n": {"$gte": 2}}, template={"text": "Order {payload.n}"}, oauth=oauth)
+    reads += application(cluster, "chat", preset="slack")
+    for n in range(4):
+        publish(cluster, "shaped", {"n": n})
+    until(lambda: len(cluster.do("GET", "/api/v1/app/shaped/attempt/endpoint/main")["data"]) == 2)
+    limits = [{"policy": "banning", "key": "{path.id|stem}"}, {"policy": "shadow", "key": "{client}"}]
+    for name, options in [("rails", {"paths": "rails"}), ("literal", {"guesses": False})]:
+        gate = {"upstream": "http://127.0.0.1:9", "hosts": [f"{name}.test"], "routes": [{"path": "/{id}", "limits": limits}]}
+        cluster.do("PUT", f"/v1/gates/{name}", gate | options)
+    paths = ["limits/shadow/ann", "limits/banning/ann", "limits/banning/bob", "gates/rails", "gates/literal"]
+    stats = ("GET", "/api/v1/app/shaped/endpoint/main/stats")
+    return [*reads, stats, check("banning", "bob", 1), *[("GET", f"/v1/{path}") for path in paths]]
+
+
 def under_load(cluster, reads):
     """Kills the nodes amid calls of all kinds, so that the last acknowledged ones are only in the logs."""
 
@@ -452,7 +479,7 @@ def make(program, name, ending, directory):
         cluster.run("init")
         cluster.start()
         reads = limits(cluster) + webhooks(cluster) + gates(cluster) + format_3(cluster) + format_4(cluster)
-        reads += format_5(cluster) + format_6(cluster) + payment(cluster, "order-1")
+        reads += format_5(cluster) + format_6(cluster) + format_7(cluster) + payment(cluster, "order-1")
         token = cluster.do(*begin("in-doubt", lease_ms=1000, on_lease_expiry="hold"))["token"]
         reads.append(("GET", "/v1/idempotency/shop/in-doubt"))
         time.sleep(1.5)

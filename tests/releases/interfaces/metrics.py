@@ -65,6 +65,8 @@ def describe(program):
         if "envoy" in listeners:
             ask_as_envoy()
         of_leaders = parse(use_inboxes()) if "/wake" in cluster.call("GET", "/openapi.json") else {}
+        if "would_refuse" in cluster.call("GET", "/openapi.json"):
+            use_shadow()
         check_limits(others=nodes[1:])
         return of_leaders | parse(cluster.call("GET", "/metrics"))
 
@@ -120,6 +122,12 @@ def use_inboxes():
             return text
         time.sleep(0.1)
     return ""
+
+
+def use_shadow():
+    cluster.call("PUT", "/v1/policies/shadow", {"rate": "1/s", "shadow": True})
+    check = ("POST", "/v1/limits/check", {"checks": [{"policy": "shadow", "key": "ann"}]})
+    cluster.call(*check, until=lambda status, text: "would_refuse" in text)
 
 
 def check_limits(others):

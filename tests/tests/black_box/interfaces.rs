@@ -8,7 +8,7 @@ use onceward_tests::node::binary;
 use crate::scripts::{JAVASCRIPT, PYTHON};
 
 const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases/interfaces");
-const RELEASES: [&str; 6] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0", "9dfae52c", "d9763243"];
+const RELEASES: [&str; 7] = ["9e1fab4", "2f53880", "956aa47", "301cd3a0", "9dfae52c", "d9763243", "ca13673b"];
 
 #[test]
 fn the_openapi_document_has_all_that_a_release_had() {

@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::{WAIT_MAX, command, growing, until};
 
 /// These fields count down, so they depend on the moment of the call.
-const COUNTDOWNS: [&str; 3] = ["reset_after_ms", "retry_after_ms", "reset_ms"];
+const COUNTDOWNS: [&str; 4] = ["reset_after_ms", "retry_after_ms", "reset_ms", "banned_for_ms"];
 
 #[derive(Deserialize)]
 struct Expected {
@@ -303,6 +303,16 @@ async fn format_6_opens_after_a_kill_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_7_opens_after_a_clean_stop() {
+    opens("format-7-stopped", 7).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn format_7_opens_after_a_kill_under_load() {
+    opens("format-7-killed", 7).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_3_is_restored() {
     require!("faketime");
     restored("format-3-backup").await;
@@ -324,6 +334,12 @@ async fn a_backup_of_format_5_is_restored() {
 async fn a_backup_of_format_6_is_restored() {
     require!("faketime");
     restored("format-6-backup").await.assert_inbox().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_7_is_restored() {
+    require!("faketime");
+    restored("format-7-backup").await.assert_inbox().await;
 }
 
 async fn restored(name: &str) -> Stored {

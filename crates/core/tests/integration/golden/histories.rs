@@ -231,7 +231,7 @@ fn histories_of_limits_end_as_they_did_in_the_release_of_their_format() {
     let line = |(format, seed)| (format!("format {format}, seed {seed}"), History::hash_of(format, seed));
     let runs = (0..40).map(|seed| (Format::TWO, seed)).chain((0..200).map(|seed| (Format::THREE, seed)));
     assert_golden("format-3/histories.hex", &runs.map(line).collect::<Vec<_>>());
-    for format in [Format::FOUR, Format::FIVE, Format::SIX] {
+    for format in [Format::FOUR, Format::FIVE, Format::SIX, Format::SEVEN] {
         let lines: Vec<_> = (0..200).map(|seed| line((format, seed))).collect();
         assert_golden(&format!("format-{format}/histories.hex"), &lines);
     }
