@@ -135,7 +135,7 @@ fn begin(body: &[u8]) {
 }
 
 fn complete(body: &[u8]) {
-    let Some(complete) = accepted(complete::parse(body, &Caller::default(), RETENTION_US)) else { return };
+    let Some((complete, _)) = accepted(complete::parse(body, &Caller::default(), RETENTION_US)) else { return };
     assert_record(&complete.account, &complete.key);
     assert!((1..=TOKEN_MAX).contains(&complete.token));
     assert_response(&complete.response.clone().into_plain().expect("a plain response"));
@@ -286,7 +286,7 @@ fn extend(body: &[u8]) {
 }
 
 fn settle(body: &[u8]) {
-    let Some(settle) = accepted(settle::parse(body, &Caller::default(), 1)) else { return };
+    let Some((settle, _)) = accepted(settle::parse(body, &Caller::default(), 1)) else { return };
     assert_record(&settle.account, &settle.key);
     assert_response(&settle.response);
 }

@@ -2,7 +2,10 @@
 //! in the same step: both or neither.
 
 use axum::{Json, extract::State};
-use onceward_core::idempotency::{CompleteCommand, CompleteReply};
+use onceward_core::{
+    idempotency::{CompleteCommand, CompleteReply},
+    webhooks::Refusal,
+};
 use onceward_http::{
     auth::Caller,
     call::{CountedBody, Deadline},
@@ -15,7 +18,7 @@ use utoipa::ToSchema;
 
 use super::{
     COMPLETED, Claim, already_completed, claim, fenced,
-    messages::{self, MessagesIn, PublishedOut, check_schemas, published},
+    messages::{self, Application, MessagesIn, PublishedOut, check_schemas, published},
     response,
     response::ResponseIn,
 };
@@ -43,12 +46,16 @@ pub struct CompleteBody {
 object!(CompleteBody { account, key, token, response, messages });
 
 /// Reads and checks the body. Messages are kept for `retention_us`.
-pub fn parse(body: &[u8], caller: &Caller, retention_us: u64) -> Result<CompleteCommand, Problem> {
+pub fn parse(
+    body: &[u8],
+    caller: &Caller,
+    retention_us: u64,
+) -> Result<(CompleteCommand, Option<Application>), Problem> {
     let mut validator = Validator::default();
     let body: CompleteBody = read_object(body, &mut validator)?;
     let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
     let response = response::read(&mut validator, body.response);
-    let publishing = messages::read(&mut validator, caller, body.messages, retention_us)?;
+    let (publishing, application) = messages::read(&mut validator, caller, body.messages, retention_us)?;
     let command = claim.zip(response).map(|(Claim { account, key, token }, response)| CompleteCommand {
         account,
         key,
@@ -58,7 +65,7 @@ pub fn parse(body: &[u8], caller: &Caller, retention_us: u64) -> Result<Complete
         publishing,
         trace: None,
     });
-    validator.finish(command)
+    Ok((validator.finish(command)?, application))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -84,7 +91,8 @@ pub struct CompleteAnswerBody {
         (status = 400, description = "invalid_request; the key stays held"),
         (
             status = 404,
-            description = "not_found: there are messages, but the account has no application; the key stays held"
+            description = "not_found: there are messages, but the account has no application, and they name none; \
+                the key stays held"
         ),
         (
             status = 409,
@@ -102,10 +110,17 @@ pub async fn complete(
     Deadline(deadline): Deadline,
     CountedBody { bytes, room }: CountedBody,
 ) -> Result<Json<CompleteAnswerBody>, Problem> {
-    let command = parse(&bytes, &caller, app.webhooks.retention_us())?;
+    let (command, application) = parse(&bytes, &caller, app.webhooks.retention_us())?;
     drop(bytes);
     check_schemas(&app, &command.publishing)?;
-    let reply = app.service.complete(command, deadline).await?;
+    let second_try = application.map(|application| (application, command.clone()));
+    let mut reply = app.service.complete(command, deadline).await?;
+    if let (CompleteReply::MessageRefused { refusal: Refusal::NoApp, .. }, Some((application, command))) =
+        (&reply, second_try)
+    {
+        application.create(&app, &caller, &command.account, deadline).await?;
+        reply = app.service.complete(command, deadline).await?;
+    }
     // The response that was parsed from the body is in memory until here.
     drop(room);
     app.frontend.metrics.completed(outcome(&reply));

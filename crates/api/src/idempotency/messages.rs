@@ -1,7 +1,7 @@
 //! The messages that `complete` and `settle` publish together with an outcome.
 
 use onceward_core::{
-    idempotency::{PublishedMessage, Publishing},
+    idempotency::{Account, PublishedMessage, Publishing},
     limits::FieldError,
     webhooks::{
         NewMessage, Refusal,
@@ -15,28 +15,64 @@ use onceward_http::{
 };
 use onceward_settings::Right;
 use serde::Serialize;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use crate::{
     App,
-    webhooks::{message, message::MessageBody},
+    webhooks::{
+        app::{self, AppBody},
+        message::{self, MessageBody},
+    },
 };
 
 pub(super) type MessagesIn = Elements<Object<MessageBody>, COMPLETION_MESSAGES_MAX>;
+
+/// The first `application` among the messages. It is checked only if the account has none.
+pub struct Application {
+    field: Field<Object<AppBody>>,
+    /// The path of its message, ending in a dot.
+    at: String,
+}
+
+impl Application {
+    /// Creates it as publishing does. Nothing of the call was applied so far, so it can be sent again afterwards.
+    pub(super) async fn create(
+        self,
+        app: &App,
+        caller: &Caller,
+        account: &Account,
+        deadline: Instant,
+    ) -> Result<(), Problem> {
+        let (Application { field, at }, mut validator) = (self, Validator::default());
+        let create = app::to_create(&mut validator, field, &at);
+        if create.as_ref().is_some_and(|it| it.uid.as_ref().is_none_or(|uid| uid.as_str() != account.as_str())) {
+            validator.refuse(format!("{at}application.uid"), "must be the account");
+        }
+        message::create_application(app, caller, validator.finish(create)?, deadline).await
+    }
+}
 
 pub(super) fn read(
     validator: &mut Validator,
     caller: &Caller,
     field: Field<MessagesIn>,
     retention_us: u64,
-) -> Result<Publishing, Problem> {
+) -> Result<(Publishing, Option<Application>), Problem> {
     if matches!(&field, Field::Given(messages) if messages.count > 0) {
         caller.check_right(Right::Publish)?;
     }
-    Ok(Publishing { messages: messages(validator, field, retention_us), retention_us, ..Publishing::default() })
+    let mut application = None;
+    let messages = messages(validator, field, retention_us, &mut application);
+    Ok((Publishing { messages, retention_us, ..Publishing::default() }, application))
 }
 
-fn messages(validator: &mut Validator, field: Field<MessagesIn>, retention_us: u64) -> Vec<NewMessage> {
+fn messages(
+    validator: &mut Validator,
+    field: Field<MessagesIn>,
+    retention_us: u64,
+    application: &mut Option<Application>,
+) -> Vec<NewMessage> {
     const _: () = assert!(COMPLETION_MESSAGES_MAX == 16 && COMPLETION_PAYLOAD_BYTES_MAX == 1_048_576);
     let allowed = "a list of at most 16 messages";
     let list = validator.optional(field, || "messages".to_owned(), allowed).unwrap_or_default();
@@ -52,7 +88,10 @@ fn messages(validator: &mut Validator, field: Field<MessagesIn>, retention_us: u
             continue;
         };
         let at = format!("{path}.");
-        let message = validator.tolerant_object(message, &at);
+        let mut message = validator.tolerant_object(message, &at);
+        if application.is_none() {
+            *application = message.take_application().map(|field| Application { field, at: at.clone() });
+        }
         messages.extend(message::read(validator, message, &at, retention_us));
     }
     let bytes: usize = messages.iter().map(|message| message.payload.len()).sum();
@@ -86,7 +125,9 @@ pub(super) fn published(message: PublishedMessage) -> PublishedOut {
 
 pub(super) fn refused(index: u32, refusal: &Refusal) -> Problem {
     let (code, why) = match refusal {
-        Refusal::NoApp => (Code::NotFound, "the account has no application"),
+        Refusal::NoApp => {
+            (Code::NotFound, "the account has no application; create it, or name it in the message's application")
+        }
         Refusal::EventIdTaken => (Code::Conflict, "its eventId was published with other content"),
         Refusal::TooManyDeliveries { .. } => (
             Code::Conflict,

@@ -2,6 +2,7 @@
 
 use axum::{Json, extract::State};
 use onceward_core::idempotency::{SettleRecordCommand, SettleRecordReply};
+use onceward_core::webhooks::Refusal;
 use onceward_http::{
     audit,
     auth::Caller,
@@ -16,7 +17,7 @@ use utoipa::ToSchema;
 
 use super::{
     COMPLETED, Instant, account, already_completed, key,
-    messages::{self, MessagesIn, PublishedOut, check_schemas, published},
+    messages::{self, Application, MessagesIn, PublishedOut, check_schemas, published},
     not_found, response,
     response::ResponseIn,
 };
@@ -40,21 +41,20 @@ pub struct SettleBody {
 object!(SettleBody { account, key, response, messages });
 
 /// Reads and checks the body. Messages are kept for `retention_us`.
-pub fn parse(body: &[u8], caller: &Caller, retention_us: u64) -> Result<SettleRecordCommand, Problem> {
+pub fn parse(
+    body: &[u8],
+    caller: &Caller,
+    retention_us: u64,
+) -> Result<(SettleRecordCommand, Option<Application>), Problem> {
     let mut validator = Validator::default();
     let body: SettleBody = read_object(body, &mut validator)?;
     let account = account(&mut validator, caller, body.account)?;
     let key = key(&mut validator, body.key);
     let response = response::read(&mut validator, body.response);
-    let publishing = messages::read(&mut validator, caller, body.messages, retention_us)?;
+    let (publishing, application) = messages::read(&mut validator, caller, body.messages, retention_us)?;
     let command = account.zip(key).zip(response);
-    validator.finish(command.map(|((account, key), response)| SettleRecordCommand {
-        account,
-        key,
-        response,
-        wall_ms: 0,
-        publishing,
-    }))
+    let ((account, key), response) = validator.finish(command)?;
+    Ok((SettleRecordCommand { account, key, response, wall_ms: 0, publishing }, application))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -99,9 +99,9 @@ pub async fn settle(
     Deadline(deadline): Deadline,
     CountedBody { bytes, room }: CountedBody,
 ) -> Result<Json<SettledBody>, Problem> {
-    let command = parse(&bytes, &caller, app.webhooks.retention_us())?;
+    let parsed = parse(&bytes, &caller, app.webhooks.retention_us())?;
     drop(bytes);
-    let settled = record(&app, command, deadline).await;
+    let settled = record(&app, &caller, parsed, deadline).await;
     // The response that was parsed from the body is in memory until here.
     drop(room);
     settled.map(Json)
@@ -110,14 +110,23 @@ pub async fn settle(
 /// Records the response of an indeterminate key.
 pub async fn record(
     app: &App,
-    command: SettleRecordCommand,
+    caller: &Caller,
+    (command, application): (SettleRecordCommand, Option<Application>),
     deadline: tokio::time::Instant,
 ) -> Result<SettledBody, Problem> {
     let (account, key) = (command.account.clone(), command.key.clone());
     audit::about("account", account.as_str());
     audit::about("key", &key);
     check_schemas(app, &command.publishing)?;
-    match app.service.settle_record(command, deadline).await? {
+    let second_try = application.map(|application| (application, command.clone()));
+    let mut reply = app.service.settle_record(command, deadline).await?;
+    if let (SettleRecordReply::MessageRefused { refusal: Refusal::NoApp, .. }, Some((application, command))) =
+        (&reply, second_try)
+    {
+        application.create(app, caller, &account, deadline).await?;
+        reply = app.service.settle_record(command, deadline).await?;
+    }
+    match reply {
         SettleRecordReply::Completed { completed_wall_ms, expires_wall_ms, messages } => {
             info!(account = account.as_str(), key = key.as_str(), "idempotency key settled");
             Ok(SettledBody {

@@ -67,13 +67,14 @@ fn read(validator: &mut Validator, body: AppBody, describes: Describes, at: &str
 }
 
 /// The application that comes with a call, to be created if it doesn't exist.
-pub(super) fn to_create(validator: &mut Validator, field: Field<Object<AppBody>>) -> Option<CreateApp> {
+pub(crate) fn to_create(validator: &mut Validator, field: Field<Object<AppBody>>, at: &str) -> Option<CreateApp> {
     let object = match field {
         Field::Absent | Field::Null => return None,
-        field => validator.required(field, || "application".to_owned(), "an object")?,
+        field => validator.required(field, || format!("{at}application"), "an object")?,
     };
-    let object = validator.tolerant_object(object, "application.");
-    let (uid, spec) = whole(validator, object, "application.")?;
+    let at = format!("{at}application.");
+    let object = validator.tolerant_object(object, &at);
+    let (uid, spec) = whole(validator, object, &at)?;
     Some(CreateApp { uid, spec, get_if_exists: true })
 }
 

@@ -77,7 +77,8 @@ pub struct MessageBody {
     /// The same in hours. If both are given, the hours apply.
     #[schema(value_type = u64, required = false, minimum = 1, maximum = 2160, rename = "payloadRetentionHours")]
     payload_retention_hours: Field<u64>,
-    /// Created first if the application in the path doesn't exist. That needs the permission `webhooks`.
+    /// Created first if the application doesn't exist. Its `uid` must be the one in the path, or the account of an
+    /// idempotency key. That needs the permission `webhooks`.
     #[schema(value_type = AppBody, required = false)]
     application: Field<Object<AppBody>>,
     /// Not supported: a message with this field is refused, because delivering it too early would be worse.
@@ -202,6 +203,12 @@ fn retention_hours(validator: &mut Validator, days: Field<u64>, hours: Field<u64
     hours.or(days.map(|days| days * DAY_HOURS))
 }
 
+impl MessageBody {
+    pub(crate) fn take_application(&mut self) -> Option<Field<Object<AppBody>>> {
+        given(std::mem::take(&mut self.application))
+    }
+}
+
 /// A message to publish, and the application to create if it doesn't exist.
 pub struct Published {
     pub message: NewMessage,
@@ -212,7 +219,7 @@ pub struct Published {
 pub fn parse(body: &[u8], retention_us: u64) -> Result<Published, Problem> {
     let mut validator = Validator::default();
     let mut body: MessageBody = read_tolerantly(body, &mut validator)?;
-    let application = app::to_create(&mut validator, std::mem::take(&mut body.application));
+    let application = app::to_create(&mut validator, std::mem::take(&mut body.application), "");
     let message = read(&mut validator, body, "", retention_us);
     validator.finish(message.map(|message| Published { message, application }))
 }
@@ -346,6 +353,16 @@ pub(super) async fn make(
     if create.uid.clone().map(AppRef::from).as_ref() != Some(named) {
         return Err(unprocessable(RequestPart::Body, "application.uid", "must be the uid in the path"));
     }
+    create_application(app, caller, create, deadline).await
+}
+
+/// Creates an application if it doesn't exist, and the caller may.
+pub(crate) async fn create_application(
+    app: &App,
+    caller: &Caller,
+    create: CreateApp,
+    deadline: Until,
+) -> Result<(), Problem> {
     caller.check_right(Right::Webhooks)?;
     caller.check_account(create.uid.as_ref().map_or("", Name::as_str))?;
     change::<(AppView, bool)>(app, Action::CreateApp(create), None, deadline).await.map(drop)

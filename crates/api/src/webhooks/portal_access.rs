@@ -84,7 +84,7 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
         }
     }
     validator.optional(body.session_id, || "sessionId".to_owned(), "a string");
-    let application = app::to_create(&mut validator, body.application);
+    let application = app::to_create(&mut validator, body.application, "");
     let flags = match body.feature_flags {
         // As Svix's SDKs send it.
         Field::Given(flags) if flags.count == 0 => None,

@@ -74,6 +74,7 @@ pub async fn settle(
             let body = json!({ "account": account, "key": key, "response": response }).to_string();
             idempotency::settle::record(
                 &console.api,
+                &caller,
                 idempotency::settle::parse(body.as_bytes(), &caller, console.api.webhooks.retention_us())?,
                 deadline,
             )

@@ -12,6 +12,7 @@ use std::{
 use onceward_tests::{
     client::{Answer, Api, Outcome},
     cluster::Cluster,
+    config::TOKEN,
     draw::Draw,
     is_long,
     receiver::Receiver,
@@ -298,4 +299,54 @@ async fn the_largest_response_and_the_largest_payload_pass_through_each_node_in_
         assert!(page["done"] == false && page["data"][0]["payload"] == payload);
     }
     cluster.assert_equal_data().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_completion_and_a_settlement_create_the_application_that_a_message_names() {
+    let tokens = [
+        json!({ "name": "admin", "secret": TOKEN, "role": "admin" }),
+        json!({ "name": "service", "secret": "the-secret-of-service", "role": "service" }),
+    ];
+    let tokens = Vec::from(tokens.map(|token| toml::Value::try_from(token).unwrap()));
+    let mut cluster = cluster().set("auth.tokens", tokens).start().await;
+    let api = cluster.api(1);
+    let with = |application: Value| {
+        let mut second = message("e2", 2);
+        second["application"] = application;
+        [message("e1", 1), second]
+    };
+    let own = |account: &str| with(json!({ "name": "Named", "uid": account }));
+
+    let held = token(&api, "shop", "k").await;
+    let service = Api::of_stranger(api.url.clone(), "the-secret-of-service", [127, 0, 0, 1].into());
+    post(&service, &complete("shop", "k", held, &own("shop"))).await.expect_status(403);
+    post(&api, &complete("shop", "k", held + 1, &own("shop"))).await.expect_status(409);
+    for wrong in [own("other"), with(json!({ "name": "No uid" })), with(json!({ "uid": "shop" })), with(json!(1))] {
+        let refused = post(&api, &complete("shop", "k", held, &wrong)).await.expect_status(400);
+        assert!(refused.body.contains("messages[1].application"), "{refused:?}");
+    }
+    assert_eq!(api.webhooks_get("/app").await.json()["data"], json!([]));
+    let first = post(&api, &complete("shop", "k", held, &own("shop"))).await.expect_status(200);
+    assert_eq!(post(&api, &complete("shop", "k", held, &own("shop"))).await.body, first.body);
+    // Once the account has an application, the field is not read.
+    let held = token(&api, "shop", "later").await;
+    post(&service, &complete("shop", "later", held, &with(json!(1)))).await.expect_status(200);
+
+    let mut lost = begin("late", "k");
+    (lost["lease_ms"], lost["on_lease_expiry"]) = (1_000.into(), "hold".into());
+    api.try_json("POST", "/v1/idempotency/begin", &lost).await.unwrap().expect_status(201);
+    let settlement = json!({ "account": "late", "key": "k", "response": { "status": 201 }, "messages": own("late") });
+    until("the key is settled", SOON, async || {
+        api.try_json("POST", "/v1/idempotency/settle", &settlement).await.unwrap().status == 200
+    })
+    .await;
+
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    for account in ["shop", "late"] {
+        assert_eq!(cluster.api(2).webhooks_get(&format!("/app/{account}")).await.json()["name"], "Named");
+        let messages = cluster.api(2).webhooks_get(&format!("/app/{account}/msg")).await.json();
+        assert_eq!(messages["data"].as_array().unwrap().len(), 2, "{messages}");
+    }
 }
