@@ -17,6 +17,7 @@ mod layout;
 pub mod limits;
 pub mod lost_counts;
 pub mod policies;
+pub mod policy_warnings;
 pub mod preconditions;
 pub mod reencrypt;
 mod restored;
@@ -29,9 +30,10 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use limits::{batch_permits::BatchPermits, shadows::SHADOW_TASKS_MAX};
+use limits::{batch_permits::BatchPermits, named_keys::ExemptionLog, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
-    limits::{CheckItem, ItemResult, Mode, PlanChoice},
+    format::Capability,
+    limits::{CheckItem, ItemResult, Mode, PlanChoice, Reason},
     seams::Clock,
 };
 use onceward_dispatch::{Dispatch, DispatchStats, Vault};
@@ -56,6 +58,7 @@ pub struct ApiState {
     started_ms: u64,
     batch_permits: BatchPermits,
     shadow_tasks: Arc<Semaphore>,
+    exemption_log: ExemptionLog,
     pub webhooks: WebhookSettings,
     /// The schemas that messages of some types must match.
     pub schemas: Schemas,
@@ -86,6 +89,7 @@ impl App {
             started_ms: now_ms(),
             batch_permits: BatchPermits::default(),
             shadow_tasks: Arc::new(Semaphore::new(SHADOW_TASKS_MAX)),
+            exemption_log: ExemptionLog::default(),
             webhooks: settings.webhooks.clone(),
             schemas: Schemas::default(),
             dispatch: Arc::default(),
@@ -104,6 +108,9 @@ impl App {
         }
         let all = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
         let own = all.filter(|((_, result), _)| !result.is_of_shadow());
+        for ((item, _), _) in own.clone().filter(|((_, result), _)| !result.allowed) {
+            self.exemption_log.note_refusal(self, item);
+        }
         self.traffic.note(own.map(|((item, result), degraded)| checked(item, result, *degraded, mode)), now_ms());
     }
 
@@ -114,6 +121,18 @@ impl App {
         if let Some(CheckAnswer { decision, degraded }) = answer {
             self.traffic.note_apart(checked(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
         }
+    }
+
+    /// Lists a request among a shadow's refusals, although it could not be checked. Once the policy is enforced, such a
+    /// request gets an error.
+    pub fn note_unchecked_shadow(&self, item: &CheckItem, reason: Reason) {
+        // Older nodes can't read these reasons, so until then it is listed like an outage.
+        let outcome =
+            CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().has(Capability::UncheckedShadows)));
+        let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
+        let checked =
+            Checked { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };
+        self.traffic.note_apart(checked, now_ms());
     }
 
     /// All numbers are zero before the deliveries begin.

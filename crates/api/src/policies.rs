@@ -1,6 +1,6 @@
 //! `/v1/policies`: writing and reading the policies of rate limits.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::collections::BTreeMap;
 
 use axum::{
     Json,
@@ -8,7 +8,6 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use ipnet::IpNet;
 use onceward_core::{
     cluster::ShardId,
     format::Capability,
@@ -20,7 +19,6 @@ use onceward_core::{
     system::Condition,
 };
 use onceward_http::{
-    bounds::FIELD_ERRORS_MAX,
     call::{Deadline, JsonBody, PathSegments},
     json::{ByName, DUPLICATE, Elements, Field, FromJson, Object, Validator, object, read_object, shown},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
@@ -35,6 +33,7 @@ use utoipa::ToSchema;
 use crate::{
     App,
     capabilities::{check_format, expect_plans},
+    policy_warnings,
     preconditions::{self, Precondition, etag},
 };
 
@@ -463,34 +462,6 @@ pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBo
     }
 }
 
-/// Names the keys that look like patterns but stand only for themselves, and an overage that nobody could bill.
-pub fn warnings(spec: &PolicySpec) -> Vec<String> {
-    let address_of = |key: &str| key.split_once('/')?.0.parse::<IpAddr>().ok();
-    let is_range = |key: &str| address_of(key).is_some_and(|address| address.is_ipv4() || !key.ends_with("/64"));
-    let overrides = spec.overrides.keys().filter(|key| key.contains('*') || is_range(key)).map(|key| {
-        format!(
-            "the override {:?} holds only for the key with exactly this text: overrides have no patterns",
-            shown(key)
-        )
-    });
-    let exempt = spec.exempt.patterns().iter().filter_map(|key| {
-        let why = match key.parse::<IpNet>() {
-            Ok(_) if !spec.exempt.has_ranges() => "literally: write the policy again after `onceward upgrade finish`",
-            Ok(range) if range.prefix_len() > 64 => {
-                "as a range, but gates and middleware name an IPv6 client by its /64"
-            }
-            Err(_) if is_range(key) || key.strip_suffix('*').unwrap_or(key).contains('*') => {
-                "literally: its only patterns are one * at the end, and a range like 10.0.0.0/8"
-            }
-            _ => return None,
-        };
-        Some(format!("exempt takes {:?} {why}", shown(key)))
-    });
-    let is_lost = spec.billing().is_some_and(|billing| billing.has_overage() && billing.keep_periods == 0);
-    let overage = is_lost.then(|| "the overage of a period is forgotten when it ends: set keep_periods".to_owned());
-    overage.into_iter().chain(overrides).chain(exempt).take(FIELD_ERRORS_MAX).collect()
-}
-
 pub(crate) fn numbers(shards: &[ShardId]) -> Vec<u16> {
     shards.iter().map(|shard| shard.0).collect()
 }
@@ -574,14 +545,14 @@ pub async fn put(
     fit_to_format(app, &mut spec)?;
     let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
     let is_new = matches!(write, PolicyWrite::Stored { created: true, .. });
-    let (status, mut body) = answer_write(app, write)?;
+    let (status, mut body) = answer_write(app, write).await?;
     if is_new {
         body.warnings.extend(crate::deleted_policies::reminder(app, &name, deadline).await);
     }
     Ok((status, body))
 }
 
-pub(crate) fn answer_write(app: &App, write: PolicyWrite) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
+pub(crate) async fn answer_write(app: &App, write: PolicyWrite) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     match write {
         PolicyWrite::Stored { policy, created, pending_shards } => {
             info!(policy = %policy.name, revision = policy.revision, "policy stored");
@@ -590,13 +561,7 @@ pub(crate) fn answer_write(app: &App, write: PolicyWrite) -> Result<(StatusCode,
                 (true, true) => StatusCode::CREATED,
                 (true, false) => StatusCode::OK,
             };
-            let (mut warnings, gates) = (warnings(&policy.spec), app.service.gates_here());
-            for gate in gates.iter().flat_map(|gates| gates.all()) {
-                warnings.extend(
-                    gate.spec.never_admitted(&policy).map(|why| format!("in the gate {:?}, {why}", gate.name.as_str())),
-                );
-            }
-            warnings.truncate(FIELD_ERRORS_MAX);
+            let warnings = policy_warnings::all(app, &policy).await;
             Ok((status, PolicyAnswerBody { warnings, ..answer_body(policy, &pending_shards) }))
         }
         PolicyWrite::LimitReached { what, max } => {

@@ -1,6 +1,10 @@
 //! `onceward gate`: the gates before your APIs.
 
-use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use clap::{Args, Subcommand};
 use hyper::{Method, Uri};
@@ -59,6 +63,17 @@ pub enum GateCommand {
     /// Shows what would happen to a request. It charges no limit and calls only the gate's `identify` URL. The exit
     /// status is 1 if the gate would refuse the request.
     Explain(ExplainArgs),
+    /// Prints the account of an API key or a JWT: the key of its limits, and the uid of its application.
+    Account {
+        name: String,
+        /// The credential, as clients send it. - is the standard input, which keeps it out of the shell's history.
+        #[arg(default_value = "-")]
+        credential: String,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        target: Target,
+    },
 }
 
 #[derive(Args)]
@@ -153,6 +168,11 @@ struct Explanation {
 }
 
 #[derive(Deserialize)]
+struct NamedAccount {
+    account: String,
+}
+
+#[derive(Deserialize)]
 struct FoundRoute {
     path: String,
 }
@@ -187,6 +207,16 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
             Ok(ExitCode::SUCCESS)
         }
         GateCommand::Explain(args) => explain(args).await,
+        GateCommand::Account { name, credential, format, target } => {
+            let credential = match credential.as_str() {
+                "-" => input::Lines::open(Path::new("-"))?.whole()?.trim_end_matches(['\r', '\n']).to_owned(),
+                _ => credential,
+            };
+            let question = ApiRequest::post(&["v1", "gates", &name, "account"], json!({ "credential": credential }));
+            let answer = target.client()?.ask(&question).await?.succeeded()?;
+            format.print(&answer, &answer.parse::<NamedAccount>()?.account)?;
+            Ok(ExitCode::SUCCESS)
+        }
     }
 }
 

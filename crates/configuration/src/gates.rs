@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
-use onceward_core::{gates::GateSpec, system::Gate};
+use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, policy_warnings};
+use onceward_core::system::Gate;
 use onceward_gateway::{
     Gateway,
     gates::{
@@ -32,7 +32,7 @@ pub async fn compare(
     listed: Option<Listed<RawObject>>,
     policies: &Policies,
 ) -> Result<(), Problem> {
-    let mut steps: Vec<Step> = Vec::new();
+    let (mut steps, mut after) = (Vec::<Step>::new(), Vec::new());
     for gate in
         stored.iter().filter(|gate| listed.as_ref().is_none_or(|listed| !listed.contains_key(gate.name.as_str())))
     {
@@ -48,22 +48,32 @@ pub async fn compare(
             None => {}
         }
         check_kept(report, gate, policies);
+        after.push(gate.clone());
     }
+    let kept = after.len();
     for (name, entry) in listed.unwrap_or_default() {
         let (at, before) = (SECTION.path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
         let Some(entry) = entry else { continue };
         let Some(gate) = report.checked(&at, read(gateway, &name, before, &entry))? else { continue };
         // The error of a policy is enough. Each of its limits would repeat it.
-        if !policies.refused.iter().any(|name| uses(&gate.spec, name)) {
+        if !policies.refused.iter().any(|name| gate.spec.uses(name)) {
             let warnings = report.checked(&at, routes::policies::check(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
         }
         report.warn(&at, routes::warnings(&gate.spec));
+        report.warn(&at, routes::policies::untrusted_plan(gateway, &gate.spec));
         report.warn(&at, routes::missing_port(gateway, &gate.spec).await);
         report
             .warn(&at, before.into_iter().flat_map(|before| routes::edit_warnings(gateway, &before.spec, &gate.spec)));
         let fields = before.map(|before| changes(&settings(app, before), &settings(app, &gate)));
-        steps.extend(Change::write(SECTION, &name, fields).map(|change| (change, gate.spec.hosts)));
+        steps.extend(Change::write(SECTION, &name, fields).map(|change| (change, gate.spec.hosts.clone())));
+        after.push(gate);
+    }
+    for policy in &policies.after {
+        let name = policy.name.as_str();
+        if policies.listed.contains(&policy.name) || after[kept..].iter().any(|gate| gate.spec.uses(name)) {
+            report.warn(&Section::Policies.path(name), policy_warnings::unmet_keys(&Vec::from_iter(&after), policy));
+        }
     }
     report.check_room(
         SECTION,
@@ -79,18 +89,16 @@ fn read(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject)
     Ok(Gate { spec: routes::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
 }
 
-fn uses(gate: &GateSpec, policy: &str) -> bool {
-    gate.routes.iter().flat_map(|route| &route.limits).any(|limit| limit.policy.as_str() == policy)
-}
-
-/// Refuses changes of policies that would break a gate which the configuration doesn't list.
+/// Refuses changes of policies that would break a gate which the configuration doesn't list, and warns of those that
+/// would spoil it.
 fn check_kept(report: &mut Report, gate: &Gate, policies: &Policies) {
     if !policies.refused.is_empty() {
         return;
     }
-    let errors = |policies| routes::policies::check(&gate.spec, policies).err().map(|it| it.errors).unwrap_or_default();
-    let known = errors(&policies.before);
-    for error in errors(&policies.after).into_iter().filter(|error| !known.contains(error)) {
+    let [known, found] = [&policies.before, &policies.after].map(|all| gate.spec.mismatches(all, |_| true));
+    let warnings = found.warnings.into_iter().filter(|warning| !known.warnings.contains(warning));
+    report.warn(&SECTION.path(gate.name.as_str()), warnings);
+    for error in found.errors.into_iter().filter(|error| !known.errors.contains(error)) {
         let message = format!("would break the gate {:?}, whose {} {}", gate.name.as_str(), error.field, error.message);
         report.refuse(Section::Policies.name(), "", message);
     }

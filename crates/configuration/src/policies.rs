@@ -1,9 +1,9 @@
 //! The section `policies`, and the counts that its changes would lose.
 
-use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, lost_counts, policies};
+use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, lost_counts, policies, policy_warnings};
 use onceward_core::{
     format::Capability,
-    limits::{Override, Policy, PolicySpec},
+    limits::{Override, Policy, PolicyName, PolicySpec},
 };
 use onceward_http::{
     json::{RawObject, shown},
@@ -22,6 +22,8 @@ const SECTION: Section = Section::Policies;
 pub struct Policies {
     pub before: Vec<Policy>,
     pub after: Vec<Policy>,
+    /// The names of the entries without errors.
+    pub listed: Vec<PolicyName>,
     /// The names of the entries that have errors.
     pub refused: Vec<String>,
 }
@@ -52,6 +54,7 @@ pub async fn compare(
             after.push(policy.clone());
         }
     }
+    let kept = after.len();
     for (name, entry) in listed.unwrap_or_default() {
         let at = SECTION.path(&name);
         let policy = entry.map(|entry| report.checked(&at, read(app, &name, &entry))).transpose()?.flatten();
@@ -70,7 +73,8 @@ pub async fn compare(
         });
         let loses = stored.and_then(|stored| check_edit(report, &at, &stored.spec, &policy.spec));
         report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { loses, ..change }));
-        report.warn(&at, policies::warnings(&policy.spec));
+        report.warn(&at, policy_warnings::of_spec(&policy.spec));
+        report.warn(&at, policy_warnings::of_refusals(app, &policy).await);
         match stored {
             Some(stored) => report.warn(&at, side_effects(app, stored, &policy.spec, deadline()).await?),
             None => report.warn(&at, deleted_policies::reminder(app, &policy.name, deadline()).await),
@@ -79,7 +83,8 @@ pub async fn compare(
         after.push(policy);
     }
     report.check_room(SECTION, before.len(), new);
-    Ok(Policies { before, after, refused })
+    let listed = after[kept..].iter().map(|policy| policy.name.clone()).collect();
+    Ok(Policies { before, after, listed, refused })
 }
 
 fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {

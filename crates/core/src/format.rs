@@ -121,6 +121,8 @@ pub enum Capability {
     DeliveryCounts,
     /// A rate's policy can be a shadow, which counts and never refuses.
     Shadows,
+    /// Nodes tell each other of the requests that a shadow could not check.
+    UncheckedShadows,
     /// A key of a rate can be banned.
     Bans,
     /// Nodes tell each other which keys they have refused, and a peek can ask for the plan that has counted a key.
@@ -176,6 +178,7 @@ impl Capability {
             | Capability::BlobFiles
             | Capability::SubscriberSecrets
             | Capability::ListedProbes => Format::SIX,
+            Capability::UncheckedShadows => Format::EIGHT,
             Capability::StatedReadings
             | Capability::ConditionalPolicies
             | Capability::SkippedPeriods

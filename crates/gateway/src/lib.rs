@@ -11,7 +11,10 @@ use gates::{
     Turns, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes, traffic::Traffic,
     upstreams::Upstreams,
 };
-use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX};
+use onceward_api::{
+    App,
+    bounds::{LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
+};
 use onceward_http::{
     Routes,
     audit::{
@@ -72,6 +75,7 @@ pub fn routes(gateway: &Arc<Gateway>) -> Routes {
         gates::routes::put_gate => Unbound(Right::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
         gates::routes::delete_gate => Unbound(Right::Gates), Change(Section::Cluster);
         gates::routes::explain::explain => Unbound(Right::Gates), Unaudited, bounds::EXPLAIN_BODY_BYTES_MAX;
+        gates::routes::account::name_account => Either(Right::Limits, Right::Gates), Unaudited, LIMITS_BODY_BYTES_MAX;
         gates::routes::inboxes::list_inboxes => Unbound(Right::Gates), Unaudited;
         gates::routes::auth::auth => Proxy(Right::Limits), Unaudited;
     };

@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, HashMap},
 };
 
-use onceward_core::limits::Reason;
+use onceward_core::limits::{AddressKeys, Reason};
 use serde::{Deserialize, Serialize};
 
 use crate::Checked;
@@ -39,7 +39,7 @@ pub struct Refused {
     pub last_ms: u64,
 }
 
-/// Selects keys by a text in them, in any case.
+/// Selects keys by a text in them, in any case. An IPv6 address also selects the keys with its /64.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search {
     pub text: String,
@@ -134,13 +134,13 @@ impl Refusals {
     }
 
     pub(crate) fn list(&self, search: &Search, now_ms: u64) -> RefusalList {
-        let (text, mut list, mut found) = (search.text.to_lowercase(), RefusalList::default(), Vec::new());
+        let (text, mut list, mut found) = (Texts::of(search), RefusalList::default(), Vec::new());
         for (is_shadow, policy, share) in self.all() {
             if is_recent(share.forgotten_ms, now_ms) {
                 list.note_forgotten(policy.clone(), share.forgotten_ms);
             }
             for (key, row) in share.rows.iter().filter(|(_, row)| is_recent(row.last_ms, now_ms)) {
-                let place = match_of(key, &text).filter(|it| *it == Match::Part || !search.only_parts);
+                let place = text.match_in(key).filter(|it| *it == Match::Part || !search.only_parts);
                 found.extend(place.map(|place| ((place, Reverse(row.last_ms)), is_shadow, policy, key, row)));
             }
         }
@@ -196,6 +196,28 @@ enum Match {
     Within,
 }
 
+/// What a search looks for, in lower case.
+struct Texts {
+    given: String,
+    /// If that is an address: its key, also as a gate escapes it inside a longer one.
+    of_client: Vec<String>,
+}
+
+impl Texts {
+    fn of(search: &Search) -> Texts {
+        let key = AddressKeys::of(&search.text).map(|keys| keys.at_gate);
+        Texts {
+            given: search.text.to_lowercase(),
+            of_client: key.into_iter().flat_map(|key| [key.replace(':', "%3a"), key]).collect(),
+        }
+    }
+
+    fn match_in(&self, key: &str) -> Option<Match> {
+        let has_client = self.of_client.iter().any(|text| match_of(key, text) == Some(Match::Part));
+        if has_client { Some(Match::Part) } else { match_of(key, &self.given) }
+    }
+}
+
 /// `text` is in lower case.
 fn match_of(key: &str, text: &str) -> Option<Match> {
     if text.is_empty() {
@@ -225,8 +247,8 @@ impl RefusalList {
                 known.names_plan = row.names_plan;
             }
         }
-        let text = search.text.to_lowercase();
-        self.rows.sort_by_cached_key(|row| (match_of(&row.key, &text), Reverse(row.last_ms)));
+        let text = Texts::of(search);
+        self.rows.sort_by_cached_key(|row| (text.match_in(&row.key), Reverse(row.last_ms)));
         self.has_more |= other.has_more || self.rows.len() > REFUSALS_SHOWN;
         self.rows.truncate(REFUSALS_SHOWN);
         other.forgotten.into_iter().for_each(|(policy, at_ms)| self.note_forgotten(policy, at_ms));

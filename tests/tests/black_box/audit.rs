@@ -12,7 +12,7 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 use crate::{WAIT_MAX, command, until};
 
 /// These operations are no GET, and yet they are not audited.
-const DATA_TRAFFIC: [&str; 15] = [
+const DATA_TRAFFIC: [&str; 16] = [
     "/v1/limits/check",
     "/v1/limits/batch",
     "/v1/limits/refund",
@@ -24,6 +24,7 @@ const DATA_TRAFFIC: [&str; 15] = [
     "/v1/idempotency/abandon",
     "/v1/idempotency/extend",
     "/v1/gates/{gate}/explain",
+    "/v1/gates/{gate}/account",
     "/v1/configuration/diff",
     "/api/v1/app/{app_id}/msg",
     "/api/v1/app/{app_id}/endpoint/{endpoint_id}/send-example",

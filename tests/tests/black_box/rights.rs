@@ -61,6 +61,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("PUT", "/v1/gates/{gate}", Unbound("gates")),
     ("DELETE", "/v1/gates/{gate}", Unbound("gates")),
     ("POST", "/v1/gates/{gate}/explain", Unbound("gates")),
+    ("POST", "/v1/gates/{gate}/account", OneOf(&["limits", "gates", "service"])),
     ("GET", "/v1/gates/{gate}/inboxes", Unbound("gates")),
     ("GET", "/v1/gates/{gate}/auth/{proxy}", Right("limits")),
     ("GET", "/v1/envoy/domains", OneOf(&["limits", "policies", "service"])),

@@ -27,8 +27,11 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{data_shards, paging::Paging, shard_of};
+use super::{data_shards, named_keys, paging::Paging, shard_of};
 use crate::{App, capabilities::expect_plans, instant, policies};
+
+/// The keys that the response to an import warns of.
+const WARNINGS_MAX: usize = 10;
 
 /// Omitted fields stay unchanged, and `null` removes a field.
 #[derive(ToSchema)]
@@ -74,6 +77,9 @@ pub struct AssignmentBody {
 pub struct StoredBody {
     /// The number of keys in the request.
     assigned: usize,
+    /// Why assignments have no effect. It names up to ten keys, and counts the others.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -211,9 +217,30 @@ pub async fn import_assignments(
     }
     let changes: Vec<_> = validator.finish(Some(changes.into_values().collect()))?;
     if dry_run == Some(true) {
-        return expect_plans(&app, "an assignment").map(|()| Json(StoredBody { assigned: changes.len() }));
+        return expect_plans(&app, "an assignment").map(|()| Json(StoredBody::of(&app, &policy, &changes)));
     }
     store(&app, &policy, changes, deadline).await.map(Json)
+}
+
+impl StoredBody {
+    fn of(app: &App, policy: &Policy, changes: &[AssignmentChange]) -> StoredBody {
+        let (name, spec) = (policy.name.as_str(), &policy.spec);
+        let warning = |AssignmentChange { key, plan, anchor }: &AssignmentChange| {
+            let takes_precedence =
+                |what| Some(format!("{:?} has {what} in {name:?}, which takes precedence over its plan", shown(key)));
+            match (plan, anchor) {
+                (Change::Set(_), _) if spec.overrides.contains_key(key) => takes_precedence("an override"),
+                (Change::Set(_), _) if spec.exempt.contains(key) => takes_precedence("an exemption"),
+                (Change::Set(_), _) | (_, Change::Set(_)) => named_keys::warning(app, policy, key),
+                _ => None,
+            }
+        };
+        let mut all = changes.iter().filter_map(warning);
+        let mut warnings: Vec<_> = all.by_ref().take(WARNINGS_MAX).collect();
+        warnings
+            .extend(Some(all.count()).filter(|more| *more > 0).map(|more| format!("{more} more keys have a warning")));
+        StoredBody { assigned: changes.len(), warnings }
+    }
 }
 
 async fn store(
@@ -223,7 +250,7 @@ async fn store(
     deadline: Instant,
 ) -> Result<StoredBody, Problem> {
     expect_plans(app, "an assignment")?;
-    let (assigned, data_shards, name) = (all.len(), data_shards(app), policy.name.as_str());
+    let (stored, data_shards, name) = (StoredBody::of(app, policy, &all), data_shards(app), policy.name.as_str());
     let mut parts: BTreeMap<ShardId, Vec<AssignmentChange>> = BTreeMap::new();
     for change in all {
         parts.entry(policy.placement.shard(name, &change.key, data_shards)).or_default().push(change);
@@ -235,7 +262,7 @@ async fn store(
     .await;
     let is_stored = |reply: &Result<Option<Refusal>, ServiceError>| *reply == Ok(None);
     if replies.iter().all(is_stored) {
-        return Ok(StoredBody { assigned });
+        return Ok(stored);
     }
     let has_effect = replies.iter().any(|reply| is_stored(reply) || *reply == Err(ServiceError::Unknown));
     Err(match replies.into_iter().find(|reply| !is_stored(reply)) {

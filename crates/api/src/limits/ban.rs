@@ -19,7 +19,7 @@ use onceward_shard::ServiceError;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{reset, result::to_ms};
+use super::{named_keys, reset, result::to_ms};
 use crate::{App, capabilities::check_format};
 
 #[derive(ToSchema)]
@@ -37,6 +37,9 @@ object!(BanBody { ban_ms });
 pub struct BanAnswerBody {
     /// The time until the ban ends.
     banned_for_ms: u64,
+    /// Why requests probably don't have this key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// Bans a key under a rate.
@@ -73,10 +76,11 @@ pub async fn ban_key(
     let ban_ms = validator.finish(ban_ms)?;
     check_format(&app, "a ban", Capability::Bans.format())?;
     audit::about("ban_ms", ban_ms);
+    let warnings = Vec::from_iter(app.service.policy_here(&policy).and_then(|it| named_keys::warning(&app, &it, &key)));
     let command = BanCommand { policy: policy.clone(), key, cause: BanCause::Person { for_us: ban_ms * 1_000 } };
     let is_futile = |why: &str| Problem::new(Code::Conflict, format!("{why}, so a ban would refuse nothing"));
     Err(match app.service.ban(command, deadline).await? {
-        BanReply::Banned { left_us } => return Ok(Json(BanAnswerBody { banned_for_ms: to_ms(left_us) })),
+        BanReply::Banned { left_us } => return Ok(Json(BanAnswerBody { banned_for_ms: to_ms(left_us), warnings })),
         BanReply::PolicyNotFound => policy_not_found(&policy),
         BanReply::Misplaced => policy_is_replaced(&policy),
         BanReply::NotARate => Problem::invalid(format!(

@@ -19,7 +19,7 @@ use onceward_shard::{ServiceError, zones};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::{cost, reset, shard_of};
+use super::{cost, named_keys, reset, shard_of};
 use crate::{App, capabilities::check_format, policies};
 
 /// The ids of payments are longer than those of requests: Stripe's have up to 255 characters.
@@ -47,6 +47,9 @@ object!(CreditsBody { id, amount, expires_at });
 pub struct CreditsAnswerBody {
     /// All prepaid units that the key has now.
     credits: u64,
+    /// Why requests probably don't have this key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 fn command(policy: &Policy, key: String, body: &[u8]) -> Result<AddCredits, Problem> {
@@ -119,14 +122,16 @@ pub async fn add_credits(
 ) -> Result<(StatusCode, Json<CreditsAnswerBody>), Problem> {
     let ResetCommand { policy, key, .. } = reset::command(policy, key)?;
     let policy = policies::stored(&app, &policy, deadline).await?;
+    let warnings = Vec::from_iter(named_keys::warning(&app, &policy, &key));
     let command = command(&policy, key, &body)?;
     check_format(&app, "credits", Capability::Billing.format())?;
     audit::about("id", &command.id);
     audit::about("amount", command.units.to_string());
     match app.service.add_credits(shard_of(&app, &policy, &command.key), command, deadline).await? {
-        CreditsReply::Added { credits, is_new } => {
-            Ok((if is_new { StatusCode::CREATED } else { StatusCode::OK }, Json(CreditsAnswerBody { credits })))
-        }
+        CreditsReply::Added { credits, is_new } => Ok((
+            if is_new { StatusCode::CREATED } else { StatusCode::OK },
+            Json(CreditsAnswerBody { credits, warnings }),
+        )),
         CreditsReply::NotAdded(refusal) => Err(refused(refusal)),
         CreditsReply::Refused(refusal) => Err(refusal.into()),
         CreditsReply::Revoked { .. } => Err(ServiceError::Unknown.into()),

@@ -9,6 +9,7 @@ pub mod check;
 pub mod credits;
 pub mod headers;
 pub mod leases;
+pub mod named_keys;
 mod paging;
 pub mod periods;
 pub mod purchases;

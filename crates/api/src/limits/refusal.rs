@@ -28,7 +28,10 @@ fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String
         Reason::Quota if debt > 0 && result.remaining == 0 => {
             return format!("the quota {name:?} is used up, and the key owes another {debt} for earlier calls");
         }
-        Reason::NoPlan => return format!("the key has no plan under the policy {name:?}, or is blocked"),
+        // No result has the last two reasons.
+        Reason::NoPlan | Reason::UnknownPlan | Reason::Unreadable => {
+            return format!("the key has no plan under the policy {name:?}, or is blocked");
+        }
         Reason::Banned => return format!("the key is banned under the rate limit {name:?}"),
         Reason::Slots if result.remaining == 0 => {
             return format!("all {limit} slots of the policy {name:?} are in use");

@@ -21,6 +21,7 @@ use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, S
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::named_keys;
 use crate::{App, instant::Instant, now_ms};
 
 /// The question to other nodes is this and a [`Search`]. No other question begins like it.
@@ -41,6 +42,9 @@ pub struct RefusalsBody {
     pub data: Vec<RefusedBody>,
     /// A sentence for each reason why the list may lack refusals. It is empty if the list is complete.
     pub incomplete: Vec<String>,
+    /// A sentence for each policy that has refused an exempt address, because its keys have more than the address.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The refusals of one key under one limit.
@@ -55,6 +59,8 @@ pub struct RefusedBody {
     /// The check has named that plan, so an assignment doesn't change it.
     pub names_plan: bool,
     /// The reason of the last refusal: `rate`, `quota`, `slots`, `no_plan`, `banned`, or `unavailable` for an outage.
+    /// A shadow also lists the requests that would get an error: `unknown_plan` if they name a plan that it lacks, and
+    /// `unreadable` if a gate can't read them for it.
     pub reason: &'static str,
     /// These requests passed, because the policy or the check was a shadow.
     pub shadow: bool,
@@ -80,7 +86,7 @@ impl From<Refused> for RefusedBody {
 /// The nodes keep them in memory, so a restart or a flood loses some. The response says so.
 #[utoipa::path(
     get, path = "/v1/refusals", tag = "limits",
-    params(("q" = Option<String>, Query, description = "only keys that contain this text, in any case")),
+    params(("q" = Option<String>, Query, description = "only keys that contain this text, in any case, or the /64 of this IPv6 address")),
     responses(
         (status = 200, description = "the refusals", body = RefusalsBody),
         (status = 400, description = "invalid_request"),
@@ -138,7 +144,10 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     if sum.has_more {
         incomplete.push(format!("more than {REFUSALS_SHOWN} rows match, so search for a part of a key"));
     }
-    Ok(RefusalsBody { data: sum.rows.into_iter().map(RefusedBody::from).collect(), incomplete })
+    let missed = |row: &Refused| named_keys::missed_exemption(&*app.service.policy_here(&row.policy)?, &row.key);
+    let by_policy = BTreeMap::from_iter(sum.rows.iter().filter_map(|row| Some((&row.policy, missed(row)?))));
+    let warnings = by_policy.into_values().collect();
+    Ok(RefusalsBody { data: sum.rows.into_iter().map(RefusedBody::from).collect(), incomplete, warnings })
 }
 
 /// Returns the answers of the nodes, and says in `incomplete` which are missing.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_core::limits::{CheckItem, Decision, ItemResult, LeaseCommand, LeaseOutcome, Mark, Mode, Refusal};
+use onceward_core::limits::{CheckItem, Decision, ItemResult, LeaseCommand, LeaseOutcome, Mark, Mode, Reason, Refusal};
 use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Checked, ServiceError};
 use tokio::{
     task::JoinHandle,
@@ -129,6 +129,13 @@ impl App {
                 Err(CheckError::Refused(Refusal::CostExceedsBurst { burst, .. })) => {
                     let results = vec![ItemResult { limit: burst, ..ItemResult::default() }];
                     Some(Decision { allowed: false, results }.into())
+                }
+                Err(CheckError::Refused(Refusal::PlanNotFound { .. })) => {
+                    if mode != Mode::Peek {
+                        app.frontend.metrics.shadowed(&items[0].policy, "would_refuse");
+                        app.note_unchecked_shadow(&items[0], Reason::UnknownPlan);
+                    }
+                    return Some(ItemResult::default());
                 }
                 Err(CheckError::Refused(_) | CheckError::Service(_)) => None,
             };

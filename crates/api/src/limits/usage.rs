@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 
 use super::{
     assignments::{self, AssignmentBody},
-    reset,
+    named_keys, reset,
     result::{BillingBody, PeriodBody, to_ms},
 };
 use crate::{App, bounds::INTEGER_MAX, capabilities::expect_plans};
@@ -61,6 +61,9 @@ pub struct UsageBody {
     pub billing: Option<BillingBody>,
     /// Null if the key has none.
     pub assignment: Option<AssignmentBody>,
+    /// Why requests probably don't have this key. Only for a key without usage.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Returns a key's usage of its limit.
@@ -104,7 +107,10 @@ pub async fn get_usage(
         let detail = "this token is bound to one account, so it can name only the plan that the key has";
         return Err(Problem::new(Code::Forbidden, detail));
     }
-    read(plan.map_or(PlanChoice::LastUsed, PlanChoice::Named)).await.map(Json)
+    let mut found = read(plan.map_or(PlanChoice::LastUsed, PlanChoice::Named)).await?;
+    // They name gates, which a tenant may not read.
+    found.warnings.retain(|_| caller.bound_to().is_none());
+    Ok(Json(found))
 }
 
 /// Returns the usage of a valid key. It is exact, or an error.
@@ -140,6 +146,8 @@ pub async fn usage(
     };
     let assignment = if has_options { assignments::of_key(app, policy, key, deadline).await? } else { None };
     let usage = result.usage_or_plain();
+    // A ban hides what the key has used.
+    let is_unused = (usage.used == 0 && usage.reserved == 0) || matches!(result.mark, Mark::Banned { .. });
     Ok(UsageBody {
         policy: policy.name.to_string(),
         key: key.to_owned(),
@@ -157,5 +165,6 @@ pub async fn usage(
         period: PeriodBody::of(usage.metered),
         billing: usage.beyond.map(BillingBody::from),
         assignment,
+        warnings: Vec::from_iter(named_keys::warning(app, policy, key).filter(|_| is_unused)),
     })
 }

@@ -8,7 +8,10 @@ use hyper::Method;
 use jiff::{Timestamp, civil::DateTime};
 use serde_json::{Map, Value};
 
-use super::spreadsheet::{self, DateOrder};
+use super::{
+    key_warnings,
+    spreadsheet::{self, DateOrder},
+};
 use crate::{
     client::{ApiRequest, Client},
     escape,
@@ -84,6 +87,7 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
     let mut assignment = Assignment { key, plan: change(plan, no_plan), anchor: change(anchor, no_anchor) };
     let client = target.client()?;
     let parts = Policies::read(&client, only).await?.divide(&mut assignment, None).map_err(Failure::new)?;
+    let mut warnings = BTreeSet::new();
     for (policy, fields) in parts {
         let changes = fields.iter().map(|(field, value)| match value.as_str() {
             Some(value) => format!("the {field} {value}"),
@@ -91,9 +95,12 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
         });
         let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
         let question = ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
-        async { client.insist(&question).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
+        let answer =
+            async { client.insist(&question).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
         print(&escape::line(&done))?;
+        warnings.extend(key_warnings::of(&answer));
     }
+    key_warnings::show(&Vec::from_iter(warnings));
     Ok(ExitCode::SUCCESS)
 }
 

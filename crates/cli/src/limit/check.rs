@@ -6,7 +6,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Bucket, is_rate};
+use super::{Bucket, is_rate, key_warnings};
 use crate::{
     EXIT_NO,
     client::{ApiRequest, ApiResponse},
@@ -140,7 +140,9 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
     let CheckArgs { limits, cost, plan, lease, request_id, format, target } = args;
     let checks = limits.items(Some(cost), plan.as_deref());
     let check = given(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
-    let answer = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
+    let client = target.client()?;
+    key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
+    let answer = client.ask(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
     let (text, code) = limits.checked(&answer, plan.is_some())?;
     format.print(&answer, &text)?;
     Ok(code)
@@ -149,7 +151,9 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
 pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Result<ExitCode, Failure> {
     let check = json!({ "mode": "peek", "checks": limits.items(Some(1), plan.as_deref()) });
     let question = ApiRequest::post(&["v1", "limits", "check"], check);
-    reading.show(&target.client()?, question, |answer| limits.checked(answer, plan.is_some())).await
+    let client = target.client()?;
+    key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
+    reading.show(&client, question, |answer| limits.checked(answer, plan.is_some())).await
 }
 
 pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs) -> Result<ExitCode, Failure> {

@@ -6,6 +6,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::json;
 
+use super::key_warnings;
 use crate::{
     client::ApiRequest,
     escape,
@@ -49,5 +50,6 @@ pub async fn run(
     let Added { credits } = answer.parse()?;
     format
         .print(&answer, &format!("{done} {}; {} has {credits} now", counted(amount, "credit"), escape::line(&key)))?;
+    key_warnings::show(&key_warnings::of(&answer));
     Ok(ExitCode::SUCCESS)
 }

@@ -1,6 +1,10 @@
 //! `onceward limit import`: checks all assignments of a file, and then stores them in batches.
 
-use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    process::ExitCode,
+};
 
 use clap::Args;
 use serde::Deserialize;
@@ -8,6 +12,7 @@ use serde_json::json;
 
 use super::{
     assign::{Fields, Only, Policies},
+    key_warnings,
     rows::Rows,
     spreadsheet::DateOrder,
 };
@@ -51,6 +56,8 @@ struct Import {
     date_order: Option<DateOrder>,
     /// How many assignments each policy has got from the rows that were read.
     by_policy: BTreeMap<String, u64>,
+    /// The policies for which warnings were shown. Only those of their first such batch are.
+    warned: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -79,8 +86,14 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
     let client = target.client()?;
     let policies = Policies::read(&client, only).await?;
     let text = Buffered::read(&file, FILE_BYTES_MAX)?;
-    let mut import =
-        Import { client, policies, rows: Rows::new(text.lines()?), date_order, by_policy: BTreeMap::new() };
+    let mut import = Import {
+        client,
+        policies,
+        rows: Rows::new(text.lines()?),
+        date_order,
+        by_policy: BTreeMap::new(),
+        warned: BTreeSet::new(),
+    };
     let mut checked = Progress::new("checked row");
     let outcome = import.check(&mut checked).await;
     let checked = checked.end();
@@ -156,7 +169,7 @@ impl Import {
         Ok(true)
     }
 
-    async fn send(&self, batch: &Batch, is_dry_run: bool) -> Result<(), Failure> {
+    async fn send(&mut self, batch: &Batch, is_dry_run: bool) -> Result<(), Failure> {
         for (policy, changes) in &batch.parts {
             let with_key = |(key, (_, fields)): (&String, &(u64, Fields))| {
                 fields.clone().into_iter().chain([("key".to_owned(), key.as_str().into())]).collect::<Fields>()
@@ -168,6 +181,11 @@ impl Import {
             let answer =
                 self.client.insist(&ApiRequest::post(&["v1", "policies", policy, "assignments"], body)).await?;
             if answer.is_success() {
+                let mut warnings = key_warnings::of(&answer);
+                if !warnings.is_empty() && self.warned.insert(policy.clone()) {
+                    warnings.push(format!("these are the warnings for {policy} up to line {}", batch.last_line));
+                    key_warnings::show(&warnings);
+                }
                 continue;
             }
             let errors = answer.parse().map_or(Vec::new(), |Refusal { errors }| errors);

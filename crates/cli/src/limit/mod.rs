@@ -7,6 +7,7 @@ mod cells;
 mod check;
 mod credit;
 mod import;
+mod key_warnings;
 mod periods;
 mod purchases;
 mod refused;

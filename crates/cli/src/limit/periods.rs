@@ -8,6 +8,7 @@ use std::{
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
+use super::key_warnings;
 use super::spreadsheet;
 use crate::{
     client::{ApiRequest, Client},
@@ -111,8 +112,10 @@ impl Period {
 }
 
 pub async fn history(HistoryArgs { policy, key, paging, format, target }: HistoryArgs) -> Result<ExitCode, Failure> {
-    let answer = target.client()?.ask(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
+    let client = target.client()?;
+    let answer = client.ask(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
     let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    key_warnings::look_up(&client, &policy, &key).await;
     let Page { data, iterator, .. } = answer.parse()?;
     let header = ["START", "END", "PLAN", "LIMIT", "CHARGED", "PREPAID", "OVERAGE", "FINAL", "CARRIED DEBT"];
     let text = match data.is_empty() {

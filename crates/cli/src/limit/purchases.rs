@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Deserialize;
 
+use super::key_warnings;
 use crate::{
     client::ApiRequest,
     escape,
@@ -59,7 +60,9 @@ struct Revocation {
 
 pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) -> Result<ExitCode, Failure> {
     let question = paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
-    let answer = target.client()?.ask(&question).await?.succeeded()?;
+    let client = target.client()?;
+    let answer = client.ask(&question).await?.succeeded()?;
+    key_warnings::look_up(&client, &policy, &key).await;
     let Page::<Purchase> { data, iterator, .. } = answer.parse()?;
     let row = |it: Purchase| {
         let [revoked, added, expires] = [it.revoked.map(|units| units.to_string()), it.added_at, it.expires_at]

@@ -9,7 +9,7 @@ use crate::{
     client::ApiRequest,
     escape,
     failure::Failure,
-    output::{Reading, table},
+    output::{self, Reading, table},
     target::Target,
 };
 
@@ -27,6 +27,8 @@ pub struct RefusedArgs {
 struct Refusals {
     data: Vec<Refused>,
     incomplete: Vec<String>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -52,7 +54,7 @@ pub async fn run(RefusedArgs { text, reading, target }: RefusedArgs) -> Result<E
     reading.repeat(read).await
 }
 
-fn described(Refusals { data, incomplete }: Refusals) -> String {
+fn described(Refusals { data, incomplete, warnings }: Refusals) -> String {
     let row = |it: Refused| {
         let reason = it.reason + if it.shadow { " (shadow)" } else { "" };
         let (limit, plan) = (it.policy.trim_start_matches('=').to_owned(), it.plan.unwrap_or_else(|| "–".to_owned()));
@@ -62,5 +64,6 @@ fn described(Refusals { data, incomplete }: Refusals) -> String {
         true => "no such key was refused in the last 24 hours".to_owned(),
         false => table(["LIMIT", "KEY", "PLAN", "REASON", "COUNT", "FIRST", "LAST"], data.into_iter().map(row)),
     };
-    incomplete.iter().fold(rows, |text, why| format!("{text}\nincomplete: {}", escape::line(why)))
+    let text = incomplete.iter().fold(rows, |text, why| format!("{text}\nincomplete: {}", escape::line(why)));
+    format!("{text}\n{}", output::warnings(&warnings))
 }

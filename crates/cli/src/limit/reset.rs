@@ -29,6 +29,8 @@ pub(super) struct Usage {
     used: u64,
     reserved: u64,
     banned_for_ms: Option<u64>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 impl Usage {
@@ -41,10 +43,12 @@ impl Usage {
     /// Says that this is probably not the key that requests have, if it is unused.
     pub(super) fn doubt(&self, key: &str) -> Option<String> {
         let (shown, argument) = (escape::line(key), escape::argument(key));
-        matches!(self, Usage { used: 0, reserved: 0, banned_for_ms: None }).then(|| {
+        matches!(self, Usage { used: 0, reserved: 0, banned_for_ms: None, .. }).then(|| {
+            let why =
+                self.warnings.first().map_or("middleware may add a prefix to it".to_owned(), |it| escape::line(it));
             format!(
-                "the key {shown} had no usage under this limit. Middleware may add a prefix to it, and counts an IPv6 \
-                 address by its /64. To find the key that was refused, run: onceward limit refused {argument}"
+                "the key {shown} had no usage under this limit: {why}. To find the key that was refused, run: onceward \
+                 limit refused {argument}"
             )
         })
     }

@@ -1,16 +1,16 @@
 //! `onceward limit usage`: what a key has used of its limits.
 
-use std::process::ExitCode;
+use std::{collections::BTreeSet, process::ExitCode};
 
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::in_path;
+use super::{in_path, key_warnings};
 use crate::{
     client::{ApiRequest, Client},
     failure::Failure,
-    output::{Reading, duration, table},
+    output::{Reading, duration, table, warnings},
     policy,
     target::Target,
 };
@@ -90,6 +90,7 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
             named = named.or(usage.plan.clone().filter(|_| usage.assigned_plan().is_none()));
             first.push((policy, answer, usage.lacks_plan()));
         }
+        let (mut is_used, mut doubts) = (false, BTreeSet::new());
         for (policy, mut answer, lacks_plan) in first {
             // A rate or slots forget the plan that checks name as soon as the key is idle.
             if lacks_plan && named.is_some() {
@@ -97,6 +98,9 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
             }
             answers.push(answer.parse()?);
             let usage: Usage = answer.parse()?;
+            let of_key = key_warnings::of(&answer);
+            is_used |= usage.used > 0 && of_key.is_empty();
+            doubts.extend(of_key);
             if let Some(Billing { credits, prepaid, overage, .. }) = usage.billing {
                 parts +=
                     &format!("\n{policy}: {credits} credits left, {prepaid} spent in this period, {overage} overage");
@@ -110,6 +114,9 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
         if is_unsure {
             parts +=
                 "\nThe key has no plan where it is denied. If its checks or identify name one, give that with --plan.";
+        }
+        if !is_used {
+            parts += &format!("\n{}", warnings(&Vec::from_iter(doubts)));
         }
         let text = match as_json {
             true => json!({ "usage": answers }).to_string(),

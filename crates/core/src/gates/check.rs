@@ -1,4 +1,4 @@
-//! What is wrong with the specification of a gate, and what its owner should know about it.
+//! What is wrong with the specification of a gate.
 //!
 //! Only a write is checked. A gate that is stored keeps working if a rule becomes stricter.
 
@@ -68,60 +68,6 @@ impl GateSpec {
             errors.add("routes", format!("take {bytes} bytes; at most {SPEC_BYTES_MAX} are allowed"));
         }
         errors.0
-    }
-
-    /// Says what is allowed, but probably not meant. Each warning is a sentence.
-    pub fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if let Some(Slot { part, .. }) =
-            self.account.iter().filter_map(KeyTemplate::only_slot).find(|it| it.is_told_by_proxy())
-        {
-            warnings.push(format!(
-                "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
-                 API key, write {{{part}|hash}}"
-            ));
-        }
-        let has_scheme = |slot: &Slot| slot.is_authorization() && slot.filters == [Filter::Hash];
-        if self.account.iter().flat_map(KeyTemplate::slots).any(has_scheme) {
-            warnings.push(
-                "account differs for \"Bearer KEY\" and \"bearer KEY\"; write {header.authorization|credential|hash}, which keeps the \
-                 accounts of the first spelling"
-                    .to_owned(),
-            );
-        }
-        if self.jwt.as_ref().is_some_and(|jwt| jwt.audience.is_none()) {
-            warnings.push(
-                "jwt has no audience, so this gate also accepts tokens that were made for other services".to_owned(),
-            );
-        }
-        for (at, route) in self.routes.iter().enumerate() {
-            if let Some(earlier) = self.routes[..at].iter().position(|earlier| earlier.hides(route)) {
-                warnings.push(format!("routes[{at}] never counts, because routes[{earlier}] fits all its requests"));
-            }
-            warnings.extend(route.foreign_parameter().map(|problem| format!("routes[{at}].path {problem}")));
-            for (number, limit) in route.limits.iter().enumerate() {
-                warnings.extend(limit.key.slots().find(|slot| slot.shows_secret()).map(|Slot { part, .. }| {
-                    format!(
-                        "routes[{at}].limits[{number}].key is stored and shown to support as it is; if it is a secret, write \
-                         {{{part}|hash}}"
-                    )
-                }));
-            }
-            let is_silent = route.limits.iter().all(|limit| limit.options.tokens.background.is_none());
-            let of_openai = route.limits.iter().position(|limit| limit.options.settle == Some(CostSource::OpenAi));
-            warnings.extend(of_openai.filter(|_| is_silent).map(|number| {
-                format!(
-                    "routes[{at}].limits[{number}] lacks background: a call with \"background\": true reports no usage, \
-                     and pays only cost; set it to false to refuse such calls, or to true to allow them"
-                )
-            }));
-            if route.idempotency.as_ref().is_some_and(|keyed| !keyed.frees.contains(&429)) {
-                warnings.push(format!(
-                    "routes[{at}].idempotency.frees lacks 429, so a 429 of the upstream is stored, and every retry gets it"
-                ));
-            }
-        }
-        warnings
     }
 
     fn check_hosts(&self, errors: &mut Errors) {
@@ -202,14 +148,8 @@ impl GateSpec {
 }
 
 impl RouteSpec {
-    /// Whether this route fits every request that `later` fits.
-    fn hides(&self, later: &RouteSpec) -> bool {
-        let has_methods = !later.methods.is_empty() && later.methods.iter().all(|method| self.methods.contains(method));
-        (self.methods.is_empty() || has_methods) && self.path.covers(&later.path)
-    }
-
     /// Completes "the path …" if it has a parameter in the notation of another router.
-    fn foreign_parameter(&self) -> Option<String> {
+    pub(super) fn foreign_parameter(&self) -> Option<String> {
         let (segment, name) = self.path.foreign_parameter()?;
         Some(format!("has the segment {segment}, which fits only that very text; write {{{name}}} for a parameter"))
     }

@@ -12,7 +12,6 @@ use super::{
 use crate::{
     format::{Capability, Format},
     idempotency::OnLeaseExpiry,
-    limits::Policy,
     names::Name,
 };
 
@@ -191,17 +190,6 @@ impl GateSpec {
 
     pub(super) fn templates(&self) -> impl Iterator<Item = &KeyTemplate> {
         self.account.iter().chain(self.limits().flat_map(LimitSpec::templates))
-    }
-
-    /// Says which costs a policy never admits. Each warning begins with the path of its field.
-    pub fn never_admitted<'a>(&'a self, policy: &'a Policy) -> impl Iterator<Item = String> {
-        self.routes.iter().enumerate().flat_map(move |(route, spec)| {
-            let limits = spec.limits.iter().enumerate().filter(|(_, limit)| limit.policy == policy.name);
-            limits.flat_map(move |(at, limit)| {
-                let reasons = limit.never_admitted(&policy.spec).into_iter();
-                reasons.map(move |why| format!("routes[{route}].limits[{at}].cost {why}"))
-            })
-        })
     }
 
     /// Names something in this gate that only nodes of a newer format than 2 understand, and that format.

@@ -168,6 +168,14 @@ impl KeyTemplate {
         })
     }
 
+    /// Returns the text between the slots.
+    pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
+        self.pieces.iter().filter_map(|piece| match piece {
+            Piece::Text(text) => Some(text.as_str()),
+            Piece::Slot(_) => None,
+        })
+    }
+
     /// Returns whether it has a part, and only such that a provider's request can have on any route.
     pub fn is_of_event(&self) -> bool {
         let is_of_event = |slot: &Slot| matches!(slot.part, Part::Body(_) | Part::Header(_) | Part::Query(_));
@@ -178,7 +186,8 @@ impl KeyTemplate {
         self.slots().any(|slot| slot.part == *part)
     }
 
-    pub(super) fn headers(&self) -> impl Iterator<Item = &str> {
+    /// Returns the names of the headers that it reads.
+    pub fn headers(&self) -> impl Iterator<Item = &str> {
         self.slots().filter_map(|slot| match &slot.part {
             Part::Header(name) => Some(name.as_str()),
             _ => None,
@@ -253,14 +262,17 @@ impl Slot {
         matches!(&self.part, Part::Header(name) if name == "authorization")
     }
 
-    /// Returns whether it puts a part into a key unhashed, although its name says that it has a secret.
-    pub(super) fn shows_secret(&self) -> bool {
+    /// Returns whether the name of its part says that it has a secret.
+    pub(super) fn is_secret(&self) -> bool {
         let is_secret = |name: &str| {
             let endings = ["authorization", "key", "secret", "session", "token"];
             name != "idempotency-key" && endings.iter().any(|it| name.to_lowercase().ends_with(it))
         };
         matches!(&self.part, Part::Header(name) | Part::Query(name) | Part::Cookie(name) if is_secret(name))
-            && !self.filters.contains(&Filter::Hash)
+    }
+
+    pub(super) fn is_hashed(&self) -> bool {
+        self.filters.contains(&Filter::Hash)
     }
 
     /// Returns what is left of a value in frameworks that decode, trim or fold more than the filters do.

@@ -150,7 +150,7 @@ impl LimitSpec {
     }
 
     /// Completes "the cost …" for the default and for each plan that is too small for it. Credits may pay for any cost.
-    pub fn never_admitted(&self, policy: &PolicySpec) -> Vec<String> {
+    pub(super) fn never_admitted(&self, policy: &PolicySpec) -> Vec<String> {
         let (name, fixed) = (self.policy.as_str(), self.options.fixed_plan());
         let word = if policy.kind.is_rate() { "burst" } else { "limit" };
         let default = Override::Limit { rate: policy.rate, burst: policy.burst };

@@ -4,6 +4,7 @@
 //! counts, whether it has an idempotency key, or whether it is a webhook to be stored. Nothing here knows HTTP: the
 //! server passes the parts of a request as text.
 
+mod account;
 pub mod bounds;
 mod check;
 mod found;
@@ -12,11 +13,14 @@ mod guess;
 mod identify;
 mod key;
 mod limit;
+mod named_keys;
 mod path;
 mod pattern;
 mod plan;
+mod policies;
 mod receive;
 mod values;
+mod warnings;
 
 /// A gate's name. The same names are allowed as for policies.
 pub type GateName = crate::limits::PolicyName;
@@ -31,8 +35,10 @@ pub use gate::{
 pub use identify::{IdentifySpec, Identity};
 pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
 pub use limit::{CostSource, Estimate, LimitOptions, LimitSpec, TokenOptions};
+pub use named_keys::{Named, never_met};
 pub use path::{PathError, Spelling};
 pub use pattern::{Pattern, PatternError};
 pub use plan::{Plan, PlanError};
+pub use policies::Mismatches;
 pub use receive::{Candidates, ReceiveSpec, SignedBy, Succession};
 pub use values::{cookie_value, form_value, is_field, json_value, json_values};

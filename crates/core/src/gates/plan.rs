@@ -1,10 +1,9 @@
-//! Who calls, and against which buckets a request counts.
+//! The buckets that a request counts against.
 
 use std::{borrow::Cow, ptr};
 
 use super::{
-    Found, HashSecret, IdentifySpec, KeyTemplate, LimitSpec, Part, Parts, Twice, bounds::LIMITS_MAX, found::Guess,
-    key::Slot,
+    Found, HashSecret, KeyTemplate, LimitSpec, Part, Parts, Twice, bounds::LIMITS_MAX, found::Guess, key::Slot,
 };
 use crate::{
     idempotency::{Account, NameError},
@@ -27,8 +26,8 @@ pub struct Plan<'g> {
     pub guessed: Vec<usize>,
     /// The guessed checks that are left out because they would charge a quota. Their keys may still be blocked.
     pub unbilled: Vec<CheckItem>,
-    /// The policies of the shadows that are left out, because the request can't be read for them.
-    pub unread_shadows: Vec<&'g str>,
+    /// The shadows that are left out, because the request can't be read for them.
+    pub unread_shadows: Vec<&'g LimitSpec>,
 }
 
 /// Why a request is refused.
@@ -68,21 +67,6 @@ impl<'g> Plan<'g> {
 }
 
 impl<'g> Found<'g, '_> {
-    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to
-    /// ask about.
-    pub fn credential(
-        &self,
-        parts: &impl Parts,
-        secret: &HashSecret,
-    ) -> Result<Option<(&IdentifySpec, String)>, PlanError> {
-        let identify = self.gate.options.identify.as_ref().filter(|_| self.needs_account());
-        let Some((identify, slot)) = identify.and_then(|it| Some((it, it.credential.only_slot()?))) else {
-            return Ok(None);
-        };
-        let credential = find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret));
-        Ok(credential.map(|credential| (identify, credential.into_owned())))
-    }
-
     /// Each limit bills one key, the first that it reads. Its further readings, and the limits of weak guesses, raise no
     /// cost, and charge no quota.
     pub fn plan(
@@ -91,7 +75,7 @@ impl<'g> Found<'g, '_> {
         secret: &HashSecret,
         is_quota: impl Fn(&CheckItem) -> bool,
     ) -> Result<Plan<'g>, PlanError> {
-        let account = if self.needs_account() { Some(self.account(parts, secret)?) } else { None };
+        let account = if self.needs_account() { Some(self.gate.account(parts, secret)?) } else { None };
         let may_reset = if self.has_other_method { 0 } else { self.route.limits.len() };
         let mut plan = Plan { may_reset, ..Plan::default() };
         let (mut of_other_routes, mut weak) = (Vec::<(&LimitSpec, _)>::new(), Vec::new());
@@ -145,7 +129,7 @@ impl<'g> Found<'g, '_> {
         let checks = self.checks((None, limit), account, &mut own, parts, secret).unwrap_or_default();
         let Some(check) = checks.into_iter().next().filter(|_| self.has_body_for_shadows || !limit.reads_body()) else {
             plan.may_reset = plan.may_reset.saturating_sub(1);
-            return plan.unread_shadows.push(limit.policy.as_str());
+            return plan.unread_shadows.push(limit);
         };
         plan.missing.extend(own.missing.into_iter().map(|(_, part)| (plan.checks.len(), part)));
         plan.checks.push(check);
@@ -231,21 +215,6 @@ impl<'g> Found<'g, '_> {
             _ => return find(parts, part),
         };
         Ok(text.map(Cow::Borrowed))
-    }
-
-    fn account(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Account, PlanError> {
-        if let Some(identity) = parts.identity() {
-            return Ok(identity.account.clone());
-        }
-        let slot = self.gate.account.as_ref().and_then(KeyTemplate::only_slot).ok_or(PlanError::NoAccount)?;
-        // A header that isn't secret is only true if the proxy has written it.
-        if slot.is_told_by_proxy() && !parts.is_from_trusted_proxy() {
-            return Err(PlanError::NoAccount);
-        }
-        match find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret)) {
-            Some(value) => Account::parse(&value).map_err(PlanError::Account),
-            None => Err(PlanError::NoAccount),
-        }
     }
 }
 

@@ -8,6 +8,7 @@ use axum::{
         request::Parts as Head,
     },
 };
+use onceward_core::idempotency::Account;
 use onceward_http::{REQUEST_ID, problem::Problem};
 
 use super::head::Sender;
@@ -133,6 +134,11 @@ fn is_double(name: &str, given: &HeaderMap, read: &[&str]) -> bool {
             || other == REQUEST_ID
             || given.contains_key(other)
     }
+}
+
+/// Returns the header that tells the upstream the account of a request.
+pub fn account_header(account: &Account) -> Option<(HeaderName, HeaderValue)> {
+    Some((HeaderName::from_static("onceward-account"), HeaderValue::from_bytes(account.as_str().as_bytes()).ok()?))
 }
 
 /// The headers of the request to the API. The gate has `read` some of them for its keys.

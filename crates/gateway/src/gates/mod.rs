@@ -360,7 +360,7 @@ impl Passage {
         if tab.as_ref().is_some_and(Tab::reads_body) {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
-        headers.extend(identify::account_header(&gate.spec, account.as_ref()));
+        headers.extend(account.as_ref().and_then(headers::account_header));
         if let Some(tab) = tab.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
             tab.usage_asked = Some(UsageAsked::default());
         }

@@ -5,7 +5,8 @@ use std::{slice, sync::Arc, time::Duration};
 use axum::http::{HeaderMap, Method, StatusCode, request::Parts as Head};
 use onceward_api::limits::{headers, refusal::refused};
 use onceward_core::{
-    gates::{Found, HashSecret, Plan, PlanError, bounds::LIMITS_MAX},
+    gates::{Found, HashSecret, LimitSpec, Part, Plan, PlanError, bounds::LIMITS_MAX},
+    idempotency::Account,
     limits::{CheckItem, Decision, ItemResult, Mode, Override, Policy, Reason, Refusal},
     system::Gate,
 };
@@ -107,9 +108,34 @@ impl<'v> RequestContext<'v> {
         self.plan_with(found, body, false).await
     }
 
+    /// Returns the account alone, whatever the route is. `None` if the credentials are missing or wrong.
+    pub async fn account(&self) -> Result<Option<Account>, Problem> {
+        let (spec, secret) = (&self.gate.spec, self.secret());
+        let claims = match spec.jwt.as_ref().filter(|_| matches!(spec.credential_part(), Some(Part::Claim(_)))) {
+            Some(jwt) => self.gateway.tokens.claims(jwt, &self.head.headers).await?,
+            None => None,
+        };
+        let mut parts = RequestParts::new(self.head, self.sender, &[], claims.as_ref());
+        if let Ok(Some((identify, credential))) = spec.credential(&parts, secret) {
+            parts.identity = self.gateway.identities.of(self, identify, credential, false).await?;
+        }
+        Ok(spec.account(&parts, secret).ok())
+    }
+
     /// Counts the shadows that the plan has left out.
     pub fn note_unread_shadows(&self, plan: &Plan<'_>) {
-        plan.unread_shadows.iter().for_each(|policy| self.gateway.api.frontend.metrics.shadowed(policy, "failed"));
+        for limit in &plan.unread_shadows {
+            self.gateway.api.frontend.metrics.shadowed(limit.policy.as_str(), "failed");
+            self.list_unreadable(limit);
+        }
+    }
+
+    /// Lists this request among the refusals of a shadow. It has no key, so the template and the client stand for one.
+    pub fn list_unreadable(&self, shadow: &LimitSpec) {
+        let key = format!("{} from {}", shadow.key, network(self.sender.client));
+        self.gateway
+            .api
+            .note_unchecked_shadow(&CheckItem::new(shadow.policy.as_str(), key, shadow.cost), Reason::Unreadable);
     }
 
     /// A customer whom a quota refuses may have just upgraded, so `identify` is asked again. Returns the plan if it is
@@ -139,7 +165,8 @@ impl<'v> RequestContext<'v> {
             None => None,
         };
         let mut parts = RequestParts::new(self.head, self.sender, body, claims.as_ref());
-        let credential = found.credential(&parts, self.secret());
+        let credential =
+            if found.needs_account() { self.gate.spec.credential(&parts, self.secret()) } else { Ok(None) };
         if let Ok(Some((spec, credential))) = credential.clone() {
             parts.identity = Box::pin(self.gateway.identities.of(self, spec, credential, is_refused))
                 .await

@@ -1,13 +1,16 @@
 //! Lists and searches customers: the keys that have an assignment. A search also finds the accounts of applications, a
 //! whole key that has used a limit, and refusals.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use axum::extract::{Query, State};
 use futures::future::{join_all, try_join_all};
 use maud::Markup;
 use onceward_api::{App, limits::assignments};
-use onceward_core::limits::Policy;
+use onceward_core::limits::{AddressKeys, Policy};
 use onceward_http::{auth::Access::OrSupport, call::Deadline, problem::Problem};
 use onceward_settings::Right;
 use tokio::time::Instant;
@@ -55,14 +58,18 @@ pub async fn list(
     let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
     let Customers { mut by_key, mut more_after } = assigned(app, &policies, &shown.after, count, deadline).await?;
     let (mut refusals, mut has_unread_names) = (None, false);
+    // An IPv6 address is counted under the key of its /64.
+    let of_address = AddressKeys::of(typed).into_iter().flat_map(|keys| [keys.at_gate, keys.in_middleware]);
+    let exact_keys: BTreeSet<String> = of_address.chain([typed.to_owned()]).collect();
     if !text.is_empty() {
         let (used, refused) = tokio::join!(
-            most_used(app, typed, deadline),
+            try_join_all(exact_keys.iter().map(|key| most_used(app, key, deadline))),
             session.with(Right::Support, refusals::find(&console, &session, typed, false))
         );
         refusals = refused.transpose()?;
-        if let Some(meter) = used? {
-            by_key.entry(typed.to_owned()).or_default().meter = Some(meter);
+        for meter in used?.into_iter().flatten() {
+            let customer = by_key.entry(meter.usage.key.clone()).or_default();
+            customer.meter = Some(meter);
         }
     }
     if sees_names && !text.is_empty() {
@@ -74,7 +81,7 @@ pub async fn list(
     }
     by_key.retain(|key, customer| {
         (*key > shown.after && more_after.as_ref().is_none_or(|last| key <= last))
-            && (customer.name.is_some() || key.to_lowercase().contains(&text))
+            && (customer.name.is_some() || key.to_lowercase().contains(&text) || exact_keys.contains(key))
             && (shown.plan.is_empty() || customer.plans.contains_key(shown.plan.as_str()))
     });
     if let Some(first_hidden) = by_key.keys().nth(CUSTOMERS_SHOWN).cloned() {

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Redirect, Response},
 };
 use maud::Markup;
-use onceward_api::{limits, lost_counts, now_ms, policies};
+use onceward_api::{limits, lost_counts, now_ms, policies, policy_warnings};
 use onceward_core::{
     format::Capability,
     limits::{Policy, PolicyName, PolicySpec, bounds::SPEC_BYTES_MAX},
@@ -136,11 +136,28 @@ async fn render(
         }
         Some(limits::assignments::page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
     };
-    let (hour, meter, assignments) = tokio::join!(nodes::hour(console, policy.name.as_str()), meter, assignments);
+    let (hour, warnings, meter, assignments) = tokio::join!(
+        nodes::hour(console, policy.name.as_str()),
+        policy_warnings::all(&console.api, policy),
+        meter,
+        assignments
+    );
     let may_change = session.may(Right::Policies);
     let may_reset = session.may_reset(policy);
     let (minutes, original) = (&hour.minutes, &policy_form::of_policy(&as_json(policy)));
-    let page = PolicyPage { policy, minutes, meter, assignments, form, original, shown, told, may_change, may_reset };
+    let page = PolicyPage {
+        policy,
+        warnings,
+        minutes,
+        meter,
+        assignments,
+        form,
+        original,
+        shown,
+        told,
+        may_change,
+        may_reset,
+    };
     session.page_in(pages::POLICIES, policy.name.as_str(), page.content())
 }
 

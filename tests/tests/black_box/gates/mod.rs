@@ -1,6 +1,7 @@
 //! Gates on real clusters, with a file for each topic. Most topics list their cases in a function `cases`, and one test
 //! runs them all on one cluster. [`site`], [`upstream`] and [`wire`] are the tools of those cases.
 
+mod accounts;
 mod calls;
 mod cors;
 mod errors;
@@ -25,6 +26,7 @@ mod tokens;
 pub mod upstream;
 mod upstreams;
 mod usage;
+mod warnings;
 pub mod wire;
 
 use std::{panic::AssertUnwindSafe, time::Duration};

@@ -101,7 +101,7 @@ impl Gate {
         self.api.settle(&format!("/v1/gates/{}", self.name), &self.whole(spec)).await;
     }
 
-    fn whole(&self, spec: Value) -> Value {
+    pub fn whole(&self, spec: Value) -> Value {
         let mut whole =
             json!({"hosts": [self.host()], "account": "{header.x-api-key|hash}", "routes": [exempt("/**")]});
         if spec.get("upstreams").is_none() {

@@ -1,12 +1,14 @@
 //! Exemptions: the keys, prefixes of keys and ranges of addresses that a policy doesn't count.
 
-use std::net::IpAddr;
-
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::read_range;
+
 /// Format 6 stores this pattern, which no key can be, if ranges hold. Without it, `10.0.0.0/8` is only a key.
 const RANGES_HOLD: &str = "";
+/// The length of an IPv6 address whose colons are escaped.
+const ADDRESS_BYTES_MAX: usize = 53;
 
 /// Sorted patterns: a key, a prefix ending in `*`, or a range. A look-up is a binary search for each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,8 +41,19 @@ impl Exemptions {
             let above = self.ranges.partition_point(|range| range.addr() <= key.addr());
             above.checked_sub(1).is_some_and(|at| self.ranges[at].contains(&key))
         };
-        self.has_ranges()
-            && key.parse::<IpAddr>().map_or_else(|_| key.parse(), |it| Ok(it.to_canonical().into())).is_ok_and(holds)
+        self.has_ranges() && read_range(key).is_some_and(holds)
+    }
+
+    /// Returns the exempt address at the end of a key like `login:10.0.0.1`. That doesn't make the key exempt.
+    pub fn address_inside(&self, key: &str) -> Option<String> {
+        if self.patterns.is_empty() || read_range(key).is_some() || self.contains(key) {
+            return None;
+        }
+        let ends =
+            key.match_indices([':', ' ']).map(|(at, _)| &key[at + 1..]).filter(|end| end.len() <= ADDRESS_BYTES_MAX);
+        // A gate escapes the colons of an address inside a key.
+        let address = ends.map(|end| end.replace("%3A", ":")).find(|end| read_range(end).is_some())?;
+        self.contains(&address).then_some(address)
     }
 
     /// Lets the patterns that are ranges hold for their addresses.
@@ -99,5 +112,22 @@ fn ranges_hold_only_where_they_are_stored_as_such() {
     }
     for key in ["", "9.255.255.255", "11.0.0.0", "10.0.0.0/7", "10.0.0.1:a", "::10.0.0.1", "fe00::"] {
         assert!(!exemptions.contains(key), "{key}");
+    }
+}
+
+#[test]
+fn an_address_inside_a_key_is_found_but_not_exempt() {
+    let mut exemptions = Exemptions::from(["10.0.0.0/8", "fd00::/8", "203.0.113.9"].map(str::to_owned).to_vec());
+    exemptions.read_ranges();
+    for (key, address) in [
+        ("login:10.0.0.1", "10.0.0.1"),
+        ("ann 203.0.113.9", "203.0.113.9"),
+        ("login:fd00:1::/64", "fd00:1::/64"),
+        ("/login:fd00%3A1%3A%3A", "fd00:1::"),
+    ] {
+        assert_eq!((exemptions.address_inside(key).as_deref(), exemptions.contains(key)), (Some(address), false));
+    }
+    for key in ["10.0.0.1", "login:11.0.0.1", "2001:fd00::/64", "login:2001:fd00::/64", "ann"] {
+        assert_eq!(exemptions.address_inside(key), None, "{key}");
     }
 }

@@ -1,5 +1,6 @@
 //! Policies say what a limit allows. A specification is parsed and checked once, when it comes in.
 
+mod address;
 mod billing;
 mod calendar;
 mod chain;
@@ -15,7 +16,9 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{billing::*, calendar::*, chain::*, draft::*, exempt::*, parse_error::*, rate::*, spec::*, terms::*};
+pub use self::{
+    address::*, billing::*, calendar::*, chain::*, draft::*, exempt::*, parse_error::*, rate::*, spec::*, terms::*,
+};
 use crate::limits::bounds::{POLICY_NAME_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::placement::Placement;
 

@@ -169,6 +169,10 @@ pub enum Reason {
     /// The policy gives the key nothing, by its default, a plan or an override.
     NoPlan,
     Banned,
+    /// Only for a shadow, from format 8 on: the check names a plan that the policy lacks.
+    UnknownPlan,
+    /// Only for a shadow, from format 8 on: the gate can't read the key, or another thing that the limit needs.
+    Unreadable,
 }
 
 impl Reason {
@@ -180,6 +184,8 @@ impl Reason {
             Reason::Slots => "slots",
             Reason::NoPlan => "no_plan",
             Reason::Banned => "banned",
+            Reason::UnknownPlan => "unknown_plan",
+            Reason::Unreadable => "unreadable",
         }
     }
 }

@@ -12,17 +12,13 @@ use std::{
     time::Duration,
 };
 
-use axum::http::{HeaderName, HeaderValue};
 use cache::{Cache, Digest};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
 use guess::Guess;
-use onceward_core::{
-    gates::{GateName, GateSpec, IdentifySpec, Identity},
-    idempotency::Account,
-};
+use onceward_core::gates::{GateName, IdentifySpec, Identity};
 use onceward_http::problem::Problem;
 use tokio::{
     sync::Semaphore,
@@ -147,12 +143,6 @@ impl Identities {
             None => answer.await,
         }
     }
-}
-
-/// Returns the header that tells the upstream which account `identify` has named.
-pub fn account_header(gate: &GateSpec, account: Option<&Account>) -> Option<(HeaderName, HeaderValue)> {
-    let account = account.filter(|_| gate.options.identify.is_some())?;
-    Some((HeaderName::from_static("onceward-account"), HeaderValue::from_bytes(account.as_str().as_bytes()).ok()?))
 }
 
 fn unavailable() -> Problem {

@@ -20,7 +20,7 @@ use crate::{
     gates::{
         cors::{self, Cors},
         head::Sender,
-        identify::account_header,
+        headers::account_header,
         refusal,
         request_context::{RequestContext, blame_guess},
     },
@@ -143,7 +143,10 @@ async fn decide(
     context.note_unread_shadows(&plan);
     // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
-        if let Some(field) = limit.options.field_for_answer().filter(|_| !found.is_shadow(limit)) {
+        let needs_answer = limit.options.field_for_answer();
+        if needs_answer.is_some() && found.is_shadow(limit) {
+            context.list_unreadable(limit);
+        } else if let Some(field) = needs_answer {
             let problem = Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
                 found.route.path
@@ -163,7 +166,7 @@ async fn decide(
     }
     added.extend(told);
     checked?;
-    added.extend(account_header(&context.gate.spec, plan.account.as_ref()));
+    added.extend(plan.account.as_ref().and_then(account_header));
     Ok(())
 }
 

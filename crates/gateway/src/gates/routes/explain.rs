@@ -10,6 +10,7 @@ use axum::{
     extract::State,
     http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts as Head},
 };
+use onceward_api::policy_warnings::policies_of;
 use onceward_core::{
     gates::CostSource,
     idempotency::{Account, RecordState},
@@ -26,7 +27,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
-use super::{name, not_found, warnings};
+use super::{name, not_found, policies, warnings};
 use crate::{
     Gateway,
     gates::{
@@ -152,6 +153,10 @@ pub async fn explanation(
     let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
     let sender = Sender::new(&gateway.api.frontend.settings, client, &head);
     let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
+    let used = policies_of(&gateway.api, gate);
+    said.warnings.extend(gate.spec.mismatches(&used, |_| true).warnings);
+    said.warnings.extend(policies::unmet_keys(gateway, gate, &used));
+    said.warnings.extend(policies::untrusted_plan(gateway, &gate.spec));
     match (Explaining { gateway, gates: &gates, gate, deadline }).follow(&head, sender, &body, &mut said).await {
         Ok(detail) => said.detail = detail,
         Err(problem) => {

@@ -1,5 +1,6 @@
 //! `/v1/gates`: what happens to requests to your API, before it gets them.
 
+pub mod account;
 pub mod auth;
 pub mod body;
 mod edit;
@@ -25,6 +26,7 @@ use onceward_core::{
     cluster::NodeId,
     gates::{GateName, GateSpec},
     limits::FieldError,
+    system::Gate,
 };
 use onceward_http::{
     call::{Deadline, PathSegments},
@@ -141,8 +143,12 @@ pub async fn put_gate(
     let name = name(&gate)?;
     let here = gateway.api.service.gates_here();
     let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
-    let spec = read(&gateway, &name, before, &body)?;
-    let mut warnings = policies::check(&spec, &gateway.api.service.policies(deadline).await?)?;
+    let new = Gate { spec: read(&gateway, &name, before, &body)?, name, revision: 0 };
+    let all_policies = gateway.api.service.policies(deadline).await?;
+    let mut warnings = policies::check(&new.spec, &all_policies)?;
+    warnings.extend(policies::unmet_keys(&gateway, &new, &all_policies));
+    let Gate { name, spec, .. } = new;
+    warnings.extend(policies::untrusted_plan(&gateway, &spec));
     warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
     warnings.extend(unexpanded_secrets(&gateway, &spec));
     warnings.extend(missing_port(&gateway, &spec).await);

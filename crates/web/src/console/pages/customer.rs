@@ -13,6 +13,7 @@ use onceward_settings::Right;
 
 use super::{
     Back, CUSTOMERS, KEYS, done, endpoint, key, keys::key_of, open_portal, policy_path, refusals::RefusalTable, reset,
+    warning,
 };
 use crate::{
     console::{
@@ -76,6 +77,7 @@ impl CustomerPage<'_> {
             @if self.usage.is_some() { (ui::back(CUSTOMERS.address, CUSTOMERS.name)) }
             (ui::heading(name.unwrap_or(self.key), about, html! { @if self.session.may(Right::Policies) && !assignable.is_empty() { (self.assign(&assignable)) } }))
             (done(what))
+            @for text in self.warnings() { (warning(text)) }
             @if self.is_blank() {
                 (ui::notice(Tone::Info, html! {
                     "Nothing is known of this key. Keys are case-sensitive. "
@@ -88,6 +90,13 @@ impl CustomerPage<'_> {
             (part("Endpoints", &self.application, |found| endpoints(found.as_ref(), self.session.may(Right::Webhooks))))
             (part("Idempotency keys", &self.keys, |(records, has_more)| keys(self.key, records, *has_more)))
         }
+    }
+
+    /// Says why requests probably don't have this key, unless one has.
+    fn warnings(&self) -> BTreeSet<&str> {
+        let meters = self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter);
+        let is_used = meters.clone().any(|meter| meter.usage.used > 0 && meter.usage.warnings.is_empty());
+        meters.flat_map(|meter| &meter.usage.warnings).filter(|_| !is_used).map(String::as_str).collect()
     }
 
     /// Whether no part that the session may see has anything of this key.

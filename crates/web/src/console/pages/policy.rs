@@ -1,7 +1,7 @@
 //! The page of one policy: its last hour, its limits, a form to change it, and the usage of a key.
 
 use maud::{Markup, html};
-use onceward_api::{limits::assignments::PageBody, policies::warnings};
+use onceward_api::limits::assignments::PageBody;
 use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use onceward_traffic::{Estimate, Tally};
@@ -24,6 +24,7 @@ const CHANGES_SHOWN: usize = 10;
 
 pub struct PolicyPage<'p> {
     pub policy: &'p Policy,
+    pub warnings: Vec<String>,
     /// The checks of the last hour.
     pub minutes: &'p [Tally],
     /// The usage of the key that was asked for.
@@ -55,7 +56,8 @@ impl PolicyPage<'_> {
             @if spec.is_shadow {
                 (ui::notice(Tone::Info, "This policy is a shadow: it counts, but refuses nothing. What it shows as denied has passed."))
             }
-            @for text in warnings(spec) { (warning(&text)) }
+            @for text in &self.warnings { (warning(text)) }
+            @for text in self.meter.iter().flatten().flat_map(|meter| &meter.usage.warnings) { (warning(text)) }
             @if let Some(meter) = &self.meter { (self.usage(meter.as_ref())) }
             (self.last_hour())
             div.columns {

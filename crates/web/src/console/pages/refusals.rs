@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use onceward_api::limits::refused::{RefusalsBody, RefusedBody};
 
-use super::{Back, REFUSALS, customer_path, done, reset};
+use super::{Back, REFUSALS, customer_path, done, reset, warning};
 use crate::page::{
     icon,
     text::{instant, number, sentence},
@@ -28,8 +28,9 @@ pub fn content(table: &RefusalTable, text: &str, what: &str) -> Markup {
 impl RefusalTable {
     /// `back` is the page that shows the table.
     pub fn show(&self, back: Back<'_>) -> Markup {
-        let RefusalsBody { data, incomplete } = &self.found;
+        let RefusalsBody { data, incomplete, warnings } = &self.found;
         html! {
+            @for text in warnings { (warning(text)) }
             @if data.is_empty() {
                 (ui::empty(icon::CHECK, "No refusals", "No such key was refused in the last 24 hours."))
             } @else {
@@ -37,8 +38,8 @@ impl RefusalTable {
                     thead { tr { th { "Key" } th { "Limit" } th { "Reason" } th.number { "Refusals" } th { "Last" } td {} } }
                     tbody {
                         @for (at, (refused, may_reset)) in data.iter().zip(&self.may_reset).enumerate() {
-                            // A reset changes nothing about a block.
-                            @let button = (*may_reset && refused.reason != "no_plan")
+                            // A reset changes nothing about these.
+                            @let button = (*may_reset && !["no_plan", "unknown_plan", "unreadable"].contains(&refused.reason))
                                 .then(|| reset(&format!("refused-{at}"), "Reset", (&refused.policy, &refused.key), back));
                             (row(refused, button))
                         }
@@ -82,6 +83,8 @@ pub(super) fn told(reason: &str) -> &'static str {
         "slots" => "No free slot",
         "no_plan" => "Blocked, or no plan",
         "banned" => "Banned",
+        "unknown_plan" => "The policy lacks this plan",
+        "unreadable" => "The gate can't read the request",
         _ => "Shard unavailable",
     }
 }

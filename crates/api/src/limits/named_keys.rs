@@ -1,0 +1,56 @@
+//! Warns of a key that a person names, but that requests probably don't have.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use onceward_core::{
+    gates::{Named, never_met},
+    limits::{AddressKeys, CheckItem, Policy},
+};
+use onceward_http::json::shown;
+use tracing::warn;
+
+use crate::{App, now_ms};
+
+/// A node logs a missed exemption at most this often.
+const LOG_EVERY_MS: u64 = 600_000;
+
+/// Returns a sentence with the reason and the remedy.
+pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
+    let gates = app.service.gates_here();
+    let gates: Vec<_> = gates.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
+    let at_gate = never_met(&gates, policy.name.as_str(), Named::Key(key));
+    at_gate.map(|why| format!("{:?} {why}", shown(key))).or_else(|| AddressKeys::advice(key))
+}
+
+/// Explains a refused key like `login:10.0.0.1`, if the policy exempts its address.
+pub fn missed_exemption(policy: &Policy, key: &str) -> Option<String> {
+    let address = policy.spec.exempt.address_inside(key)?;
+    Some(format!(
+        "{:?} has refused {address} although it is exempt, because the address is only a part of the key; an exemption \
+         holds for whole keys, so limit by the address alone, without a scope",
+        policy.name.as_str()
+    ))
+}
+
+/// Logs missed exemptions. No write shows them, because only a check has the scope that middleware adds.
+#[derive(Default)]
+pub(crate) struct ExemptionLog {
+    next_ms: AtomicU64,
+}
+
+impl ExemptionLog {
+    pub(crate) fn note_refusal(&self, app: &App, item: &CheckItem) {
+        if item.key.contains([':', ' '])
+            && let Some(policy) =
+                app.service.policy_here(&item.policy).filter(|it| !it.spec.exempt.patterns().is_empty())
+            && now_ms() >= self.next_ms.load(Ordering::Relaxed)
+            && let Some(warning) = missed_exemption(&policy, &item.key)
+        {
+            self.next_ms.store(now_ms() + LOG_EVERY_MS, Ordering::Relaxed);
+            warn!("{warning}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! What a policy allows, but its owner has probably not meant: by itself, at the gates that use it, and in the checks
+//! that it gets.
+
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use onceward_core::{
+    gates::{Named, never_met},
+    limits::{AddressKeys, Override, Policy, PolicySpec, read_range},
+    system::Gate,
+};
+use onceward_http::{bounds::FIELD_ERRORS_MAX, json::shown};
+use onceward_traffic::Search;
+
+use crate::{
+    App,
+    limits::{named_keys, refused},
+};
+
+/// Returns all warnings about a stored policy.
+pub async fn all(app: &App, policy: &Policy) -> Vec<String> {
+    let here = app.service.gates_here();
+    let gates: Vec<&Gate> = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
+    let mut warnings = of_spec(&policy.spec);
+    warnings.extend(gates.iter().flat_map(|gate| of_gate(app, gate, policy)));
+    warnings.extend(unmet_keys(&gates, policy));
+    warnings.extend(of_refusals(app, policy).await);
+    warnings.truncate(FIELD_ERRORS_MAX);
+    warnings
+}
+
+/// Names the keys that look like patterns but stand only for themselves, the overrides that never count, and an overage
+/// that nobody could bill.
+pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
+    let is_range = |key: &str| {
+        let address = key.split_once('/').and_then(|(address, _)| read_range(address));
+        address.is_some_and(|address| address.addr().is_ipv4() || !key.ends_with("/64"))
+    };
+    let overrides = spec.overrides.iter().filter_map(|(key, given)| {
+        let why = match AddressKeys::advice(key) {
+            Some(advice) => format!("holds only for the key with exactly this text: {advice}"),
+            None if key.contains('*') || is_range(key) => {
+                "holds only for the key with exactly this text: overrides have no patterns".to_owned()
+            }
+            None if *given != Override::Deny && spec.exempt.contains(key) => {
+                "has no effect, because the key is exempt; remove one of them".to_owned()
+            }
+            None => return None,
+        };
+        Some(format!("the override {:?} {why}", shown(key)))
+    });
+    let exempt = spec.exempt.patterns().iter().filter_map(|key| {
+        let why = match (key.parse::<IpNet>(), AddressKeys::of(key).filter(|it| it.in_middleware != *key)) {
+            (Ok(_), _) if !spec.exempt.has_ranges() => {
+                "literally: write the policy again after `onceward upgrade finish`".to_owned()
+            }
+            (Ok(range), Some(keys)) if range.prefix_len() > 64 => format!(
+                "as a range, but gates and middleware name an IPv6 client by its /64; write {}",
+                keys.in_middleware
+            ),
+            (Err(_), Some(keys)) => {
+                format!(
+                    "as one key, which gates and middleware don't both have for that client; write {}",
+                    keys.in_middleware
+                )
+            }
+            (Err(_), None) if is_range(key) || key.strip_suffix('*').unwrap_or(key).contains('*') => {
+                "literally: its only patterns are one * at the end, and a range like 10.0.0.0/8".to_owned()
+            }
+            _ => return None,
+        };
+        Some(format!("exempt takes {:?} {why}", shown(key)))
+    });
+    let is_lost = spec.billing().is_some_and(|billing| billing.has_overage() && billing.keep_periods == 0);
+    let overage = is_lost.then(|| "the overage of a period is forgotten when it ends: set keep_periods".to_owned());
+    overage.into_iter().chain(overrides).chain(exempt).take(FIELD_ERRORS_MAX).collect()
+}
+
+/// Returns this node's copies of the policies that a gate uses.
+pub fn policies_of(app: &App, gate: &Gate) -> Vec<Policy> {
+    let mut names: Vec<_> =
+        gate.spec.routes.iter().flat_map(|route| &route.limits).map(|it| it.policy.as_str()).collect();
+    names.sort_unstable();
+    names.dedup();
+    names.into_iter().filter_map(|name| app.service.policy_here(name)).map(Arc::unwrap_or_clone).collect()
+}
+
+/// Names what doesn't fit between a policy and the limits that a gate has with it.
+fn of_gate(app: &App, gate: &Gate, policy: &Policy) -> Vec<String> {
+    if !gate.spec.uses(policy.name.as_str()) {
+        return Vec::new();
+    }
+    // The first of a name counts, and this node's copy may be older.
+    let policies = [vec![policy.clone()], policies_of(app, gate)].concat();
+    let found = gate.spec.mismatches(&policies, |name| name == policy.name.as_str());
+    let errors = found.errors.into_iter().map(|error| format!("{} {}", error.field, error.message));
+    errors.chain(found.warnings).map(|why| format!("in the gate {:?}, {why}", gate.name.as_str())).collect()
+}
+
+/// Names the exemptions and overrides that hold for no request at these gates.
+pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
+    let (name, spec) = (policy.name.as_str(), &policy.spec);
+    let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, Named::Exemption(key)));
+    let overrides = spec.overrides.keys().map(|key| ("override", key, Named::Key(key)));
+    let warnings = exempt.chain(overrides).filter_map(|(what, key, named)| {
+        Some(format!("the {what} {:?} of {name:?} {}", shown(key), never_met(gates, name, named)?))
+    });
+    warnings.take(FIELD_ERRORS_MAX).collect()
+}
+
+/// Warns if the policy has refused an exempt address. Only its checks show that middleware adds a scope to their keys.
+pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
+    policy.spec.exempt.patterns().iter().find(|pattern| read_range(pattern).is_some())?;
+    let refusals = refused::list(app, &Search::default()).await.ok()?.data;
+    let mut own = refusals.iter().filter(|row| row.policy == policy.name.as_str());
+    own.find_map(|row| named_keys::missed_exemption(policy, &row.key))
+}

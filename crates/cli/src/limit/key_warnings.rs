@@ -1,0 +1,42 @@
+//! Shows a node's warnings about a key that requests probably don't have. They go to the standard error.
+
+use std::net::Ipv6Addr;
+
+use serde::Deserialize;
+
+use super::in_path;
+use crate::{
+    client::{ApiRequest, ApiResponse, Client},
+    output::{note, warnings},
+};
+
+#[derive(Default, Deserialize)]
+struct Warned {
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
+/// Returns the warnings in a response.
+pub fn of(answer: &ApiResponse) -> Vec<String> {
+    answer.parse::<Warned>().unwrap_or_default().warnings
+}
+
+pub fn show(found: &[String]) {
+    if !found.is_empty() {
+        note(warnings(found).trim_end());
+    }
+}
+
+/// Reads the warnings from the key's usage, for a call whose own response has none. A token may not be allowed that.
+pub async fn look_up(client: &Client, policy: &str, key: &str) {
+    if let Ok(answer) = client.ask(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
+        show(&of(&answer));
+    }
+}
+
+/// Works like [`look_up`] for an IPv6 address. Any other key is one that checks have, once it is checked.
+pub async fn before_check(client: &Client, policy: &str, key: &str) {
+    if key.parse::<Ipv6Addr>().is_ok() {
+        look_up(client, policy, key).await;
+    }
+}

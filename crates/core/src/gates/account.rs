@@ -1,0 +1,47 @@
+//! Finds the account of a request.
+
+use super::{GateSpec, HashSecret, IdentifySpec, KeyTemplate, Part, Parts, PlanError, key::Slot, plan::find};
+use crate::idempotency::Account;
+
+impl GateSpec {
+    /// Returns the part of a request that says who calls.
+    pub fn credential_part(&self) -> Option<&Part> {
+        let template = self.options.identify.as_ref().map(|identify| &identify.credential).or(self.account.as_ref())?;
+        Some(&template.only_slot()?.part)
+    }
+
+    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to
+    /// ask about.
+    pub fn credential(
+        &self,
+        parts: &impl Parts,
+        secret: &HashSecret,
+    ) -> Result<Option<(&IdentifySpec, String)>, PlanError> {
+        let identify = self.options.identify.as_ref();
+        let Some((identify, slot)) = identify.and_then(|it| Some((it, it.credential.only_slot()?))) else {
+            return Ok(None);
+        };
+        let credential = find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret));
+        Ok(credential.map(|credential| (identify, credential.into_owned())))
+    }
+
+    /// Returns the account that `identify` has named, or else the one that the template gives.
+    pub fn account(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Account, PlanError> {
+        if let Some(identity) = parts.identity() {
+            return Ok(identity.account.clone());
+        }
+        let slot = self.account_slot().ok_or(PlanError::NoAccount)?;
+        // A header that isn't secret is only true if the proxy has written it.
+        if slot.is_told_by_proxy() && !parts.is_from_trusted_proxy() {
+            return Err(PlanError::NoAccount);
+        }
+        match find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret)) {
+            Some(value) => Account::parse(&value).map_err(PlanError::Account),
+            None => Err(PlanError::NoAccount),
+        }
+    }
+
+    pub(super) fn account_slot(&self) -> Option<&Slot> {
+        self.account.as_ref().and_then(KeyTemplate::only_slot)
+    }
+}

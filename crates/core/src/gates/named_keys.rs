@@ -1,0 +1,69 @@
+//! Finds the keys that a person names, but that no request at a gate has.
+//!
+//! An exemption, an override, a plan, credits and a ban all hold for a whole key. A gate writes its keys from
+//! templates, so the form of a key can show that it is none of them: `sk-ann` is no hash, and `10.0.0.1` is not like
+//! `{route}:{client}`.
+
+use super::{GateSpec, KeyTemplate, LimitSpec, Part, key::Slot};
+use crate::{
+    limits::{AddressKeys, read_range},
+    system::Gate,
+};
+
+/// The digits of a hash in a key.
+const HASH_DIGITS: usize = 32;
+
+/// What a person has named.
+#[derive(Debug, Clone, Copy)]
+pub enum Named<'n> {
+    Key(&'n str),
+    /// An entry of `exempt`, which may also be a prefix or a range.
+    Exemption(&'n str),
+}
+
+/// Completes "the key …" with the reason and the remedy, if gates use the policy and don't have this key.
+pub fn never_met(gates: &[&Gate], policy: &str, named: Named<'_>) -> Option<String> {
+    let (Named::Key(text) | Named::Exemption(text)) = named;
+    let all = gates.iter().flat_map(|gate| gate.spec.limits().map(move |limit| (*gate, limit)));
+    let limits: Vec<_> = all.filter(|(_, limit)| limit.policy.as_str() == policy).collect();
+    let is_address = read_range(text).is_some();
+    // Whoever names an address expects it to hold wherever a key has `{client}`.
+    let hides_address = |key: &KeyTemplate| is_address && key.has(&Part::Client) && key.only_slot().is_none();
+    let is_met = limits.iter().any(|(gate, limit)| gate.spec.may_have(limit, named));
+    let (gate, limit) = limits.iter().find(|(_, it)| hides_address(&it.key)).or(limits.first().filter(|_| !is_met))?;
+    let (name, key) = (gate.name.as_str(), &limit.key);
+    let is_by_client = key.only_slot().is_some_and(|slot| slot.part == Part::Client && !slot.is_hashed());
+    let remedy = match AddressKeys::of(text) {
+        Some(AddressKeys { at_gate, .. }) if is_by_client => format!("its key for that client is {at_gate}"),
+        None if is_address && is_by_client => "only exempt takes a range".to_owned(),
+        _ if is_address => "an address holds only for a limit whose whole key is {client}".to_owned(),
+        _ if key.has(&Part::Account) => format!("`onceward gate account {name}` names the account of a credential"),
+        _ => "`onceward limit refused` shows keys as the gate writes them".to_owned(),
+    };
+    Some(format!("is never the key of the limit by {key} in the gate {name:?}; {remedy}"))
+}
+
+impl GateSpec {
+    /// Returns false only if no request can have such a key under this limit.
+    fn may_have(&self, limit: &LimitSpec, named: Named<'_>) -> bool {
+        let (Named::Key(text) | Named::Exemption(text)) = named;
+        let is_pattern = matches!(named, Named::Exemption(_));
+        let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let slot = limit.key.only_slot().and_then(|slot| match slot.part {
+            Part::Account if !slot.is_hashed() => self.account_slot(),
+            _ => Some(slot),
+        });
+        match (slot, text.strip_suffix('*').filter(|_| is_pattern)) {
+            (slot, Some(prefix)) => is_hex(prefix) || !slot.is_some_and(Slot::is_hashed),
+            // Any key that is too long becomes its hash.
+            _ if text.len() == HASH_DIGITS && is_hex(text) => true,
+            (Some(slot), None) if slot.is_hashed() => false,
+            (Some(slot), None) if slot.part == Part::Client => {
+                (is_pattern && text.contains('/') && read_range(text).is_some())
+                    || AddressKeys::of(text).is_some_and(|keys| keys.at_gate == text)
+            }
+            _ if limit.key.only_slot().is_some() => true,
+            _ => read_range(text).is_none() && limit.key.literals().all(|literal| text.contains(literal)),
+        }
+    }
+}

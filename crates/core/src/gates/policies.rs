@@ -1,0 +1,116 @@
+//! Compares the limits of a gate with their policies. Each is written by itself, so either write can spoil the other.
+
+use super::{GateSpec, LimitSpec, Part, RouteSpec, key::Slot};
+use crate::limits::{FieldError, Policy, PolicyKind, PolicySpec};
+
+/// What doesn't fit between limits and their policies.
+#[derive(Debug, Default)]
+pub struct Mismatches {
+    /// A gate with one of these is not stored.
+    pub errors: Vec<FieldError>,
+    /// Each is a sentence that begins with the path of its field.
+    pub warnings: Vec<String>,
+}
+
+impl GateSpec {
+    /// Compares the limits whose policy `is_chosen`. `policies` are all that exist.
+    pub fn mismatches(&self, policies: &[Policy], is_chosen: impl Fn(&str) -> bool) -> Mismatches {
+        let mut found = Mismatches::default();
+        let policy_of = |limit: &LimitSpec| policies.iter().find(|it| it.name == limit.policy).map(|it| &it.spec);
+        for (number, route) in self.routes.iter().enumerate() {
+            let all: Vec<_> = route.limits.iter().filter_map(|limit| Some((limit, policy_of(limit)?))).collect();
+            for (at, limit) in route.limits.iter().enumerate().filter(|(_, it)| is_chosen(it.policy.as_str())) {
+                let at = format!("routes[{number}].limits[{at}]");
+                let error = |(field, message)| FieldError { field: format!("{at}.{field}"), message };
+                let Some(policy) = policy_of(limit) else {
+                    let why = format!("must be a policy that exists; there is no {:?} yet", limit.policy.as_str());
+                    found.errors.push(error(("policy", why)));
+                    continue;
+                };
+                found.errors.extend(limit.errors(policy).into_iter().map(error));
+                let of_route = [route.locked_by(limit, policy, &all), shorter_timeout(limit, policy, &all)];
+                let warnings = limit.warnings(policy).into_iter().chain(of_route.into_iter().flatten());
+                found.warnings.extend(warnings.map(|why| format!("{at}.{why}")));
+            }
+            let holds_nothing =
+                all.iter().all(|(limit, policy)| policy.kind.is_rate() && !limit.options.awaits_answer());
+            if route.timeouts.read_on_ms.is_some_and(|ms| ms > 0) && holds_nothing {
+                found.warnings.push(format!(
+                    "routes[{number}].read_on_ms has no effect without slots or a limit with settle or counts; remove it"
+                ));
+            }
+        }
+        found
+    }
+
+    pub fn uses(&self, policy: &str) -> bool {
+        self.limits().any(|limit| limit.policy.as_str() == policy)
+    }
+}
+
+impl LimitSpec {
+    /// Returns the fields that can't work with this policy, each with the reason.
+    fn errors(&self, policy: &PolicySpec) -> Vec<(&'static str, String)> {
+        let (name, mut errors) = (self.policy.as_str(), Vec::new());
+        if let Some(plan) = self.options.fixed_plan().filter(|plan| !policy.plans.contains_key(*plan)) {
+            errors.push(("plan", format!("must be a plan that exists; {name:?} has no plan {plan:?}")));
+        }
+        if !policy.kind.is_rate() && !self.options.resets.is_empty() {
+            errors.push(("resets", format!("is only for rates, and {name:?} has a quota or slots")));
+        } else if policy.kind == PolicyKind::Slots
+            && let Some(field) = self.options.field_for_answer()
+        {
+            errors.push((field, format!("is not for {name:?}, whose slots are freed whatever the answer is")));
+        }
+        errors
+    }
+
+    /// Each warning begins with the name of its field.
+    fn warnings(&self, policy: &PolicySpec) -> Vec<String> {
+        let name = self.policy.as_str();
+        let mut warnings: Vec<_> = self.never_admitted(policy).into_iter().map(|why| format!("cost {why}")).collect();
+        if self.options.plan.is_some() && self.options.fixed_plan().is_none() && policy.plans.is_empty() {
+            warnings.push(format!("plan has no effect, because {name:?} has no plans; give it some"));
+        }
+        // Only its owner can send an API key or a token, but anybody can send a name.
+        let is_of_sender =
+            |slot: &Slot| matches!(slot.part, Part::Client | Part::Account | Part::Claim(_)) || slot.is_secret();
+        if policy.ban_ms > 0 && self.key.slots().any(|slot| slot.part.is_free()) && !self.key.slots().any(is_of_sender)
+        {
+            warnings.push(format!(
+                "key lets a stranger ban anybody whose name they know, because {name:?} has ban_ms; write {}:{{client}}",
+                self.key
+            ));
+        }
+        warnings
+    }
+}
+
+impl RouteSpec {
+    /// Warns if only shadows make this route ask for credentials. They do, so that no edit of a policy opens a route.
+    fn locked_by(&self, limit: &LimitSpec, policy: &PolicySpec, all: &[(&LimitSpec, &PolicySpec)]) -> Option<String> {
+        let is_locked = self.idempotency.is_some()
+            || all.iter().any(|(it, policy)| it.key.has(&Part::Account) && !policy.is_shadow);
+        (policy.is_shadow && limit.key.has(&Part::Account) && !is_locked).then(|| {
+            format!(
+                "key has {{account}}, so requests without credentials get 401, although {:?} is a shadow; if the route \
+                 is for anonymous callers, write {{client}}",
+                limit.policy.as_str()
+            )
+        })
+    }
+}
+
+/// The limits of a route are one check, which waits for the shortest of their timeouts. Shadows are checked apart.
+fn shorter_timeout(limit: &LimitSpec, policy: &PolicySpec, all: &[(&LimitSpec, &PolicySpec)]) -> Option<String> {
+    let (other, shortest) = all.iter().filter(|(_, it)| !it.is_shadow).min_by_key(|(_, it)| it.timeout_ms)?;
+    (!policy.is_shadow && shortest.timeout_ms < policy.timeout_ms).then(|| {
+        format!(
+            "policy {:?} has a timeout_ms of {}, but the route waits only for the {} of {:?}; give them the same",
+            limit.policy.as_str(),
+            policy.timeout_ms,
+            shortest.timeout_ms,
+            other.policy.as_str()
+        )
+    })
+}

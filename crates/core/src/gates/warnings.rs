@@ -1,0 +1,90 @@
+//! What a gate's specification allows, but its owner has probably not meant.
+
+use super::{
+    CostSource, GateSpec, KeyTemplate, Part, RouteSpec,
+    key::{Filter, Slot},
+};
+
+impl GateSpec {
+    /// Says what is allowed, but probably not meant. Each warning is a sentence.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(Slot { part, .. }) = self.account_slot().filter(|it| it.is_told_by_proxy()) {
+            warnings.push(format!(
+                "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
+                 API key, write {{{part}|hash}}"
+            ));
+        }
+        let has_scheme = |slot: &Slot| slot.is_authorization() && slot.filters == [Filter::Hash];
+        if self.account.iter().flat_map(KeyTemplate::slots).any(has_scheme) {
+            warnings.push(
+                "account differs for \"Bearer KEY\" and \"bearer KEY\"; write {header.authorization|credential|hash}, which keeps the \
+                 accounts of the first spelling"
+                    .to_owned(),
+            );
+        }
+        if self.jwt.as_ref().is_some_and(|jwt| jwt.audience.is_none()) {
+            warnings.push(
+                "jwt has no audience, so this gate also accepts tokens that were made for other services".to_owned(),
+            );
+        }
+        warnings.extend(self.unused_credentials());
+        for (at, route) in self.routes.iter().enumerate() {
+            if let Some(earlier) = self.routes[..at].iter().position(|earlier| earlier.hides(route)) {
+                warnings.push(format!("routes[{at}] never counts, because routes[{earlier}] fits all its requests"));
+            }
+            warnings.extend(route.foreign_parameter().map(|problem| format!("routes[{at}].path {problem}")));
+            for (number, limit) in route.limits.iter().enumerate() {
+                warnings.extend(limit.key.slots().find(|slot| slot.is_secret() && !slot.is_hashed()).map(|Slot { part, .. }| {
+                    format!(
+                        "routes[{at}].limits[{number}].key is stored and shown to support as it is; if it is a secret, write \
+                         {{{part}|hash}}"
+                    )
+                }));
+            }
+            let is_silent = route.limits.iter().all(|limit| limit.options.tokens.background.is_none());
+            let of_openai = route.limits.iter().position(|limit| limit.options.settle == Some(CostSource::OpenAi));
+            warnings.extend(of_openai.filter(|_| is_silent).map(|number| {
+                format!(
+                    "routes[{at}].limits[{number}] lacks background: a call with \"background\": true reports no usage, \
+                     and pays only cost; set it to false to refuse such calls, or to true to allow them"
+                )
+            }));
+            if route.idempotency.as_ref().is_some_and(|keyed| !keyed.frees.contains(&429)) {
+                warnings.push(format!(
+                    "routes[{at}].idempotency.frees lacks 429, so a 429 of the upstream is stored, and every retry gets it"
+                ));
+            }
+            if route.idempotency.as_ref().is_some_and(|keyed| !keyed.events.is_empty() && !keyed.required) {
+                warnings.push(format!(
+                    "routes[{at}].idempotency.events are not published for a request without an Idempotency-Key; set \
+                     required to true"
+                ));
+            }
+        }
+        warnings
+    }
+
+    /// A gate reads credentials only for the routes that need them.
+    fn unused_credentials(&self) -> Option<String> {
+        const REMEDY: &str = "give a route idempotency, or a limit with {account} in its key";
+        let needs_account = self.routes.iter().any(RouteSpec::needs_account);
+        let of_limits = self.limits().flat_map(|limit| limit.templates()).flat_map(KeyTemplate::slots);
+        let mut read = of_limits.chain(self.account_slot().filter(|_| needs_account));
+        if self.jwt.is_some() && !read.any(|slot| matches!(slot.part, Part::Claim(_))) {
+            return Some(format!(
+                "jwt verifies no token, because no route needs a claim; let account be {{claim.sub}}, and {REMEDY}"
+            ));
+        }
+        (self.account.is_some() && !needs_account)
+            .then(|| format!("account is never read, so requests without credentials pass; {REMEDY}"))
+    }
+}
+
+impl RouteSpec {
+    /// Whether this route fits every request that `later` fits.
+    fn hides(&self, later: &RouteSpec) -> bool {
+        let has_methods = !later.methods.is_empty() && later.methods.iter().all(|method| self.methods.contains(method));
+        (self.methods.is_empty() || has_methods) && self.path.covers(&later.path)
+    }
+}
