@@ -28,6 +28,35 @@ printed() {
   [[ $(tr -d '[:space:]' <"$TMPDIR/output") =~ ^$1$ ]] || fail "The page shows another output: $1"
 }
 
+# edit FILE OLD NEW: replaces whole lines of a file.
+edit() {
+  local text
+  text=$'\n'$(cat "$1")$'\n'
+  [[ $text == *$'\n'"$2"* ]] || fail "$1 lacks these lines: $2"
+  text=${text/$'\n'"$2"/$'\n'"$3"}
+  printf %s "${text#$'\n'}" >"$1"
+}
+
+# Copies what the program writes to the standard error from now on, for `expect_no_warning`.
+keep_errors() {
+  onceward() {
+    local status=0
+    command onceward "$@" 2>"$TMPDIR/last-errors" || status=$?
+    tee -a "$TMPDIR/all-errors" <"$TMPDIR/last-errors" >&2
+    return $status
+  }
+}
+
+# Fails if a command has warned, or if what is stored now would cause a warning when it is written again.
+expect_no_warning() {
+  local found
+  found=$(
+    cat "$TMPDIR/output" "$TMPDIR/all-errors"
+    command onceward export | command onceward diff -f -
+  ) 2>&1
+  ! grep -iE '^warning|"warnings": ?\["' <<<"$found" || fail "The page causes a warning."
+}
+
 forget_output() { : >"$TMPDIR/output"; }
 
 # again_after_503 COMMAND…: repeats a benchmark of apps once, if a shard was too busy to answer an app in time.

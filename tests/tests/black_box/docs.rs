@@ -3,7 +3,7 @@
 //! What a code block is for stands behind its three backticks: `sh` asks the cluster of `onceward dev`, `sh checkout`
 //! needs the repository, and `tests/packages` runs the others. A block of settings has the name of its file. A block
 //! `output` shows what the `sh` block before it prints, with `…` for any text. Without one, the commands must print
-//! nothing. Only `onceward dev` and the page that it continues, if any, run before the examples of a page. So the page
+//! nothing. A block `diff` with the name of a file edits that file. No example may cause a warning. Only `onceward dev` and the page that it continues, if any, run before the examples of a page. So the page
 //! must start whatever else they need.
 
 use std::{
@@ -25,8 +25,13 @@ pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Programs that pages of `docs/edge` run. `scripts/setup` installs them.
 const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
 /// Pages whose paths begin with the first text continue the example of the second page.
-const CONTINUATIONS: [(&str, &str); 2] =
-    [("docs/edge/", "docs/edge/proxies.md"), ("docs/runbook/shrink.md", "docs/runbook/grow.md")];
+const CONTINUATIONS: [(&str, &str); 3] = [
+    ("docs/edge/", "docs/edge/proxies.md"),
+    ("docs/runbook/shrink.md", "docs/runbook/grow.md"),
+    (FIRST_YEAR, "docs/quickstart.md"),
+];
+/// This page has a test of its own.
+const FIRST_YEAR: &str = "docs/first-year.md";
 /// Longer timeouts for `envoy.yaml`. On a busy machine, Envoy would retry a check, which then counts twice.
 const ENVOY_TIMEOUTS: [(&str, &str); 3] =
     [("timeout: 1s\n", "timeout: 20s\n"), ("value: \"250\"", "value: \"3000\""), ("{timeout: 1s,", "{timeout: 3s,")];
@@ -185,7 +190,7 @@ fn the_examples_of_the_manual_work_on_a_new_cluster() {
     let mut failures = Vec::new();
     for (name, page) in &pages {
         // Such a page runs as part of those that continue it.
-        if CONTINUATIONS.iter().any(|(_, first)| *first == name.as_str()) {
+        if name == FIRST_YEAR || CONTINUATIONS.iter().any(|(_, first)| *first == name.as_str()) {
             continue;
         }
         let continued = CONTINUATIONS.iter().find(|(prefix, _)| name.starts_with(*prefix));
@@ -199,6 +204,25 @@ fn the_examples_of_the_manual_work_on_a_new_cluster() {
     assert!(failures.is_empty(), "the examples of {} pages fail:\n{}", failures.len(), failures.join("\n"));
 }
 
+#[test]
+fn the_quickstart_lasts_a_first_year() {
+    let (pages, dir) = (pages(), tempfile::tempdir().unwrap());
+    let login = pages["docs/reference/gates.md"].split('`').find(|code| code.starts_with("{policy: login,")).unwrap();
+    assert!(pages[FIRST_YEAR].contains(login), "the reference has another login than the guide: {login}");
+    let Some(shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
+    let both = format!("{}{}", pages["docs/quickstart.md"], pages[FIRST_YEAR]);
+    run_examples(FIRST_YEAR, &both, shell, dir.path()).unwrap_or_else(|shown| panic!("{shown}"));
+}
+
+/// Writes a shell command that makes the edit of a block `diff`.
+fn edit(file: &str, diff: &str) -> String {
+    let without = |mark| {
+        let lines = diff.lines().filter(|line| !line.starts_with(mark)).map(|line| format!("{}\n", &line[1..]));
+        lines.collect::<String>().replace('\'', r"'\''")
+    };
+    format!("edit {file} '{}' '{}'\n", without('+'), without('-'))
+}
+
 fn lengthen_envoy_timeouts(settings: &str) -> String {
     ENVOY_TIMEOUTS.into_iter().fold(settings.to_owned(), |text, (short, long)| {
         assert!(text.contains(short), "envoy.yaml has no {short}");
@@ -208,15 +232,19 @@ fn lengthen_envoy_timeouts(settings: &str) -> String {
 
 fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) -> Result<(), String> {
     let blocks = split(page).1;
-    let examples = blocks.iter().enumerate().filter(|(_, (info, _))| *info == "sh").map(|(at, (_, block))| {
+    let examples = blocks.iter().enumerate().filter_map(|(at, (info, block))| {
+        if *info != "sh" {
+            return info.strip_prefix("diff ").map(|file| edit(file, block));
+        }
         let shown = blocks.get(at + 1).filter(|(info, _)| *info == "output").map_or("", |(_, shown)| shown);
-        format!("forget_output\n{}{}", script(block, str::to_owned), comparison(shown))
+        Some(format!("forget_output\n{}{}expect_no_warning\n", script(block, str::to_owned), comparison(shown)))
     });
     let commands: String = examples.collect();
     assert!(!commands.is_empty(), "{name} has no examples");
     shell.current_dir(dir);
     // The files that the page shows, with their names.
-    for (file, text) in blocks.iter().filter_map(|(info, text)| Some((info.split_once(' ')?.1, text))) {
+    let files = blocks.iter().filter(|(info, _)| !info.starts_with("diff "));
+    for (file, text) in files.filter_map(|(info, text)| Some((info.split_once(' ')?.1, text))) {
         let text = if file == "envoy.yaml" { lengthen_envoy_timeouts(text) } else { text.clone() };
         fs::write(dir.join(file), text).unwrap();
     }
@@ -230,7 +258,8 @@ fn run_examples(name: &str, page: &str, mut shell: Command, dir: &Path) -> Resul
         return Ok(());
     }
     println!("{name}");
-    run(shell, &format!("trap stop_servers EXIT\nstart_dev 'exec onceward dev'\n{commands}{received}"), dir)
+    let script = format!("trap stop_servers EXIT\nstart_dev 'exec onceward dev'\nkeep_errors\n{commands}{received}");
+    run(shell, &script, dir)
 }
 
 /// The lines of a script that runs the commands which need the repository.
