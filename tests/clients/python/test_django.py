@@ -197,3 +197,19 @@ def test_the_decorators_see_the_user_of_rest_framework(site, decorators, is_pars
     assert [pay("ann", amount=2), pay("ann", "zero", 0), pay("ann", "zero", 0)] == [(422, None), (400, "3"), (400, "3")]
     answers = [send("GET", "/report", headers={"authorization": name}) for name in ("ann", "bob", "ann")]
     assert [(one.status_code, one.headers["ratelimit-limit"]) for one in answers] == [(200, "1"), (200, "1"), (429, "1")]
+
+
+def test_a_rate_beside_a_policy_warns_once_at_setup(site, decorators, caplog):
+    view = decorators.limit(["2/day", "trial"])(lambda _: HttpResponse())
+    assert caplog.text.count("share their buckets") == 1
+    assert site({"": view})("GET", "/").status_code == 200
+    assert caplog.text.count("share their buckets") == 1
+
+
+def test_a_decorator_above_the_route_of_ninja_warns(decorators, caplog):
+    from ninja import Router
+
+    Router().post("/")(decorators.limit("1/s")(lambda request: None))
+    assert not caplog.text
+    decorators.limit("1/s")(Router().post("/")(lambda request: None))
+    assert "put it below" in caplog.text

@@ -7,6 +7,7 @@ from ._client import AsyncOnceward, Onceward
 from ._errors import CompletionPending, Fenced, Indeterminate, OtherRequest, Refused, ResultNotKept
 from ._leases import Cost, RateLimited, Reservation
 from ._limits import Decision, Limit, Period
+from ._middleware.addresses import address_key
 from ._middleware.attempt import Attempt
 from ._middleware.messages import Request, hashed
 from ._once import Outcome
@@ -37,6 +38,7 @@ __all__ = [
     "Unavailable",
     "Unverified",
     "Usage",
+    "address_key",
     "call_once",
     "call_once_async",
     "hashed",

@@ -63,7 +63,7 @@ class Onceward(_Calls):
     ) -> None:
         token = clean_token(token)
         self._connections = Connections(token, transport, proxy)
-        self._nodes = Nodes(nodes, token, deadline, self._connections.start, is_direct=transport is None and proxy is None, is_async=False)
+        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=False)
 
     def close(self) -> None:
         self._connections.close(self._nodes.all, self._nodes.deadline)
@@ -211,7 +211,7 @@ class AsyncOnceward(_Calls):
     ) -> None:
         token = clean_token(token)
         self._connections = AsyncConnections(token, transport, proxy)
-        self._nodes = Nodes(nodes, token, deadline, self._connections.start, is_direct=transport is None and proxy is None, is_async=True)
+        self._nodes = Nodes(nodes, token, deadline, self._connections, is_direct=transport is None and proxy is None, is_async=True)
 
     async def close(self) -> None:
         await self._connections.close(self._nodes.all, self._nodes.deadline)

@@ -6,18 +6,20 @@ import json
 import math
 import re
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from json.encoder import encode_basestring
 from typing import Any
 from uuid import UUID
 
 from ._calls import Steps, Unavailable, repeat
 from ._clock import monotonic
+from ._connections import AsyncConnections, Connections
 from ._leaders import Leaders
 from ._probes import Start, note_failure, watch
 from ._transport.exchange import CHECK_PATH, Answer, Exchange, Outcome
 from ._transport.failures import Cause, NoAnswer
 from ._transport.node import Node, shared_node
+from ._warnings import Warnings
 
 # How long to wait for one node, which may be frozen or cut off.
 TRY_MAX = 2.5
@@ -55,7 +57,14 @@ class Call:
 
 class Nodes:
     def __init__(
-        self, urls: Sequence[str], token: str | None, deadline: float, start: Start, *, is_direct: bool, is_async: bool
+        self,
+        urls: Sequence[str],
+        token: str | None,
+        deadline: float,
+        connections: Connections | AsyncConnections,
+        *,
+        is_direct: bool,
+        is_async: bool,
     ) -> None:
         if not (isinstance(deadline, int | float) and deadline >= 0):
             raise ValueError("deadline must be a number of seconds, like 5")
@@ -66,7 +75,10 @@ class Nodes:
             raise ValueError("name at least one node")
         self.deadline = deadline
         #: Takes steps in the background.
-        self.start = start
+        self.start: Start = connections.start
+        #: Takes steps at once. For an asynchronous client, it returns a coroutine.
+        self.run: Callable[[Steps[Any]], Any] = connections.run
+        self.warnings = Warnings()
         self.is_async = is_async
         #: When a receipt last asked its database whether somebody sweeps.
         self.sweep_asked_at = -math.inf

@@ -109,6 +109,7 @@ def _store(held: Held, receipt: Receipt | None, codec: Codec, result: Any) -> St
         stored, failure = not_kept(200), error
     if receipt is not None:
         yield from receipt.commit(stored, [])
+        receipt.warn_if_unused(held.nodes.warnings)
     try:
         is_kept = yield from held.complete(stored, []) if receipt is None else receipt.complete()
     except Unavailable as error:

@@ -66,9 +66,9 @@ class Idempotency:
         self._keeper = Keeper.of(onceward._nodes, {"account": account, **options}, partial(_cors_of, app))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http" or scope.get(ATTEMPT):
+        if scope["type"] != "http":
             return await self.app(scope, receive, send)
-        own_state(scope)[ATTEMPT] = None
+        own_state(scope)[ATTEMPT] = scope.get(ATTEMPT)
         claim = await self._run(self._keeper.claim(request_of(scope)))
         if claim is None:
             return await self.app(scope, receive, send)

@@ -19,6 +19,7 @@ from django.utils.module_loading import import_string
 
 from ._calls import Steps, Work
 from ._client import AsyncOnceward, Onceward
+from ._connections import log
 from ._middleware.admission import ATTEMPT, note_exception, state_of
 from ._middleware.cors import Layer, lowered
 from ._middleware.django_commits import complete_on_commit
@@ -105,6 +106,7 @@ class Idempotency(_Middleware):
 def limit(limit: str | Sequence[str] = (), **options: Unpack[LimitOptions]) -> Callable[[View], View]:
     """Limits a view, or a method of one. Its rates have buckets of their own, unless `scope` names shared ones."""
     limiter_of = _per_client(lambda onceward: Limiter.of(onceward._nodes, _adapted(onceward, {"limit": limit, **options})))
+    limiter_of(_client(is_async=False)).warn_of_shared_rates()
 
     def steps(onceward: Client, head: Request, inner: Inner, view: View) -> Steps[HttpResponseBase]:
         match = getattr(head.raw, "resolver_match", None)
@@ -123,6 +125,8 @@ def idempotent(*, account: Callable[[Any], Any], **options: Unpack[IdempotencyOp
 def _decorated(steps: Callable[[Client, Request, Inner, View], Steps[HttpResponseBase]], view: View) -> View:
     if isinstance(view, type):
         raise TypeError("decorate a method of this class, or the result of its as_view()")
+    if hasattr(view, "_ninja_operation"):
+        log.warning("Ninja has registered %s without this decorator: put it below the one of the route", view.__name__)
     is_async = iscoroutinefunction(view)
 
     def run(*arguments: Any, **named: Any) -> Any:
@@ -162,7 +166,8 @@ def _limited(onceward: Client, limiter: Limiter, head: Request, inner: Inner, ro
 
 
 def _keyed(onceward: Client, keeper: Keeper, head: Request, inner: Inner) -> Steps[HttpResponseBase]:
-    claim = None if state_of(head).setdefault(ATTEMPT, None) else (yield from keeper.claim(head))
+    state_of(head).setdefault(ATTEMPT, None)
+    claim = yield from keeper.claim(head)
     if claim is None:
         return (yield from inner())
     if isinstance(claim, Reply):

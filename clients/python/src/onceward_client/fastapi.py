@@ -53,6 +53,7 @@ class Routes:
         """
         options, dependencies = _resolved({"limit": limit, **options})
         limiter = Limiter.of(self._onceward._nodes, options)
+        limiter.warn_of_shared_rates()
 
         async def depend(hooks: _Hooks, scope: Scope) -> Any:
             endpoint = scope["endpoint"]
@@ -80,14 +81,13 @@ class Routes:
             dependencies["onceward_handler"] = params.Depends(self._watch_handler, use_cache=False, **same_scope)
 
         async def depend(hooks: _Hooks, scope: Scope) -> Attempt | None:
-            if isinstance(outer := scope.get(ATTEMPT), Attempt):
-                return outer
             if isinstance(database, params.Depends):
                 _check_one_session(getattr(scope.get("route"), "dependant", None), database)
-            hooks.expose(scope, ATTEMPT, None)
+            outer: Attempt | None = scope.get(ATTEMPT)
+            hooks.expose(scope, ATTEMPT, outer)
             claim = await self._run(keeper.claim(request_of(scope)))
             if claim is None:
-                return None
+                return outer
             if isinstance(claim, Reply):
                 raise _Answered(claim)
             body, unread = await hooks.body(keeper.max_body_bytes)

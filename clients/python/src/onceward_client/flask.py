@@ -20,6 +20,7 @@ from ._attempts import BODY_BYTES_MAX
 from ._client import Onceward
 from ._middleware.admission import ATTEMPT, WatchedBody, note_exception
 from ._middleware.environ import checked, expose, expose_cost, request_of
+from ._middleware.flask_order import watch_order
 from ._middleware.flask_teardown import Waiting, can_wait, response_of
 from ._middleware.idempotency import IdempotencyOptions, Keeper
 from ._middleware.messages import Reply
@@ -39,6 +40,7 @@ def limit(onceward: Onceward, limit: str | Sequence[str] = (), **options: Unpack
     """Limits a view. Its rates have buckets of their own, unless `scope` names shared ones."""
     run = checked(onceward)._connections.run
     limiter = Limiter.of(onceward._nodes, _adapted({"limit": limit, **options}))
+    limiter.warn_of_shared_rates()
 
     def around(view: Callable[[], Response]) -> Response:
         environ = request.environ
@@ -75,9 +77,7 @@ def idempotent(
 
     def around(view: Callable[[], Response]) -> Response:
         environ = request.environ
-        if environ.get(ATTEMPT):
-            return view()
-        expose(environ, ATTEMPT, None)
+        expose(environ, ATTEMPT, environ.get(ATTEMPT))
         claim = run(keeper.claim(request_of(environ)))
         if claim is None:
             return view()
@@ -125,6 +125,7 @@ def _decorator(around: Callable[[Callable[[], Response]], Response]) -> Callable
 
             return around(respond)
 
+        watch_order(view)
         return decorated
 
     return decorate

@@ -85,9 +85,7 @@ class Idempotency:
         self._keeper = Keeper.of(onceward._nodes, adapted({"account": account, **options}, blocking), _cors_layer(app))
 
     def __call__(self, environ: WSGIEnvironment, start_response: StartResponse) -> Iterable[bytes]:
-        if environ.get(ATTEMPT):
-            return self.app(environ, start_response)
-        expose(environ, ATTEMPT, None)
+        expose(environ, ATTEMPT, environ.get(ATTEMPT))
         claim = self._run(self._keeper.claim(request_of(environ)))
         if claim is None:
             return self.app(environ, start_response)

@@ -27,6 +27,13 @@ async fn every_way_out_of_a_request_commits_all_or_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receipt_in_python_takes_effect_or_warns() {
+    require!(PYTHON, JAVASCRIPT, "initdb");
+    let (_cluster, mut pytest, _project) = start("test_layers.py").await;
+    succeeds(&mut pytest).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn handlers_do_the_same_with_a_key_as_without() {
     require!(PYTHON, JAVASCRIPT, "initdb");
     let (_cluster, mut pytest, _project) = start("test_sessions.py").await;

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .._attempts import RENEW_MAX, Held, Stored
 from .._calls import Steps, Unavailable
@@ -17,10 +17,14 @@ from ..receipts._transaction import is_conflict
 from .messages import Headers, Reply, Request, problem
 from .stored import to_stored
 
+if TYPE_CHECKING:
+    from .idempotency import Keeper
+
 # The client repeats its request at another URL, with the same key.
 REDIRECTS = (307, 308)
 
 _RAISED = "a handler was rolled back for an exception: return the %d instead, or call keep() before you raise"
+_NOT_KEPT = "keep() has no effect on a %d, because that status frees the key: set the option frees to a list without it"
 _AGAIN = "send it again with the same Idempotency-Key"
 IN_PROGRESS = problem(
     409, "in_progress", "a request is outstanding for this Idempotency-Key: send yours again to get its answer", 1000
@@ -33,6 +37,13 @@ HANDLER_FAILED = problem(500, "handler_failed", "the handler failed while it was
 
 class Attempt:
     """The attempt that holds the key of a request."""
+
+    #: The layer that has begun it, and the fingerprint of its key.
+    _keeper: Keeper
+    _fingerprint: str
+    #: The attempt of a layer further inside that has taken the request over.
+    _inner: Attempt | None = None
+    _is_aside = False
 
     def __init__(self, held: Held, lease: float, request: Request | None = None, frees: Collection[int] = ()) -> None:
         self.account = held.account
@@ -48,6 +59,8 @@ class Attempt:
 
     def publish(self, event_type: str, payload: Any) -> None:
         """Publishes an event to the account's endpoints, in the same step that stores a response below 500."""
+        if self._inner is not None:
+            return self._inner.publish(event_type, payload)
         if self._has_ended or self._is_committed():
             raise RuntimeError("the response of this attempt is already stored; publish events before the handler answers")
         self._messages.append({"eventType": event_type, "payload": plain_json(payload)})
@@ -55,10 +68,14 @@ class Attempt:
     def release(self) -> None:
         """Says that the handler did nothing. Its response is not stored, and a retry runs it again."""
         self._is_released = True
+        if self._inner is not None:
+            self._inner.release()
 
     def keep(self) -> None:
         """Says that a 4xx is the outcome, as for a declined card. With a receipt, it is then committed and replayed, too."""
         self._is_kept = True
+        if self._inner is not None:
+            self._inner.keep()
 
     def __enter__(self) -> Attempt:
         return self
@@ -66,6 +83,23 @@ class Attempt:
     def __exit__(self, *_: object) -> None:
         """The lease is renewed no longer. If the attempt has not finished, its key follows `on_lease_expiry`."""
         self._stop_renewing()
+
+    def _step_aside(self) -> Steps[None]:
+        """Frees the key for a layer further inside. From now on, this attempt stores nothing."""
+        self._has_ended = self._is_aside = True
+        self._stop_renewing()
+        yield from self._withdraw()
+
+    def _withdraw(self) -> Steps[None]:
+        return self._held.abandon()
+
+    def _forward_to(self, inner: Attempt) -> None:
+        """Code between the two layers may have used this attempt, and may still hold it."""
+        self._inner, inner._messages = inner, self._messages
+        self.account, self.token = inner.account, inner.token
+        inner._is_released = self._is_released
+        if self._is_kept:
+            inner.keep()
 
     def _note_exception(self) -> None:
         error, self._has_raised = sys.exc_info()[1], True
@@ -90,6 +124,8 @@ class Attempt:
 
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         self._has_ended, is_freed = True, self._is_freed_by(status)
+        if self._is_kept and status >= 400 and status in self._frees:
+            self._keeper.warnings.once(_NOT_KEPT, status)
         if self._messages and (is_freed or status >= 500):
             log.warning("the events of a request that was answered with %d are not published", status)
             self._messages = []
@@ -164,7 +200,12 @@ class ReceiptedAttempt(Attempt):
     def _free(self) -> Steps[None]:
         return self._receipt.discard()
 
+    def _withdraw(self) -> Steps[None]:
+        return self._receipt.withdraw()
+
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
+        if status >= 500:
+            self._receipt.warn_if_unused(self._keeper.warnings)
         yield from super()._prepare(status, headers, body)
         if self._stored is None and status < 400 and not super()._is_freed_by(status):
             log.warning(_RAISED, status)
@@ -179,6 +220,8 @@ class ReceiptedAttempt(Attempt):
                 return CONFLICT
             log.error("the commit of the idempotency key %r has failed", self.key, exc_info=error)
             return COMMIT_UNKNOWN if self._receipt.may_be_committed(error) else HANDLER_FAILED
+        if self._stored is not None and status < 300:
+            self._receipt.warn_if_unused(self._keeper.warnings)
         return None
 
     def _complete(self) -> Steps[Reply | None]:
@@ -191,6 +234,7 @@ class ReceiptedAttempt(Attempt):
         if self._has_ended or isinstance(error, GeneratorExit):
             return None
         self._has_ended = True
+        self._receipt.warn_if_unused(self._keeper.warnings)
         yield from self._free()
         return CONFLICT if is_conflict(error) else COMMIT_UNKNOWN if self._receipt.may_be_committed(error) else None
 

@@ -6,7 +6,7 @@ An adapter calls `claim`, reads the body, calls `begin`, runs the handler, and c
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal, TypedDict
 
@@ -17,13 +17,15 @@ from .._errors import Refused
 from .._multipart import Body, digest, split
 from .._nodes import Nodes
 from .._transport.exchange import Answer
+from .._warnings import Warnings
 from ..receipts._receipt import Found, Receipt
-from ..receipts._transaction import transaction_of
+from ..receipts._transaction import Transaction, transaction_of
 from ..receipts._versions import check_sqlalchemy
 from . import cors
-from .admission import waive
+from .admission import ATTEMPT, state_of, waive
 from .attempt import IN_PROGRESS, Attempt, ReceiptedAttempt
 from .messages import Headers, Reply, Request, invalid, name_of, problem, unavailable
+from .nesting import take_over
 from .options import check_flag, check_function, check_names, check_statuses, is_function, is_number
 from .stored import replay
 
@@ -61,6 +63,8 @@ class Claim:
     request: Request
     account: str
     key: str
+    #: The attempt of a layer further outside, which this one has abandoned.
+    outer: Attempt | None
 
 
 @dataclass
@@ -79,6 +83,9 @@ class Keeper:
     frees: Collection[int] = (401, 429)
     max_body_bytes: int = 1 << 20
     database: Any = None
+    #: The names of the options that were set.
+    given: Collection[str] = ()
+    warnings: Warnings = field(default_factory=Warnings)
 
     @classmethod
     def of(cls, nodes: Nodes, options: Mapping[str, Any], layer: cors.Layer | None = None) -> Keeper:
@@ -90,7 +97,7 @@ class Keeper:
                 "database is set without required=True, so callers choose whether an error rolls a handler's writes back: "
                 "with an Idempotency-Key, a wrong PIN before a 403 is not counted. Call attempt.keep() before such an answer."
             )
-        return cls(nodes, layer, **options)
+        return cls(nodes, layer, **options, given=list(options))
 
     def __post_init__(self) -> None:
         check_function("account", self.account)
@@ -114,14 +121,18 @@ class Keeper:
             raise ValueError("wait must be 0 or more seconds, and max_body_bytes 0 or more bytes")
 
     def claim(self, request: Request) -> Steps[Claim | Reply | None]:
-        """Returns `None` for a request that the middleware leaves alone."""
+        """Returns `None` for a request that the middleware leaves alone, or to a layer further outside."""
         claim = yield from self._claim(request)
         return (yield from self._instead(request, claim)) if isinstance(claim, Reply) else claim
 
     def begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         """`body` may be cut off once it is larger than `max_body_bytes`."""
         attempt = yield from self._begin(claim, body)
-        return (yield from self._instead(claim.request, attempt)) if isinstance(attempt, Reply) else attempt
+        if isinstance(attempt, Reply):
+            return (yield from self._instead(claim.request, attempt))
+        if claim.outer is not None:
+            claim.outer._forward_to(attempt)
+        return attempt
 
     def _instead(self, request: Request, reply: Reply) -> Steps[Reply]:
         """The request gets this reply, and never reaches its handler."""
@@ -133,6 +144,9 @@ class Keeper:
         if request.method in SAFE_METHODS or (key is None and not self.required):
             return None
         if self.when is not None and not (yield Work(partial(self.when, request))):
+            return None
+        outer = state_of(request).get(ATTEMPT)
+        if outer is not None and not (yield from take_over(self, outer, request)):
             return None
         if key is None:
             advice = "send one that is new for each operation, and the same again with each retry"
@@ -149,7 +163,7 @@ class Keeper:
         length = request.headers.get("content-length", "")
         if length.isdecimal() and int(length) > self.max_body_bytes:
             return self._too_large()
-        return Claim(request, account, key)
+        return Claim(request, account, key, outer)
 
     def _begin(self, claim: Claim, body: Body) -> Steps[Attempt | Reply]:
         request = claim.request
@@ -169,7 +183,11 @@ class Keeper:
             "ttl_ms": int(self.ttl * 1000),
             "on_lease_expiry": self.on_lease_expiry,
         }
-        receipt = yield from self._receipt(request, begin)
+        transaction = yield from self.transaction(request)
+        receipt = None if transaction is None else Receipt(transaction, self.scope, begin)
+        if claim.outer is not None and claim.outer.account == claim.account:
+            # A retry meets this record in the outer layer, whose fingerprint may differ, as with another scope.
+            begin["fingerprint"] = claim.outer._fingerprint
         try:
             answer = yield from acquire(self.nodes, begin, self.wait, self.nodes.deadline)
         except Unavailable as error:
@@ -180,20 +198,25 @@ class Keeper:
             return _refusal(answer)
         held = Held(self.nodes, claim.account, claim.key, answer.json()["token"], self.nodes.deadline)
         if receipt is None:
-            return Attempt(held, self.lease, request, self.frees)
+            return self._own(Attempt(held, self.lease, request, self.frees), begin)
         try:
             found = yield from receipt.open(held)
         except Exception as error:
             return _not_begun(error)
         if found is Found.NOTHING:
-            return ReceiptedAttempt(held, self.lease, request, self.frees, receipt)
+            return self._own(ReceiptedAttempt(held, self.lease, request, self.frees, receipt), begin)
         return replay(receipt.response) if found is Found.RESPONSE else MISMATCH if found is Found.OTHER_REQUEST else IN_PROGRESS
 
-    def _receipt(self, request: Request, begin: dict[str, Any]) -> Steps[Receipt | None]:
+    def _own(self, attempt: Attempt, begin: dict[str, Any]) -> Attempt:
+        attempt._keeper, attempt._fingerprint = self, begin["fingerprint"]
+        return attempt
+
+    def transaction(self, request: Request) -> Steps[Transaction | None]:
+        """The transaction for the request's receipt. It has not begun."""
         if self.database is None:
             return None
         database = (yield Work(partial(self.database, request))) if is_function(self.database) else self.database
-        return Receipt(transaction_of(database, self.nodes.is_async, is_in_request=True), self.scope, begin)
+        return transaction_of(database, self.nodes.is_async, is_in_request=True)
 
     def finish(self, attempt: Attempt, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         """Ends the attempt. With `None`, the client gets the handler's response, and no retry can get another one."""
@@ -201,7 +224,7 @@ class Keeper:
 
     def prepare(self, attempt: Attempt, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
         """The part of `finish` that may come before the framework's commit. With a reply, the attempt has ended."""
-        return self._readable(attempt, attempt._prepare(status, headers, body))
+        return None if attempt._is_aside else (yield from self._readable(attempt, attempt._prepare(status, headers, body)))
 
     def complete(self, attempt: Attempt) -> Steps[Reply | None]:
         return self._readable(attempt, attempt._complete())

@@ -18,6 +18,7 @@ from .._limits import Decision, Fields, Limit, check_call_of, decision_of, is_ra
 from .._multipart import digest
 from .._nodes import Call, Nodes
 from .._results import plain_json
+from .._warnings import Warnings
 from . import cors
 from .addresses import address_key
 from .admission import COST, Admission, RequestCost, state_of, waive
@@ -34,8 +35,16 @@ LEASE_DEFAULT = 30.0
 CHECKS_MAX = 16
 
 SHARED_RATES = (
-    "the limit of %s names rates beside a stored policy, so its rates share their buckets with other routes; "
-    'give the policy a limit of its own, or say with scope="" that you mean this'
+    "the limit %s of a route names rates beside a stored policy, so its rates share their buckets with other routes; "
+    'give the policy a decorator or dependency of its own, or say with scope="" that you mean this'
+)
+SCOPED_ADDRESSES = (
+    "with scope=%r, the keys of the limit %s are no addresses, so no exempt address or range of its policies matches; "
+    "leave out scope, and give each app its own policy"
+)
+NO_ADDRESS = (
+    "a request has no key and no client address, as on a Unix socket, so all such requests share one bucket; "
+    "set the option key, or let your server take the address from your proxy"
 )
 
 NOT_CHECKED = unavailable("the limit can't be checked now")
@@ -93,14 +102,21 @@ class Limiter:
         self._check_policies()
         self._check_functions()
         self._check_options()
-        self._checker = Checker(self.nodes, self.timeout, self.fail_open)
+        self._checker, self._warnings = Checker(self.nodes, self.timeout, self.fail_open), Warnings()
+        if self.scope and self.key is None and not self._has_only_rates:
+            log.warning(SCOPED_ADDRESSES, self.scope, self._names)
+
+    def warn_of_shared_rates(self) -> None:
+        """For the limit of a route, whose rates would have their own buckets without a stored policy."""
+        if self.scope is None and any(map(is_rate, self._names)) and not self._has_only_rates:
+            log.warning(SHARED_RATES, self._names)
 
     def _check_policies(self) -> None:
         if not isinstance(self.reserve, Mapping) or not all(callable(it) or _is_cost(it, 1) for it in self.reserve.values()):
             raise TypeError('reserve must have an estimate of at least 1 or a function for each policy, like {"tokens": 4000}')
         if len(limits_of(list(self.reserve))) > len(self.reserve):
             raise ValueError("reserve must have an estimate for each of its rates")
-        names = [*self._policies, *self._slots, *self.reserve]
+        names = self._names = [*self._policies, *self._slots, *self.reserve]
         if not names:
             raise TypeError(LIMIT_ADVICE)
         if len(names) > CHECKS_MAX or (self.has_leases and len(set(names)) < len(names)):
@@ -108,7 +124,6 @@ class Limiter:
         if any(map(is_rate, self._slots)):
             raise ValueError("slots must name policies with the algorithm concurrency, not rates")
         self._has_only_rates = all(map(is_rate, names))
-        self._must_warn_of_sharing = self.scope is None and any(map(is_rate, names)) and not self._has_only_rates
         if self.plan is not None and self._has_only_rates:
             raise ValueError("plan needs a stored policy, because a rate has no plans")
 
@@ -193,10 +208,10 @@ class Limiter:
         return limits
 
     def _bucket(self, request: Request, chosen: object, route: str) -> str:
-        key = name_of(chosen, "key") or address_key(request.client)
-        if route and self._must_warn_of_sharing:
-            self._must_warn_of_sharing = False
-            log.warning(SHARED_RATES, route)
+        if (key := name_of(chosen, "key")) is None:
+            key = address_key(request.client)
+            if not request.client:
+                self._warnings.once(NO_ADDRESS)
         # A stored policy knows its keys, for example their plans. So they get no scope that the caller has not asked
         # for.
         if scope := route if self.scope is None and self._has_only_rates else self.scope:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -21,7 +22,9 @@ class DjangoTransaction(Transaction):
             raise ValueError("database must be an alias in the setting DATABASES: " + ", ".join(connections))
         super().__init__(connections[alias].vendor)
         self._alias, self._is_async, self._is_in_request = alias, is_async, is_in_request
+        self.database = alias
         self._block: Atomic | None = None
+        self._was_used = True
 
     def step(self, function: Callable[[], Any]) -> Work:
         # The ORM's asynchronous calls of a request run in the same thread, so they share the transaction.
@@ -36,12 +39,31 @@ class DjangoTransaction(Transaction):
         self._block, self._connection, self._settings = block, connection, connection.settings_dict
         self.is_inner = len(connection.atomic_blocks) > 1
 
+    def lend(self, row: Mapping[str, Any]) -> None:
+        # With a single database, no query can miss the transaction.
+        if len(connections.settings) > 1:
+            self._was_used = False
+            # Django's `execute_wrapper` removes the last of the list.
+            self._connection.execute_wrappers.insert(0, self._note_statement)
+
+    def _note_statement(self, execute: Callable[..., Any], statement: str, *more: Any) -> Any:
+        self._was_used |= "SAVEPOINT" not in str(statement)
+        return execute(statement, *more)
+
+    def _stop_watching(self) -> None:
+        with suppress(ValueError):
+            self._connection.execute_wrappers.remove(self._note_statement)
+
+    def was_used(self) -> bool:
+        return self._was_used
+
     def keep(self) -> None:
         # With this setting, the handlers of exceptions mark the transaction for a rollback.
         if self._block is not None:
             self._connection.settings_dict = self._settings | {"ATOMIC_REQUESTS": False}
 
     def take_back(self) -> None:
+        self._stop_watching()
         if self._connection.needs_rollback:
             raise RuntimeError(
                 "the transaction of the receipt is marked for a rollback: put a statement that may fail, or set_rollback(), "
@@ -64,6 +86,7 @@ class DjangoTransaction(Transaction):
     def _end(self, error: type[Exception] | None) -> None:
         block, self._block = self._block, None
         if block is not None:
+            self._stop_watching()
             self._connection.settings_dict = self._settings
             block.__exit__(error, None, None)
 

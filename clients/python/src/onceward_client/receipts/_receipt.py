@@ -20,9 +20,15 @@ from .._calls import Steps, Unavailable
 from .._clock import monotonic
 from .._connections import log
 from .._errors import Refused
+from .._warnings import Warnings
 from . import _table
 from ._sweep import SWEEP_WITHIN
 from ._transaction import OtherAttempt, Transaction, is_conflict, state_of
+
+_UNUSED = (
+    "the work of the idempotency key %r ran no statement in the transaction of its receipt, so a retry may repeat its writes: "
+    "write with the session or the alias that `database` names"
+)
 
 
 class Found(Enum):
@@ -139,6 +145,25 @@ class Receipt:
         except Exception as error:
             log.warning("the transaction of the idempotency key %r ended with an error: %s", self._held.key, error)
         yield from self._held.abandon()
+
+    def withdraw(self) -> Steps[None]:
+        """Commits the writes so far without a receipt, and frees the key."""
+
+        def commit() -> None:
+            self.transaction.take_back()
+            self.transaction.execute(_table.GIVE_BACK, **self._names)
+            self.transaction.commit()
+
+        try:
+            yield self.transaction.step(commit)
+        except Exception:
+            yield from self.discard()
+            raise
+        yield from self._held.abandon()
+
+    def warn_if_unused(self, warnings: Warnings) -> None:
+        if not self.transaction.was_used():
+            warnings.once(_UNUSED, self._held.key)
 
     def complete(self) -> Steps[bool]:
         """Tells the cluster. If that fails, a retry finds the response and `sweep` the events.

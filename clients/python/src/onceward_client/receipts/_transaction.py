@@ -23,6 +23,8 @@ class OtherAttempt(RuntimeError):
 class Transaction(ABC):
     """One transaction. Its methods block, so they are called within `step`."""
 
+    #: Django's alias, or the session. Two transactions with an equal one would be the same.
+    database: object
     #: The quoted schema of the table. It is empty for the search path.
     schema = ""
     #: Whether the application has a transaction around it.
@@ -64,6 +66,10 @@ class Transaction(ABC):
     def end_work(self, is_final: bool) -> bool:
         """Returns whether code that runs after the work may yet commit or drop some of it. `is_final` commits it now."""
         return False
+
+    def was_used(self) -> bool:
+        """False if the work has run no statement in it, and may have written elsewhere."""
+        return True
 
     def has_commits(self) -> bool:
         """Whether the work has asked for the commit of a write."""

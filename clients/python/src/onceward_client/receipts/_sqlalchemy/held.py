@@ -69,6 +69,8 @@ class HeldConnection:
         self.has_commits = real.is_inner
         #: Whether a transaction of the session is open on it.
         self.is_active = False
+        #: Whether the work has run a statement on it.
+        self.was_used = False
         self.is_claimed = self._has_savepoint = self._is_read_only = self._is_ours = self._has_error = self._is_guarded = False
         self._effect = Effect.SETS
         self._change = Change.NONE
@@ -269,6 +271,7 @@ class HeldConnection:
     def _expect(self, effect: Effect) -> None:
         if self._is_ours or effect is Effect.SETS:
             return
+        self.was_used = True
         if self.is_active:
             self.save()
             self._effect = max(self._effect, Effect.WRITES if effect is Effect.UNKNOWN and self._is_silent() else effect)

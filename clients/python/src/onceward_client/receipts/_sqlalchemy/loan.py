@@ -59,6 +59,9 @@ class Loan:
     def is_at_work(self) -> bool:
         return self._returned is None
 
+    def was_used(self) -> bool:
+        return any(held.was_used for held in self._held) or bool(self._session.new)
+
     def at_end(self, function: Callable[[], object]) -> None:
         self._undo.append(function)
 

@@ -98,7 +98,7 @@ class SessionTransaction(_OwnTransaction):
 
     def __init__(self, session: Any, is_async: bool, is_in_request: bool) -> None:
         super().__init__(session, is_async)
-        self._is_in_request = is_in_request
+        self.database, self._is_in_request = self._session, is_in_request
 
     def _is_connected(self) -> bool:
         return self._is_open or bool(getattr(self._session.get_transaction(), "_connections", None))
@@ -135,6 +135,9 @@ class SessionTransaction(_OwnTransaction):
 
     def end_work(self, is_final: bool) -> bool:
         return self._loan.end_work(is_final)
+
+    def was_used(self) -> bool:
+        return self._loan.was_used()
 
     def has_commits(self) -> bool:
         return self._loan.has_own_commits

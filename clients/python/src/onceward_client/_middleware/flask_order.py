@@ -1,0 +1,35 @@
+"""Warns of a decorator above `@app.route`. Flask has registered the bare view by then, and never calls the decorator."""
+
+from __future__ import annotations
+
+import inspect
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from flask import Flask, request, signals
+
+from .._connections import log
+
+_BYPASSED = "the view %s runs without its limit or idempotency key: put Onceward's decorators below the one of its route"
+
+_decorated: weakref.WeakSet[Callable[..., Any]] = weakref.WeakSet()
+
+
+def watch_order(view: Callable[..., Any]) -> None:
+    """A decorator doesn't know its application, so the view's first request tells."""
+    # Some callables have no weak references, and an old Flask lacks signals.
+    with suppress(TypeError, RuntimeError):
+        _decorated.add(view)
+        signals.request_started.connect(_check)
+
+
+def _check(app: Flask, **_: object) -> None:
+    view = app.view_functions.get(request.endpoint or "")
+    with suppress(TypeError, KeyError):
+        _decorated.remove(view)  # type: ignore[arg-type]
+        # One function may serve two routes, only one of which has the decorator.
+        others = (other for other in app.view_functions.values() if other is not view)
+        if not any(inspect.unwrap(other, stop=lambda inner: inner is view) is view for other in others):
+            log.warning(_BYPASSED, request.endpoint)

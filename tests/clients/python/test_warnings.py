@@ -1,0 +1,192 @@
+"""Options that would silently do nothing: they take effect, or a warning names the remedy."""
+
+import asyncio
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from fastapi import Depends, FastAPI
+from flask import Flask, request
+from sqlalchemy import Engine, MetaData, create_engine, text
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+import onceward_client
+from onceward_client import AsyncOnceward, Onceward, asgi, receipts, wsgi
+from onceward_client.fastapi import Routes
+from onceward_client.flask import idempotent, limit
+from onceward_client.testing import FakeCluster
+
+Logged = Callable[[], list[str]]
+
+
+def ann(_: object) -> str:
+    return "ann"
+
+
+def ok(_: object, start_response: Any) -> list[bytes]:
+    start_response("200 OK", [])
+    return [b"ok"]
+
+
+def post(app: Any, key: str = "k", path: str = "/", address: str = "192.0.2.1") -> httpx.Response:
+    transport = httpx.WSGITransport(app, remote_addr=address, raise_app_exceptions=False)
+    return httpx.Client(transport=transport).post(f"http://app{path}", headers={"idempotency-key": key} if key else {})
+
+
+def post_async(app: Any, key: str = "k") -> httpx.Response:
+    http = httpx.AsyncClient(transport=httpx.ASGITransport(app))
+    return asyncio.run(http.post("http://app/", headers={"idempotency-key": key} if key else {}))
+
+
+@pytest.fixture
+def logged(caplog: pytest.LogCaptureFixture) -> Logged:
+    """The client's warnings, apart from those about the fake cluster and the sweep."""
+    others = re.compile("a real node|swept")
+    return lambda: [line for name, _, line in caplog.record_tuples if name == "onceward" and not others.search(line)]
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[Engine]:
+    engine = create_engine(f"sqlite:///{tmp_path}/shop")
+    receipts.table(MetaData()).create(engine)
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture(params=["wsgi", "flask", "asgi", "fastapi"])
+def nested(request: pytest.FixtureRequest, fake: Onceward, fake_async: AsyncOnceward) -> Any:
+    """Puts a layer with these options inside one with a `ttl` of a minute, and returns a function that sends a key."""
+
+    def start(**options: Any) -> Callable[[str], httpx.Response]:
+        options, flask, fastapi = {"account": ann} | options, Flask("app"), FastAPI()
+        flask.post("/")(idempotent(fake, **options)(lambda: "ok"))
+        (routes := Routes(fake_async)).install(fastapi)
+        fastapi.post("/", dependencies=[Depends(routes.idempotent(**options))] * (request.param == "fastapi"))(lambda: "ok")
+        if request.param in ("wsgi", "flask"):
+            inner = flask if request.param == "flask" else wsgi.Idempotency(ok, fake, **options)
+            return lambda key: post(wsgi.Idempotency(inner, fake, account=ann, ttl=60), key)
+        inner = fastapi if request.param == "fastapi" else asgi.Idempotency(fastapi, fake_async, **options)
+        return lambda key: post_async(asgi.Idempotency(inner, fake_async, account=ann, ttl=60), key)
+
+    return start
+
+
+IGNORED = {"scope": "a", "lease": 9, "ttl": 86_400, "wait": 1, "on_lease_expiry": "takeover", "frees": [], "max_body_bytes": 9}
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [*IGNORED.items(), ("account", lambda _: "bob"), ("account", lambda request: request.missing)]
+)
+def test_an_inner_layer_names_its_ignored_option_once(nested: Any, logged: Logged, name: str, value: Any) -> None:
+    send = nested(**{name: value})
+    assert [send(key).headers.get("idempotent-replayed") for key in "aab"] == [None, "true", None]
+    (warning,) = logged()
+    assert f"ignored: {name}." in warning and "`when`" in warning
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"ttl": 60, "frees": [429, 401]}, {"required": True}, {"when": lambda _: False, "ttl": 9}]
+)
+def test_an_inner_layer_that_loses_nothing_is_silent(nested: Any, logged: Logged, options: dict[str, Any]) -> None:
+    send = nested(**options)
+    assert (send("a").status_code, send("").status_code, logged()) == (200, 400 if "required" in options else 200, [])
+
+
+def test_code_that_holds_the_outer_attempt_reaches_the_inner_one(fake: Onceward, cluster: FakeCluster, engine: Engine) -> None:
+    app, session, outer = Flask("app"), scoped_session(sessionmaker(engine)), []
+    app.before_request(lambda: outer.append(request.environ["onceward.attempt"]) or outer[-1].publish("seen", 1))
+
+    @app.post("/")
+    @idempotent(fake, account=lambda _: "bob", database=session, required=True)
+    def decline() -> tuple[str, int]:
+        outer[-1].publish("declined", 2)
+        outer[-1].keep()
+        return "declined", 402
+
+    app.wsgi_app = wsgi.Idempotency(app.wsgi_app, fake, account=ann)
+    assert [post(app).headers.get("idempotent-replayed") for _ in range(2)] == [None, "true"]
+    assert cluster.messages == {"bob": [("seen", 1), ("declined", 2)]}
+
+
+@pytest.mark.parametrize(("status", "count"), [(201, 1), (503, 1), (None, 1), (303, 0), (404, 0)])
+@pytest.mark.parametrize("uses_session", [False, True])
+def test_a_handler_that_misses_the_session_of_its_receipt_causes_one_warning(
+    fake: Onceward, engine: Engine, logged: Logged, status: int | None, count: int, uses_session: bool
+) -> None:
+    app, session = Flask("app"), scoped_session(sessionmaker(engine))
+
+    @app.post("/")
+    @idempotent(fake, account=ann, database=session, required=True)
+    def pay() -> tuple[str, int]:
+        if uses_session:
+            session.execute(text("SELECT 1"))
+        assert status
+        return "", status
+
+    assert [post(app, key).status_code for key in "ab"] == [status or 500] * 2
+    assert ["ran no statement" in warning for warning in logged()] == [True] * (0 if uses_session else count)
+
+
+def test_work_that_misses_the_session_of_once_causes_one_warning(fake: Onceward, engine: Engine, logged: Logged) -> None:
+    with Session(engine) as session:
+        fake.once("ann", "used", lambda: session.scalar(text("SELECT 1")), database=session)
+        for key in "ab":
+            fake.once("ann", key, lambda: 1, database=session)
+    (warning,) = logged()
+    assert "'a' ran no statement" in warning
+
+
+@pytest.mark.parametrize(("options", "count"), [({}, 1), ({"frees": [429]}, 0)])
+def test_keep_warns_of_a_status_that_frees_the_key(fake: Onceward, logged: Logged, options: dict[str, Any], count: int) -> None:
+    app = Flask("app")
+    app.post("/")(idempotent(fake, account=ann, **options)(lambda: request.environ["onceward.attempt"].keep() or ("", 401)))
+    assert [post(app, key).status_code for key in "ab"] == [401, 401]
+    assert ["frees" in warning for warning in logged()] == [True] * count
+
+
+@pytest.mark.parametrize(
+    ("names", "options", "said"),
+    [
+        (["2/day", "trial"], {}, ["share their buckets"]),
+        (["2/day", "trial"], {"scope": ""}, []),
+        (["2/day", "9/s"], {}, []),
+        (["api", "trial"], {}, []),
+        ("api", {"scope": "shop"}, ["exempt address"]),
+        ("api", {"scope": "shop", "key": ann}, []),
+        ("2/day", {"scope": "shop"}, []),
+    ],
+)
+def test_the_limit_of_a_route_warns_at_setup(
+    fake: Onceward, fake_async: AsyncOnceward, logged: Logged, names: Any, options: dict[str, Any], said: list[str]
+) -> None:
+    limit(fake, names, **options)
+    Routes(fake_async).limit(names, **options)
+    assert all(part in warning for part, warning in zip(said * 2, logged(), strict=True))
+
+
+def test_requests_without_an_address_cause_one_warning(fake: Onceward, logged: Logged) -> None:
+    post(wsgi.RateLimit(ok, fake, "1/hour", key=ann), address="")
+    app = wsgi.RateLimit(ok, fake, ["2/hour", "9/s"])
+    assert ([post(app).status_code], logged()) == ([200], [])
+    assert [post(app, address="").status_code for _ in range(3)] == [200, 200, 429]
+    (warning,) = logged()
+    assert "share one bucket" in warning
+
+
+def test_address_key_names_the_bucket_of_a_client(fake: Onceward) -> None:
+    post(wsgi.RateLimit(ok, fake, "1/hour"), address="2001:db8::1")
+    assert not fake.check("1/hour", onceward_client.address_key("2001:db8::2")).allowed
+
+
+@pytest.mark.parametrize("keyed", [False, True])
+def test_a_decorator_above_the_route_of_flask_causes_one_warning(fake: Onceward, logged: Logged, keyed: bool) -> None:
+    app, ours = Flask("app"), idempotent(fake, account=ann) if keyed else limit(fake, "9/s")
+    app.post("/below", endpoint="below")(ours(shared := lambda: "ok"))
+    app.post("/bare", endpoint="bare")(shared)
+    ours(app.post("/above", endpoint="above")(lambda: "ok"))
+    assert {post(app, path, f"/{path}").status_code for path in ["below", "bare", "above"] * 2} == {200}
+    (warning,) = logged()
+    assert "the view above runs without" in warning
