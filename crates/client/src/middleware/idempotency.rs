@@ -1,8 +1,9 @@
 //! The layer that runs a handler once for each `Idempotency-Key`, and replays its response.
 
 use std::{
+    collections::BTreeSet,
     panic::{AssertUnwindSafe, resume_unwind},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
     time::Duration,
 };
 
@@ -49,12 +50,16 @@ pub struct Idempotency {
     on_lease_expiry: OnLeaseExpiry,
     frees: Vec<u16>,
     max_body_bytes: usize,
+    /// The options that were set, as far as a layer further outside can override them.
+    given: Vec<&'static str>,
+    warning: Arc<Once>,
 }
 
 /// The attempt that holds the request's key. A handler takes it as `Option<Extension<Attempt>>`.
 #[derive(Clone)]
 pub struct Attempt {
     held: Held,
+    layer: Arc<Idempotency>,
     state: Arc<Mutex<AttemptState>>,
 }
 
@@ -119,6 +124,8 @@ impl Idempotency {
             on_lease_expiry: OnLeaseExpiry::Hold,
             frees: vec![401, 429],
             max_body_bytes: 1 << 20,
+            given: Vec::new(),
+            warning: Arc::new(Once::new()),
         }
     }
 
@@ -129,7 +136,7 @@ impl Idempotency {
 
     /// The name of this API. It is part of the fingerprint, so that APIs that share accounts never replay each other.
     pub fn scope(self, scope: impl Into<String>) -> Idempotency {
-        Idempotency { scope: scope.into(), ..self }
+        Idempotency { scope: scope.into(), ..self.giving("scope") }
     }
 
     /// Whether a request without a key gets 400. By default, it passes.
@@ -141,24 +148,24 @@ impl Idempotency {
     #[track_caller]
     pub fn lease(self, lease: Duration) -> Idempotency {
         assert!((100..=3_600_000).contains(&lease.as_millis()), "lease must be 100 ms to 1 hour");
-        Idempotency { lease, ..self }
+        Idempotency { lease, ..self.giving("lease") }
     }
 
     /// How long a response is kept. Default: a day.
     #[track_caller]
     pub fn ttl(self, ttl: Duration) -> Idempotency {
         assert!((1_000..=365 * 86_400_000).contains(&ttl.as_millis()), "ttl must be 1 s to 365 days");
-        Idempotency { ttl, ..self }
+        Idempotency { ttl, ..self.giving("ttl") }
     }
 
     /// How long a retry waits for the first request before it gets 409. Default: 5 s.
     pub fn wait(self, wait: Duration) -> Idempotency {
-        Idempotency { wait, ..self }
+        Idempotency { wait, ..self.giving("wait") }
     }
 
     /// Default: [`OnLeaseExpiry::Hold`].
     pub fn on_lease_expiry(self, on_lease_expiry: OnLeaseExpiry) -> Idempotency {
-        Idempotency { on_lease_expiry, ..self }
+        Idempotency { on_lease_expiry, ..self.giving("on_lease_expiry") }
     }
 
     /// The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429. The
@@ -167,12 +174,47 @@ impl Idempotency {
     pub fn frees(self, statuses: impl IntoIterator<Item = u16>) -> Idempotency {
         let frees: Vec<u16> = statuses.into_iter().collect();
         assert!(frees.iter().all(is_status), "frees must be a list of statuses, like [401, 429]");
-        Idempotency { frees, ..self }
+        Idempotency { frees, ..self.giving("frees") }
     }
 
     /// A request with a key and a larger body gets 413. Default: 1 MiB.
     pub fn max_body_bytes(self, max_body_bytes: usize) -> Idempotency {
-        Idempotency { max_body_bytes, ..self }
+        Idempotency { max_body_bytes, ..self.giving("max_body_bytes") }
+    }
+
+    fn giving(mut self, option: &'static str) -> Idempotency {
+        self.given.push(option);
+        Idempotency { warning: Arc::new(Once::new()), ..self }
+    }
+
+    /// A layer further outside has begun the key, so its options count instead of these.
+    fn warn_of_ignored_options(&self, outer: &Attempt, head: &Parts) {
+        if self.warning.is_completed() {
+            return;
+        }
+        let other = &outer.layer;
+        let differences = [
+            ("scope", self.scope != other.scope),
+            ("lease", self.lease != other.lease),
+            ("ttl", self.ttl != other.ttl),
+            ("wait", self.wait != other.wait),
+            ("on_lease_expiry", self.on_lease_expiry != other.on_lease_expiry),
+            ("frees", BTreeSet::from_iter(&self.frees) != BTreeSet::from_iter(&other.frees)),
+            ("max_body_bytes", self.max_body_bytes != other.max_body_bytes),
+        ];
+        let account = ((self.account)(head).as_deref() != Some(outer.account())).then_some("account");
+        let others = differences.into_iter().filter(|(name, differs)| *differs && self.given.contains(name));
+        let options = account.into_iter().chain(others.map(|(name, _)| name)).collect::<Vec<_>>().join(", ");
+        if !options.is_empty() {
+            self.warning.call_once(|| {
+                warn!(
+                    path = head.uri.path(),
+                    options,
+                    "an idempotency layer is inside another one, so these of its options are ignored: to apply them, give \
+                     the outer layer a `when` that leaves this route out"
+                );
+            });
+        }
     }
 
     pub(super) async fn answer(self: Arc<Self>, request: Request, next: Next) -> Response {
@@ -199,7 +241,11 @@ impl Idempotency {
 
     /// The account and the key of a request. `None` if the layer leaves it alone.
     fn names(&self, head: &Parts) -> Result<Option<(String, String)>, Problem> {
-        if head.method.is_safe() || head.extensions.get::<Attempt>().is_some() || !(self.when)(head) {
+        if head.method.is_safe() || !(self.when)(head) {
+            return Ok(None);
+        }
+        if let Some(outer) = head.extensions.get::<Attempt>() {
+            self.warn_of_ignored_options(outer, head);
             return Ok(None);
         }
         let key = match head.headers.get_all("idempotency-key").iter().collect::<Vec<_>>()[..] {
@@ -241,7 +287,7 @@ impl Idempotency {
     }
 
     async fn run_once(
-        &self,
+        self: Arc<Self>,
         account: &str,
         key: &str,
         mut head: Parts,
@@ -250,7 +296,7 @@ impl Idempotency {
         outer: &[Arc<Admission>],
     ) -> Result<Response, Problem> {
         let (fingerprint, attempt_id) = (&self.fingerprint(&head, &body), &new_id());
-        let &Idempotency { lease, ttl, on_lease_expiry, .. } = self;
+        let &Idempotency { lease, ttl, on_lease_expiry, .. } = &*self;
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.onceward.acquire(&begin, self.wait).await;
         if !answer.as_ref().is_ok_and(|answer| answer.status == 201) {
@@ -262,7 +308,7 @@ impl Idempotency {
         }
         let held = self.onceward.held(&begin, answer.token().map_err(|_| refusal(&answer))?);
         let renewal = held.renew(lease, Some(RENEW_MAX));
-        let attempt = Attempt { held, state: Arc::default() };
+        let attempt = Attempt { held, layer: self.clone(), state: Arc::default() };
         head.extensions.insert(attempt.clone());
         // A retry may come from a client that reads no compressed responses.
         head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));

@@ -1,12 +1,17 @@
 //! The layer that checks limits before a request reaches its handler.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use axum::{
     extract::{ConnectInfo, Request, connect_info::MockConnectInfo},
     http::{StatusCode, request::Parts},
     response::{IntoResponse, Response},
 };
+use tracing::warn;
 
 use super::{
     Attempt, Next, OfRequest,
@@ -48,6 +53,8 @@ pub struct RateLimit {
     resets: Option<Vec<u16>>,
     lease: Option<Duration>,
     refusal: Refusal,
+    /// A router sets a layer up for each of its routes, but it warns only once.
+    warning: Arc<Once>,
 }
 
 impl RateLimit {
@@ -77,6 +84,7 @@ impl RateLimit {
             resets: None,
             lease: None,
             refusal: Arc::new(|_, decision| Problem::too_many_requests(decision).into_response()),
+            warning: Arc::new(Once::new()),
         }
     }
 
@@ -195,6 +203,15 @@ impl RateLimit {
         if let Some(lease) = self.lease {
             assert!((100..=86_400_000).contains(&lease.as_millis()), "lease must be 100 ms to 24 hours");
             assert!(has_leases, "lease needs slots, reserve or counts");
+        }
+        if self.scope.is_some() && self.key.is_none() && !names.iter().all(|name| is_rate(name)) {
+            self.warning.call_once(|| {
+                warn!(
+                    ?names,
+                    "with a scope, the keys of a limit are no addresses, so no exempt address or range of its policies \
+                     matches: leave out the scope, and give each app its own policy"
+                );
+            });
         }
     }
 

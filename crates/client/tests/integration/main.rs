@@ -4,9 +4,11 @@
 
 mod batches;
 mod layers;
+mod log;
 mod mock;
 mod options;
 mod outages;
+mod warnings;
 mod work;
 
 use std::time::{Duration, Instant};

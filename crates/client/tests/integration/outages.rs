@@ -1,14 +1,6 @@
 //! Requests pass unchecked if no node answers, and for no other reason.
 
-use std::{
-    env,
-    fs::File,
-    io::{self, Write},
-    process::Command,
-    sync::{Arc, Mutex},
-    thread,
-    time::Duration,
-};
+use std::{env, fs::File, process::Command, thread, time::Duration};
 
 use futures::future::{join, join_all};
 use tokio::{
@@ -18,6 +10,7 @@ use tokio::{
 
 use crate::{
     WAIT_MAX, app, client, eventually, limit,
+    log::Log,
     mock::{DEAD, Mode, Node},
     ping, status,
 };
@@ -167,19 +160,6 @@ async fn checks_avoid_a_frozen_node_that_leads_their_key() {
         assert_eq!(status(&app, "ann").await, 503);
     }
     assert_eq!(leader.checks_of("ann"), 2);
-}
-
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        Write::write(&mut *self.0.lock().unwrap(), bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 #[tokio::test]

@@ -1,0 +1,34 @@
+//! What the client logs, as text.
+
+use std::{
+    io::{self, Write},
+    sync::{Arc, Mutex},
+};
+
+use tracing::subscriber::{DefaultGuard, set_default};
+
+#[derive(Clone, Default)]
+pub struct Log(pub Arc<Mutex<Vec<u8>>>);
+
+impl Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        Write::write(&mut *self.0.lock().unwrap(), bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Log {
+    pub fn of_this_thread() -> (Log, DefaultGuard) {
+        let log = Log::default();
+        let writer = log.clone();
+        (log, set_default(tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish()))
+    }
+
+    pub fn lines_with(&self, text: &str) -> Vec<String> {
+        let log = self.0.lock().unwrap();
+        String::from_utf8_lossy(&log).lines().filter(|line| line.contains(text)).map(str::to_owned).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! An option that has no effect causes one warning, which names the remedy.
+
+use std::time::Duration;
+
+use axum::{Router, body::Body, extract::Request, routing::post};
+use onceward_client::{
+    OnLeaseExpiry,
+    middleware::{Idempotency, RateLimit},
+    testing::FakeCluster,
+};
+use tower::ServiceExt;
+
+use crate::{app, client, limit, log::Log, mock::DEAD};
+
+#[tokio::test]
+async fn an_inner_layer_names_its_ignored_options_once() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let of = |account: &'static str| Idempotency::new(&client(&[&cluster.url]), move |_| Some(account.to_owned()));
+    let (minute, day) = (Duration::from_secs(60), Duration::from_secs(86_400));
+    for (case, (inner, ignored)) in [
+        (of("bob"), Some("account")),
+        (of("ann").scope("a"), Some("scope")),
+        (of("ann").lease(minute), Some("lease")),
+        (of("ann").ttl(day), Some("ttl")),
+        (of("ann").wait(minute), Some("wait")),
+        (of("ann").on_lease_expiry(OnLeaseExpiry::Takeover), Some("on_lease_expiry")),
+        (of("ann").frees([]).max_body_bytes(9), Some("frees, max_body_bytes")),
+        (of("ann").required(true), None),
+        (of("ann").ttl(minute).frees([429, 401]), None),
+        (of("bob").when(|_| false), None),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let app = Router::new().route("/", post(async || ()).route_layer(inner)).layer(of("ann").ttl(minute));
+        let (log, _guard) = Log::of_this_thread();
+        for key in ["a", "b"] {
+            let request = Request::post("/").header("idempotency-key", format!("{key}{case}"));
+            assert_eq!(app.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap().status(), 200);
+        }
+        let lines = log.lines_with("`when`");
+        assert_eq!(lines.len(), usize::from(ignored.is_some()), "{case}: {lines:?}");
+        assert!(ignored.is_none_or(|names| lines[0].ends_with(&format!("options={names:?}"))), "{lines:?}");
+    }
+}
+
+#[test]
+fn a_scope_before_the_addresses_of_a_stored_policy_warns_once() {
+    let onceward = client(&[DEAD]);
+    for (layer, count) in [
+        (RateLimit::new(&onceward, "api").scope("shop"), 1),
+        (RateLimit::new(&onceward, "api"), 0),
+        (RateLimit::new(&onceward, "1/s").scope("shop"), 0),
+        (limit(&onceward).scope("shop"), 0),
+    ] {
+        let (log, _guard) = Log::of_this_thread();
+        drop([app(layer.clone()), app(layer)]);
+        assert_eq!(log.lines_with("exempt").len(), count);
+    }
+}
