@@ -85,8 +85,8 @@ class TestTheInnerLayerWins:
 
 
 @among([OUTERS[0], OUTERS[2]])
-@pytest.mark.parametrize("path", ["blocking", "awaiting"])
-def test_in_django_the_two_layers_may_differ_in_their_mode(app: App, path: str) -> None:
+@pytest.mark.parametrize("path", ["blocking", "awaiting", "rest", "ninja/pay"])
+def test_the_inner_layer_wins_in_each_kind_of_django_view(app: App, path: str) -> None:
     assert_paid_once(app, name(), path=path)
 
 

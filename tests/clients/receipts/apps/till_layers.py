@@ -32,12 +32,19 @@ framework = till.KIND.split("-")[0]
 inner = importlib.import_module(f"till_{framework}")
 options = till.KEYED | {"account": outer_account} | json.loads(os.environ["OUTER"])
 if framework == "django":
+    from ninja import NinjaAPI
+    from rest_framework.decorators import api_view
+
+    keyed, api = inner.idempotent(**till.KEYED, database="default"), NinjaAPI()
+    api.post("/pay")(keyed(inner.pay))
     databases = inner.settings.DATABASES
     databases["other"] = databases["default"] | {"NAME": os.environ["OTHER"].rpartition("/")[2]}
     inner.settings.ONCEWARD_IDEMPOTENCY = options
     inner.urlpatterns += [
-        inner.path("blocking", inner.idempotent(**till.KEYED, database="default")(inner.pay)),
-        inner.path("awaiting", inner.idempotent(**till.KEYED, database="default")(inner.pay_async)),
+        inner.path("blocking", keyed(inner.pay)),
+        inner.path("awaiting", keyed(inner.pay_async)),
+        inner.path("rest", api_view(["POST"])(keyed(inner.pay))),
+        inner.path("ninja/", api.urls),
         inner.path("elsewhere", inner.idempotent(**till.KEYED, database="other")(inner.pay)),
     ]
     app = type(inner.app)()

@@ -41,9 +41,9 @@ class Attempt:
     #: The layer that has begun it, and the fingerprint of its key.
     _keeper: Keeper
     _fingerprint: str
-    #: The attempt of a layer further inside that has taken the request over.
-    _inner: Attempt | None = None
+    #: Whether a layer further inside has taken the request over, and that layer's attempt once it has one.
     _is_aside = False
+    _inner: Attempt | None = None
 
     def __init__(self, held: Held, lease: float, request: Request | None = None, frees: Collection[int] = ()) -> None:
         self.account = held.account
