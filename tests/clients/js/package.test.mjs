@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -90,14 +90,17 @@ test("the package installs from a git URL, and works with require and with TypeS
   assert.equal(run(directory, process.execPath, "main.js"), "9");
 });
 
-test("npm installs the package from a directory, without any framework", (t) => {
+test("npm installs the package as the README says, without any framework, and again without the checkout", (t) => {
   const directory = mkdtempSync(join(tmpdir(), "onceward-client-"));
   t.after(() => rmSync(directory, { recursive: true }));
   writeFileSync(join(directory, "package.json"), "{}");
-  const options = ["--silent", "--offline", "--no-audit", "--no-fund", "--cache", ".cache"];
-  run(directory, "npm", "install", "--install-links", ...options, join(process.cwd(), "node_modules/onceward-client"));
-  assert.deepEqual(readdirSync(join(directory, "node_modules")), [".package-lock.json", "onceward-client"]);
-  assert.equal(run(directory, process.execPath, "--print", 'require("onceward-client").Onceward.name'), "Onceward");
+  cpSync("node_modules/onceward-client", join(directory, "path/to/checkout/clients/js"), { recursive: true });
+  const settings = "export npm_config_offline=true npm_config_audit=false npm_config_fund=false npm_config_loglevel=error npm_config_cache=$PWD/.cache";
+  for (const commands of [README.match(/^npm install .*/m)[0], "rm -r path .cache node_modules; npm ci"]) {
+    run(directory, "sh", "-ec", `${settings}; ${commands}`);
+    assert.deepEqual(readdirSync(join(directory, "node_modules")), [".package-lock.json", "onceward-client"]);
+    assert.equal(run(directory, process.execPath, "--print", 'require("onceward-client").Onceward.name'), "Onceward");
+  }
 });
 
 test("a mistake in the setup is told at once", () => {
