@@ -1966,7 +1966,8 @@ var NOW = "extract(epoch FROM statement_timestamp())::bigint";
 var NAMED = "scope = $1 AND account = $2 AND key = $3";
 var INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint, expires_at, response, unsent) SELECT $1, $2, $3, $4, ${NOW} + $5::bigint, $6, $7`;
 var EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
-var TAKE = `${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING txid_current()::text AS id`;
+var TAKE = `WITH taken AS (${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING 1)
+  SELECT txid_current()::text AS id FROM taken`;
 var READ = `SELECT fingerprint, response, unsent FROM onceward_receipts WHERE ${NAMED}`;
 var STORE = `${INSERT} ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`;
 var OUTCOME = "SELECT txid_status($1::bigint) AS status";
@@ -1975,7 +1976,8 @@ var MARK_SENT = `UPDATE onceward_receipts SET unsent = mark.rest FROM json_to_re
 var IS_SWEPT = `SELECT 1 AS one FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND expires_at > ${NOW}`;
 var UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
-var DELETE = `DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1 AS one`;
+var DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1)
+  SELECT 1 AS one FROM deleted`;
 
 // src/receipts/drizzle.js
 var users = /* @__PURE__ */ new WeakMap();
@@ -2041,16 +2043,16 @@ var OpenTransaction = class {
   /**
    * @param {string} statement
    * @param {unknown[]} [values] They are sent as text, which all libraries pass on alike.
-   * @returns {Promise<any[]>}
+   * @returns {Promise<any[]>} The rows of a SELECT, and none for another statement.
    */
   async rows(statement, values2 = []) {
     if (this.#sql === void 0) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE2}`);
     const parts = statement.replace(/\$\d/g, "$&::text").split(/\$\d/);
     const used = [...statement.matchAll(/\$(\d)/g)].map(([, number]) => values2[Number(number) - 1]?.toString() ?? null);
     const rows = await this.#sql(Object.assign(parts, { raw: [...parts] }), ...used);
-    if (Array.isArray(rows)) return rows;
-    if (/^SELECT|RETURNING/.test(statement)) throw new TypeError(ADVICE2);
-    return [];
+    if (!/^(SELECT|WITH)/.test(statement)) return [];
+    if (!Array.isArray(rows)) throw new TypeError(ADVICE2);
+    return rows;
   }
   /** Until `takeBack`, nobody can commit. */
   async guard() {

@@ -19,7 +19,8 @@ import psycopg
 from onceward_client import Onceward
 
 HERE, JAVASCRIPT = Path(__file__).parent, os.environ["JAVASCRIPT_PROJECT"]
-ORMS = ["prisma", "drizzle", "kysely", "knex"]
+HEADINGS = ["Prisma", "Drizzle", "Kysely", "Knex", "TypeORM"]
+ORMS = [heading.lower() for heading in HEADINGS]
 IN_NODE = {"express": "apps/till.mjs"} | dict.fromkeys(ORMS, "apps/till-orm.mjs")
 onceward = Onceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
 http = httpx.Client(timeout=100, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
@@ -121,7 +122,7 @@ class Database:
     def options(self, kind, **more):
         """The options of a process that uses this database."""
         path = f"{os.environ['PYTHONPATH']}:{HERE}/apps"
-        lines = {heading.lower(): recipe(heading, "receipts") for heading in ("JavaScript", *map(str.title, ORMS))}
+        lines = {heading.lower(): recipe(heading, "receipts") for heading in ("JavaScript", *HEADINGS)}
         more |= {"LINES": json.dumps(lines), "DATABASE_URL": self.url}
         return {"cwd": JAVASCRIPT, "env": os.environ | {"DATABASE": self.url, "KIND": kind, "PYTHONPATH": path} | more}
 

@@ -2,6 +2,8 @@
 //
 // `response` is a stored response, and `unsent` a list of messages, both in JSON. `expires_at` is in seconds, by the clock
 // of the database. No account is empty, so the row with empty names can say that somebody sweeps.
+//
+// Only SELECTs return rows, because ORMs differ in what they return for a write: TypeORM gives `[rows, count]`.
 
 /** CREATE INDEX locks the table also if the index exists, and two processes can't create a table at once. */
 const CREATE = `BEGIN IF to_regclass(quote_ident(current_schema()) || $$.onceward_receipts_unsent$$) IS NULL THEN
@@ -22,7 +24,8 @@ const INSERT = `INSERT INTO onceward_receipts (scope, account, key, fingerprint,
 const EXPIRED = `FROM onceward_receipts WHERE expires_at < ${NOW} AND unsent IS NULL`;
 
 /** With the lock, a retry doesn't hold a connection while it waits for a frozen transaction. */
-export const TAKE = `${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING txid_current()::text AS id`;
+export const TAKE = `WITH taken AS (${INSERT} WHERE pg_try_advisory_xact_lock(hashtextextended(ARRAY[$1, $2, $3]::text, 0)) ON CONFLICT DO NOTHING RETURNING 1)
+  SELECT txid_current()::text AS id FROM taken`;
 export const READ = `SELECT fingerprint, response, unsent FROM onceward_receipts WHERE ${NAMED}`;
 /** Under SERIALIZABLE, an UPDATE would read the index, and conflict with the receipts of other keys. */
 export const STORE = `${INSERT} ON CONFLICT (scope, account, key) DO UPDATE SET response = excluded.response, unsent = excluded.unsent, expires_at = excluded.expires_at`;
@@ -32,4 +35,5 @@ export const MARK_SENT = `UPDATE onceward_receipts SET unsent = mark.rest FROM j
 export const IS_SWEPT = `SELECT 1 AS one FROM onceward_receipts WHERE scope = '' AND account = '' AND key = '' AND expires_at > ${NOW}`;
 export const UNSENT = `SELECT scope, account, key, unsent FROM onceward_receipts
   WHERE unsent IS NOT NULL AND (scope, account, key) > ($1, $2, $3) ORDER BY scope, account, key LIMIT 100`;
-export const DELETE = `DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1 AS one`;
+export const DELETE = `WITH deleted AS (DELETE ${EXPIRED} AND (scope, account, key) IN (SELECT scope, account, key ${EXPIRED} LIMIT 1000) RETURNING 1)
+  SELECT 1 AS one FROM deleted`;

@@ -55,16 +55,16 @@ export class OpenTransaction {
   /**
    * @param {string} statement
    * @param {unknown[]} [values] They are sent as text, which all libraries pass on alike.
-   * @returns {Promise<any[]>}
+   * @returns {Promise<any[]>} The rows of a SELECT, and none for another statement.
    */
   async rows(statement, values = []) {
     if (this.#sql === undefined) throw new Error(`the transaction has ended before its receipt: leave its end to the receipt. ${ADVICE}`);
     const parts = statement.replace(/\$\d/g, "$&::text").split(/\$\d/);
     const used = [...statement.matchAll(/\$(\d)/g)].map(([, number]) => values[Number(number) - 1]?.toString() ?? null);
     const rows = await this.#sql(Object.assign(parts, { raw: [...parts] }), ...used);
-    if (Array.isArray(rows)) return rows;
-    if (/^SELECT|RETURNING/.test(statement)) throw new TypeError(ADVICE);
-    return [];
+    if (!/^(SELECT|WITH)/.test(statement)) return [];
+    if (!Array.isArray(rows)) throw new TypeError(ADVICE);
+    return rows;
   }
 
   /** Until `takeBack`, nobody can commit. */

@@ -9,14 +9,14 @@ export async function prisma(pool) {
   const env = { ...process.env, CHECKPOINT_DISABLE: "1", PRISMA_SCHEMA_ENGINE_BINARY: "/bin/true", PRISMA_QUERY_ENGINE_LIBRARY: "/bin/true" };
   if (!existsSync("node_modules/till-prisma")) execFileSync("../node_modules/.bin/prisma", ["generate", "--no-hints", "--schema", "apps/schema.prisma"], { env });
   const [{ PrismaClient }, { PrismaPg }] = [await import("till-prisma"), await import("@prisma/adapter-pg")];
-  const [db, database] = [new PrismaClient({ adapter: new PrismaPg(newPool()) }), databaseOf("prisma", { PrismaClient, PrismaPg }, pool)];
+  const [db, database] = [new PrismaClient({ adapter: new PrismaPg(newPool()) }), await databaseOf("prisma", { PrismaClient, PrismaPg }, pool)];
   return { db, database, insert: (tx, ref) => tx.payments.create({ data: { ref } }), run: (tx, text) => tx.$executeRawUnsafe(text) };
 }
 
 export async function drizzle(pool) {
   const [{ sql }, { pgTable, serial, text }] = [await import("drizzle-orm/sql"), await import("drizzle-orm/pg-core")];
   const [{ drizzle }, payments] = [await import("drizzle-orm/node-postgres"), pgTable("payments", { id: serial(), ref: text() })];
-  const [db, database] = [drizzle(newPool()), databaseOf("drizzle", { drizzle, sql }, pool)];
+  const [db, database] = [drizzle(newPool()), await databaseOf("drizzle", { drizzle, sql }, pool)];
   return { db, database, sql, insert: async (tx, ref) => (await tx.insert(payments).values({ ref }).returning())[0], run: (tx, raw) => tx.execute(sql.raw(raw)) };
 }
 
@@ -25,12 +25,19 @@ export async function kysely(pool) {
   function WithPlugin(options) {
     return new Kysely({ ...options, plugins: [new ParseJSONResultsPlugin()] });
   }
-  const [db, database] = [new Kysely({ dialect: new PostgresDialect({ pool: newPool() }) }), databaseOf("kysely", { Kysely: WithPlugin, PostgresDialect, sql }, pool)];
+  const [db, database] = [new Kysely({ dialect: new PostgresDialect({ pool: newPool() }) }), await databaseOf("kysely", { Kysely: WithPlugin, PostgresDialect, sql }, pool)];
   return { db, database, insert: (tx, ref) => tx.insertInto("payments").values({ ref }).returning(["id", "ref"]).executeTakeFirst(), run: (tx, text) => sql.raw(text).execute(tx) };
 }
 
 export async function knex() {
   const { default: knex } = await import("knex");
-  const [db, database] = [knex({ client: "pg", connection: process.env.DATABASE_URL }), databaseOf("knex", { knex })];
+  const [db, database] = [knex({ client: "pg", connection: process.env.DATABASE_URL }), await databaseOf("knex", { knex })];
   return { db, database, insert: async (tx, ref) => (await tx("payments").insert({ ref }, ["id", "ref"]))[0], run: (tx, text) => (text === "COMMIT" ? tx.commit() : tx.raw(text)) };
+}
+
+export async function typeorm() {
+  const { DataSource, EntitySchema } = await import("typeorm");
+  const entities = [new EntitySchema({ name: "payments", columns: { id: { type: "int", primary: true, generated: true }, ref: { type: "text" } } })];
+  const [db, database] = [await new DataSource({ type: "postgres", url: process.env.DATABASE_URL }).initialize(), await databaseOf("typeorm", { DataSource, entities })];
+  return { db, database, insert: (tx, ref) => tx.save("payments", { ref }), run: (tx, text) => tx.query(text) };
 }
