@@ -2774,8 +2774,8 @@ function replay({ status, headers: stored, body = "", body_encoding: encoding },
   }
   const headers = [["cache-control", "no-store"], ["idempotent-replayed", "true"]];
   const isForOrigin = ["*", origin].includes(String(stored["access-control-allow-origin"]));
-  for (const [spelled, values2] of Object.entries(stored)) {
-    const name = spelled.toLowerCase();
+  for (const [spelled2, values2] of Object.entries(stored)) {
+    const name = spelled2.toLowerCase();
     if (!isKept(name) || name === "cache-control" || name.startsWith("access-control-") && !isForOrigin) continue;
     for (const value of [values2].flat()) headers.push([name, toLatin1(utf8(value))]);
   }
@@ -2788,8 +2788,10 @@ var REDIRECTS2 = [307, 308];
 var NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 var CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1e3);
 var COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
-var UNUSED = "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
-var warn = rareLog("warn");
+var UNUSED = "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry.";
+var UNUSED_POOL = `${UNUSED} With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))`;
+var UNUSED_ORM = `${UNUSED} Write with attempt.transaction instead of the ORM's usual client`;
+var logs = { unused: rareLog("warn"), notKept: rareLog("warn"), undone: rareLog("warn") };
 function thrownSuccess() {
   console.error("onceward: a handler was rolled back, because it has thrown: return a redirect instead of throwing it");
   return HANDLER_FAILED;
@@ -2803,15 +2805,21 @@ var RunningAttempt = class {
     __name(this, "RunningAttempt");
   }
   #held;
-  #frees;
+  #basis;
   #stopRenewing;
   #receipt;
   #timeout;
-  /** @type {object[]} */
+  /** @type {{ eventType: string, payload: unknown }[]} */
   #messages = [];
   #isReleased = false;
   #isKept = false;
   #hasEnded = false;
+  #isAbandoned = false;
+  #isTouched = false;
+  /** @type {RunningAttempt | undefined} The attempt of an inner layer that has replaced this one. */
+  #successor;
+  /** @type {Headers | undefined} What earlier middleware sets for a replay, too, if the adapter has `Headers`. */
+  earlier;
   /** @type {unknown} What the handler has thrown, if the framework tells. */
   error;
   #onEnd = /* @__PURE__ */ __name(() => {
@@ -2821,33 +2829,69 @@ var RunningAttempt = class {
   /**
    * @param {object} request
    * @param {Held} held
-   * @param {{ leaseMs: number, frees: number[] }} options
+   * @param {Basis} basis
    * @param {Receipt} [receipt] It is open.
    */
-  constructor(request, held, { leaseMs, frees }, receipt) {
+  constructor(request, held, basis, receipt) {
     this.account = held.names.account;
     this.key = held.names.key;
     this.token = held.names.token;
     this.#held = held;
-    this.#frees = frees;
-    this.#stopRenewing = held.renew(leaseMs, RENEW_MAX_MS);
+    this.#basis = basis;
+    this.#stopRenewing = held.renew(basis.options.leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
     this.hasReceipt = receipt !== void 0;
-    this.transaction = receipt?.transaction.lent;
     if (receipt) this.#timeout = setTimeout(() => this.finish(500, [], void 0), RENEW_MAX_MS);
     this.#timeout?.unref?.();
     attempts.set(originOf(request), this);
   }
+  get basis() {
+    return this.#basis;
+  }
+  /** @returns {any} */
+  get transaction() {
+    if (this.#successor) return this.#successor.transaction;
+    this.#isTouched = true;
+    return this.#receipt?.transaction.lent;
+  }
+  /** An ORM doesn't tell of its queries, so its transaction counts as used once somebody has asked for it. */
+  get #isUsed() {
+    return this.#receipt?.transaction.pooled?.isUsed ?? this.#isTouched;
+  }
   /** @type {Attempt["publish"]} */
   publish(eventType, payload) {
+    if (this.#successor) return this.#successor.publish(eventType, payload);
     if (this.#hasEnded) throw new Error("the response of this attempt is already stored; publish events before the handler answers");
     this.#messages.push(JSON.parse(JSON.stringify({ eventType, payload })));
   }
   release() {
     this.#isReleased = true;
+    this.#successor?.release();
   }
   keep() {
     this.#isKept = true;
+    this.#successor?.keep();
+  }
+  /** Frees the key for an inner layer. From now on, `finish` lets every response pass. */
+  async abandon() {
+    if (this.#hasEnded) return;
+    if (this.#receipt && this.#isUsed) logs.undone("an inner layer of idempotency has rolled back what was written with the outer attempt.transaction: give both layers the same database");
+    [this.#isAbandoned, this.hasReceipt] = [true, false];
+    this.#stopRenewing();
+    clearTimeout(this.#timeout);
+    await (this.#receipt?.discard() ?? this.#held.abandon());
+  }
+  /**
+   * Middleware between two layers may have used this attempt, or kept it for the handler.
+   * @param {RunningAttempt} successor
+   */
+  passTo(successor) {
+    [this.#successor, this.account, this.token] = [successor, successor.account, successor.token];
+    for (const { eventType, payload } of this.#messages) successor.publish(eventType, payload);
+    if (this.#isReleased) successor.release();
+    if (this.#isKept) successor.keep();
+    successor.earlier = this.earlier;
+    void successor.ended.then(this.#onEnd);
   }
   /**
    * Ends the attempt. With `undefined`, the client gets the handler's response, and no retry can get another one.
@@ -2857,11 +2901,14 @@ var RunningAttempt = class {
    * @returns {Promise<Reply | undefined>}
    */
   async finish(status, headers, body) {
+    if (this.#isAbandoned) return void this.#onEnd();
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
     const hasFailed = this.#receipt !== void 0 && (this.#isKept ? status >= 500 : status >= 400 || this.error !== void 0);
-    if (this.#receipt?.transaction.pooled?.isUsed === false && (status < 300 || status >= 500)) warn(UNUSED);
-    const frees = hasFailed || this.#isReleased || REDIRECTS2.includes(status) || this.#frees.includes(status);
+    if (this.#receipt && !this.#isUsed && (status < 300 || status >= 500)) logs.unused(this.#receipt.transaction.pooled ? UNUSED_POOL : UNUSED_ORM);
+    const isListed = this.#basis.options.frees.includes(status);
+    if (isListed && this.#isKept && !this.#isReleased) logs.notKept(`keep() has no effect on a response with ${status}: take that status out of the option frees`);
+    const frees = hasFailed || this.#isReleased || REDIRECTS2.includes(status) || isListed;
     if (this.#messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
       this.#messages = [];
@@ -2932,6 +2979,49 @@ function nameOf(value, option) {
 }
 __name(nameOf, "nameOf");
 
+// src/middleware/layers.js
+var OF_ATTEMPT = (
+  /** @type {const} */
+  ["scope", "leaseMs", "ttlMs", "waitMs", "onLeaseExpiry", "frees", "maxBodyBytes"]
+);
+var REMEDY = "Give the outer layer a when that leaves this route out";
+var spelled = /* @__PURE__ */ __name((value) => [value].flat().sort().join(), "spelled");
+var routeOf = /* @__PURE__ */ __name(({ method, target }) => `${method} ${target.split("?")[0]}`, "routeOf");
+var LayerWarnings = class {
+  static {
+    __name(this, "LayerWarnings");
+  }
+  #given;
+  #hasWarned = false;
+  /** @param {IdempotencyOptions<any>} given The layer's options, without the defaults. */
+  constructor(given) {
+    this.#given = { ...given };
+  }
+  /** @param {Incoming} incoming */
+  replaces(incoming) {
+    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. ${REMEDY}, which saves those calls`);
+  }
+  /**
+   * @param {RunningAttempt} outer
+   * @param {object} request
+   * @param {Incoming} incoming
+   * @returns {Promise<void>}
+   */
+  async leavesAlone(outer, request, incoming) {
+    if (this.#hasWarned) return;
+    const given = this.#given;
+    const ignored = OF_ATTEMPT.filter((name) => given[name] !== void 0 && spelled(given[name]) !== spelled(outer.basis.options[name]));
+    const account = await (async () => nameOf(await given.account(request), "account"))().catch(() => void 0);
+    if (account !== outer.account) ignored.unshift("account");
+    if (ignored.length > 0) this.#warn(`${routeOf(incoming)} has two layers of idempotency, and these options of the inner one are ignored: ${ignored.join(", ")}. ${REMEDY}`);
+  }
+  /** @param {string} message */
+  #warn(message) {
+    if (!this.#hasWarned) console.warn(`onceward: ${message}`);
+    this.#hasWarned = true;
+  }
+};
+
 // src/middleware/idempotency.js
 var SAFE_METHODS = ["GET", "HEAD", "OPTIONS", "TRACE"];
 var DEFAULTS = {
@@ -2958,6 +3048,7 @@ var Keeper = class {
   }
   #nodes;
   #options;
+  #layerWarnings;
   #log = rareLog("error");
   /**
    * @param {Onceward} onceward
@@ -2981,6 +3072,7 @@ var Keeper = class {
     }
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 36e5)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1e3 && ttlMs <= 31536e6)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
+    this.#layerWarnings = new LayerWarnings(options);
   }
   /**
    * Returns the attempt if the handler is to run under a key, and `undefined` if the middleware leaves the request
@@ -3007,16 +3099,34 @@ var Keeper = class {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   async #begin(request, incoming) {
+    const { required, when, database } = this.#options;
+    if (SAFE_METHODS.includes(incoming.method) || incoming.header("idempotency-key") === void 0 && !required || !await when(request)) return void 0;
+    const outer = attemptOf(request);
+    if (outer === void 0) return await this.#take(request, incoming);
+    if (!database || database === outer.basis.options.database) return void await this.#layerWarnings.leavesAlone(outer, request, incoming);
+    this.#layerWarnings.replaces(incoming);
+    await outer.abandon();
+    const outcome = await this.#take(request, incoming, outer);
+    if (outcome instanceof RunningAttempt) outer.passTo(outcome);
+    return outcome;
+  }
+  /**
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @param {RunningAttempt} [outer] The abandoned attempt of an outer layer, which has read the body.
+   * @returns {Promise<RunningAttempt | Reply>}
+   */
+  async #take(request, incoming, outer) {
     const names = await this.#names(request, incoming);
-    if (names === void 0 || names instanceof Reply) return names;
+    if (names instanceof Reply) return names;
     const { scope, leaseMs, ttlMs, waitMs, onLeaseExpiry, maxBodyBytes, database } = this.#options;
     const tooLarge = /* @__PURE__ */ __name(() => problem(413, "too_large", `with an Idempotency-Key, the body may have ${maxBodyBytes} bytes`), "tooLarge");
     if (Number(incoming.header("content-length")) > maxBodyBytes) return tooLarge();
-    const body = await incoming.body(maxBodyBytes);
+    const body = outer?.basis.body ?? await incoming.body(maxBodyBytes);
     if (body instanceof Reply) return body;
     if (body.length > maxBodyBytes) return tooLarge();
     const head = [scope, incoming.method, incoming.target].map(utf8);
-    const fingerprint = await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
+    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
     const answer2 = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
@@ -3026,18 +3136,17 @@ var Keeper = class {
     const held = new Held(this.#nodes, names, answer2.json.token, deadlineMs);
     const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
     const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
-    if (found === void 0) return new RunningAttempt(request, held, this.#options, receipt);
+    if (found === void 0) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint }, receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
   /**
    * @param {R} request
    * @param {Incoming} incoming
-   * @returns {Promise<{ account: string, key: string } | Reply | undefined>}
+   * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { method, header }) {
-    const { required, when, account: accountOf } = this.#options;
+  async #names(request, { header }) {
+    const { account: accountOf } = this.#options;
     const given = header("idempotency-key");
-    if (SAFE_METHODS.includes(method) || given === void 0 && !required || attemptOf(request) || !await when(request)) return void 0;
     if (given === void 0) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
     const key = textOf(fromLatin1(given));
     if (key === void 0) return invalid("Idempotency-Key must be UTF-8");
@@ -3312,6 +3421,7 @@ __name(mask, "mask");
 
 // src/middleware/node-response.js
 var SILENCE_MAX_MS = 6e4;
+var collecting = shared("collecting", /* @__PURE__ */ new WeakMap());
 function setHead(response, { status, headers }, earlier) {
   for (const name of response.getHeaderNames()) response.removeHeader(name);
   response.statusCode = status;
@@ -3321,6 +3431,9 @@ function setHead(response, { status, headers }, earlier) {
 }
 __name(setHead, "setHead");
 function hold(response, attempt, earlier) {
+  const replace = collecting.get(response);
+  if (replace) return replace(attempt);
+  collecting.set(response, (inner) => void (attempt = inner));
   const original = { writeHead: response.writeHead, flushHeaders: response.flushHeaders, write: response.write, end: response.end };
   let state = "collecting";
   let head;
@@ -3339,6 +3452,7 @@ function hold(response, attempt, earlier) {
   async function store2(isWhole) {
     if (state !== "collecting") return;
     state = "storing";
+    collecting.delete(response);
     clearTimeout(silence);
     const isUndone = attempt.hasReceipt && !isWhole && length <= BODY_BYTES_MAX;
     let reply = await (head && !isUndone ? attempt.finish(head.status, added(head.headers, earlier), isWhole ? Buffer.concat(chunks) : void 0) : attempt.finish(HANDLER_FAILED.status, HANDLER_FAILED.headers, HANDLER_FAILED.body));
@@ -3551,6 +3665,9 @@ function limitOptions(limit, given) {
     checkLength(leaseMs);
     if (!hasLeases) throw new RangeError("leaseMs needs slots, reserve or counts");
   }
+  if (options.scope && options.key === void 0 && !names.every(isRate)) {
+    console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
+  }
   return { ...options, policies, slots, reserves };
 }
 __name(limitOptions, "limitOptions");
@@ -3568,6 +3685,7 @@ var KEY_BYTES_MAX = 512;
 var PLAIN_KEY = new RegExp(`^[ -~]{0,${KEY_BYTES_MAX}}$`);
 var QUEUE_TIMEOUTS = 30;
 var RENEW_MAX_MS2 = 36e5;
+var NOT_RESET = "resets has cleared nothing, because key has returned nothing: put the limit behind the body parser or whatever key needs, or leave such requests out with when";
 var Limiter = class {
   static {
     __name(this, "Limiter");
@@ -3576,7 +3694,7 @@ var Limiter = class {
   #options;
   #terms;
   #refusals = new Refusals();
-  #logs = { outage: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error") };
+  #logs = { outage: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
   /**
    * @param {Onceward} onceward
    * @param {string | string[]} limit
@@ -3638,7 +3756,9 @@ var Limiter = class {
     const own = chosen ?? addressKey(address);
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
-    if (this.#options.resets && chosen !== void 0) admission.reset = () => Promise.all(policies.map((policy) => this.#reset(policy, key)));
+    if (this.#options.resets) {
+      admission.reset = async () => chosen === void 0 ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key)));
+    }
     const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
       limit.key = key;
@@ -3774,7 +3894,19 @@ __export(fetch_exports, {
   rateLimit: () => rateLimit3
 });
 
+// src/middleware/next-proxy.js
+function proxyWarning(middleware) {
+  const warn = rareLog("warn");
+  return ({ headers }) => {
+    if (headers.has("x-middleware-next") || headers.has("x-middleware-rewrite")) {
+      warn(`${middleware} doesn't work in the proxy of Next.js, which never sees the response: put it around the handler of the route`);
+    }
+  };
+}
+__name(proxyWarning, "proxyWarning");
+
 // src/middleware/fetch-admission.js
+var warnInProxy = proxyWarning("a rateLimit with slots, reserve, counts or resets");
 async function watch2(request, admission, handle) {
   const response = await (admission.isOpen ? settling(request, admission, handle) : handle());
   const headers = Object.entries(admission.headers);
@@ -3788,6 +3920,7 @@ async function settling(request, admission, handle) {
   const { signal } = request;
   try {
     const response = await handling(request, handle);
+    warnInProxy(response);
     const length = lengthOf2(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
       await admission.end(response.status, true);
@@ -3795,7 +3928,7 @@ async function settling(request, admission, handle) {
     }
     return new Response(watched(response.body.getReader(), length, signal, (isWhole) => admission.end(response.status, isWhole)), response);
   } catch (error) {
-    await (signal.aborted ? admission.end(void 0, false) : admission.end(500, true));
+    await (signal.aborted ? admission.end(void 0, false) : admission.end(error instanceof Response ? error.status : 500, true));
     throw error;
   }
 }
@@ -3821,6 +3954,7 @@ function watched(reader, length, signal, end) {
 __name(watched, "watched");
 
 // src/middleware/fetch-attempt.js
+var warnInProxy2 = proxyWarning("idempotency");
 function incomingOf(request) {
   const { pathname, search } = new URL(request.url);
   return {
@@ -3832,7 +3966,8 @@ function incomingOf(request) {
 }
 __name(incomingOf, "incomingOf");
 async function run(attempt, request, handle, earlier) {
-  Object.defineProperty(request, "signal", { value: new AbortController().signal });
+  attempt.earlier ??= earlier ?? new Headers();
+  Object.defineProperty(request, "signal", { configurable: true, value: new AbortController().signal });
   try {
     request.headers.set("accept-encoding", "identity");
   } catch {
@@ -3851,8 +3986,9 @@ async function run(attempt, request, handle, earlier) {
     if (attempt.hasReceipt && isRedirect(error)) return thrownSuccess();
     throw error;
   }
+  warnInProxy2(response);
   const { first, rest } = body;
-  const own = [...response.headers].filter(([name, value]) => earlier?.get(name) !== value);
+  const own = [...response.headers].filter(([name, value]) => attempt.earlier?.get(name) !== value);
   const reply = await attempt.finish(response.status, own, rest ? void 0 : first);
   if (reply) {
     rest?.cancel().catch(() => {

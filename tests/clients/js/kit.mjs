@@ -76,3 +76,10 @@ export function logged(t) {
   for (const level of ["warn", "error"]) t.mock.method(console, level, (line) => lines.push(line));
   return lines;
 }
+
+/** Like `logged`, and stops the clock by which a warning is repeated. */
+export function loggedRarely(t) {
+  const now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  return logged(t);
+}

@@ -7,13 +7,27 @@ import { Onceward, RECEIPTS_MIGRATION } from "onceward-client";
 import { attemptOf, idempotency } from "onceward-client/fetch";
 import { newPool } from "./apps/manual.mjs";
 import { drizzle, knex, kysely, prisma } from "./apps/orms.mjs";
-import { logged, nodes, waitUntil } from "./kit.mjs";
+import { logged, loggedRarely, nodes, waitUntil } from "./kit.mjs";
 
 const [onceward, pool, { db }] = [new Onceward(nodes, { deadlineMs: 100_000 }), newPool(), await knex()];
 const count = async (query) => Number((await pool.query(`SELECT count(*) FROM (${query}) AS found`)).rows[0].count);
 const tag = (tx) => async (parts, ...values) => (await tx.raw(parts.join("?"), values)).rows;
 const post = (handler) => handler(new Request("http://app", { method: "POST", headers: { "idempotency-key": randomUUID() } }));
 after(() => Promise.all([pool.end(), db.destroy()]));
+
+// It comes first, because a process logs this warning rarely.
+test("a handler that never touches the transaction of its ORM causes one warning", async (t) => {
+  const lines = loggedRarely(t);
+  const keyed = idempotency(onceward, { account: () => "unused", database: (work) => db.transaction((tx) => work(tx, tag(tx))) });
+  for (const [handler, warnings] of [
+    [async (request) => Response.json(await attemptOf(request).transaction("payments")), 0],
+    [() => new Response(null, { status: 404 }), 0],
+    [(request) => (attemptOf(request).publish("paid", {}), new Response()), 1],
+  ]) {
+    for (let n = 0; n < 3; n++) await post(keyed(handler));
+    assert.equal(lines.filter((line) => line.includes("has not used attempt.transaction")).length, warnings);
+  }
+});
 
 test("migrations can run at once, and beside a payment", async () => {
   for (let round = 0; round < 5; round++) {

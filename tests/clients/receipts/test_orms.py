@@ -131,6 +131,18 @@ def test_migrations_marks_and_wrong_functions(postgres):
     subprocess.check_call(["node", "receipts.mjs"], **postgres("express").options("express"))
 
 
+def test_a_receipt_behind_middleware_for_the_whole_app(postgres):
+    subprocess.check_call(["node", "layers.mjs"], **postgres("express").options("express"))
+
+
+def test_behind_middleware_for_the_whole_app_the_retry_after_a_kill_pays(postgres, started):
+    app, ref = started(App("express", postgres("express"), OUTER="1")), name()
+    assert app.pay(ref, then="die") is None
+    app.restart()
+    assert_unpaid(app, ref)
+    assert_paid_once(app, ref)
+
+
 def test_views_and_tests_of_django(postgres):
     subprocess.check_call([sys.executable, "-m", "cases_django"], **postgres("django").options("django-atomic"))
 

@@ -1,6 +1,7 @@
 """The recipes of the manual, as they stand there, with their real frameworks."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -12,7 +13,7 @@ from pathlib import Path
 import httpx
 import pytest
 import redis
-from kit import App, Process, free_port, http, messages, name, onceward, recipe, until
+from kit import HERE, App, Process, free_port, http, messages, name, onceward, recipe, until
 
 from onceward_client import AsyncOnceward, Refused, asgi, wsgi
 
@@ -203,10 +204,20 @@ def test_a_bullmq_job_whose_worker_is_killed(postgres, queue, started, moment):
     assert database.rows("SELECT amount FROM payments") == [(-42,)]
 
 
-def test_a_payment_in_express(postgres):
+FOR_THE_APP = {
+    "alone": "",
+    "behind the README's line": re.search(r"app.use\(idempotency.*", (HERE.parents[2] / "clients/js/README.md").read_text())[0],
+    "left out by when": recipe("With middleware for the whole app", page="receipts"),
+}
+
+
+@pytest.mark.parametrize("setup", FOR_THE_APP)
+def test_a_payment_in_express(postgres, setup, capfd):
     database, user = postgres("express"), name()
     code = f"""{IN_NODE} import express from "express"; import {{ attemptOf, idempotency }} from "onceward-client/express";
         const app = express().use(express.json(), (request, _, next) => ((request.user = {{ id: "{user}" }}), next()));
+        const nodes = process.env.ONCEWARD_NODES.split(" ");
+        {FOR_THE_APP[setup]}
         {recipe("Express", page="receipts")}
         const server = app.listen(0, "127.0.0.1", async () => {{
           for (const name of ["idempotency-key", "idempotency-key", "other"]) {{
@@ -217,6 +228,7 @@ def test_a_payment_in_express(postgres):
         }});"""  # noqa: E501
     said = subprocess.check_output(["node", "--input-type=module", "--eval", code], **database.options("express"))
     assert (said, database.rows("SELECT amount FROM payments"), messages(user)) == (b"201\n201\n400\n", [(4,)], [{"id": 1}])
+    assert capfd.readouterr().err.count("two layers") == ("README" in setup)
 
 
 def test_workers_take_turns():

@@ -8,10 +8,15 @@ import { originOf } from "./origins.js";
 import { HANDLER_FAILED, IN_PROGRESS, problem } from "./replies.js";
 import { toStored } from "./stored.js";
 
-/** @import { Attempt } from "../../index.js" */
+/** @import { Attempt, IdempotencyOptions, ReceiptOptions } from "../../index.js" */
 /** @import { Held, Stored } from "../attempts.js" */
 /** @import { Receipt } from "../receipts/receipt.js" */
 /** @import { HeaderList, Reply } from "./replies.js" */
+
+/**
+ * What a key was begun with. An inner layer of the middleware reads it.
+ * @typedef {{ options: Required<IdempotencyOptions<any>> & ReceiptOptions, body: Uint8Array, fingerprint: string }} Basis
+ */
 
 /** These statuses tell the client to send the same request, with the same key, to another URL. */
 const REDIRECTS = [307, 308];
@@ -19,10 +24,10 @@ const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but
 const CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1_000);
 const COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
 
-const UNUSED =
-  "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry. With an ORM, let " +
-  "database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
-const warn = rareLog("warn");
+const UNUSED = "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry.";
+const UNUSED_POOL = `${UNUSED} With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))`;
+const UNUSED_ORM = `${UNUSED} Write with attempt.transaction instead of the ORM's usual client`;
+const logs = { unused: rareLog("warn"), notKept: rareLog("warn"), undone: rareLog("warn") };
 
 /** @returns {Reply} It stands for a response that would pass for a success, although its work is rolled back. */
 export function thrownSuccess() {
@@ -30,27 +35,33 @@ export function thrownSuccess() {
   return HANDLER_FAILED;
 }
 
-/** @type {WeakMap<object, Attempt<any>>} */
+/** @type {WeakMap<object, RunningAttempt>} */
 const attempts = shared("attempts", new WeakMap());
 
 /** @type {WeakMap<object, Promise<void>>} The requests whose key is being taken or held. Each promise ends with that. */
 export const pendingAttempts = shared("pendingAttempts", new WeakMap());
 
-/** @type {(request: object) => Attempt<any> | undefined} */
+/** @type {(request: object) => RunningAttempt | undefined} */
 export const attemptOf = (request) => attempts.get(originOf(request));
 
 /** @implements {Attempt} */
 export class RunningAttempt {
   #held;
-  #frees;
+  #basis;
   #stopRenewing;
   #receipt;
   #timeout;
-  /** @type {object[]} */
+  /** @type {{ eventType: string, payload: unknown }[]} */
   #messages = [];
   #isReleased = false;
   #isKept = false;
   #hasEnded = false;
+  #isAbandoned = false;
+  #isTouched = false;
+  /** @type {RunningAttempt | undefined} The attempt of an inner layer that has replaced this one. */
+  #successor;
+  /** @type {Headers | undefined} What earlier middleware sets for a replay, too, if the adapter has `Headers`. */
+  earlier;
   /** @type {unknown} What the handler has thrown, if the framework tells. */
   error;
   #onEnd = () => {};
@@ -60,37 +71,78 @@ export class RunningAttempt {
   /**
    * @param {object} request
    * @param {Held} held
-   * @param {{ leaseMs: number, frees: number[] }} options
+   * @param {Basis} basis
    * @param {Receipt} [receipt] It is open.
    */
-  constructor(request, held, { leaseMs, frees }, receipt) {
+  constructor(request, held, basis, receipt) {
     this.account = held.names.account;
     this.key = held.names.key;
     this.token = held.names.token;
     this.#held = held;
-    this.#frees = frees;
-    this.#stopRenewing = held.renew(leaseMs, RENEW_MAX_MS);
+    this.#basis = basis;
+    this.#stopRenewing = held.renew(basis.options.leaseMs, RENEW_MAX_MS);
     this.#receipt = receipt;
     this.hasReceipt = receipt !== undefined;
-    this.transaction = receipt?.transaction.lent;
     // A handler that never answers must not keep its connection and its locks.
     if (receipt) this.#timeout = setTimeout(() => this.finish(500, [], undefined), RENEW_MAX_MS);
     this.#timeout?.unref?.();
     attempts.set(originOf(request), this);
   }
 
+  get basis() {
+    return this.#basis;
+  }
+
+  /** @returns {any} */
+  get transaction() {
+    if (this.#successor) return this.#successor.transaction;
+    this.#isTouched = true;
+    return this.#receipt?.transaction.lent;
+  }
+
+  /** An ORM doesn't tell of its queries, so its transaction counts as used once somebody has asked for it. */
+  get #isUsed() {
+    return this.#receipt?.transaction.pooled?.isUsed ?? this.#isTouched;
+  }
+
   /** @type {Attempt["publish"]} */
   publish(eventType, payload) {
+    if (this.#successor) return this.#successor.publish(eventType, payload);
     if (this.#hasEnded) throw new Error("the response of this attempt is already stored; publish events before the handler answers");
     this.#messages.push(JSON.parse(JSON.stringify({ eventType, payload })));
   }
 
   release() {
     this.#isReleased = true;
+    this.#successor?.release();
   }
 
   keep() {
     this.#isKept = true;
+    this.#successor?.keep();
+  }
+
+  /** Frees the key for an inner layer. From now on, `finish` lets every response pass. */
+  async abandon() {
+    if (this.#hasEnded) return;
+    if (this.#receipt && this.#isUsed) logs.undone("an inner layer of idempotency has rolled back what was written with the outer attempt.transaction: give both layers the same database");
+    [this.#isAbandoned, this.hasReceipt] = [true, false];
+    this.#stopRenewing();
+    clearTimeout(this.#timeout);
+    await (this.#receipt?.discard() ?? this.#held.abandon());
+  }
+
+  /**
+   * Middleware between two layers may have used this attempt, or kept it for the handler.
+   * @param {RunningAttempt} successor
+   */
+  passTo(successor) {
+    [this.#successor, this.account, this.token] = [successor, successor.account, successor.token];
+    for (const { eventType, payload } of this.#messages) successor.publish(eventType, payload);
+    if (this.#isReleased) successor.release();
+    if (this.#isKept) successor.keep();
+    successor.earlier = this.earlier;
+    void successor.ended.then(this.#onEnd);
   }
 
   /**
@@ -101,12 +153,15 @@ export class RunningAttempt {
    * @returns {Promise<Reply | undefined>}
    */
   async finish(status, headers, body) {
+    if (this.#isAbandoned) return void this.#onEnd();
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
     // Frameworks turn exceptions into responses, and half of the work may be done by then.
     const hasFailed = this.#receipt !== undefined && (this.#isKept ? status >= 500 : status >= 400 || this.error !== undefined);
-    if (this.#receipt?.transaction.pooled?.isUsed === false && (status < 300 || status >= 500)) warn(UNUSED);
-    const frees = hasFailed || this.#isReleased || REDIRECTS.includes(status) || this.#frees.includes(status);
+    if (this.#receipt && !this.#isUsed && (status < 300 || status >= 500)) logs.unused(this.#receipt.transaction.pooled ? UNUSED_POOL : UNUSED_ORM);
+    const isListed = this.#basis.options.frees.includes(status);
+    if (isListed && this.#isKept && !this.#isReleased) logs.notKept(`keep() has no effect on a response with ${status}: take that status out of the option frees`);
+    const frees = hasFailed || this.#isReleased || REDIRECTS.includes(status) || isListed;
     if (this.#messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
       this.#messages = [];

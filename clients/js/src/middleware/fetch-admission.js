@@ -1,9 +1,12 @@
 // Ends an admission with the Response of a `fetch` handler.
 
 import { lengthOf } from "./admission.js";
+import { proxyWarning } from "./next-proxy.js";
 import { handling } from "./origins.js";
 
 /** @import { Admission } from "./admission.js" */
+
+const warnInProxy = proxyWarning("a rateLimit with slots, reserve, counts or resets");
 
 /**
  * Runs the handler, and returns its response with the headers of the limit.
@@ -35,6 +38,7 @@ async function settling(request, admission, handle) {
   const { signal } = request;
   try {
     const response = await handling(request, handle);
+    warnInProxy(response);
     const length = lengthOf(request.method, response.status, response.headers.get("content-length"));
     if (response.body === null || length === 0) {
       await admission.end(response.status, true);
@@ -43,7 +47,7 @@ async function settling(request, admission, handle) {
     return new Response(watched(response.body.getReader(), length, signal, (isWhole) => admission.end(response.status, isWhole)), response);
   } catch (error) {
     // A handler that passes the signal on fails when its client hangs up.
-    await (signal.aborted ? admission.end(undefined, false) : admission.end(500, true));
+    await (signal.aborted ? admission.end(undefined, false) : admission.end(error instanceof Response ? error.status : 500, true));
     throw error;
   }
 }

@@ -2,6 +2,7 @@
 
 import { concat } from "../bytes.js";
 import { thrownSuccess } from "./attempt.js";
+import { proxyWarning } from "./next-proxy.js";
 import { handling } from "./origins.js";
 import { HANDLER_FAILED, INCOMPLETE } from "./replies.js";
 import { BODY_BYTES_MAX } from "./stored.js";
@@ -10,6 +11,8 @@ import { BODY_BYTES_MAX } from "./stored.js";
 /** @import { RunningAttempt } from "./attempt.js" */
 /** @import { Incoming } from "./idempotency.js" */
 /** @import { Reply } from "./replies.js" */
+
+const warnInProxy = proxyWarning("idempotency");
 
 /**
  * @param {Request} request
@@ -34,8 +37,10 @@ export function incomingOf(request) {
  * @returns {Promise<Response | Reply>}
  */
 export async function run(attempt, request, handle, earlier) {
+  // The outer of two layers replays the response, so headers that are set between them must be stored.
+  attempt.earlier ??= earlier ?? new Headers();
   // A handler that passes the signal on would stop halfway when the client hangs up.
-  Object.defineProperty(request, "signal", { value: new AbortController().signal });
+  Object.defineProperty(request, "signal", { configurable: true, value: new AbortController().signal });
   try {
     // A retry may come from a client that reads no compressed responses.
     request.headers.set("accept-encoding", "identity");
@@ -56,8 +61,9 @@ export async function run(attempt, request, handle, earlier) {
     if (attempt.hasReceipt && isRedirect(error)) return thrownSuccess();
     throw error;
   }
+  warnInProxy(response);
   const { first, rest } = body;
-  const own = [...response.headers].filter(([name, value]) => earlier?.get(name) !== value);
+  const own = [...response.headers].filter(([name, value]) => attempt.earlier?.get(name) !== value);
   const reply = await attempt.finish(response.status, own, rest ? undefined : first);
   if (reply) {
     rest?.cancel().catch(() => {});

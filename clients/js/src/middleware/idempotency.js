@@ -7,6 +7,7 @@ import { refusal } from "../nodes.js";
 import { Receipt, stopwatch } from "../receipts/receipt.js";
 import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
+import { LayerWarnings } from "./layers.js";
 import { rareLog } from "./log.js";
 import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
@@ -52,6 +53,7 @@ const REFUSALS = {
 export class Keeper {
   #nodes;
   #options;
+  #layerWarnings;
   #log = rareLog("error");
 
   /**
@@ -76,6 +78,7 @@ export class Keeper {
     }
     if (!(Number.isInteger(leaseMs) && leaseMs >= 100 && leaseMs <= 3_600_000)) throw new RangeError("leaseMs must be a whole number from 100 to 3600000");
     if (!(Number.isInteger(ttlMs) && ttlMs >= 1_000 && ttlMs <= 31_536_000_000)) throw new RangeError("ttlMs must be a whole number from 1000 to 31536000000");
+    this.#layerWarnings = new LayerWarnings(options);
   }
 
   /**
@@ -103,17 +106,37 @@ export class Keeper {
    * @returns {Promise<RunningAttempt | Reply | undefined>}
    */
   async #begin(request, incoming) {
+    const { required, when, database } = this.#options;
+    if (SAFE_METHODS.includes(incoming.method) || (incoming.header("idempotency-key") === undefined && !required) || !(await when(request))) return undefined;
+    const outer = attemptOf(request);
+    if (outer === undefined) return await this.#take(request, incoming);
+    if (!database || database === outer.basis.options.database) return void (await this.#layerWarnings.leavesAlone(outer, request, incoming));
+    this.#layerWarnings.replaces(incoming);
+    await outer.abandon();
+    const outcome = await this.#take(request, incoming, outer);
+    if (outcome instanceof RunningAttempt) outer.passTo(outcome);
+    return outcome;
+  }
+
+  /**
+   * @param {R} request
+   * @param {Incoming} incoming
+   * @param {RunningAttempt} [outer] The abandoned attempt of an outer layer, which has read the body.
+   * @returns {Promise<RunningAttempt | Reply>}
+   */
+  async #take(request, incoming, outer) {
     const names = await this.#names(request, incoming);
-    if (names === undefined || names instanceof Reply) return names;
+    if (names instanceof Reply) return names;
     const { scope, leaseMs, ttlMs, waitMs, onLeaseExpiry, maxBodyBytes, database } = this.#options;
     const tooLarge = () => problem(413, "too_large", `with an Idempotency-Key, the body may have ${maxBodyBytes} bytes`);
     if (Number(incoming.header("content-length")) > maxBodyBytes) return tooLarge();
-    const body = await incoming.body(maxBodyBytes);
+    const body = outer?.basis.body ?? (await incoming.body(maxBodyBytes));
     if (body instanceof Reply) return body;
     if (body.length > maxBodyBytes) return tooLarge();
 
     const head = [scope, incoming.method, incoming.target].map(utf8);
-    const fingerprint = await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
+    // A retry meets the outer layer first, which would refuse another fingerprint under its account.
+    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
     const answer = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
@@ -123,19 +146,18 @@ export class Keeper {
     const held = new Held(this.#nodes, names, answer.json.token, deadlineMs);
     const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
     const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
-    if (found === undefined) return new RunningAttempt(request, held, this.#options, receipt);
+    if (found === undefined) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint }, receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
 
   /**
    * @param {R} request
    * @param {Incoming} incoming
-   * @returns {Promise<{ account: string, key: string } | Reply | undefined>}
+   * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { method, header }) {
-    const { required, when, account: accountOf } = this.#options;
+  async #names(request, { header }) {
+    const { account: accountOf } = this.#options;
     const given = header("idempotency-key");
-    if (SAFE_METHODS.includes(method) || (given === undefined && !required) || attemptOf(request) || !(await when(request))) return undefined;
     if (given === undefined) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
     const key = textOf(fromLatin1(given));
     if (key === undefined) return invalid("Idempotency-Key must be UTF-8");

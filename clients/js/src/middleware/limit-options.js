@@ -74,6 +74,9 @@ export function limitOptions(limit, given) {
     checkLength(leaseMs);
     if (!hasLeases) throw new RangeError("leaseMs needs slots, reserve or counts");
   }
+  if (options.scope && options.key === undefined && !names.every(isRate)) {
+    console.warn(`onceward: with scope, the keys of the limit ${names.join(", ")} are no addresses, so no exempt address or range matches: leave out scope, and use a policy for each purpose`);
+  }
   return { ...options, policies, slots, reserves };
 }
 

@@ -27,6 +27,7 @@ const PLAIN_KEY = new RegExp(`^[ -~]{0,${KEY_BYTES_MAX}}$`);
 const QUEUE_TIMEOUTS = 30;
 /** How long a lease is renewed. After that, the slot of a response that never ends is free again. */
 const RENEW_MAX_MS = 3_600_000;
+const NOT_RESET = "resets has cleared nothing, because key has returned nothing: put the limit behind the body parser or whatever key needs, or leave such requests out with when";
 
 /** @template {object} R The framework's request. */
 export class Limiter {
@@ -34,7 +35,7 @@ export class Limiter {
   #options;
   #terms;
   #refusals = new Refusals();
-  #logs = { outage: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error") };
+  #logs = { outage: rareLog("warn"), overload: rareLog("warn"), mistake: rareLog("error"), noKey: rareLog("warn") };
 
   /**
    * @param {Onceward} onceward
@@ -103,7 +104,9 @@ export class Limiter {
     const scoped = scope ? `${scope}:${own}` : own;
     const key = PLAIN_KEY.test(scoped) ? scoped : await bucketOf(scoped);
     // Anybody could clear the count of an address by logging in to an account of their own.
-    if (this.#options.resets && chosen !== undefined) admission.reset = () => Promise.all(policies.map((policy) => this.#reset(policy, key)));
+    if (this.#options.resets) {
+      admission.reset = async () => (chosen === undefined ? this.#logs.noKey(NOT_RESET) : await Promise.all(policies.map((policy) => this.#reset(policy, key))));
+    }
     const plan = nameOf(typeof planOf === "function" ? await planOf(request) : planOf, "plan");
     for (const limit of limits) {
       limit.key = key;
