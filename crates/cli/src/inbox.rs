@@ -153,7 +153,7 @@ fn inboxes(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
             name,
             path.unwrap_or_else(|| "no route".to_owned()),
             stored.to_string(),
-            waiting.to_string(),
+            format!("{waiting}{}", if waiting >= WAITING_COUNTED_MAX { " or more" } else { "" }),
             app_id.unwrap_or_default(),
         ]
     });

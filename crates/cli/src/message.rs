@@ -12,8 +12,8 @@ use crate::{
     escape::argument,
     failure::Failure,
     input::Lines,
-    output::{Format, Reading, duration, table},
-    paging::{Page, Paging, more},
+    output::{Format, Reading, duration, shortened, table},
+    paging::{Page, Paging, more, whole},
     resend,
     target::Target,
 };
@@ -106,8 +106,12 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
             reading.show(&target.client()?, question, |answer| messages(answer, &account)).await
         }
         MessageCommand::Attempts { account, message, reading, target } => {
-            let question = ApiRequest::get(&["api", "v1", "app", &account, "attempt", "msg", &message]);
-            reading.show(&target.client()?, question, attempts).await
+            let (client, path) = (target.client()?, ["api", "v1", "app", &account, "attempt", "msg", &message]);
+            let read = async |as_json: bool| {
+                let all = whole(&client, &path).await?;
+                Ok((if as_json { all.text } else { attempts(all.parse()?) }, ExitCode::SUCCESS))
+            };
+            reading.repeat(read).await
         }
         MessageCommand::Resend(args) => resend::one(args).await,
         MessageCommand::ResendFailed(args) => resend::failed(args).await,
@@ -153,22 +157,17 @@ fn messages(answer: &ApiResponse, account: &str) -> Result<(String, ExitCode), F
     Ok((more(list, iterator.filter(|_| !done)), ExitCode::SUCCESS))
 }
 
-fn attempts(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
-    }
-    let Page::<Attempt> { data, .. } = answer.parse()?;
+fn attempts(Page { data, .. }: Page<Attempt>) -> String {
     if data.is_empty() {
-        return Ok(("there was no attempt yet".to_owned(), ExitCode::SUCCESS));
+        return "there was no attempt yet".to_owned();
     }
     let rows = data.into_iter().map(|attempt| {
         let status = match attempt.response_status_code {
             0 => attempt.status_text,
             code => format!("{} ({code})", attempt.status_text),
         };
-        let words: Vec<&str> = attempt.response.split_whitespace().collect();
-        let response = words.join(" ").chars().take(ANSWER_CHARS_MAX).collect();
+        let response = shortened(&attempt.response, ANSWER_CHARS_MAX);
         [attempt.timestamp, attempt.url, status, duration(attempt.response_duration_ms), response]
     });
-    Ok((table(["SENT", "TO", "RESULT", "TOOK", "ANSWER"], rows), ExitCode::SUCCESS))
+    table(["SENT", "TO", "RESULT", "TOOK", "ANSWER"], rows)
 }

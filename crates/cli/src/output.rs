@@ -149,6 +149,16 @@ pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) 
     (!items.is_empty()).then(|| items.join(separator))
 }
 
+/// A text on one line, [`cut`] to fit into a table.
+pub fn shortened(text: &str, chars_max: usize) -> String {
+    cut(&Vec::from_iter(text.split_whitespace()).join(" "), chars_max)
+}
+
+/// The first `chars_max` characters of a text, and `…` if there are more.
+pub fn cut(text: &str, chars_max: usize) -> String {
+    text.char_indices().nth(chars_max).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+}
+
 /// A number with its noun: `1 key`, `2 keys`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })

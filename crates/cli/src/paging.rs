@@ -1,9 +1,19 @@
-//! The options of lists that come in pages.
+//! Lists that come in pages. A command reads all pages, or shows one and says how to get the next.
+
+use std::collections::BTreeMap;
 
 use clap::Args;
 use serde::Deserialize;
+use serde_json::value::RawValue;
 
-use crate::client::ApiRequest;
+use crate::{
+    client::{ApiRequest, ApiResponse, Client},
+    endpoint_options::raw,
+    failure::Failure,
+};
+
+/// The largest page of the webhook API.
+const PAGE_MAX: u32 = 250;
 
 #[derive(Args)]
 pub struct Paging {
@@ -26,6 +36,23 @@ pub struct Page<T> {
     pub data: Vec<T>,
     pub iterator: Option<String>,
     pub done: bool,
+}
+
+/// Reads all pages of a list of the webhook API. Returns the last page, with the items of all.
+pub async fn whole(client: &Client, path: &[&str]) -> Result<ApiResponse, Failure> {
+    let first = || ApiRequest::get(path).query("limit", PAGE_MAX);
+    let (mut all, mut question) = (Vec::new(), first());
+    loop {
+        let answer = client.ask(&question).await?.succeeded()?;
+        let Page::<Box<RawValue>> { data, iterator, done } = answer.parse()?;
+        all.extend(data);
+        let Some(iterator) = iterator.filter(|_| !done) else {
+            let mut page: BTreeMap<String, Box<RawValue>> = answer.parse()?;
+            page.insert("data".to_owned(), raw(all));
+            return Ok(ApiResponse { text: raw(page).to_string(), ..answer });
+        };
+        question = first().query("iterator", iterator);
+    }
 }
 
 /// Adds to a page of a list how to get the next one.

@@ -14,7 +14,7 @@ use crate::{
     escape,
     failure::Failure,
     output::{counted, print},
-    paging::Page,
+    paging::{Page, whole},
     target::Target,
     times::past,
 };
@@ -162,13 +162,6 @@ async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> boo
     Ok(ids)
 }
 
-/// Reads all pages of a list of endpoints.
 async fn listed(client: &Client, path: &[&str]) -> Result<Vec<Endpoint>, Failure> {
-    let (mut all, mut question) = (Vec::new(), ApiRequest::get(path));
-    loop {
-        let Page::<Endpoint> { data, iterator, done } = client.ask(&question).await?.succeeded()?.parse()?;
-        all.extend(data);
-        let Some(iterator) = iterator.filter(|_| !done) else { return Ok(all) };
-        question = ApiRequest::get(path).query("iterator", iterator);
-    }
+    Ok(whole(client, path).await?.parse::<Page<Endpoint>>()?.data)
 }

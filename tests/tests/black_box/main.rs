@@ -44,6 +44,7 @@ mod idempotency;
 mod interfaces;
 mod languages;
 mod limits;
+mod lists;
 mod membership;
 mod multi_checks;
 mod neighbours;

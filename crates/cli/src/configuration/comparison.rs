@@ -16,14 +16,15 @@ use crate::{
     client::{ApiRequest, Client},
     escape::line,
     failure::Failure,
-    output::{joined, note, print},
+    output::{cut, joined, note, print},
 };
 
 /// A node may have to read a thousand event types, and to compile their schemas.
 const COMPARISON_MAX: Duration = Duration::from_secs(120);
-/// An update shows this many of its fields, and this much of each value.
-const FIELDS_SHOWN_MAX: usize = 30;
+/// An update shows this much of each value.
 const VALUE_CHARS_MAX: usize = 200;
+/// A node reports no more errors.
+const ERRORS_MAX: usize = 16;
 
 #[derive(Serialize)]
 struct Request<'c> {
@@ -102,7 +103,9 @@ impl Comparison {
         let Ok(Refusal { errors }) = answer.parse() else {
             return Err(answer.failure().advise("not_found", "This node is older than the command. Upgrade it first."));
         };
-        Err(refused(&errors.iter().map(|error| error.text(configuration, " ")).collect::<Vec<_>>()))
+        let more =
+            (errors.len() >= ERRORS_MAX).then(|| "There may be more. They appear when these are fixed.".to_owned());
+        Err(refused(&errors.iter().map(|error| error.text(configuration, " ")).chain(more).collect::<Vec<_>>()))
     }
 
     /// The changes go to the standard output, and all else to the standard error.
@@ -133,24 +136,20 @@ impl Change {
         };
         let mut lines = vec![format!("{verb} {}", self.title())];
         let written = configuration.entry(self.section, &self.name).map(|entry| &entry.written);
-        for change in self.fields.iter().take(FIELDS_SHOWN_MAX) {
+        for change in &self.fields {
             let field = &change.field;
             let is_secret =
                 field != "owner" && written.is_some_and(|it| has_reference(it.nearest(&format!(".{field}"))));
             let shown = |value: &Option<Value>| match value {
-                Some(value) => format!(
-                    "{:.VALUE_CHARS_MAX$}",
-                    configuration.secrets.hide(&format!("{:.*}", 2 * VALUE_CHARS_MAX, value.to_string()))
-                ),
+                Some(value) => {
+                    cut(&configuration.secrets.hide(&cut(&value.to_string(), 2 * VALUE_CHARS_MAX)), VALUE_CHARS_MAX)
+                }
                 None => "nothing".to_owned(),
             };
             lines.push(line(&match is_secret || change.before == change.after {
                 true => format!("{field} changes"),
                 false => format!("{field}: {} -> {}", shown(&change.before), shown(&change.after)),
             }));
-        }
-        if self.fields.len() > FIELDS_SHOWN_MAX {
-            lines.push(format!("and {} more", self.fields.len() - FIELDS_SHOWN_MAX));
         }
         lines.extend(self.loses.iter().map(|loses| format!("This loses {loses}.")));
         lines.join("\n  ")

@@ -11,8 +11,8 @@ use onceward_api::webhooks::call::{ask, change};
 use onceward_core::{
     gates::GateName,
     webhooks::{
-        Action, AppRef, AttemptFilter, AttemptView, EndpointKey, EndpointRef, EndpointView, Id, Inbox, InboxName,
-        InboxView, MessageId, MessageRef, MessageView, Page, PageIn, Resend, Skip, WebhookQuery, bounds::PAGE_DEFAULT,
+        Action, AppRef, EndpointKey, EndpointRef, EndpointView, Id, Inbox, InboxName, InboxView, MessageId, MessageRef,
+        MessageView, Page, Resend, Skip, WebhookQuery,
     },
 };
 use onceward_gateway::gates::routes::inboxes;
@@ -30,7 +30,10 @@ use super::{
     pages::{self, ErrorPage},
     session::Session,
 };
-use crate::{page::Form, portal::deliveries::Deliveries};
+use crate::{
+    page::Form,
+    portal::deliveries::{Deliveries, attempts_of_message},
+};
 
 /// Returns the inbox with these names, and what is stored of it after its first event.
 async fn find(
@@ -99,12 +102,10 @@ pub async fn show_event(
     session.check(Unbound(Right::Webhooks))?;
     let (inbox, endpoint, event) = find_event(&console, &names, deadline).await?;
     let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(event));
-    let query = WebhookQuery::Message { app: app.clone(), message: message.clone(), with_payload: true };
-    let event: MessageView = ask(&console.api, query, deadline).await?;
-    let page = PageIn { cursor: None, backwards: false, descending: true, limit: PAGE_DEFAULT };
-    let query = WebhookQuery::AttemptsOfMessage { app, message, filter: AttemptFilter::default(), page };
-    let attempts: Page<AttemptView> = ask(&console.api, query, deadline).await?;
-    let content = pages::inbox::event(&inbox, &event, &attempts.items, &shown.done);
+    let attempts = attempts_of_message(&console.api, (endpoint, event), &shown.before, deadline).await?;
+    let event: MessageView =
+        ask(&console.api, WebhookQuery::Message { app, message, with_payload: true }, deadline).await?;
+    let content = pages::inbox::event(&inbox, &event, &attempts, &shown.done);
     Ok(session.page_in(pages::GATES, event.event_type.as_str(), content))
 }
 

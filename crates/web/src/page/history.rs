@@ -1,25 +1,34 @@
-//! What one key was charged in the latest periods of its quotas.
+//! What one key was charged in the periods that its quotas keep.
 
 use maud::{Markup, html};
 use onceward_api::limits::periods::KeyPeriodBody;
 use onceward_shard::zones;
 
 use super::{
-    text::number,
+    text::{count, number},
     ui::{Tone, badge, card},
     usage::Meter,
 };
+
+/// The present period, and the twelve before it. Older ones are folded.
+const PERIODS_SHOWN: usize = 13;
 
 /// Returns a card for each meter that has periods.
 pub fn cards<'m>(meters: impl IntoIterator<Item = &'m Meter>) -> Markup {
     html! {
         @for meter in meters.into_iter().filter(|meter| !meter.periods.is_empty()) {
-            (card(&format!("History of {}", meter.usage.policy), html! { span.quiet { "Time zone " (meter.zone) } }, table(meter)))
+            @let (latest, older) = meter.periods.split_at(meter.periods.len().min(PERIODS_SHOWN));
+            (card(&format!("History of {}", meter.usage.policy), html! { span.quiet { "Time zone " (meter.zone) } }, html! {
+                (table(meter, latest))
+                @if !older.is_empty() {
+                    details.fold { summary { (count(older.len() as u64, "older period")) } (table(meter, older)) }
+                }
+            }))
         }
     }
 }
 
-fn table(meter: &Meter) -> Markup {
+fn table(meter: &Meter, periods: &[KeyPeriodBody]) -> Markup {
     let local = |instant: String| {
         let text = zones::local(&instant, &meter.zone).unwrap_or(instant);
         text.trim_end_matches(" 00:00:00").to_owned()
@@ -37,7 +46,7 @@ fn table(meter: &Meter) -> Markup {
                 th { "Status" }
             } }
             tbody {
-                @for period in &meter.periods {
+                @for period in periods {
                     tr {
                         td data-label="From" { (local(period.start.to_string())) }
                         td data-label="Until" { (local(period.end.to_string())) }

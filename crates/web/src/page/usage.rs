@@ -10,7 +10,7 @@ use onceward_api::{
 };
 use onceward_core::{
     format::Capability,
-    limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED},
+    limits::{Override, PlanChoice, Policy, PolicySpec, UNLIMITED, bounds::PERIODS_MAX},
 };
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
@@ -22,8 +22,6 @@ use super::{
 
 /// From this percentage on, a meter warns.
 const WARN_AT_PERCENT: u64 = 80;
-/// The present period, and the twelve before it.
-const PERIODS_SHOWN: usize = 13;
 
 /// Names an algorithm of the API.
 pub fn kind(algorithm: &str) -> &'static str {
@@ -78,7 +76,7 @@ impl Meter {
             if app.service.format().has(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
         let (usage, periods) = tokio::try_join!(
             usage(app, policy, key, plan, deadline),
-            periods::latest(app, policy, key, PERIODS_SHOWN, deadline)
+            periods::latest(app, policy, key, PERIODS_MAX, deadline)
         )?;
         let (spec, overage_cap) = (&policy.spec, policy.spec.overage(key, usage.plan.as_deref()));
         let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));

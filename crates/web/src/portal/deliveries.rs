@@ -3,11 +3,15 @@
 //! A delivery is pending both before its first attempt and between retries. Only its attempts tell the two apart.
 
 use futures::future::try_join_all;
-use onceward_api::{App, now_ms, webhooks::call::ask};
+use onceward_api::{
+    App, now_ms,
+    webhooks::call::{ask, ask_page},
+};
 use onceward_core::webhooks::{
-    AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryStatus, DeliveryView, EndpointMessageView,
-    EndpointRef, EndpointView, Id, MessageFilter, MessageRef, MessageView, Name, Page, PageIn, Tally, WebhookQuery,
-    bounds::PAGE_MAX,
+    AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, DeliveryStatus, DeliveryView,
+    EndpointKey, EndpointMessageView, EndpointRef, EndpointView, Id, MessageFilter, MessageId, MessageRef, MessageView,
+    Name, Page, PageIn, Tally, WebhookQuery,
+    bounds::{PAGE_DEFAULT, PAGE_MAX},
 };
 use onceward_http::problem::{Code, Problem};
 use tokio::time::Instant;
@@ -66,7 +70,12 @@ impl Deliveries<'_> {
         Ok(found.items.pop().filter(|attempt| attempt.answer.url == self.endpoint.spec.url))
     }
 
-    pub async fn latest_attempts(self, count: u32) -> Result<Vec<AttemptView>, Problem> {
+    /// A page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
+    pub async fn attempts_before(self, before: &str, count: u32) -> Result<Page<AttemptView>, Problem> {
+        self.attempts(AttemptFilter::default(), newest(DeliveryAttemptId::parse(before).map(|id| id.0), count)).await
+    }
+
+    async fn latest_attempts(self, count: u32) -> Result<Vec<AttemptView>, Problem> {
         Ok(self.attempts(AttemptFilter::default(), newest(None, count)).await?.items)
     }
 
@@ -238,6 +247,21 @@ pub async fn endpoints(
     let last = |endpoint| Deliveries { app, owner, endpoint, deadline }.last_attempt();
     let attempts = try_join_all(found.items.iter().map(last)).await?;
     Ok((found, attempts))
+}
+
+/// A page of the attempts to deliver a message to one endpoint, newest first. `before` is the id of an attempt, or
+/// empty.
+pub async fn attempts_of_message(
+    app: &App,
+    (key, message): (EndpointKey, MessageId),
+    before: &str,
+    deadline: Instant,
+) -> Result<Page<AttemptView>, Problem> {
+    let query = |page| {
+        let filter = AttemptFilter { endpoint: Some(EndpointRef::Id(key.endpoint)), ..AttemptFilter::default() };
+        WebhookQuery::AttemptsOfMessage { app: AppRef::Id(key.app), message: MessageRef::Id(message), filter, page }
+    };
+    ask_page(app, newest(DeliveryAttemptId::parse(before).map(|id| id.0), PAGE_DEFAULT), query, deadline).await
 }
 
 pub fn has_failed(attempt: &AttemptView) -> bool {

@@ -27,10 +27,9 @@ use onceward_api::{
     },
 };
 use onceward_core::webhooks::{
-    Action, AttemptFilter, AttemptView, EndpointId, EndpointPatch, EndpointRef, EndpointView, EventTypeView, JobId,
-    JobView, MessageFilter, MessageId, MessageRef, MessageView, Name, Page, PageIn, Resend, Skip, StartJob,
-    WebhookQuery, Which,
-    bounds::{GRACE_SECONDS_DEFAULT, PAGE_MAX},
+    Action, EndpointId, EndpointKey, EndpointPatch, EndpointRef, EndpointView, EventTypeView, JobId, JobView,
+    MessageFilter, MessageId, MessageRef, MessageView, Name, Resend, Skip, StartJob, WebhookQuery, Which,
+    bounds::GRACE_SECONDS_DEFAULT,
 };
 use onceward_http::{
     Pages,
@@ -232,7 +231,7 @@ pub struct Shown {
     q: String,
     /// `failed`, or everything.
     status: String,
-    /// Only messages or endpoints that are older than this one.
+    /// Only messages, attempts or endpoints that are older than this one.
     before: String,
     /// A job that was started on this page.
     job: String,
@@ -379,14 +378,11 @@ async fn message_page(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    let message = one_message(&message)?;
-    let query = WebhookQuery::Message { app: session.owner(), message: message.clone(), with_payload: true };
+    let query = WebhookQuery::Message { app: session.owner(), message: one_message(&message)?, with_payload: true };
     let told: MessageView = ask(&app, query, deadline).await?;
-    let filter = AttemptFilter { endpoint: Some(EndpointRef::Id(found.id)), ..AttemptFilter::default() };
-    let newest = PageIn { cursor: None, backwards: false, descending: true, limit: PAGE_MAX };
-    let query = WebhookQuery::AttemptsOfMessage { app: session.owner(), message, filter, page: newest };
-    let attempts: Page<AttemptView> = ask(&app, query, deadline).await?;
-    Ok(page(Some(&session), "Message", pages::messages::message(&found, &told, &attempts.items, &shown.done)))
+    let key = EndpointKey { app: session.app.id, endpoint: found.id };
+    let attempts = deliveries::attempts_of_message(&app, (key, told.id), &shown.before, deadline).await?;
+    Ok(page(Some(&session), "Message", pages::messages::message(&found, &told, &attempts, &shown.done)))
 }
 
 fn one_message(text: &str) -> Result<MessageRef, Problem> {

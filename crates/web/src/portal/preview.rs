@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::page::Form;
 
-const MESSAGES_SHOWN: u32 = 10;
+pub const MESSAGES_SHOWN: u32 = 10;
 
 pub struct Previewed {
     pub message: MessageView,

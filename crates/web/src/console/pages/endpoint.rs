@@ -1,7 +1,7 @@
-//! The page of one endpoint: its messages and its latest attempts, without their contents.
+//! The page of one endpoint: its messages and its attempts, without their contents.
 
 use maud::{Markup, html};
-use onceward_core::webhooks::{AppView, AttemptView, EndpointView, MessageId, Page};
+use onceward_core::webhooks::{AppView, AttemptView, DeliveryAttemptId, EndpointView, MessageId, Page};
 use url::Url;
 
 use super::{customer_path, done};
@@ -22,7 +22,8 @@ pub struct EndpointPage<'p> {
     pub owner: &'p AppView,
     pub endpoint: &'p EndpointView,
     pub messages: Page<Delivery>,
-    pub attempts: Vec<AttemptView>,
+    pub attempts: Page<AttemptView>,
+    pub last_attempt: Option<AttemptView>,
     pub shown: &'p Shown,
     pub sees_urls: bool,
 }
@@ -42,14 +43,13 @@ pub fn address(endpoint: &EndpointView, sees_urls: bool) -> String {
 impl EndpointPage<'_> {
     pub fn content(&self) -> Markup {
         let search = ui::search("/console/endpoint", "q", "ID or event type", &self.shown.q, self.names());
-        let about =
-            html! { (endpoints::status(self.endpoint, self.attempts.first())) " " (self.endpoint.spec.description) };
+        let about = html! { (endpoints::status(self.endpoint, self.last_attempt.as_ref())) " " (self.endpoint.spec.description) };
         html! {
             (ui::back(&customer_path(&self.owner.account()), &self.owner.account()))
             (ui::heading(&address(self.endpoint, self.sees_urls), about, search))
             (done(&self.shown.done))
             (ui::card("Messages", "", self.messages()))
-            (ui::card("Latest attempts", "", self.attempts()))
+            div #attempts { (ui::card("Attempts", "", self.attempts())) }
         }
     }
 
@@ -97,12 +97,16 @@ impl EndpointPage<'_> {
     }
 
     fn attempts(&self) -> Markup {
+        let Shown { app, endpoint, q, before, .. } = self.shown;
+        let older = |last: DeliveryAttemptId| {
+            path(app, endpoint, &[("q", q), ("before", before), ("after", &last.to_string())]) + "#attempts"
+        };
         html! {
-            @if self.attempts.is_empty() { (ui::empty(icon::SEND, "No attempts yet", "")) } @else {
+            @if self.attempts.items.is_empty() { (ui::empty(icon::SEND, "No attempts yet", "")) } @else {
                 table {
                     thead { tr { th { "Message ID" } th { "Response" } th.number { "Duration" } th { "Started" } } }
                     tbody {
-                        @for AttemptView { message, answer, .. } in &self.attempts {
+                        @for AttemptView { message, answer, .. } in &self.attempts.items {
                             tr {
                                 td.name.mono { (message.to_string()) }
                                 td data-label="Response" { (ui::status_code(answer.status_code)) }
@@ -113,6 +117,7 @@ impl EndpointPage<'_> {
                     }
                 }
             }
+            (messages::older_attempts(&self.attempts, older))
         }
     }
 }

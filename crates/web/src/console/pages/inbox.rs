@@ -128,7 +128,7 @@ fn event_id(event: &MessageView) -> &str {
     event.event_id.as_ref().map_or(NONE, |id| id.as_str())
 }
 
-pub fn event(inbox: &Inbox, event: &MessageView, attempts: &[AttemptView], what: &str) -> Markup {
+pub fn event(inbox: &Inbox, event: &MessageView, attempts: &Page<AttemptView>, what: &str) -> Markup {
     let actions = html! {
         form method="post" { button name="action" value="skip" { "Skip" } }
         form method="post" { button.primary name="action" value="resend" { "Resend" } }

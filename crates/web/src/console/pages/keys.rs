@@ -4,10 +4,13 @@ use maud::{Markup, html};
 use onceward_core::idempotency::{RecordSummary, Unsettled};
 
 use super::{customer_path, done, key};
-use crate::page::{
-    icon,
-    text::time,
-    ui::{self, Dialog},
+use crate::{
+    console::keys::UNSETTLED_MAX,
+    page::{
+        icon,
+        text::time,
+        ui::{self, Dialog},
+    },
 };
 
 pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
@@ -35,6 +38,7 @@ pub fn content(found: &[Unsettled], what: &str, may_decide: bool) -> Markup {
                     }
                 }
             }
+            @if found.len() >= UNSETTLED_MAX as usize { div.pager { "There may be more. They appear when these are decided." } }
         }
     }
 }

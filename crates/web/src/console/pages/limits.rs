@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_core::limits::{Policy, Reason};
 use onceward_traffic::{KEYS_SHOWN, KeyRate, Now};
 
-use super::{chart::Chart, live, pause, policy_path, refusals::told};
+use super::{CUSTOMERS, chart::Chart, live, pause, policy_path, refusals::told};
 use crate::page::{
     icon,
     text::decimal,
@@ -52,6 +52,9 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
                     }
                 }
             }
+        }
+        @if rates.len() >= KEYS_SHOWN {
+            p.quiet.unused { "These are the first " (KEYS_SHOWN) ". Search " a href=(CUSTOMERS.address) { "Customers" } " for any other key." }
         }
     }
 }

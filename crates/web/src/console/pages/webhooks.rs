@@ -50,7 +50,7 @@ pub fn success_rate(chart: &Chart<'_>) -> Markup {
 pub fn now(activity: &Activities, list: &FailingList) -> Markup {
     let chart = chart(activity);
     let [succeeded, failed] = totals(&chart);
-    let more = html! { @if list.has_more { "These are the " (list.rows.len()) " that have been failing for the longest time." } };
+    let more = html! { @if list.has_more { "These are the " (list.rows.len()) " that have been failing for the longest time. Others appear when these recover." } };
     html! {
         div.stats {
             (success_rate(&chart))

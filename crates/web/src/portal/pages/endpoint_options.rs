@@ -10,7 +10,7 @@ use crate::{
         text::time,
         ui::{self, Tone},
     },
-    portal::preview::Previewed,
+    portal::preview::{MESSAGES_SHOWN, Previewed},
 };
 
 const PRESETS: [(&str, &str); 4] =
@@ -86,5 +86,6 @@ pub fn preview(all: &[Previewed]) -> Markup {
             }
         }
     };
-    html! { div.narrow #preview { (ui::card("Preview", html! { span.quiet { "Nothing is saved yet." } }, list)) } }
+    let about = html! { span.quiet { "It tries the " (MESSAGES_SHOWN) " latest messages. Nothing is saved yet." } };
+    html! { div.narrow #preview { (ui::card("Preview", about, list)) } }
 }

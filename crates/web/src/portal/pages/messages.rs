@@ -2,7 +2,8 @@
 
 use maud::{Markup, html};
 use onceward_core::webhooks::{
-    AttemptView, DeliveryStatus, EndpointId, EndpointView, JobState, JobView, MessageId, MessageView, Ordering, Page,
+    AttemptView, DeliveryAttemptId, DeliveryStatus, EndpointId, EndpointView, JobState, JobView, MessageId,
+    MessageView, Ordering, Page,
 };
 
 use super::{done, endpoint_path, endpoints::address};
@@ -93,7 +94,7 @@ fn row(endpoint: EndpointId, delivery: &Delivery) -> Markup {
     }
 }
 
-pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &[AttemptView], what: &str) -> Markup {
+pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &Page<AttemptView>, what: &str) -> Markup {
     let path = |action: &str| endpoint_path(endpoint.id, &format!("/message/{}/{action}", message.id));
     let actions = html! {
         @if endpoint.spec.ordering != Ordering::BestEffort {
@@ -115,15 +116,15 @@ pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &[Attem
     }
 }
 
-pub fn payload_and_attempts(message: &MessageView, attempts: &[AttemptView]) -> Markup {
+pub fn payload_and_attempts(message: &MessageView, attempts: &Page<AttemptView>) -> Markup {
     html! {
         (ui::card("Payload", "", match &message.payload {
             Some(payload) => json(payload),
             None => html! { p.quiet { "The payload is no longer kept." } },
         }))
         (ui::card("Attempts", "", html! {
-            @if attempts.is_empty() { (ui::empty(icon::SEND, "No attempts yet", "Each attempt appears here with its response.")) }
-            @for attempt in attempts {
+            @if attempts.items.is_empty() && attempts.done { (ui::empty(icon::SEND, "No attempts yet", "Each attempt appears here with its response.")) }
+            @for attempt in &attempts.items {
                 details.fold {
                     summary {
                         @if has_failed(attempt) { (badge(Tone::Bad, "Failed")) } @else { (badge(Tone::Good, "Delivered")) }
@@ -134,6 +135,16 @@ pub fn payload_and_attempts(message: &MessageView, attempts: &[AttemptView]) -> 
                     pre tabindex="0" { (attempt.answer.body) }
                 }
             }
+            (older_attempts(attempts, |last| format!("?before={last}")))
         }))
+    }
+}
+
+/// The link to the next page of attempts, if there is one.
+pub fn older_attempts(attempts: &Page<AttemptView>, address: impl Fn(DeliveryAttemptId) -> String) -> Markup {
+    html! {
+        @if let Some(last) = attempts.cursor.filter(|_| !attempts.done) {
+            div.pager { a.button href=(address(DeliveryAttemptId(last))) { "Older attempts" } }
+        }
     }
 }
