@@ -4,15 +4,16 @@ use std::{collections::BTreeMap, path::PathBuf, process::ExitCode, time::Duratio
 
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{json, value::RawValue};
 
 use crate::{
     client::{ApiRequest, ApiResponse},
+    endpoint_options::{Fields, raw},
     escape,
     failure::Failure,
     input::{self, Lines},
-    output::{Format, Reading, counted, joined, print, table, warnings},
+    output::{Format, Reading, counted, joined, note, print, shortened, table, warnings},
     paging::{Page, more},
     target::Target,
 };
@@ -40,7 +41,7 @@ pub enum EventTypeCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Creates an event type, or restores an archived one.
+    /// Creates an event type, or restores an archived one. That keeps what you don't name.
     Create(CreateArgs),
     /// Creates or updates event types from the webhooks of an OpenAPI document.
     Import(ImportArgs),
@@ -57,9 +58,8 @@ pub struct CreateArgs {
     /// Such as order.paid
     name: String,
     /// What it means, for your customers.
-    #[arg(default_value = "", hide_default_value = true)]
-    description: String,
-    /// A file with the JSON schema of its payloads, or - for the standard input.
+    description: Option<String>,
+    /// A file with version 1 of the JSON schema of its payloads, or - for the standard input.
     #[arg(long, value_name = "FILE")]
     schema: Option<PathBuf>,
     /// Refuses messages that don't match the schema.
@@ -93,18 +93,6 @@ pub struct ImportArgs {
     target: Target,
 }
 
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct NewEventType<'a> {
-    name: &'a str,
-    description: String,
-    /// The schema keeps the order of its properties, which customers see.
-    schemas: Option<BTreeMap<u8, Box<RawValue>>>,
-    validate_payloads: bool,
-    group_name: Option<String>,
-    feature_flag: Option<String>,
-}
-
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct EventType {
@@ -114,6 +102,8 @@ struct EventType {
     archived: bool,
     deprecated: bool,
     group_name: Option<String>,
+    /// Each version stays text, so that it keeps the order of its properties, which customers see.
+    schemas: Option<BTreeMap<String, Box<RawValue>>>,
 }
 
 #[derive(Deserialize)]
@@ -151,19 +141,36 @@ pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
 
 async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
     let CreateArgs { name, description, schema, validate, group, feature_flag, format, target } = args;
-    let schemas =
-        schema.map(|file| input::document(&file, |_| ())).transpose()?.map(|schema| BTreeMap::from([(1, schema)]));
-    let new = NewEventType {
-        name: &name,
-        description,
-        schemas,
-        validate_payloads: validate,
-        group_name: group,
-        feature_flag,
+    let schema = schema.map(|file| input::document(&file, |_| ())).transpose()?;
+    let (client, path) = (target.client()?, ["api", "v1", "event-type", &name]);
+    // An invalid name is refused below. The empty one reads the list here.
+    let archived = match client.ask(&ApiRequest::get(&path)).await? {
+        ApiResponse { status: 404 | 422, .. } => None,
+        stored => stored.succeeded()?.parse::<EventType>().ok().filter(|stored| stored.archived),
     };
-    let question = ApiRequest::new(Method::POST, &["api", "v1", "event-type"], None).with_body(&new)?;
-    let answer = target.client()?.ask(&question).await?.succeeded()?;
-    format.print(&answer, &format!("created the event type {name}"))?;
+    let (question, done, mut fields) = match archived {
+        Some(_) => (ApiRequest::new(Method::PATCH, &path, None), "restored", Fields::from([("archived", raw(false))])),
+        None => {
+            let required = Fields::from([("name", raw(&name)), ("description", raw(""))]);
+            (ApiRequest::new(Method::POST, &path[..3], None), "created", required)
+        }
+    };
+    let texts = [("description", description), ("groupName", group), ("featureFlag", feature_flag)];
+    fields.extend(texts.into_iter().filter_map(|(field, text)| Some((field, raw(text?)))));
+    fields.extend(validate.then(|| ("validatePayloads", raw(true))));
+    let mut newest = None;
+    if let Some(schema) = schema {
+        let mut schemas = archived.and_then(|stored| stored.schemas).unwrap_or_default();
+        schemas.insert("1".to_owned(), schema);
+        newest = schemas.keys().filter_map(|version| version.parse::<u64>().ok()).max();
+        fields.insert("schemas", raw(schemas));
+    }
+    let answer = client.ask(&question.with_body(&fields)?).await?.succeeded()?;
+    if let Some(version @ 2..) = newest {
+        let remedy = "change it with `onceward apply`";
+        note(&format!("warning: --schema sets version 1, but validation and examples use version {version}; {remedy}"));
+    }
+    format.print(&answer, &format!("{done} the event type {name}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -200,8 +207,7 @@ fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
             (false, true) => "deprecated",
             (false, false) => "active",
         };
-        let words: Vec<&str> = found.description.split_whitespace().collect();
-        let description = words.join(" ").chars().take(DESCRIPTION_CHARS_MAX).collect();
+        let description = shortened(&found.description, DESCRIPTION_CHARS_MAX);
         [found.name, found.group_name.unwrap_or_else(|| "–".to_owned()), state.to_owned(), description]
     });
     let list = table(["NAME", "GROUP", "STATE", "DESCRIPTION"], rows);

@@ -438,3 +438,29 @@ async fn event_types_are_managed_and_failed_messages_are_sent_again() {
     shell.expect(&format!("message resend-failed shop --since 1h --token {token}"), 0, &[&down]);
     shell.expect("message resend-failed shop --since 15d", 3, &["at most 14 days ago"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_event_type_keeps_what_the_command_does_not_name() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let (shell, api) = (Shell::of(&cluster), cluster.api(1));
+    let mut expected = json!({
+        "name": "paid", "description": "Paid", "deprecated": true, "groupName": "orders",
+        "featureFlag": "beta", "validatePayloads": true, "schemas": { "1": { "title": "a" }, "2": { "title": "b" } }
+    });
+    api.webhooks("POST", "/event-type", &expected).await.expect_status(201);
+    expected["archived"] = false.into();
+    for (arguments, field, value, says) in [
+        ("", "/name", json!("paid"), "restored"),
+        (" Settled", "/description", json!("Settled"), "restored"),
+        (" --group bills", "/groupName", json!("bills"), "restored"),
+        (" --schema -", "/schemas/1", json!({ "title": "c" }), "use version 2"),
+    ] {
+        shell.expect("event-type archive paid", 0, &[]);
+        shell.fed(&value.to_string(), &format!("event-type create paid{arguments}"), 0, &[says]);
+        *expected.pointer_mut(field).unwrap() = value;
+        let stored = api.webhooks_get("/event-type/paid").await.json();
+        assert!(expected.as_object().unwrap().iter().all(|(name, value)| stored[name] == *value), "{stored}");
+    }
+    shell.expect(&format!("event-type create long {}", "ü".repeat(81)), 0, &["created"]);
+    shell.expect("event-type list", 0, &["ü…"]);
+}

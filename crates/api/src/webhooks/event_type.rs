@@ -293,7 +293,9 @@ fn behind(name: &str) -> String {
     if name.starts_with('-') { format!("{BEHIND}{name}") } else { name.to_owned() }
 }
 
-/// Creates an event type, or restores an archived one.
+/// Creates an event type, or replaces an archived one.
+///
+/// To restore an archived one as it was, send `{"archived": false}` with `PATCH`.
 #[utoipa::path(
     post, path = "/api/v1/event-type", tag = "webhooks", operation_id = "v1.event-type.create",
     request_body = EventTypeBody,
