@@ -13,8 +13,8 @@ use crate::{
     escape::argument,
     failure::Failure,
     message::no_account,
-    output::{Reading, pairs, print, table},
-    paging::Page,
+    output::{Reading, note, pairs, print, table, warnings},
+    paging::{Page, whole},
     resend,
     target::Target,
 };
@@ -82,6 +82,8 @@ struct Endpoint {
     event_types: Option<Vec<String>>,
     filter: Option<Value>,
     oauth: Option<Value>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -144,7 +146,7 @@ async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Resu
     if fields.is_empty() {
         return Err(Failure::new("name what to change: --filter, --template, --preset, --oauth-… or --remove"));
     }
-    client.ask(&ApiRequest::new(Method::PATCH, &path, None).with_body(&fields)?).await?.succeeded()?;
+    write(&client, ApiRequest::new(Method::PATCH, &path, None), &fields).await?;
     print(&format!("changed the endpoint {}", one.endpoint)).map(|()| ExitCode::SUCCESS)
 }
 
@@ -153,35 +155,27 @@ async fn add(account: &str, fields: &Fields, target: Target) -> Result<ExitCode,
     let application = ApiRequest::post(&["api", "v1", "app"], json!({ "name": account, "uid": account }));
     client.ask(&application.query("get_if_exists", true)).await?.succeeded()?;
     let endpoints = ["api", "v1", "app", account, "endpoint"];
-    let endpoint = ApiRequest::new(Method::POST, &endpoints, None).with_body(fields)?;
-    let Endpoint { id, url, .. } = client.ask(&endpoint).await?.succeeded()?.parse()?;
+    let Endpoint { id, url, .. } = write(&client, ApiRequest::new(Method::POST, &endpoints, None), fields).await?;
     let secret = ApiRequest::get(&["api", "v1", "app", account, "endpoint", &id, "secret"]);
     let Secret { key } = client.ask(&secret).await?.succeeded()?.parse()?;
     print(&pairs([("endpoint", Some(id)), ("url", Some(url)), ("secret", Some(key))]))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Lists all endpoints. As JSON, they are one page.
+/// Sends the fields, and prints the node's warnings about them.
+async fn write(client: &Client, request: ApiRequest, fields: &Fields) -> Result<Endpoint, Failure> {
+    let written: Endpoint = client.ask(&request.with_body(fields)?).await?.succeeded()?.parse()?;
+    warnings(&written.warnings).lines().for_each(note);
+    Ok(written)
+}
+
 async fn list(client: &Client, account: &str, as_json: bool) -> Result<String, Failure> {
-    let (mut endpoints, mut as_sent, mut after) = (Vec::<Endpoint>::new(), Vec::<Value>::new(), None);
-    let mut last: Value = loop {
-        let first = ApiRequest::get(&["api", "v1", "app", account, "endpoint"]).query("limit", 250);
-        let answer =
-            client.ask(&after.into_iter().fold(first, |it, after: String| it.query("iterator", after))).await?;
-        let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", no_account(account)))?;
-        let Page { data, iterator, done } = answer.parse()?;
-        endpoints.extend::<Vec<_>>(data);
-        as_sent.extend(answer.parse::<Page<Value>>()?.data);
-        after = iterator.filter(|_| !done);
-        if after.is_none() {
-            break answer.parse()?;
-        }
-    };
+    let all = whole(client, &["api", "v1", "app", account, "endpoint"]).await;
+    let all = all.map_err(|failure| failure.advise("not_found", no_account(account)))?;
     if as_json {
-        last["data"] = as_sent.into();
-        return Ok(last.to_string());
+        return Ok(all.text);
     }
-    let rows = endpoints.into_iter().map(|endpoint| {
+    let rows = all.parse::<Page<Endpoint>>()?.data.into_iter().map(|endpoint| {
         let types = endpoint.event_types.map_or("all".to_owned(), |types| types.join(", "));
         let types = if endpoint.filter.is_some() { types + " (filtered)" } else { types };
         let state = if endpoint.disabled { "disabled" } else { "enabled" };

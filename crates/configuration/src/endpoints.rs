@@ -8,12 +8,15 @@ use onceward_api::{
     webhooks::{
         call::{Owner, ask},
         confidential::{open_client_secret, open_header, open_secret},
-        endpoint::{self, Described},
+        endpoint::{
+            self, Described,
+            warnings::{self, Write},
+        },
         options::OptionsOut,
     },
 };
 use onceward_core::webhooks::{
-    AppRef, EndpointOptions, EndpointRef, EndpointView, Headers, Name, OPERATIONAL_TYPES, Page, PageIn, WebhookQuery,
+    AppRef, EndpointOptions, EndpointRef, EndpointView, Headers, Name, Page, PageIn, WebhookQuery,
     bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
 };
 use onceward_http::{json::RawObject, problem::Problem};
@@ -74,9 +77,8 @@ pub async fn compare(
             report.refuse(&at, "oauth.clientSecret", "is missing");
         }
         report.checked(&at, endpoint::prepare(app, &Owner(OWNER), &mut wanted.spec, deadline()).await)?;
-        let types = wanted.spec.event_types.iter().flatten().map(Name::as_str);
-        let unknown = types.filter(|name| !OPERATIONAL_TYPES.contains(name));
-        report.warn(&at, unknown.map(|name| format!("there is no operational event {name:?}")));
+        let write = (Write::Post, entry.text().as_bytes());
+        report.warn(&at, warnings::of_write(app, &OWNER, write, &wanted.spec, deadline()).await);
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = described(app, endpoint, wanted.secret.is_some(), deadline()).await?;

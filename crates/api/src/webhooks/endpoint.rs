@@ -1,5 +1,7 @@
 //! Endpoints: the URLs that get messages. Applications have endpoints, and the cluster has operational ones.
 
+pub mod warnings;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::{
@@ -10,7 +12,7 @@ use axum::{
 };
 use onceward_core::webhooks::{
     Action, AppRef, CreateEndpoint, DeleteEndpoint, EndpointId, EndpointPatch, EndpointRef, EndpointSpec, EndpointView,
-    Name, OPERATIONAL_TYPES, Ordering, Page, PatchEndpoint, PutEndpoint, RequestKey, WebhookQuery,
+    Name, OPERATIONAL_TYPES, Ordering, Page, PatchEndpoint, PutEndpoint, RequestKey, WebhookAnswer, WebhookQuery,
     bounds::{DESCRIPTION_BYTES_MAX, ENDPOINT_CHANNELS_MAX, FILTER_MAX, RETRIES_MAX, URL_BYTES_MAX},
     check_channel, has_authorization, has_credentials,
 };
@@ -28,6 +30,7 @@ use tokio::time::timeout;
 use url::Url;
 use utoipa::ToSchema;
 
+use self::warnings::Write;
 use super::{
     call::{At, Call, Owner, Segment, ask, change},
     confidential::{seal_headers, seal_password, seal_secret},
@@ -73,8 +76,8 @@ pub struct EndpointBody {
     channels: Field<SetIn<ENDPOINT_CHANNELS_MAX>>,
     #[schema(value_type = BTreeMap<String, String>, required = false)]
     metadata: Field<MetadataIn>,
-    /// Only for POST: the secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_` and an
-    /// Ed25519 key pair. Default: a new `whsec_`.
+    /// Only for new endpoints: the secret that signs its deliveries: `whsec_` and 24 to 75 bytes in base64, or `whsk_`
+    /// and an Ed25519 key pair. Default: a new `whsec_`.
     #[schema(value_type = String, required = false)]
     secret: Field<String>,
     /// Only for POST: headers that are added to its deliveries.
@@ -334,6 +337,9 @@ pub struct EndpointOut {
     common: EndpointCommonOut,
     #[serde(flatten)]
     options: OptionsOut,
+    /// Only in the response to a write: what in it has no effect, or is probably a mistake.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// The fields of an endpoint that are also shown with its deliveries.
@@ -394,12 +400,13 @@ fn out(mut endpoint: EndpointView) -> EndpointOut {
         metadata: std::mem::take(&mut endpoint.spec.metadata),
         options: std::mem::take(&mut endpoint.spec.options).into(),
         common: common(endpoint),
+        warnings: Vec::new(),
     }
 }
 
-fn stored((endpoint, created): (EndpointView, bool)) -> Response {
+fn stored((endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    (status, Json(out(endpoint))).into_response()
+    (status, Json(EndpointOut { warnings, ..out(endpoint) })).into_response()
 }
 
 /// Lists endpoints, newest first.
@@ -464,7 +471,9 @@ pub async fn create_endpoint(
 ) -> Result<Response, Problem> {
     let described = parse(&call.body)?;
     let request = call.request(owner.scope());
-    Ok(stored(create(&app, owner, described, request, deadline).await?))
+    let made = create(&app, Owner(owner.0.clone()), described, request, deadline).await?;
+    let warnings = warnings::of_write(&app, &owner.0, (Write::Post, &call.body), &made.0.spec, deadline).await;
+    Ok(stored(made, warnings))
 }
 
 /// Vets and stores a new endpoint.
@@ -493,7 +502,10 @@ pub async fn prepare(
 ) -> Result<(), Problem> {
     // Operational messages are on no channel, so the endpoint would never get any. And each shard sends its own.
     if owner.0 == AppRef::Operational {
-        (spec.channels, spec.ordering, spec.polled) = (None, Ordering::BestEffort, false);
+        if spec.polled {
+            return Err(unprocessable(RequestPart::Body, "polling", "is only for applications; give a url instead"));
+        }
+        (spec.channels, spec.ordering) = (None, Ordering::BestEffort);
     }
     if !spec.polled {
         vet(app, &spec.url, "url", deadline).await?;
@@ -549,8 +561,8 @@ pub async fn put_endpoint(
     call: Call,
 ) -> Result<Response, Problem> {
     let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
-    let kept: Option<EndpointView> = call.kept(&app, query, deadline).await?;
-    let Described { uid, mut spec, .. } = parse_keeping(&call.body, kept.as_ref().map(|kept| &kept.spec))?;
+    let kept: Option<EndpointView> = call.kept(&app, query.clone(), deadline).await?;
+    let Described { uid, mut spec, secret, .. } = parse_keeping(&call.body, kept.as_ref().map(|kept| &kept.spec))?;
     if let EndpointRef::Uid(named) = &endpoint
         && let Err(error) = Name::parse_uid(named.as_str())
     {
@@ -558,9 +570,18 @@ pub async fn put_endpoint(
     }
     prepare(&app, &owner, &mut spec, deadline).await?;
     credentials::check_url(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
-    let (secret, retention_us) = (seal_secret(&app, &secret::draw()), app.webhooks.retention_us());
-    let put = PutEndpoint { app: owner.0, endpoint, uid, spec, secret, retention_us };
-    Ok(stored(change(&app, Action::PutEndpoint(put), None, deadline).await?))
+    // A body with `polling` gives no URL, but an endpoint that doesn't poll can't begin to, and still needs its own.
+    if spec.polled
+        && let WebhookAnswer::Endpoint(before) = app.service.webhook_query(query, deadline).await?
+    {
+        spec.url = before.spec.url;
+    }
+    let (secret, retention_us) = (seal_secret(&app, &secret.unwrap_or_else(secret::draw)), app.webhooks.retention_us());
+    let put = PutEndpoint { app: owner.0.clone(), endpoint, uid, spec, secret, retention_us };
+    let made: (EndpointView, bool) = change(&app, Action::PutEndpoint(put), None, deadline).await?;
+    let write = if made.1 { Write::PutOfNew } else { Write::Change };
+    let warnings = warnings::of_write(&app, &owner.0, (write, &call.body), &made.0.spec, deadline).await;
+    Ok(stored(made, warnings))
 }
 
 /// Changes the given fields of an endpoint.
@@ -584,7 +605,9 @@ pub async fn patch_endpoint(
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
-    Ok(stored(patch(&app, owner, endpoint, parse_patch(&call.body)?, deadline).await?))
+    let made = patch(&app, Owner(owner.0.clone()), endpoint, parse_patch(&call.body)?, deadline).await?;
+    let warnings = warnings::of_write(&app, &owner.0, (Write::Change, &call.body), &made.0.spec, deadline).await;
+    Ok(stored(made, warnings))
 }
 
 /// Vets and stores the changes of an endpoint.

@@ -70,6 +70,20 @@ fn after<'p>(page: &'p Answer, before: &str) -> &'p str {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_customer_learns_why_an_endpoint_may_get_fewer_messages_than_expected() {
+    let cluster = cluster().nodes(1).data_shards(1).start().await;
+    let api = cluster.api(1);
+    api.create_app("shop").await;
+    let id = api.create_endpoint_at("shop", "http://127.0.0.1:9", "/", json!({ "channels": ["north"] })).await.id;
+    let (browser, path) = (Browser::open(&api, "shop").await, format!("/portal/endpoint/{id}"));
+    let form = r#"url=http://127.0.0.1:9/&filter={"<i>.id":1}"#;
+    let page = browser.post(&api, &format!("{path}/edit"), form).await.expect_status(200).body;
+    assert!(page.contains("as one name") && !page.contains("<i>."), "{page}");
+    let page = browser.get(&api, &path).await.body;
+    assert!(page.contains("All events on the channel north") && !page.contains("as one name"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_customer_gets_from_the_link_to_a_delivered_message_and_a_node_may_die_meanwhile() {
     // The customer tries a URL that must be refused.
     if rerun_in_namespace() {

@@ -246,7 +246,9 @@ async fn operational_endpoints_are_endpoints_of_the_cluster() {
     let path = "/operational-webhook/endpoint";
     let body = json!({"url": "https://example.com/ops", "uid": "ops", "filterTypes": ["endpoint.disabled"],
         "channels": ["x"], "secret": WHSEC});
-    let endpoint = made(call(&api, "POST", path, body).await, 201);
+    let mut endpoint = made(call(&api, "POST", path, body).await, 201);
+    let warnings = endpoint.as_object_mut().unwrap().remove("warnings").unwrap();
+    assert!(warnings[0].as_str().unwrap().starts_with("channels is ignored"), "{warnings}");
     assert_eq!((&endpoint["eventTypes"], &endpoint["channels"]), (&json!(["endpoint.disabled"]), &Value::Null));
     assert_eq!(made(get(&api, &format!("{path}/{}", id(&endpoint))).await, 200), endpoint);
     assert_eq!(ids(&made(get(&api, path).await, 200)), [id(&endpoint)]);

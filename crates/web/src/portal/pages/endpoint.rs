@@ -1,7 +1,7 @@
 //! The page of an endpoint: how it is doing, its messages, its secret and its headers.
 
 use maud::{Markup, html};
-use onceward_api::webhooks::{endpoint_message, headers::HeadersOut};
+use onceward_api::webhooks::{endpoint::warnings, endpoint_message, headers::HeadersOut};
 use onceward_core::webhooks::{AttemptView, EndpointView};
 
 use super::{
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     page::{
         query,
-        text::{NONE, count, number, percent, time},
+        text::{NONE, count, number, percent, sentence, time},
         ui::{self, Dialog, Tone},
     },
     portal::{
@@ -49,6 +49,7 @@ impl EndpointPage<'_> {
             (ui::back("/portal", "Endpoints"))
             (ui::heading(address(self.endpoint), &self.endpoint.spec.description, self.actions()))
             (done(&self.shown.done))
+            @for text in self.warnings() { (ui::notice(Tone::Warning, sentence(&text))) }
             div hx-get=(self.path("/state")) hx-trigger="every 2s" { (state(self.endpoint, self.last_attempt.as_ref())) }
             div hx-get=(self.path("/stats")) hx-trigger="every 10s" { (stats(&self.stats)) }
             div.columns.even { (self.secret()) @if !self.endpoint.spec.polled { (self.headers()) } }
@@ -66,6 +67,13 @@ impl EndpointPage<'_> {
                 div #messages hx-get=(list) hx-trigger="every 2s" { (self.messages) }
             }))
         }
+    }
+
+    /// What is probably a mistake in the form that was just saved. The form offers no other field that can have one.
+    fn warnings(&self) -> Vec<String> {
+        let is_saved = ["created", "changed"].contains(&self.shown.done.as_str());
+        let filter = self.endpoint.spec.options.filter.as_ref().filter(|_| is_saved);
+        filter.map(|filter| warnings::of_filter(filter, false)).unwrap_or_default()
     }
 
     fn actions(&self) -> Markup {

@@ -75,13 +75,19 @@ pub fn status(endpoint: &EndpointView, last: Option<&AttemptView>) -> Markup {
 
 /// Names at most `max` of the event types that an endpoint gets.
 pub fn event_types(endpoint: &EndpointView, max: usize) -> Markup {
-    let filtered = if endpoint.spec.options.filter.is_some() { " that match its filter" } else { "" };
-    let Some(types) = &endpoint.spec.event_types else { return html! { "All events" (filtered) } };
+    let narrowed = html! {
+        @if let Some(channels) = &endpoint.spec.channels {
+            " on " (if channels.len() == 1 { "the channel " } else { "the channels " })
+            (Vec::from_iter(channels.iter().map(String::as_str)).join(", "))
+        }
+        @if endpoint.spec.options.filter.is_some() { " that match its filter" }
+    };
+    let Some(types) = &endpoint.spec.event_types else { return html! { "All events" (narrowed) } };
     html! {
         span.tags {
             @for name in types.iter().take(max) { code { (name.as_str()) } " " }
             @if types.len() > max { span.quiet { "and " (types.len() - max) " more" } }
         }
-        (filtered)
+        (narrowed)
     }
 }
