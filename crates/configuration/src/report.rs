@@ -197,6 +197,14 @@ impl Report {
             let wanted = claims.get(&(change.section, change.name.as_str())).copied().unwrap_or_default();
             change.owner = (wanted != owners.stored(change.section, &change.name)).then(|| wanted.to_owned());
         }
+        for Change { section, name, .. } in self.writes.iter().filter(|it| it.action == Action::Update) {
+            let owner = owners.stored(*section, name);
+            if !owner.is_empty() && !claims.contains_key(&(*section, name.as_str())) {
+                let remedy = format!("rename it, or add `owner: {owner}` if this is their file");
+                let message = format!("overwrites an entry of the owner {owner:?}; {remedy}");
+                self.warnings.push(Warning { field: section.path(name), message });
+            }
+        }
         let places = BTreeMap::from_iter(self.writes.iter().map(|it| (it.section, it.name.clone())).zip(0..));
         for (&(section, name), &wanted) in claims.iter().filter(|(at, it)| **it != owners.stored(at.0, at.1)) {
             let before = Some(owners.stored(section, name)).filter(|owner| !owner.is_empty());

@@ -57,6 +57,39 @@ async fn a_file_prunes_only_the_entries_of_its_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_without_an_owner_warns_of_each_owned_entry_that_it_changes() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let shell = Shell::new(&cluster);
+    let file =
+        |rate: u8| format!("policies: {{api: {{rate: {rate}/s}}}}\nevent_types: {{paid: {{description: v{rate}}}}}");
+    let warnings = |file: String, line: &str| {
+        shell.write("onceward.yaml", &file);
+        shell.run(line, 0).1.matches("of the owner \"shop\"").count()
+    };
+    assert_eq!([1, 2].map(|rate| warnings(file(rate), "apply")), [0, 0]);
+    assert_eq!(warnings(format!("owner: shop\n{}", file(3)), "apply"), 0);
+    assert_eq!([3, 4].map(|rate| warnings(file(rate), "apply")), [0, 2]);
+    shell.write("other.yaml", "owner: shop\npolicies: {other: {rate: 1/s}}");
+    assert_eq!(warnings(file(5), "apply -f onceward.yaml -f other.yaml"), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_comparison_shows_every_field_and_says_if_it_may_lack_errors() {
+    let cluster = start().await;
+    let shell = Shell::new(&cluster);
+    let file = |limit: &str| {
+        let overrides: String = (0..40).map(|key| format!("k{key}: {limit}, ")).collect();
+        format!("policies: {{api: {{rate: 1/s, overrides: {{{overrides}}}}}}}")
+    };
+    shell.with("policies: {api: {rate: 1/s, overrides: {ann: deny}}}", "apply", 0);
+    assert_eq!(shell.with(&file("deny"), "diff", 1).matches("overrides.k").count(), 40);
+    shell.write("onceward.yaml", &file("often"));
+    assert!(shell.run("diff", 3).1.contains("There may be more"));
+    shell.write("onceward.yaml", "operational_endpoints: {ops: {url: 'http://127.0.0.1:9', filter: {policy: api}}}");
+    assert!(shell.run("diff", 1).1.contains("has only type and data"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn references_work_in_numbers_and_names_and_apply_warns_of_what_is_hardly_meant() {
     let builder = Cluster::builder().data_shards(1).set("gates.upstreams", vec!["http://127.0.0.1:9"]);
     let cluster = builder.start().await;
