@@ -183,6 +183,53 @@ fn a_file_is_applied_before_the_cluster_is_announced_and_a_wrong_one_ends_the_co
 }
 
 #[test]
+fn a_setting_reaches_the_nodes_or_the_command_says_why_not() {
+    let mut user = User::new();
+    user.token = Some("a-chosen-token");
+    let (data, file) = (user.home.path().join("data"), user.home.path().join("onceward.yaml"));
+    fs::write(&file, "policies:\n  api: {rate: 1/s}").unwrap();
+    let tokens = r#"--set=auth.tokens=[{ name = "ann", role = "admin", secret = "a-chosen-token" }]"#;
+    let args = ["--nodes", "1", "--port", "5021", "--data", data.to_str().unwrap(), tokens, "--set"];
+    let dev = user.dev(&[&args[..], &["cluster.data_shards=2", "--apply", file.to_str().unwrap()]].concat());
+    let status: serde_json::Value = serde_json::from_slice(&user.run(&["status", "--json"]).stdout).unwrap();
+    assert_eq!(status["shards"].as_array().unwrap().len(), 3);
+    assert_eq!(user.says(&["policy", "list", "--token", "another-token"]).0, 3);
+    dev.stop();
+
+    for (more, status, words) in [
+        (&["cluster.data_shards=3"][..], 3, "founded with cluster.data_shards=2"),
+        (&["webhooks.cb=ca.pem"], 3, "did you mean webhooks.ca?"),
+        (&["log.level=info", "--expose"], 3, "ONCEWARD_TOKEN"),
+        (&["gates.listen=127.0.0.1:5999"], 2, "--port"),
+        (&["node.data_dir=here"], 2, "--data"),
+        (&["http.tls.cert=cert.pem"], 2, "onceward start"),
+        (&["webhooks.ca"], 2, "KEY=VALUE"),
+    ] {
+        let said = user.says(&[&["dev"], &args[..], more].concat());
+        assert!(said.0 == status && said.1.contains(words), "{more:?}: {said:?}");
+    }
+}
+
+#[test]
+fn each_ignored_variable_is_named_with_its_remedy_and_without_its_value() {
+    let user = User::new();
+    // The command ends after its warnings, because its data directory is a file.
+    let warnings = |variables: &[(&str, &str)]| {
+        let mut command = user.command(&["dev", "--data", "/dev/null", "--set", "log.level=warn"]);
+        let said = String::from_utf8(command.envs(variables.to_vec()).output().unwrap().stderr).unwrap();
+        said.lines().filter(|line| line.starts_with("warning")).collect::<Vec<_>>().join("\n")
+    };
+    let said = warnings(&[("ONCEWARD_WEBHOOKS__PROXY", "s3cret")]);
+    assert!(said.contains(r#"--set webhooks.proxy="$ONCEWARD_WEBHOOKS__PROXY""#) && !said.contains("s3cret"), "{said}");
+    assert!(said.contains("ONCEWARD_NODE__DATA_DIR") && said.contains("--data"), "{said}");
+
+    let image = include_str!("../../../cluster/package/Containerfile").lines();
+    let mut harmless = Vec::from_iter(image.filter_map(|line| line.strip_prefix("ENV ")?.split_once('=')));
+    harmless.extend([("ONCEWARD_URL", "127.0.0.1:1"), ("ONCEWARD_LOG__LEVEL", "debug")]);
+    assert_eq!(warnings(&harmless), "");
+}
+
+#[test]
 fn a_killed_node_comes_back_and_no_node_outlives_the_command() {
     let user = User::new();
     let mut dev = user.dev(&["--data", user.home.path().join("data").to_str().unwrap()]);

@@ -2,6 +2,7 @@
 
 mod exposed;
 mod keyboard;
+mod settings;
 
 use std::{
     convert::Infallible,
@@ -24,14 +25,14 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use self::exposed::Exposed;
+use self::{exposed::Exposed, settings::Setting};
 use crate::{
     DEBUG_BUILD_WARNING,
     client::{ApiRequest, Client},
     configuration::{self, Configuration},
     failure::Failure,
     local,
-    output::print,
+    output::{note, print},
     running::Note,
     target::node_url,
 };
@@ -64,6 +65,10 @@ pub struct DevArgs {
     /// Applies this file or folder, as `onceward apply` does, once the nodes are ready. Can be repeated.
     #[arg(long, value_name = "PATH")]
     apply: Vec<PathBuf>,
+    /// Gives all nodes a setting for this run, e.g. --set webhooks.ca=ca.pem. Can be repeated. Variables like
+    /// ONCEWARD_SECTION__NAME are ignored.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = Setting::parse)]
+    set: Vec<Setting>,
     /// Listens on all IPv4 addresses, so that a container's published ports reach the nodes. Calls then need a token:
     /// ONCEWARD_TOKEN, or else one that is made and printed.
     #[arg(long)]
@@ -88,10 +93,15 @@ struct Site {
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut stop = Stop::new()?;
     let configuration = (!args.apply.is_empty()).then(|| Configuration::read(&args.apply, false)).transpose()?;
-    let (is_exposed, restarts) = (args.expose, !args.no_restart);
+    let (is_exposed, restarts, settings) = (args.expose, !args.no_restart, args.set.clone());
+    if is_exposed && settings.iter().any(Setting::is_about_tokens) {
+        let failure = Failure::new("--expose replaces auth.tokens with one token");
+        return Err(failure.with_advice("Choose that with ONCEWARD_TOKEN, or leave out --expose."));
+    }
+    settings::ignored_variables(&settings).iter().for_each(|warning| note(&format!("warning: {warning}")));
     let place = Site::choose(args)?;
     let exposed = is_exposed.then(|| Exposed::new(&place.dir)).transpose()?;
-    let mut nodes = Nodes::new(&place, exposed)?;
+    let mut nodes = Nodes::new(&place, exposed, settings)?;
     let outcome = tokio::select! {
         Err(failure) = serve(&place, &mut nodes, configuration.as_ref(), restarts) => Err(failure),
         () = stop.told() => Ok(ExitCode::SUCCESS),
@@ -188,19 +198,21 @@ struct Nodes {
     dir: PathBuf,
     ports: Vec<u16>,
     exposed: Option<Exposed>,
+    settings: Vec<Setting>,
     /// Ends with the id of a node and why its process ended.
     running: JoinSet<(u16, io::Result<ExitStatus>)>,
     pids: Vec<(u16, Pid)>,
 }
 
 impl Nodes {
-    fn new(place: &Site, exposed: Option<Exposed>) -> Result<Nodes, Failure> {
+    fn new(place: &Site, exposed: Option<Exposed>, settings: Vec<Setting>) -> Result<Nodes, Failure> {
         let program = env::current_exe().map_err(|error| Failure::new(format!("cannot find this program: {error}")))?;
         Ok(Nodes {
             program,
             dir: place.dir.clone(),
             ports: place.ports.clone(),
             exposed,
+            settings,
             running: JoinSet::new(),
             pids: Vec::new(),
         })
@@ -211,7 +223,8 @@ impl Nodes {
         let log = File::options().create(true).append(true).open(self.log(node)).map_err(error)?;
         let mut command = Command::new(&self.program);
         command.args(args).arg("--config").arg(local::settings_file(&self.dir, node));
-        // The nodes have the settings in their files, and not those in the environment of this process.
+        command.args(self.settings.iter().map(Setting::option));
+        // The settings in the environment of this process may be meant for another node.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ONCEWARD_")) {
             command.env_remove(name);
         }
@@ -307,12 +320,15 @@ async fn serve(
         nodes.start(node)?;
     }
     let (urls, token) = (place.urls(), nodes.exposed.as_ref().map(|exposed| exposed.token.clone()));
+    let own_token = env::var("ONCEWARD_TOKEN").ok().filter(|_| nodes.settings.iter().any(Setting::is_about_tokens));
+    let (client, settings) = (client_of(&urls[0], token.clone().or(own_token))?, nodes.settings.clone());
     let ready = async {
         for url in &urls {
             wait_ready(url).await?;
         }
+        settings::check_shards(&settings, &client).await?;
         if let Some(configuration) = configuration {
-            configuration::apply(&client_of(&urls[0], token.clone())?, configuration, false).await?;
+            configuration::apply(&client, configuration, false).await?;
         }
         Ok::<(), Failure>(())
     };
@@ -369,6 +385,7 @@ async fn wait_ready(url: &str) -> Result<(), Failure> {
 fn welcome(urls: &[String], nodes: &Nodes, temporary: bool) -> String {
     let (dir, exposed) = (nodes.dir.display(), nodes.exposed.as_ref());
     let processes: String = nodes.pids.iter().map(|process| nodes.describe(process) + "\n").collect();
+    let needs_token = exposed.is_some() || nodes.settings.iter().any(Setting::is_about_tokens);
     let (first, last) = (&urls[0], &urls[urls.len() - 1]);
     let nodes = if urls.len() == 1 { "node is" } else { "nodes are" };
     let end = if temporary {
@@ -377,7 +394,7 @@ fn welcome(urls: &[String], nodes: &Nodes, temporary: bool) -> String {
         format!("Ctrl-C stops the nodes. Their data and logs are in {dir}.")
     };
     let notice = exposed.map(Exposed::notice).unwrap_or_default();
-    let curl = if exposed.is_some() { r#"curl --oauth2-bearer "$ONCEWARD_TOKEN""# } else { "curl" };
+    let curl = if needs_token { r#"curl --oauth2-bearer "$ONCEWARD_TOKEN""# } else { "curl" };
     let warning = DEBUG_BUILD_WARNING.map(|warning| format!("{warning}\n")).unwrap_or_default();
     format!(
         r#"{} {nodes} ready: {}

@@ -1,0 +1,86 @@
+//! `onceward dev --set`: settings that all nodes get in addition to their files. The nodes check names and values.
+
+use std::env;
+
+use serde::{Deserialize, de::IgnoredAny};
+
+use crate::{
+    client::{ApiRequest, Client},
+    escape::line,
+    failure::Failure,
+};
+
+/// The container image sets this for `onceward start`, so it says nothing about what the user wants.
+const SET_BY_IMAGE: (&str, &str) = ("ONCEWARD_NODE__DATA_DIR", "/var/lib/onceward");
+
+#[derive(Clone)]
+pub struct Setting {
+    name: String,
+    value: String,
+}
+
+impl Setting {
+    /// Reads `KEY=VALUE`.
+    pub fn parse(text: &str) -> Result<Setting, String> {
+        let (name, value) = text.split_once('=').ok_or("it must be KEY=VALUE, e.g. webhooks.ca=ca.pem")?;
+        let (name, value) = (name.trim().to_owned(), value.to_owned());
+        obstacle(&name).map_or(Ok(Setting { name, value }), |why| Err(why.to_owned()))
+    }
+
+    /// Returns the option for `onceward init` and `onceward start`.
+    pub fn option(&self) -> String {
+        format!("--set={}={}", self.name, self.value)
+    }
+
+    pub fn is_about_tokens(&self) -> bool {
+        self.name.starts_with("auth.tokens")
+    }
+}
+
+/// Says why the nodes can't have this setting, and what to do instead.
+fn obstacle(name: &str) -> Option<&'static str> {
+    Some(match Vec::from_iter(name.split('.'))[..] {
+        ["node", "data_dir"] => "each node has its own directory; choose their place with --data",
+        ["node", "id"] | ["cluster", "nodes", ..] => "the nodes are numbered from 1; choose how many with --nodes",
+        [_, "listen"] => "each node has its own ports; choose them with --port and --expose",
+        ["peers", _] | ["http", "tls", ..] => {
+            "the nodes of `onceward dev` use plain HTTP and a secret of their own; for this setting, write files with \
+             `onceward config local`, and run `onceward start`"
+        }
+        _ => return None,
+    })
+}
+
+/// Returns a warning for each setting in the environment that `--set` doesn't override. None has a value, since that
+/// may be a secret.
+pub fn ignored_variables(given: &[Setting]) -> Vec<String> {
+    let variables = env::vars_os().filter(|(variable, value)| variable != SET_BY_IMAGE.0 || value != SET_BY_IMAGE.1);
+    let warn = |variable: String| {
+        let name =
+            variable.strip_prefix("ONCEWARD_").filter(|rest| rest.contains("__"))?.to_lowercase().replace("__", ".");
+        let remedy = obstacle(&name).map_or_else(|| format!("pass --set {name}=\"${variable}\""), str::to_owned);
+        given.iter().all(|it| it.name != name).then(|| line(&format!("`onceward dev` ignores {variable}: {remedy}")))
+    };
+    variables.filter_map(|(variable, _)| warn(variable.into_string().ok()?)).collect()
+}
+
+/// Refuses another number of shards than the cluster has. A node reads that setting only to found a cluster.
+pub async fn check_shards(given: &[Setting], client: &Client) -> Result<(), Failure> {
+    #[derive(Deserialize)]
+    struct Cluster {
+        shards: Vec<IgnoredAny>,
+    }
+
+    let wanted =
+        given.iter().rfind(|it| it.name == "cluster.data_shards").and_then(|it| it.value.trim().parse::<usize>().ok());
+    let Some(wanted) = wanted else { return Ok(()) };
+    let Cluster { shards } = client.ask(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
+    // One of them is the system shard.
+    match shards.len().saturating_sub(1) {
+        has if has == wanted => Ok(()),
+        has => {
+            Err(Failure::new(format!("this cluster was founded with cluster.data_shards={has}, which can't change"))
+                .with_advice("Leave out that --set, or choose another --data."))
+        }
+    }
+}
