@@ -18,6 +18,7 @@ use crate::{App, webhooks::call::ask};
 const READ_ONLY: [&str; 4] = ["id", "createdAt", "updatedAt", "warnings"];
 /// The payload of every operational event has these members and no others.
 const OPERATIONAL_MEMBERS: [&str; 2] = ["type", "data"];
+const ONLY_THOSE: &str = "an operational event has only type and data";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Write {
@@ -107,9 +108,8 @@ pub fn of_filter(filter: &str, is_operational: bool) -> Vec<String> {
             let nested = name.rsplit('.').fold("…".to_owned(), |inner, part| format!("{{{part:?}: {inner}}}"));
             return Some(format!("the filter takes {name:?} as one name; for a nested member, write {nested}"));
         }
-        (is_operational && is_at_top && !OPERATIONAL_MEMBERS.contains(&name.as_str())).then(|| {
-            format!("the filter names {name:?}, but an operational event has only type and data; write {{\"data\": {{{name:?}: …}}}}")
-        })
+        (is_operational && is_at_top && !OPERATIONAL_MEMBERS.contains(&name.as_str()))
+            .then(|| format!("the filter names {name:?}, but {ONLY_THOSE}; write {{\"data\": {{{name:?}: …}}}}"))
     };
     members.into_iter().filter_map(warn).collect()
 }
@@ -129,11 +129,7 @@ fn add_members<'f>(condition: &'f Value, is_at_top: bool, members: &mut BTreeSet
 fn of_operational_template(template: &str) -> Vec<String> {
     let names = template.split("{payload.").skip(1).filter_map(|rest| rest.split(['.', '}']).next()).map(str::trim);
     let missing = BTreeSet::from_iter(names.filter(|name| !OPERATIONAL_MEMBERS.contains(name)).map(shown));
-    let warn = |name| {
-        format!(
-            "the template names {{payload.{name}}}, but an operational event has only type and data; write {{payload.data.{name}}}"
-        )
-    };
+    let warn = |name| format!("the template names {{payload.{name}}}, but {ONLY_THOSE}; write {{payload.data.{name}}}");
     missing.into_iter().map(warn).collect()
 }
 
