@@ -42,7 +42,7 @@ async fn every_kind_of_account_is_named_as_its_requests_are_counted() {
         let account = name(&gate, credential, 200).await["account"].as_str().unwrap().to_owned();
         let (request, headers) = (format!("GET {target}"), [header.as_str(), "onceward-account: forged"]);
         gate.send_to(2, &request, &headers, "").await.expect_status(200);
-        gate.upstream.last("/a").expect_header("onceward-account", &account);
+        gate.upstream.last(target).expect_header("onceward-account", &account);
         gate.forward_auth("nginx", &request, &headers).await.expect_header("onceward-account", &account);
         assert_eq!(gate.api.remaining("many", &account).await, 1_000_000 - 2, "{credential}");
         gate.send("GET /health", &headers, "").await.expect_status(200);

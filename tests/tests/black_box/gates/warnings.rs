@@ -115,7 +115,7 @@ async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
     }
     api.settle_policy(
         "named-quota",
-        json!({"algorithm": "calendar", "rate": "5/month", "exempt": ["ab*"], "plans": {"gold": "deny"}}),
+        json!({"algorithm": "calendar", "rate": "5/month", "keep_periods": 1, "exempt": ["ab*"], "plans": {"gold": "deny"}}),
     )
     .await;
     site.gate("named-quota", json!({"routes": [limited("/a", "named-quota", "{account}")]})).await;

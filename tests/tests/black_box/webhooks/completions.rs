@@ -309,7 +309,8 @@ async fn a_completion_and_a_settlement_create_the_application_that_a_message_nam
     ];
     let tokens = Vec::from(tokens.map(|token| toml::Value::try_from(token).unwrap()));
     let mut cluster = cluster().set("auth.tokens", tokens).start().await;
-    let api = cluster.api(1);
+    let with_token = |api: Api, token| Api::of_stranger(api.url, token, [127, 0, 0, 1].into());
+    let api = with_token(cluster.api(1), TOKEN);
     let with = |application: Value| {
         let mut second = message("e2", 2);
         second["application"] = application;
@@ -318,7 +319,7 @@ async fn a_completion_and_a_settlement_create_the_application_that_a_message_nam
     let own = |account: &str| with(json!({ "name": "Named", "uid": account }));
 
     let held = token(&api, "shop", "k").await;
-    let service = Api::of_stranger(api.url.clone(), "the-secret-of-service", [127, 0, 0, 1].into());
+    let service = with_token(cluster.api(1), "the-secret-of-service");
     post(&service, &complete("shop", "k", held, &own("shop"))).await.expect_status(403);
     post(&api, &complete("shop", "k", held + 1, &own("shop"))).await.expect_status(409);
     for wrong in [own("other"), with(json!({ "name": "No uid" })), with(json!({ "uid": "shop" })), with(json!(1))] {
@@ -345,8 +346,8 @@ async fn a_completion_and_a_settlement_create_the_application_that_a_message_nam
     cluster.start_all();
     cluster.wait_all_ready().await;
     for account in ["shop", "late"] {
-        assert_eq!(cluster.api(2).webhooks_get(&format!("/app/{account}")).await.json()["name"], "Named");
-        let messages = cluster.api(2).webhooks_get(&format!("/app/{account}/msg")).await.json();
+        assert_eq!(api.webhooks_get(&format!("/app/{account}")).await.json()["name"], "Named");
+        let messages = api.webhooks_get(&format!("/app/{account}/msg")).await.json();
         assert_eq!(messages["data"].as_array().unwrap().len(), 2, "{messages}");
     }
 }
