@@ -93,8 +93,8 @@ fn request_with(part: &Part, credential: &str) -> Option<Head> {
     // HTTP drops the blanks around the value of a header.
     let value = credential.trim_matches([' ', '\t']);
     let request = match part {
-        Part::Header(name) => Request::builder().header(name, value),
-        Part::Cookie(name) => Request::builder().header(header::COOKIE, format!("{name}={value}")),
+        Part::Header(name) => Request::builder().header(name, value.as_bytes()),
+        Part::Cookie(name) => Request::builder().header(header::COOKIE, format!("{name}={value}").into_bytes()),
         Part::Query(name) => {
             let query = form_urlencoded::Serializer::new(String::new()).append_pair(name, credential).finish();
             Request::builder().uri(format!("/?{query}"))
