@@ -129,6 +129,8 @@ pub enum Capability {
     Support,
     /// The system shard lets a node replace its data directory without an operator.
     SelfHealing,
+    /// An open period keeps its row for as long as it has a tally, and no two periods of a key share an epoch.
+    KeptPeriods,
 }
 
 impl Capability {
@@ -189,6 +191,7 @@ impl Capability {
             | Capability::Bans
             | Capability::Support
             | Capability::SelfHealing => Format::SEVEN,
+            Capability::KeptPeriods => Format::EIGHT,
         }
     }
 }

@@ -145,13 +145,17 @@ impl Reader<'_> {
                 None => (self.tallies(key)?.iter().find(|it| it.first_epoch == epoch).map(Tally::count), false),
             };
             let period = count.map(|count| ListedPeriod { key: key.to_owned(), count, is_final });
-            has_lost |= period.as_ref().is_some_and(|period| !self.is_kept(period));
-            periods.extend(period.filter(|period| self.is_kept(period)));
+            let kept = period.filter(|period| self.is_kept(period));
+            // An open row without a tally is lost, too.
+            has_lost |= kept.is_none();
+            periods.extend(kept);
         }
         let zone = self.chain.spec().kind.calendar().map(|it| read::<Zone>(rows, &keys::zone(&it.time_zone)));
         let (losses, span) = (self.view.losses(policy, &self.chain)?, Span { year, month, day });
         has_lost |= if self.chain.spec().keep_periods() > 0 { losses.has_lost(span) } else { losses.touch(span) };
-        let today = zone.transpose()?.flatten().map(|zone| Day::at(zone.reached_local_s(self.date_ms)));
+        // Closing a period may begin later ones, which pay its debt.
+        let date_ms = self.date_ms.min(self.view.closed_until_ms()?);
+        let today = zone.transpose()?.flatten().map(|zone| Day::at(zone.reached_local_s(date_ms)));
         let is_over = today.is_some_and(|today| today > Day { year, month, day: day.unwrap_or(u8::MAX) });
         let review = match self.is_deleted {
             true => keys::review_of_deleted(policy, self.chain.created_revision),

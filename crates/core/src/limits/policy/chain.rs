@@ -20,7 +20,7 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyChain {
-    pub(crate) created_revision: u64,
+    pub created_revision: u64,
     newest: Revision,
     /// What held for keys without an override.
     terms: Changes<Terms>,
@@ -124,7 +124,7 @@ impl PolicyChain {
     }
 
     /// With an empty key, this is the prefix of the policy's quotas.
-    pub(crate) fn quota_row(&self, policy: &str, key: &str) -> Bytes {
+    pub fn quota_row(&self, policy: &str, key: &str) -> Bytes {
         match self.bucket_rules.is_apart {
             true => keys::quota_apart(policy, self.created_revision, key),
             false => keys::quota(policy, key),
@@ -200,7 +200,7 @@ impl PolicyChain {
         self.newest.revision
     }
 
-    pub(crate) fn spec(&self) -> &PolicySpec {
+    pub fn spec(&self) -> &PolicySpec {
         &self.newest.spec
     }
 

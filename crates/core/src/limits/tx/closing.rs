@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::LimitsTx;
+use super::{LimitsTx, View};
 use crate::{
     codec::keys::{self, Kind, PeriodKey},
     limits::{
@@ -32,6 +32,23 @@ struct Closer {
 impl Subject<'_> {
     pub(crate) fn period_row(&self, last_day: Day, epoch: u64) -> Bytes {
         keys::period(self.policy, self.chain.created_revision, last_day, self.key, epoch)
+    }
+}
+
+impl View<'_> {
+    /// Returns the date up to which the closer has done its work. It is in the past while the closer lags.
+    pub(crate) fn closed_until_ms(&self) -> Result<u64, RowsError> {
+        let Some(Closer { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(u64::MAX) };
+        Ok(self.filed_behind(&after, 1)?.pop().map_or(u64::MAX, |(_, due_ms, _)| due_ms))
+    }
+
+    /// Returns the next entries, each with its date and the row of its period.
+    fn filed_behind(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
+        let parse = |(filed, _): (Bytes, Bytes)| match keys::parse_due_period(&filed) {
+            Some((due_ms, row)) => Ok((filed, due_ms, row)),
+            None => Err(corrupt(Table::State, &filed, "has no date")),
+        };
+        self.rows.scan(Table::State, &Kind::DuePeriod.prefix(), Some(after), limit)?.into_iter().map(parse).collect()
     }
 }
 
@@ -153,7 +170,7 @@ impl LimitsTx<'_> {
         let is_reviewing = self.review_piece()?;
         let Some(Closer { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
         let date_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
-        let mut piece = self.filed_behind(&after, CLOSING_PIECE)?;
+        let mut piece = self.view().filed_behind(&after, CLOSING_PIECE)?;
         piece.retain(|(_, due_ms, _)| *due_ms <= date_ms);
         if let Some((last, ..)) = piece.last() {
             self.put(keys::CLOSER.clone(), &Closer { due, after: last.clone() });
@@ -164,21 +181,12 @@ impl LimitsTx<'_> {
         }
         // What these periods have filed may come before the next one.
         let after = read::<Closer>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
-        let (due, after) = match self.filed_behind(&after, 1)?.pop() {
+        let (due, after) = match self.view().filed_behind(&after, 1)?.pop() {
             Some((filed, due_ms, _)) => (Some(self.time_at(due_ms)?), just_before(&filed)),
             None => (None, keys::due_period(u64::MAX, &[])),
         };
         let due = if is_reviewing { Some(self.now.plus_us(1)) } else { due };
         Ok(due.inspect(|&due| self.put(keys::CLOSER.clone(), &Closer { due, after })))
-    }
-
-    /// Returns the next entries, each with its date and the row of its period.
-    fn filed_behind(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
-        let parse = |(filed, _): (Bytes, Bytes)| match keys::parse_due_period(&filed) {
-            Some((due_ms, row)) => Ok((filed, due_ms, row)),
-            None => Err(corrupt(Table::State, &filed, "has no date")),
-        };
-        self.rows.scan(Table::State, &Kind::DuePeriod.prefix(), Some(after), limit)?.into_iter().map(parse).collect()
     }
 
     fn look_at_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
@@ -198,9 +206,18 @@ impl LimitsTx<'_> {
                 self.note_lost_until(policy, created_revision, Some(last_day))?;
                 self.note_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
             }
-            None => {
+            None if self.view().loses_open_periods()? => {
                 self.rows.delete(Table::State, row.clone());
                 self.refresh_quota(&of)?;
+            }
+            // The tally moves or closes its row. It may have done so already, with another period of its key.
+            None => {
+                let tallies = self.refresh_quota(&of)?.map_or_else(Vec::new, |quota| quota.books.tallies);
+                let is_open = tallies.iter().any(|tally| tally.first_epoch == epoch);
+                if !is_open && !self.has_row(&keys::period_of_key(policy, created_revision, key, epoch))? {
+                    self.rows.delete(Table::State, row.clone());
+                    self.note_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
+                }
             }
         }
         Ok(())

@@ -38,7 +38,11 @@ impl LimitsTx<'_> {
         // The policy may count something else by now.
         match (Kind::of(row), &of.spec().kind) {
             (Some(Kind::Quota), PolicyKind::Quota(_)) => {
-                Ok(self.refresh_quota(&of)?.and_then(|quota| Counter::Quota(quota).kept_until(self.now)))
+                let Some(quota) = self.refresh_quota(&of)? else { return Ok(None) };
+                // A new row takes its epoch from the clock, and skipped periods may have just used later ones.
+                let guards_epochs = of.spec().keep_periods() > 0 && !self.view().reuses_epochs()?;
+                let last_epoch = guards_epochs.then(|| ShardTime(quota.last_epoch()));
+                Ok(Counter::Quota(quota).kept_until(self.now).max(last_epoch))
             }
             (Some(Kind::Quota), _) => {
                 let books = quota.map(|quota| quota.books).unwrap_or_default();

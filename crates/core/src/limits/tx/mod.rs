@@ -10,6 +10,7 @@ mod expire;
 mod format3;
 mod format4;
 mod format5;
+mod format7;
 mod holds;
 mod leases;
 mod losses;

@@ -6,6 +6,7 @@ mod credits;
 mod dates;
 mod deletions;
 mod edits;
+mod exports;
 mod holds;
 mod invoices;
 mod leases;

@@ -4,6 +4,7 @@ mod billing;
 mod calendar;
 mod count;
 mod credits;
+mod exports;
 mod model;
 mod overage;
 mod steps;

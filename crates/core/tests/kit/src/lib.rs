@@ -9,6 +9,7 @@ pub mod ahead;
 pub mod billing;
 pub mod idempotency;
 pub mod plans;
+mod tallies;
 pub mod webhooks;
 
 use std::{collections::BTreeMap, fmt::Debug, ops::RangeInclusive};
@@ -152,6 +153,7 @@ impl Shard {
         let replies = as_others_read_it(replies);
         self.assert_rows_are_filed();
         self.assert_what_is_pending_is_due();
+        self.assert_tallies_are_filed();
         replies
     }
 

@@ -1,0 +1,135 @@
+//! Checks that the three records of a period agree: its tally in the quota's row, its own row, and its due date.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use onceward_core::{
+    codec::{
+        self,
+        keys::{self, Kind},
+    },
+    format::{Capability, Format},
+    limits::{Day, PeriodCount, PolicyChain, ShardDate},
+    rows::{ReadRows, Row, Table},
+    time::ShardTime,
+};
+use serde::{Deserialize, de::IgnoredAny as Any};
+
+use super::Shard;
+
+/// A quota as its row spells it: the revision that has created its policy, and at last its books.
+#[derive(Deserialize)]
+struct StoredQuota(u64, Any, Any, Any, Any, Any, Any, Any, Any, #[serde(default)] Any, #[serde(default)] StoredBooks);
+
+#[derive(Default, Deserialize)]
+struct StoredBooks(Any, Vec<StoredTally>, #[serde(default)] Any);
+
+/// A tally's first epoch, its count and its last day, and at last the day and the date under which it is filed.
+#[derive(Deserialize)]
+struct StoredTally(u64, Any, PeriodCount, Day, Any, Any, Any, Any, Any, Any, Option<(Day, u64)>, #[serde(default)] Any);
+
+impl Shard {
+    /// Each period's row is due once, where the closer will find it in time. From format 8 on, the open rows of
+    /// a policy that keeps periods are exactly those of its tallies, and each final one is also listed for its key.
+    pub(super) fn assert_tallies_are_filed(&self) {
+        // At the end of time, every row expires.
+        if self.now == u64::MAX {
+            return;
+        }
+        let filed = self.rows_under(&Kind::DuePeriod.prefix());
+        let dates: BTreeMap<Bytes, u64> =
+            filed.iter().map(|(key, _)| keys::parse_due_period(key).unwrap()).map(|(ms, row)| (row, ms)).collect();
+        assert_eq!(dates.len(), filed.len(), "a period is due twice");
+        if let Some((first, _)) = filed.first() {
+            self.assert_closer_finds(first);
+        }
+        if !Format::of(&self.rows).unwrap().has(Capability::KeptPeriods) {
+            return;
+        }
+        for (row, chain) in [Kind::PolicyChain, Kind::DeletedChain].iter().flat_map(|it| self.rows_under(&it.prefix()))
+        {
+            let chain: PolicyChain = codec::decode(&chain).unwrap();
+            let policy = match Kind::of(&row) {
+                Some(Kind::PolicyChain) => str::from_utf8(&row[1..]).unwrap(),
+                _ => keys::policy_of_creation(&row).unwrap(),
+            };
+            if self.can_be_complete(policy, &chain) {
+                let (open, named) = (self.open_periods(policy, &chain, &dates), self.filed_tallies(policy, &chain));
+                for row in open.keys().chain(named.keys()).filter(|row| open.get(*row) != named.get(*row)) {
+                    assert!(
+                        self.is_noted_as_lost(row),
+                        "{row:?}: {:?}, by its tally {:?}",
+                        open.get(row),
+                        named.get(row)
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns whether a policy keeps periods, is under no review, and has its zone on this shard.
+    fn can_be_complete(&self, policy: &str, chain: &PolicyChain) -> bool {
+        let has = |row: Bytes| self.rows.state.contains_key(&row);
+        chain.spec().keep_periods() > 0
+            && chain.spec().kind.calendar().is_some_and(|calendar| has(keys::zone(&calendar.time_zone)))
+            && !has(keys::review(policy))
+            && !has(keys::review_of_deleted(policy, chain.created_revision))
+    }
+
+    fn rows_under(&self, prefix: &[u8]) -> Vec<Row> {
+        self.rows.scan(Table::State, prefix, None, usize::MAX).unwrap()
+    }
+
+    /// A policy that has counted something else for a while has lost its periods, and says so.
+    fn is_noted_as_lost(&self, row: &[u8]) -> bool {
+        let keys::PeriodKey { policy, created_revision, last_day, .. } = keys::parse_period(row).unwrap();
+        self.rows.state.get(&keys::losses(policy, created_revision)).is_some_and(|losses| {
+            let (lost, _, _): (BTreeMap<(u16, u8), u32>, Any, Any) = codec::decode(losses).unwrap();
+            lost.get(&(last_day.year, last_day.month)).is_some_and(|days| days & 1 << last_day.day != 0)
+        })
+    }
+
+    fn assert_closer_finds(&self, first: &Bytes) {
+        let closer = self.rows.state.get(&keys::CLOSER).expect("periods are filed, so there is a closer");
+        let (due, after): (ShardTime, Bytes) = codec::decode(closer).unwrap();
+        assert!(after < *first, "the closer has passed {first:?}");
+        assert!(self.rows.expiry.contains_key(&keys::due(due, &keys::CLOSER)), "the closer is not filed at {due:?}");
+        let (due_ms, _) = keys::parse_due_period(first).unwrap();
+        let date = ShardDate::of(&self.rows).unwrap().unwrap();
+        // The date has whole milliseconds.
+        let earlier = ShardTime(due.0.saturating_sub(2_000));
+        assert!(earlier.0 <= self.now || date.now_ms(earlier) < due_ms, "the closer is late for {first:?}");
+    }
+
+    /// Returns the rows of a policy's periods that are not final, with their due dates.
+    fn open_periods(&self, policy: &str, chain: &PolicyChain, dates: &BTreeMap<Bytes, u64>) -> BTreeMap<Bytes, u64> {
+        let mut open = BTreeMap::new();
+        for (row, value) in self.rows_under(&keys::of_creation(Kind::Period, policy, chain.created_revision, &[])) {
+            let due_ms = *dates.get(&row).unwrap_or_else(|| panic!("{row:?} is never due"));
+            let period = keys::parse_period(&row).unwrap();
+            let of_key = keys::period_of_key(policy, chain.created_revision, period.key, period.epoch);
+            let is_final = codec::decode::<Option<PeriodCount>>(&value).unwrap().is_some();
+            assert_eq!(self.rows.state.get(&of_key), is_final.then(|| codec::encode(&period.last_day)).as_ref());
+            if !is_final {
+                open.insert(row, due_ms);
+            }
+        }
+        open
+    }
+
+    /// Returns the rows and the due dates that a policy's tallies name.
+    fn filed_tallies(&self, policy: &str, chain: &PolicyChain) -> BTreeMap<Bytes, u64> {
+        let mut named = BTreeMap::new();
+        for (row, value) in self.rows_under(&chain.quota_row(policy, "")) {
+            let StoredQuota(created_revision, .., StoredBooks(_, tallies, _)) = codec::decode(&value).unwrap();
+            let (_, key) = keys::parse_counter(&row).unwrap();
+            let own = tallies.into_iter().filter(|_| created_revision == chain.created_revision);
+            for StoredTally(epoch, _, count, last_day, .., filed, _) in own {
+                let (day, due_ms) = filed.unwrap_or_else(|| panic!("{key} has no row for {count:?}"));
+                assert!(day == last_day && due_ms >= count.end_ms, "{key} has filed {count:?} as {filed:?}");
+                named.insert(keys::period(policy, created_revision, day, key, epoch), due_ms);
+            }
+        }
+        named
+    }
+}
