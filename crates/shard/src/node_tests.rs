@@ -11,8 +11,8 @@ use onceward_core::{
     command::Command,
     gates::{GateName, GateSpec, Pattern, RouteSpec, Spelling},
     limits::{
-        CheckItem, EndLapsingHold, FenceCommand, HoldCommand, HoldId, HoldReply, LapsingHold, Mode, PolicyDraft,
-        PolicyName, holding_attempts,
+        CheckItem, EndLapsingHold, FenceCommand, HoldCommand, HoldId, HoldReply, LapsingHold, Mode,
+        PolicyDraft, PolicyName, holding_attempts,
     },
     placement::Placement,
     query::{self, Answer, Query},
@@ -333,6 +333,30 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
     }
     assert_eq!(answered, BTreeSet::from([0, 1, 2, 3]));
     drop(serving);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_time_of_lists_stays_at_an_entry_that_is_not_applied_yet() {
+    let cluster = Cluster::start(1).await;
+    let shard = cluster.nodes[&1].serving().unwrap().router.local(ShardId(1)).unwrap();
+    let proposed = || shard.context.stats.read().entries_proposed;
+    loop {
+        let entries = proposed();
+        shard.execute(Command::Expire { up_to: ShardTime::ZERO, limit: 1 }, deadline()).await;
+        sleep(Duration::from_millis(2)).await;
+        let goes_on = shard.applied_until().unwrap() > shard.group.state_clock().unwrap();
+        let term = shard.group.leadership().borrow().term;
+        let stamp = shard.make_entry(Vec::new(), term).unwrap().stamp;
+        sleep(Duration::from_millis(2)).await;
+        let until = shard.applied_until();
+        // The node makes entries of its own while it starts.
+        if proposed() == entries + 1 {
+            assert_eq!((goes_on, until), (true, Some(stamp)));
+            break;
+        }
+    }
+    drop(shard);
     cluster.stop().await;
 }
 
