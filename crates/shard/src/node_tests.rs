@@ -11,7 +11,7 @@ use onceward_core::{
     command::Command,
     gates::{GateName, GateSpec, Pattern, RouteSpec, Spelling},
     limits::{
-        CheckItem, EndLapsingHold, FenceCommand, HoldCommand, HoldId, HoldReply, LapsingHold, Mode,
+        CheckCommand, CheckItem, EndLapsingHold, FenceCommand, HoldCommand, HoldId, HoldReply, LapsingHold, Mode,
         PolicyDraft, PolicyName, holding_attempts,
     },
     placement::Placement,
@@ -333,6 +333,41 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
     }
     assert_eq!(answered, BTreeSet::from([0, 1, 2, 3]));
     drop(serving);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() {
+    let cluster = Cluster::start(1).await;
+    let (node, long_ms) = (&cluster.nodes[&1], WAIT_MAX.as_millis() as u32);
+    put_policy(node).await;
+    assert_eq!(remaining_after_check(node, "k").await, 2);
+    let router = node.serving().unwrap().router.clone();
+    let (shard, items) =
+        (Placement::Key.shard("p", "k", router.context.manifest.data_shards), vec![CheckItem::new("p", "k", 1)]);
+    let check =
+        |request_id: Option<&str>| CheckCommand { items: items.clone(), request_id: request_id.map(Into::into) };
+    let items = [(None, 2_000), (Some("late"), 2_000), (Some("timely"), long_ms)]
+        .map(|(id, remaining_ms)| ForwardItem { shard, remaining_ms, command: Command::Check(check(id)) });
+    let (sender, mut parts) = mpsc::unbounded_channel();
+    let request = Inbound {
+        from: Peer { hello: PeerPort::new(&node.local).hello(), address: ([127, 0, 0, 1], 1).into() },
+        lane: Lane::Data,
+        method: Method::Forward.code(),
+        shard: ShardId::SYSTEM,
+        body: wire::encode(&Forward { items: items.into() }),
+        deadline: Instant::now() + WAIT_MAX - Duration::from_secs(3),
+        caller: Arc::new(Listening(sender)),
+    };
+    let last = peer_port::commands::execute(&router, request).await.unwrap();
+    let outcomes = |part: Bytes| wire::decode::<Forwarded>(&part).unwrap().outcomes;
+    assert_eq!(
+        parts.try_recv().map(outcomes),
+        Ok(vec![(0, WireOutcome::DeadlinePassed), (1, WireOutcome::DeadlinePassed)])
+    );
+    assert!(matches!(outcomes(last)[..], [(2, WireOutcome::Applied(_))]));
+    assert_eq!(remaining_after_check(node, "k").await, 0);
+    drop(router);
     cluster.stop().await;
 }
 

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::address::{self, Address};
 use crate::context::LinkContext;
+use crate::delay::Stamps;
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
 use crate::limits::CALL_TIMEOUT_MAX;
@@ -188,7 +189,7 @@ pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: L
         match connect(&shared, &peer, lane).await {
             Ok((hello, reader, writer)) => {
                 peer.set_refusal(None);
-                let reason = run(&shared, link, &own, hello, reader, writer).await;
+                let reason = run(&shared, link, &own, hello, began, reader, writer).await;
                 tracing::debug!(node = %peer.node, %lane, "connection over: {reason}");
             }
             Err(error) => failed(&shared, &peer, link, &error),
@@ -259,10 +260,12 @@ async fn run(
     link: &LaneLink,
     own: &Hello,
     peer: Hello,
+    dialled: Instant,
     reader: FrameReader,
     half: WriteHalf,
 ) -> String {
-    let calls = Arc::new(Calls::default());
+    // Raft's messages are of use however late they are, and harm nothing.
+    let calls = Arc::new(Calls::new((link.lane == Lane::Data).then(|| Stamps::new(dialled))));
     let timing = shared.timing;
     let writer =
         FrameWriter { half, outbox: calls.clone(), ping_every: Some(timing.ping_every), dead_after: timing.dead_after };
@@ -320,7 +323,8 @@ async fn read(mut reader: FrameReader, calls: &Calls) -> String {
             }
             Ok(Frame::Lost { id, message }) => calls.settle(id, Err(CallError::Lost(text(&message)))),
             Ok(Frame::Pong) => {}
-            Ok(Frame::Request { .. } | Frame::Ping) => {
+            Ok(Frame::Late { bound_ms }) => calls.catch_up(bound_ms),
+            Ok(Frame::Request { .. } | Frame::Ping | Frame::Stamp { .. }) => {
                 return "it called back on a connection that it serves".to_owned();
             }
             Err(reason) => return reason,

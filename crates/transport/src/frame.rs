@@ -67,6 +67,14 @@ pub enum Frame {
     /// Asks for a [`Frame::Pong`].
     Ping,
     Pong,
+    /// The caller's clock when it sent the requests that follow. It is never 0. Older releases read it as a ping.
+    Stamp {
+        ms: u64,
+    },
+    /// The listener's lower bound of that clock, after a stamp that was late. It is never 0.
+    Late {
+        bound_ms: u64,
+    },
 }
 
 const REQUEST: u8 = 1;
@@ -82,8 +90,8 @@ const CHECKSUM_BYTES: usize = 4;
 /// A length and its checksum. They must have arrived before the decoder waits for a frame.
 const PREFIX_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES;
 
-/// `id, kind, detail, shard, timeout_ms`. `detail` is the method of a request or the code of a refusal. Numbers that a
-/// kind doesn't use are 0.
+/// `id, kind, detail, shard, timeout_ms`. `detail` is the method of a request or the code of a refusal. A ping or a
+/// pong with a time has that in place of `id`. Numbers that a kind doesn't use are 0.
 type Head = (u64, u8, u8, u16, u32);
 
 impl Frame {
@@ -91,7 +99,7 @@ impl Frame {
         match self {
             Frame::Request { body, .. } | Frame::Answer { body, .. } | Frame::Part { body, .. } => body,
             Frame::Refused { message, .. } | Frame::Lost { message, .. } => message,
-            Frame::Ping | Frame::Pong => &[],
+            Frame::Ping | Frame::Pong | Frame::Stamp { .. } | Frame::Late { .. } => &[],
         }
     }
 
@@ -104,6 +112,8 @@ impl Frame {
             Frame::Lost { id, .. } => (id, LOST, 0, 0, 0),
             Frame::Ping => (0, PING, 0, 0, 0),
             Frame::Pong => (0, PONG, 0, 0, 0),
+            Frame::Stamp { ms } => (ms, PING, 0, 0, 0),
+            Frame::Late { bound_ms } => (bound_ms, PONG, 0, 0, 0),
         }
     }
 
@@ -137,8 +147,10 @@ impl Frame {
                 Ok(Frame::Refused { id, code, message: body })
             }
             LOST => Ok(Frame::Lost { id, message: body }),
-            PING => Ok(Frame::Ping),
-            PONG => Ok(Frame::Pong),
+            PING if id == 0 => Ok(Frame::Ping),
+            PONG if id == 0 => Ok(Frame::Pong),
+            PING => Ok(Frame::Stamp { ms: id }),
+            PONG => Ok(Frame::Late { bound_ms: id }),
             unknown => Err(FrameError::Kind(unknown)),
         }
     }

@@ -34,6 +34,13 @@ fn frames_keep_their_bytes() {
 }
 
 #[test]
+fn a_time_is_the_id_of_a_ping_or_a_pong_which_older_releases_ignore() {
+    let head = |frame| encoded(&frame).split_off(PREFIX_BYTES + CHECKSUM_BYTES);
+    assert_eq!(head(Frame::Stamp { ms: 7 }), [0x95, 7, 5, 0, 0, 0]);
+    assert_eq!(head(Frame::Late { bound_ms: 7 }), [0x95, 7, 6, 0, 0, 0]);
+}
+
+#[test]
 fn the_longest_head_is_within_its_bound() {
     let frame = Frame::Request {
         id: u64::MAX,
@@ -78,6 +85,8 @@ fn frames() -> impl Strategy<Value = Frame> {
         (any::<u64>(), body()).prop_map(|(id, message)| Frame::Lost { id, message }),
         Just(Frame::Ping),
         Just(Frame::Pong),
+        (1..=u64::MAX).prop_map(|ms| Frame::Stamp { ms }),
+        (1..=u64::MAX).prop_map(|bound_ms| Frame::Late { bound_ms }),
     ]
 }
 

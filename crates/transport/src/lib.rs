@@ -4,7 +4,8 @@
 //! have been carried out. Requests from other nodes go to the [`Handler`]. A connection begins with a handshake
 //! (`handshake.rs`) in which both sides prove who they are, and then carries frames ([`frame`]). Each node dials every
 //! other node for its own calls (`dial.rs`), and serves the calls of the nodes that dial it (`listen.rs`). Calls wait
-//! for the socket in `outbox.rs`, which also decides whether a call was ever sent.
+//! for the socket in `outbox.rs`, which also decides whether a call was ever sent. `delay.rs` finds the requests that
+//! arrive after their callers have given up.
 //!
 //! This crate must not know what a request means: neither Raft nor limits, only method numbers and bytes.
 
@@ -13,6 +14,7 @@ pub mod limits;
 
 mod address;
 mod context;
+mod delay;
 mod dial;
 mod error;
 mod handshake;

@@ -52,6 +52,10 @@ pub const WAITING_ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// The longest timeout of a call.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+/// A request's delay counts only beyond this, so that ordinary jitter and the rounding of stamps change nothing.
+pub const DELAY_IGNORED: Duration = Duration::from_millis(10);
+/// The monotonic clocks of two nodes may drift apart by one part in this many, as all guarantees about time allow.
+pub const CLOCK_DRIFT_DIVISOR: u32 = 100;
 /// The time from a TCP connection to an admitted peer. The TCP connection itself gets the same time.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the side that dialled asks for a sign of life. On a busy connection that is one frame among thousands.

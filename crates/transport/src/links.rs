@@ -101,7 +101,7 @@ pub struct Peer {
 #[serde(into = "u8", try_from = "u8")]
 #[repr(u8)]
 pub enum Lane {
-    /// Forwarded commands and reads.
+    /// Forwarded commands and reads. One that clearly arrives after its timeout is refused.
     Data = 1,
     /// Heartbeats and votes. They are small and never wait behind data. Bodies may have up to
     /// [`CONTROL_BODY_BYTES_MAX`](crate::limits::CONTROL_BODY_BYTES_MAX).
@@ -164,7 +164,8 @@ pub struct Inbound {
     pub method: u8,
     pub shard: ShardId,
     pub body: Bytes,
-    /// When the caller stops waiting: its timeout, counted from the arrival on this node.
+    /// When the caller stops waiting: its timeout, counted from the arrival on this node. On [`Lane::Data`], it is
+    /// earlier by the time for which the request was clearly delayed.
     pub deadline: tokio::time::Instant,
     pub caller: Arc<dyn Caller>,
 }

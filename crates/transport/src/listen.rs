@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::context::LinkContext;
+use crate::delay::Delays;
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
 use crate::limits::{CALL_TIMEOUT_MAX, INBOUND_BYTES_MAX, INBOUND_REQUESTS_MAX, UNAUTHENTICATED_MAX};
@@ -145,11 +146,22 @@ struct Service {
 
 impl Service {
     async fn read(&self, mut reader: FrameReader) -> String {
+        let mut delays = Delays::new(Instant::now());
         loop {
             self.answers.room().await;
             match reader.next().await {
                 Ok(Frame::Request { id, method, shard, timeout_ms, body }) => {
-                    self.take(id, method, shard, timeout_ms, body);
+                    let (now, timeout) = (Instant::now(), Duration::from_millis(timeout_ms.into()));
+                    match timeout.min(CALL_TIMEOUT_MAX).checked_sub(delays.delay(now)) {
+                        Some(left) => self.take(id, method, shard, now + left, body),
+                        // If the caller still waits, its clock has stood still, and it can retry.
+                        None => self.refuse(id, RefusalCode::Unavailable, "it arrived after its deadline"),
+                    }
+                }
+                Ok(Frame::Stamp { ms }) => {
+                    if let Some(bound_ms) = delays.note(ms, Instant::now()) {
+                        self.answers.push(Frame::Late { bound_ms }, None);
+                    }
                 }
                 Ok(Frame::Ping) => self.answers.push(Frame::Pong, None),
                 Ok(
@@ -157,7 +169,8 @@ impl Service {
                     | Frame::Part { .. }
                     | Frame::Refused { .. }
                     | Frame::Lost { .. }
-                    | Frame::Pong,
+                    | Frame::Pong
+                    | Frame::Late { .. },
                 ) => {
                     return "it answered on a connection that it dialled".to_owned();
                 }
@@ -166,22 +179,22 @@ impl Service {
         }
     }
 
-    fn take(&self, id: u64, method: u8, shard: ShardId, timeout_ms: u32, body: Bytes) {
+    fn take(&self, id: u64, method: u8, shard: ShardId, deadline: Instant, body: Bytes) {
         if let Some(body) = self.handler.answer_at_once(method, shard, &body) {
             return self.answers.push(Frame::Answer { id, body }, None);
         }
         let Some(held) = self.hold(body.len()) else {
-            let message = Bytes::from_static(b"too many requests are being handled");
-            self.answers.push(Frame::Refused { id, code: RefusalCode::Overloaded, message }, None);
-            return;
+            return self.refuse(id, RefusalCode::Overloaded, "too many requests are being handled");
         };
-        let timeout = Duration::from_millis(timeout_ms.into()).min(CALL_TIMEOUT_MAX);
-        let deadline = Instant::now() + timeout;
         let caller =
             Arc::new(RemoteCaller { id, lane: self.lane, answers: self.answers.clone(), held: Some(held).into() });
         let reply = Reply { caller: caller.clone(), said: false };
         let inbound = Inbound { from: self.peer, lane: self.lane, method, shard, body, deadline, caller };
         tokio::spawn(handle(self.handler.clone(), inbound, reply));
+    }
+
+    fn refuse(&self, id: u64, code: RefusalCode, message: &'static str) {
+        self.answers.push(Frame::Refused { id, code, message: message.into() }, None);
     }
 
     fn hold(&self, body_bytes: usize) -> Option<Held> {

@@ -12,6 +12,7 @@ use onceward_core::cluster::ShardId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
+use crate::delay::Stamps;
 use crate::frame::Frame;
 use crate::limits::{
     CALL_WORK_BYTES, UNANSWERED_CALLS_MAX, WAITING_ANSWER_BYTES_MAX, WAITING_ANSWERS_MAX, WAITING_BYTES_MAX,
@@ -53,6 +54,8 @@ struct CallsState {
     /// Calls that were given to the socket and are not answered.
     sent: HashMap<u64, CallWaiter>,
     work_done: u64,
+    /// `None` if the requests get no stamps.
+    stamps: Option<Stamps>,
     /// Why the connection ended, once it has.
     closed: Option<String>,
 }
@@ -73,6 +76,10 @@ struct CallWaiter {
 }
 
 impl Calls {
+    pub fn new(stamps: Option<Stamps>) -> Calls {
+        Calls { state: Mutex::new(CallsState { stamps, ..CallsState::default() }), wake: Notify::new() }
+    }
+
     fn state(&self) -> MutexGuard<'_, CallsState> {
         // No code panics in the middle of changing this state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
@@ -159,6 +166,13 @@ impl Calls {
         }
     }
 
+    /// The peer has found a stamp late, by this bound of the clock.
+    pub fn catch_up(&self, bound_ms: u64) {
+        if let Some(stamps) = &mut self.state().stamps {
+            stamps.catch_up(bound_ms, Instant::now());
+        }
+    }
+
     /// The connection has ended: waiting calls were not sent, and sent ones are lost. The first reason stays.
     pub fn close(&self, reason: &str) {
         let mut state = self.state();
@@ -231,6 +245,7 @@ impl Outbox for Calls {
             // Rounded up, so that the peer doesn't give up before the caller does.
             let timeout_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
             let (method, shard, body) = (call.method, call.shard, call.body);
+            round.extend(state.stamps.as_mut().and_then(|stamps| stamps.next(now)).map(|ms| Frame::Stamp { ms }));
             round.push(Frame::Request { id, method, shard, timeout_ms, body });
         }
         state.closed.is_none()

@@ -18,7 +18,10 @@ use onceward_transport::{
     RefusalCode, Request, Security, TcpConfig, TcpLinks, Timing, Tls, TransportError,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use tokio::sync::Notify;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, RwLock};
+use tokio::time::Instant;
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -434,4 +437,53 @@ async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
         one.stop().await;
         two.stop().await;
     }
+}
+
+/// Forwards connections to `target`. What their diallers send waits while the returned lock is held for writing.
+async fn proxy(target: SocketAddr) -> (SocketAddr, Arc<RwLock<()>>) {
+    let (listener, lock) = (TcpListener::bind(any_port()).await.unwrap(), Arc::new(RwLock::new(())));
+    let (address, hold) = (listener.local_addr().unwrap(), lock.clone());
+    tokio::spawn(async move {
+        while let Ok((dialler, _)) = listener.accept().await {
+            let (mut from_dialler, mut to_dialler) = dialler.into_split();
+            let (mut from_target, mut to_target) = TcpStream::connect(target).await.unwrap().into_split();
+            let (hold, mut bytes) = (hold.clone(), [0; 4096]);
+            tokio::spawn(async move { tokio::io::copy(&mut from_target, &mut to_dialler).await });
+            tokio::spawn(async move {
+                while let Ok(length @ 1..) = from_dialler.read(&mut bytes).await {
+                    let _passing = hold.read().await;
+                    to_target.write_all(&bytes[..length]).await.ok();
+                }
+            });
+        }
+    });
+    (address, lock)
+}
+
+#[tokio::test]
+async fn a_delay_counts_against_the_timeout_of_a_call_but_not_on_the_lanes_of_raft() {
+    let (methods, began) = (Arc::new(Methods::default()), Instant::now());
+    let two = start(&Door::new(2, 9, 2), &methods, secret(SECRET), any_port(), &[]).await;
+    let (address, hold) = proxy(two.local_addr()).await;
+    let one = start(&Door::new(1, 9, 1), &Arc::default(), secret(SECRET), any_port(), &[(2, address)]).await;
+    eventually("connected", || one.connected(NodeId(2))).await;
+    // The listener can't see a delay that is shorter than its handshake was.
+    let unseen = began.elapsed();
+
+    let held = hold.write().await;
+    for lane in [Lane::Data, Lane::Log] {
+        let late = || one.call(NodeId(2), request(lane, HOLD, b"", Duration::from_millis(100)));
+        while late().await != Err(CallError::TimedOut) {}
+    }
+    let mut timely = one.call(NodeId(2), request(Lane::Data, ECHO, b"timely", WAIT_MAX));
+    assert!(futures::poll!(&mut timely).is_pending());
+    tokio::task::yield_now().await;
+    tokio::time::sleep(unseen + Duration::from_millis(300)).await;
+    drop(held);
+
+    assert_eq!(timely.await, Ok("timely".into()));
+    assert_eq!(one.call(NodeId(2), request(Lane::Log, ECHO, b"", WAIT_MAX)).await, Ok(Bytes::new()));
+    assert_eq!(methods.held.load(Ordering::SeqCst), 1, "only the call on the log lane was handled");
+    one.stop().await;
+    two.stop().await;
 }

@@ -23,6 +23,7 @@ mod command_line;
 mod configuration;
 mod console;
 mod damage;
+mod delays;
 mod descriptors;
 mod dev;
 mod disks;

@@ -18,22 +18,25 @@ use crate::{
         outcome::{NotApplied, Outcome},
         wire::{self, Forward, ForwardItem, Forwarded, WireOutcome},
     },
-    routing::router::Router,
+    routing::{forward, router::Router},
 };
 
 /// Executes the commands that another node forwarded. Nothing is forwarded a second time. The first part has the checks
-/// that are answered from memory. Commands that finish together are answered in one part.
+/// that are answered from memory. Commands that finish together are answered in one part. A command whose deadline has
+/// passed on the way is refused.
 pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, String> {
     let Forward { items } = wire::decode(&request.body)?;
     let now = Instant::now();
+    let sent = forward::sent_at(&items, request.deadline, now);
     let (mut outcomes, commands) = (Vec::with_capacity(items.len()), FuturesUnordered::new());
     for (place, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
-        match answer_ahead(router, shard, &command) {
-            Some(outcome) => outcomes.push((place, outcome)),
-            None => commands.push(async move {
-                let deadline = now + Duration::from_millis(remaining_ms.into());
-                (place, execute_here(router, shard, command, deadline).await.into())
-            }),
+        let deadline = sent + Duration::from_millis(remaining_ms.into());
+        if deadline < now {
+            outcomes.push((place, Outcome::NotApplied(NotApplied::DeadlinePassed).into()));
+        } else if let Some(outcome) = answer_ahead(router, shard, &command) {
+            outcomes.push((place, outcome));
+        } else {
+            commands.push(async move { (place, execute_here(router, shard, command, deadline).await.into()) });
         }
     }
     let mut left = commands.len();

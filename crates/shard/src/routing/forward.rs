@@ -25,7 +25,7 @@ use onceward_core::{
 };
 use onceward_tasks::vital;
 use onceward_trace::{Span, SpanKind};
-use onceward_transport::{CallError, Lane, RefusalCode, Request};
+use onceward_transport::{CallError, Lane, RefusalCode, Request, limits::CALL_TIMEOUT_MAX};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{
@@ -55,7 +55,8 @@ const BUNDLE_BYTES_MAX: usize = 1 << 20;
 /// The leader gets a deadline that is this much earlier than the caller's, so that its "not applied" arrives before the
 /// caller has to report "unknown". If little time is left, the margin is a quarter of it.
 const ANSWER_MARGIN: Duration = Duration::from_millis(20);
-/// How long a call with forwarded commands stays open after the last of their deadlines has passed.
+/// How long a call with forwarded commands stays open after the last of their deadlines has passed. Receivers rely
+/// on it in [`sent_at`], so it must not shrink.
 const ANSWER_GRACE: Duration = Duration::from_millis(500);
 
 /// Sends commands to other nodes. It keeps one queue and one task for each destination.
@@ -201,6 +202,14 @@ fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
     // The request's own shard is a placeholder, because each of its commands names its shard.
     let (shard, body) = (ShardId::SYSTEM, wire::encode(&Forward { items }));
     Request { lane: Lane::Data, method: Method::Forward.code(), shard, body, timeout }
+}
+
+/// Returns when a bundle was made at the latest, from the deadline of its call. That deadline has lost the time of any
+/// delay on the way, also before a relay, and the times of the commands have not.
+pub(crate) fn sent_at(items: &[ForwardItem], call_deadline: Instant, now: Instant) -> Instant {
+    let longest = Duration::from_millis(items.iter().map(|item| item.remaining_ms).max().unwrap_or(0).into());
+    let timeout = (longest + ANSWER_GRACE).min(CALL_TIMEOUT_MAX);
+    call_deadline.checked_sub(timeout).map_or(now, |sent| sent.min(now))
 }
 
 /// The outcomes of some forwarded commands, each with the command's index in its message.

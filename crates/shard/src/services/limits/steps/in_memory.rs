@@ -4,15 +4,15 @@
 //! committed in the background. Otherwise the confirmed ones are released before the check continues. If this node dies
 //! in between, the holds expire and count as spent, which can cost tokens but never admits too much.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use onceward_core::{
     cluster::{NodeId, ShardId},
-    limits::{Decision, HeldAhead, HoldId, Others},
+    limits::{Decision, HeldAhead, HoldId, Others, bounds::HOLD_LEASE_US},
 };
 use onceward_transport::{CallError, Lane, Request};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{
     protocol::wire::{self, Method, Traced},
@@ -128,8 +128,10 @@ async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, s
         return settle_here(router, shard, id, spent);
     }
     let (method, body) = (Method::SettleAhead.code(), wire::encode(&(id, spent)));
-    let request = Request { lane: Lane::Data, method, shard, body, timeout: SETTLE_TIMEOUT };
-    router.context.links.call(node, request).await.is_ok_and(|body| wire::decode(&body) == Ok(true))
+    // Nobody sends this again, so the leader must accept it for as long as the reservation lasts.
+    let request = Request { lane: Lane::Data, method, shard, body, timeout: Duration::from_micros(HOLD_LEASE_US) };
+    let answer = timeout(SETTLE_TIMEOUT, router.context.links.call(node, request)).await;
+    matches!(answer, Ok(Ok(body)) if wire::decode(&body) == Ok(true))
 }
 
 fn settle_here(router: &Router, shard: ShardId, id: HoldId, spent: bool) -> bool {

@@ -1,0 +1,147 @@
+//! Measures how long a request was delayed on its connection, so that its timeout counts from its sending.
+//!
+//! The caller stamps its requests with its monotonic clock. The listener keeps a lower bound of that clock: it starts
+//! at zero, moves up to each stamp that is ahead of it, and runs 1 % slow in between, which allows for drift. A request
+//! whose stamp is behind that bound was delayed by at least the difference. No wall clock is read, and the link's
+//! usual latency never counts. A peer that sends no stamps is never late.
+//!
+//! The bound is wrong if the caller's clock has stood still, as in a paused virtual machine. So the listener reports
+//! its bound whenever it sees a delay, and a caller that is behind moves up to it, as a Lamport clock does.
+//!
+//! For example, the stamp 1000 arrives, and 3 s later the stamp 1200. The bound is 3970 by then, so the second request
+//! counts as 2760 ms late, after [`DELAY_IGNORED`].
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::limits::{CLOCK_DRIFT_DIVISOR, DELAY_IGNORED};
+
+/// The caller's clock, which stamps its requests.
+#[derive(Debug)]
+pub(crate) struct Stamps {
+    /// The clock showed `time` at this instant.
+    at: Instant,
+    time: Duration,
+    last_ms: u64,
+}
+
+impl Stamps {
+    /// Starts the clock. `dialled` must be before the handshake, so that it precedes the listener's zero.
+    pub fn new(dialled: Instant) -> Stamps {
+        Stamps { at: dialled, time: Duration::ZERO, last_ms: 0 }
+    }
+
+    fn read(&self, now: Instant) -> Duration {
+        self.time.saturating_add(now - self.at)
+    }
+
+    /// Returns the stamp for requests that are sent now, unless the last one still holds. A stamp is never 0.
+    pub fn next(&mut self, now: Instant) -> Option<u64> {
+        let ms = millis(self.read(now)).max(1);
+        (std::mem::replace(&mut self.last_ms, ms) != ms).then_some(ms)
+    }
+
+    /// Moves up to the bound that the listener has reported.
+    pub fn catch_up(&mut self, bound_ms: u64, now: Instant) {
+        (self.time, self.at) = (self.read(now).max(Duration::from_millis(bound_ms)), now);
+    }
+}
+
+/// What the listener knows of the caller's clock.
+#[derive(Debug)]
+pub(crate) struct Delays {
+    /// The caller's clock had reached `time` at this instant.
+    at: Instant,
+    time: Duration,
+    last_stamp: Option<Duration>,
+}
+
+impl Delays {
+    pub fn new(now: Instant) -> Delays {
+        Delays { at: now, time: Duration::ZERO, last_stamp: None }
+    }
+
+    fn bound(&self, now: Instant) -> Duration {
+        let passed = now - self.at;
+        self.time.saturating_add(passed - passed / CLOCK_DRIFT_DIVISOR)
+    }
+
+    /// Notes the stamp of the requests that follow. If it is late, returns the bound to report.
+    pub fn note(&mut self, stamp_ms: u64, now: Instant) -> Option<u64> {
+        let stamp = Duration::from_millis(stamp_ms);
+        *self = Delays { at: now, time: self.bound(now).max(stamp), last_stamp: Some(stamp) };
+        (!self.delay(now).is_zero()).then(|| millis(self.time))
+    }
+
+    /// Returns how long a request that arrives now has been under way at least.
+    pub fn delay(&self, now: Instant) -> Duration {
+        self.last_stamp
+            .map_or(Duration::ZERO, |stamp| self.bound(now).saturating_sub(stamp))
+            .saturating_sub(DELAY_IGNORED)
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn a_request_is_as_late_as_its_stamp_is_behind() {
+        let start = Instant::now();
+        let mut delays = Delays::new(start);
+        assert_eq!(delays.delay(start + ms(60_000)), Duration::ZERO, "an older release sends no stamps");
+        assert_eq!(delays.note(1_000, start), None);
+        assert_eq!(delays.delay(start + ms(1_000)), ms(980), "its stamp has come, and the request was held up");
+        assert_eq!(delays.note(1_200, start + ms(3_000)), Some(3_970));
+        assert_eq!(delays.delay(start + ms(3_000)), ms(2_760));
+        assert_eq!(delays.note(4_000, start + ms(3_000)), None);
+    }
+
+    #[test]
+    fn the_first_request_of_a_connection_can_be_late() {
+        let start = Instant::now();
+        assert_eq!(Delays::new(start).note(5, start + ms(3_000)), Some(2_970));
+    }
+
+    #[test]
+    fn a_caller_whose_clock_has_stood_still_is_late_for_one_round_trip() {
+        let start = Instant::now();
+        let (mut stamps, mut delays) = (Stamps::new(start), Delays::new(start));
+        let (caller, listener) = (start + ms(100), start + ms(5_100));
+        let bound_ms = delays.note(stamps.next(caller).unwrap(), listener).unwrap();
+        stamps.catch_up(bound_ms, caller + ms(2));
+        assert_eq!(delays.note(stamps.next(caller + ms(2)).unwrap(), listener + ms(2)), None);
+    }
+
+    proptest! {
+        #[test]
+        fn no_delay_is_overestimated_after_any_handshake_or_drift(
+            handshake_ms in 0..3_000_u64,
+            rate in 0.991..1.01_f64,
+            calls in prop::collection::vec((prop_oneof![0..3_u64, 0..100_000_000_u64], 0..5_000_u64), 1..50),
+        ) {
+            let start = Instant::now();
+            let (mut sent, mut arrived) = (ms(handshake_ms), ms(handshake_ms));
+            let (mut stamps, mut delays) = (Stamps::new(start), Delays::new(start + arrived));
+            for (pause_ms, latency_ms) in calls {
+                sent += ms(pause_ms);
+                arrived = arrived.max(sent + ms(latency_ms));
+                if let Some(stamp_ms) = stamps.next(start + sent.mul_f64(rate)) {
+                    delays.note(stamp_ms, start + arrived);
+                }
+                prop_assert!(delays.delay(start + arrived) <= (arrived - sent).mul_f64(rate));
+            }
+        }
+    }
+}
