@@ -39,11 +39,13 @@ edit() {
 
 # Copies what the program writes to the standard error from now on, for `expect_no_warning`.
 keep_errors() {
+  : >"$TMPDIR/all-errors"
+  # shellcheck disable=SC2317 # The commands of the pages call it.
   onceward() {
     local status=0
     command onceward "$@" 2>"$TMPDIR/last-errors" || status=$?
     tee -a "$TMPDIR/all-errors" <"$TMPDIR/last-errors" >&2
-    return $status
+    return "$status"
   }
 }
 
@@ -52,8 +54,8 @@ expect_no_warning() {
   local found
   found=$(
     cat "$TMPDIR/output" "$TMPDIR/all-errors"
-    command onceward export | command onceward diff -f -
-  ) 2>&1
+    { command onceward export | command onceward diff -f -; } 2>&1
+  )
   ! grep -iE '^warning|"warnings": ?\["' <<<"$found" || fail "The page causes a warning."
 }
 

@@ -1,21 +1,27 @@
 //! What a policy allows, but its owner has probably not meant: by itself, at the gates that use it, and in the checks
 //! that it gets.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use ipnet::IpNet;
 use onceward_core::{
     gates::{Named, never_met},
     limits::{AddressKeys, Override, Policy, PolicySpec, read_range},
     system::Gate,
+    webhooks::{AppRef, EndpointView, Page, PageIn, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX},
 };
 use onceward_http::{bounds::FIELD_ERRORS_MAX, json::shown};
 use onceward_traffic::Search;
+use tokio::time::Instant;
 
 use crate::{
     App,
     limits::{named_keys, refused},
+    webhooks::call::ask,
 };
+
+/// The policy is stored by then, so its response waits no longer for a warning.
+const ENDPOINTS_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns all warnings about a stored policy.
 pub async fn all(app: &App, policy: &Policy) -> Vec<String> {
@@ -25,6 +31,7 @@ pub async fn all(app: &App, policy: &Policy) -> Vec<String> {
     warnings.extend(gates.iter().flat_map(|gate| of_gate(app, gate, policy)));
     warnings.extend(unmet_keys(&gates, policy));
     warnings.extend(of_refusals(app, policy).await);
+    warnings.extend(unheard_events(app, &policy.spec).await);
     warnings.truncate(FIELD_ERRORS_MAX);
     warnings
 }
@@ -50,7 +57,10 @@ pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
         Some(format!("the override {:?} {why}", shown(key)))
     });
     let exempt = spec.exempt.patterns().iter().filter_map(|key| {
-        let why = match (key.parse::<IpNet>(), AddressKeys::of(key).filter(|it| it.in_middleware != *key)) {
+        let why = match (
+            key.parse::<IpNet>(),
+            read_range(key).and_then(|_| AddressKeys::of(key)).filter(|it| it.in_middleware != *key),
+        ) {
             (Ok(_), _) if !spec.exempt.has_ranges() => {
                 "literally: write the policy again after `onceward upgrade finish`".to_owned()
             }
@@ -67,7 +77,7 @@ pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
             (Err(_), None) if is_range(key) || key.strip_suffix('*').unwrap_or(key).contains('*') => {
                 "literally: its only patterns are one * at the end, and a range like 10.0.0.0/8".to_owned()
             }
-            _ => return None,
+            _ => format!("literally: {}", AddressKeys::advice(key)?),
         };
         Some(format!("exempt takes {:?} {why}", shown(key)))
     });
@@ -114,4 +124,31 @@ pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
     let refusals = refused::list(app, &Search::default()).await.ok()?.data;
     let mut own = refusals.iter().filter(|row| row.policy == policy.name.as_str());
     own.find_map(|row| named_keys::missed_exemption(policy, &row.key))
+}
+
+/// Warns if no operational endpoint gets the events that a quota asks for.
+pub async fn unheard_events(app: &App, spec: &PolicySpec) -> Vec<String> {
+    let has_thresholds = spec.kind.calendar().is_some_and(|calendar| !calendar.notify_at.is_empty());
+    let asked = [
+        ("notify_at", "limit.threshold.reached", has_thresholds),
+        ("notify_below", "limit.credits.low", spec.notify_below() > 0),
+    ];
+    if asked.iter().all(|(.., is_asked)| !is_asked) {
+        return Vec::new();
+    }
+    let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
+    let query = WebhookQuery::Endpoints { app: AppRef::Operational, page };
+    let Ok(endpoints) = ask::<Page<EndpointView>>(app, query, Instant::now() + ENDPOINTS_WAIT).await else {
+        return Vec::new();
+    };
+    let is_heard = |event: &str| {
+        let mut types = endpoints.items.iter().map(|endpoint| &endpoint.spec.event_types);
+        types.any(|types| types.as_ref().is_none_or(|types| types.iter().any(|it| it.as_str() == event)))
+    };
+    let unheard = asked.into_iter().filter(|(_, event, is_asked)| *is_asked && !is_heard(event));
+    unheard
+        .map(|(field, event, _)| {
+            format!("{field} tells nobody, because no operational endpoint gets {event}; create one")
+        })
+        .collect()
 }

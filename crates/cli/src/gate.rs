@@ -66,7 +66,8 @@ pub enum GateCommand {
     /// Prints the account of an API key or a JWT: the key of its limits, and the uid of its application.
     Account {
         name: String,
-        /// The credential, as clients send it. - is the standard input, which keeps it out of the shell's history.
+        /// The credential, as clients send it: for Authorization, with its scheme, like 'Bearer sk-ann'. - is the
+        /// standard input, which keeps it out of the shell's history.
         #[arg(default_value = "-")]
         credential: String,
         #[command(flatten)]

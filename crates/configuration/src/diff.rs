@@ -135,6 +135,10 @@ pub async fn diff_configuration(
         let (stored, stored_gates) = (app.service.policies(deadline()).await?, app.service.gates(deadline()).await?);
         let policies = policies::compare(&mut report, &app, stored, listed_policies, deadline).await?;
         gates::compare(&mut report, (&app, &gateway), &stored_gates, listed_gates, &policies).await?;
+        // Files with operational endpoints create them after their policies.
+        if listed_endpoints.as_ref().is_none_or(Listed::is_empty) {
+            policies::warn_of_unheard_events(&mut report, &app, &policies).await;
+        }
     }
     if let Some(listed) = listed_types {
         event_types::compare(&mut report, &app, listed, deadline).await?;

@@ -87,6 +87,12 @@ pub async fn compare(
     Ok(Policies { before, after, listed, refused })
 }
 
+pub async fn warn_of_unheard_events(report: &mut Report, app: &App, policies: &Policies) {
+    for policy in policies.after.iter().filter(|policy| policies.listed.contains(&policy.name)) {
+        report.warn(&SECTION.path(policy.name.as_str()), policy_warnings::unheard_events(app, &policy.spec).await);
+    }
+}
+
 fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
     let name = policies::name(name).map_err(about_name)?;
     let mut spec = policies::parse(&name, within(entry.text(), POLICY_BODY_BYTES_MAX)?)?;

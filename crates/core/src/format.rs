@@ -180,7 +180,6 @@ impl Capability {
             | Capability::BlobFiles
             | Capability::SubscriberSecrets
             | Capability::ListedProbes => Format::SIX,
-            Capability::UncheckedShadows => Format::EIGHT,
             Capability::StatedReadings
             | Capability::ConditionalPolicies
             | Capability::SkippedPeriods
@@ -191,7 +190,7 @@ impl Capability {
             | Capability::Bans
             | Capability::Support
             | Capability::SelfHealing => Format::SEVEN,
-            Capability::KeptPeriods => Format::EIGHT,
+            Capability::UncheckedShadows | Capability::KeptPeriods => Format::EIGHT,
         }
     }
 }

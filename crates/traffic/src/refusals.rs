@@ -199,17 +199,15 @@ enum Match {
 /// What a search looks for, in lower case.
 struct Texts {
     given: String,
-    /// If that is an address: its key, also as a gate escapes it inside a longer one.
+    /// If that ends with an address: the keys of that client, also as a gate escapes one inside a longer key.
     of_client: Vec<String>,
 }
 
 impl Texts {
     fn of(search: &Search) -> Texts {
-        let key = AddressKeys::of(&search.text).map(|keys| keys.at_gate);
-        Texts {
-            given: search.text.to_lowercase(),
-            of_client: key.into_iter().flat_map(|key| [key.replace(':', "%3a"), key]).collect(),
-        }
+        let keys = AddressKeys::of(&search.text).into_iter();
+        let of_client = keys.flat_map(|it| [it.at_gate.replace(':', "%3A"), it.at_gate, it.in_middleware]);
+        Texts { given: search.text.to_lowercase(), of_client: of_client.map(|key| key.to_lowercase()).collect() }
     }
 
     fn match_in(&self, key: &str) -> Option<Match> {

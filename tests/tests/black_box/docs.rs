@@ -209,6 +209,11 @@ fn the_quickstart_lasts_a_first_year() {
     let (pages, dir) = (pages(), tempfile::tempdir().unwrap());
     let login = pages["docs/reference/gates.md"].split('`').find(|code| code.starts_with("{policy: login,")).unwrap();
     assert!(pages[FIRST_YEAR].contains(login), "the reference has another login than the guide: {login}");
+    let recipe = pages["docs/recipes.md"].split("\n## ").find(|section| section.starts_with("A login")).unwrap();
+    let is_rate = |word: &&str| word.split_once('/').is_some_and(|(amount, _)| amount.parse::<u32>().is_ok());
+    for rate in recipe.split([' ', '"']).filter(is_rate) {
+        assert!(pages[FIRST_YEAR].contains(&format!("{{rate: {rate},")), "the gate's login lacks the recipe's {rate}");
+    }
     let Some(shell) = isolated(dir.path()) else { return skip(NO_NAMESPACES) };
     let both = format!("{}{}", pages["docs/quickstart.md"], pages[FIRST_YEAR]);
     run_examples(FIRST_YEAR, &both, shell, dir.path()).unwrap_or_else(|shown| panic!("{shown}"));

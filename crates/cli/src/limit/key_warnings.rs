@@ -34,9 +34,9 @@ pub async fn look_up(client: &Client, policy: &str, key: &str) {
     }
 }
 
-/// Works like [`look_up`] for an IPv6 address. Any other key is one that checks have, once it is checked.
+/// Works like [`look_up`] for a key that may have an IPv6 address. Any other key is one that checks have, once it is checked.
 pub async fn before_check(client: &Client, policy: &str, key: &str) {
-    if key.parse::<Ipv6Addr>().is_ok() {
+    if key.contains("::") || key.parse::<Ipv6Addr>().is_ok() {
         look_up(client, policy, key).await;
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{GateSpec, KeyTemplate, LimitSpec, Part, key::Slot};
 use crate::{
-    limits::{AddressKeys, read_range},
+    limits::{AddressKeys, read_range, split_range},
     system::Gate,
 };
 
@@ -34,9 +34,16 @@ pub fn never_met(gates: &[&Gate], policy: &str, named: Named<'_>) -> Option<Stri
     let (name, key) = (gate.name.as_str(), &limit.key);
     let is_by_client = key.only_slot().is_some_and(|slot| slot.part == Part::Client && !slot.is_hashed());
     let remedy = match AddressKeys::of(text) {
-        Some(AddressKeys { at_gate, .. }) if is_by_client => format!("its key for that client is {at_gate}"),
+        Some(keys) if is_by_client && is_address && matches!(named, Named::Exemption(_)) => {
+            format!("write {}", keys.in_middleware)
+        }
+        Some(keys) if key.has(&Part::Client) && is_by_client == is_address && keys.at_gate != text => {
+            format!("its key for that client is {}", keys.at_gate)
+        }
         None if is_address && is_by_client => "only exempt takes a range".to_owned(),
-        _ if is_address => "an address holds only for a limit whose whole key is {client}".to_owned(),
+        keys if is_address || (keys.is_none() && split_range(text).is_some()) => {
+            "an address holds only for a limit whose whole key is {client}".to_owned()
+        }
         _ if key.has(&Part::Account) => format!("`onceward gate account {name}` names the account of a credential"),
         _ => "`onceward limit refused` shows keys as the gate writes them".to_owned(),
     };
@@ -49,6 +56,7 @@ impl GateSpec {
         let (Named::Key(text) | Named::Exemption(text)) = named;
         let is_pattern = matches!(named, Named::Exemption(_));
         let is_hex = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        let has_client_as_written = AddressKeys::of(text).is_some_and(|keys| keys.at_gate == text);
         let slot = limit.key.only_slot().and_then(|slot| match slot.part {
             Part::Account if !slot.is_hashed() => self.account_slot(),
             _ => Some(slot),
@@ -59,10 +67,10 @@ impl GateSpec {
             _ if text.len() == HASH_DIGITS && is_hex(text) => true,
             (Some(slot), None) if slot.is_hashed() => false,
             (Some(slot), None) if slot.part == Part::Client => {
-                (is_pattern && text.contains('/') && read_range(text).is_some())
-                    || AddressKeys::of(text).is_some_and(|keys| keys.at_gate == text)
+                read_range(text).is_some() && ((is_pattern && text.contains('/')) || has_client_as_written)
             }
             _ if limit.key.only_slot().is_some() => true,
+            _ if limit.key.has(&Part::Client) && split_range(text).is_some() && !has_client_as_written => false,
             _ => read_range(text).is_none() && limit.key.literals().all(|literal| text.contains(literal)),
         }
     }

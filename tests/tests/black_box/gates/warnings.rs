@@ -21,6 +21,7 @@ fn all(site: &Site) -> Vec<Case<'_>> {
         either_write_warns_of_a_pair_that_does_not_fit,
         a_gate_warns_of_what_it_never_reads,
         a_named_key_has_a_warning_exactly_if_it_has_no_effect,
+        a_quota_warns_until_an_endpoint_gets_its_events,
         an_exempt_address_behind_a_scope_is_reported,
         an_ipv6_address_finds_the_key_of_its_network,
         a_shadow_lists_the_requests_that_would_get_an_error,
@@ -42,6 +43,18 @@ async fn either_write_warns_of_a_pair_that_does_not_fit(site: &Site) {
         (json!({"exempt": ["sk-test-*"]}), by("{account}"), by("{query.user}"), "onceward gate account"),
         (json!({"overrides": {"sk-ann": "deny"}}), by("{account}"), by("{query.user}"), "onceward gate account"),
         (json!({"overrides": {"2001:db8::/64": "deny"}}), by("{client}"), by("{query.user}"), "is 2001:db8::"),
+        (
+            json!({"overrides": {"ann:2001:db8::/64": "deny"}}),
+            by("{query.user}:{client}"),
+            by("{query.user}"),
+            "is ann:2001%3Adb8%3A%3A",
+        ),
+        (
+            json!({"exempt": ["ann:10.0.0.0/8"]}),
+            by("{query.user}:{client}"),
+            by("{query.user}"),
+            "whole key is {client}",
+        ),
     ];
     for (at, (options, spoiled, sound, words)) in pairs.into_iter().enumerate() {
         let (name, api) = (format!("pair-{at}"), site.cluster.api(1));
@@ -102,7 +115,7 @@ async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
         let gate = site.gate(&name, json!({"routes": [limited_by_part("/a", &name, template)]})).await;
         let explained = gate.explain(json!({"path": "/a?user=ann", "headers": {"x-api-key": "ann"}})).await;
         let own = explained["limits"][0]["key"].as_str().unwrap();
-        for key in ["ann", "127.0.0.1", "::ffff:127.0.0.1", own] {
+        for key in ["ann", "127.0.0.1", "::ffff:127.0.0.1", "/a:::ffff:127.0.0.1", own] {
             let assign = async |plan: Value| {
                 let body = json!({"assignments": [{"key": key, "plan": plan}]});
                 warnings(&api.try_json("POST", &format!("/v1/policies/{name}/assignments"), &body).await.unwrap())
@@ -140,6 +153,24 @@ async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
     );
 }
 
+async fn a_quota_warns_until_an_endpoint_gets_its_events(site: &Site) {
+    let (api, file) = (site.cluster.api(1), site.cluster.dir().join("quota.json"));
+    let quota = json!({"algorithm": "calendar", "rate": "5/month", "notify_at": [80], "notify_below": 3});
+    fs::write(&file, json!({"policies": {"notifying": quota}}).to_string()).unwrap();
+    for (event, unheard) in [
+        ("endpoint.created", [true, true]),
+        ("limit.threshold.reached", [false, true]),
+        ("limit.credits.low", [false, false]),
+    ] {
+        let endpoint = json!({"url": "http://127.0.0.1:9/", "filterTypes": [event]});
+        api.webhooks("POST", "/operational-webhook/endpoint", &endpoint).await.expect_status(201);
+        let of_file = command(&site.cluster, 1, &["diff", "-f", file.to_str().unwrap()]).1;
+        for said in [of_file, warnings(&api.put_policy("notifying", quota.clone()).await)] {
+            assert_eq!(["notify_at tells", "notify_below tells"].map(|words| said.contains(words)), unheard, "{said}");
+        }
+    }
+}
+
 async fn an_exempt_address_behind_a_scope_is_reported(site: &Site) {
     let (api, policy) = (site.cluster.api(1), merged(fixed(1), json!({"exempt": ["10.0.0.0/8"]})));
     assert_eq!(warnings(&api.put_policy("scoped", policy.clone()).await), "");
@@ -164,6 +195,7 @@ async fn an_ipv6_address_finds_the_key_of_its_network(site: &Site) {
     let mut found: Vec<_> = found["data"].as_array().unwrap().iter().map(|row| row["key"].as_str().unwrap()).collect();
     found.sort_unstable_by_key(|key| keys.iter().position(|it| it == key));
     assert_eq!(found, keys);
+    assert_eq!(api.get(&format!("/v1/refusals?q=/a:{address}")).await.json()["data"][0]["key"], keys[2]);
     assert!(api.get(&format!("/console/customers?q={address}")).await.body.contains("2001:db8:6::/64"));
     for arguments in [
         &["ban", "six", address, "--for", "1h"][..],

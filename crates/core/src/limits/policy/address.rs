@@ -1,11 +1,15 @@
-//! Keys that are the address of a client.
+//! Keys that are the address of a client, or end with it, like `ann:10.0.0.1`.
 //!
-//! Gates and middleware count an IPv6 client by its /64, so one IPv6 address is never their key. They also write that
-//! network in two ways: `2001:db8::` at a gate, and `2001:db8::/64` in middleware.
+//! Gates and middleware count an IPv6 client by its /64, so one IPv6 address is never in their keys. They also write
+//! that network in different ways: `2001:db8::/64` in middleware, and `2001:db8::` at a gate, which escapes the colons
+//! inside a longer key.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+
+/// The length of an IPv6 address whose colons are escaped.
+const ADDRESS_BYTES_MAX: usize = 53;
 
 /// The keys under which the requests from one address are counted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,31 +19,39 @@ pub struct AddressKeys {
 }
 
 impl AddressKeys {
-    /// Returns `None` unless the text is one address, or a range that has only one client.
+    /// Returns `None` unless the text ends with one address, or with a range that has only one client.
     pub fn of(text: &str) -> Option<AddressKeys> {
-        match read_range(text)? {
-            IpNet::V4(range) if range.prefix_len() == 32 => {
-                Some(AddressKeys { at_gate: range.addr().to_string(), in_middleware: range.addr().to_string() })
-            }
+        let (before, range) = split_range(text)?;
+        let (at_gate, in_middleware) = match range {
+            IpNet::V4(range) if range.prefix_len() == 32 => (range.addr().to_string(), range.addr().to_string()),
             IpNet::V6(range) if range.prefix_len() >= 64 => {
                 let network = IpNet::new(range.addr().into(), 64).ok()?.trunc();
-                Some(AddressKeys { at_gate: network.addr().to_string(), in_middleware: network.to_string() })
+                (network.addr().to_string(), network.to_string())
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        let at_gate = if before.is_empty() { at_gate } else { at_gate.replace(':', "%3A") };
+        Some(AddressKeys { at_gate: format!("{before}{at_gate}"), in_middleware: format!("{before}{in_middleware}") })
     }
 
-    /// Says which key is meant, if the text is an IPv6 address that neither gates nor middleware have as a key.
+    /// Says which key is meant, if the text has an IPv6 address as neither gates nor middleware write it.
     pub fn advice(text: &str) -> Option<String> {
         let AddressKeys { at_gate, in_middleware } = AddressKeys::of(text).filter(|_| text.contains(':'))?;
         (text != at_gate && text != in_middleware).then(|| match at_gate == in_middleware {
-            true => format!("gates and middleware count the address {text} under the key {at_gate}"),
+            true => format!("gates and middleware count {text} under the key {at_gate}"),
             false => format!(
                 "an IPv6 client is counted by its /64, so the key of {text} is {at_gate} at a gate, and {in_middleware} in \
                  middleware"
             ),
         })
     }
+}
+
+/// Returns the longest range or address at the end of a key, and the text before it.
+pub fn split_range(key: &str) -> Option<(&str, IpNet)> {
+    let starts = [0].into_iter().chain(key.match_indices([':', ' ']).map(|(at, _)| at + 1));
+    let mut starts = starts.filter(|at| key.len() - at <= ADDRESS_BYTES_MAX);
+    starts.find_map(|at| Some((&key[..at], read_range(&key[at..].replace("%3A", ":"))?)))
 }
 
 /// Reads a range like `10.0.0.0/8`, or an address as the range that has only itself.
@@ -57,4 +69,13 @@ fn every_spelling_of_an_address_is_told_its_key_and_a_key_is_not() {
     }
     assert!(AddressKeys::advice("::ffff:10.0.0.1").unwrap().ends_with("the key 10.0.0.1"));
     assert_eq!(["10.0.0.1", "10.0.0.0/8", "fd00::/8", "user:1"].map(AddressKeys::advice), [None, None, None, None]);
+}
+
+#[test]
+fn an_address_at_the_end_of_a_key_is_told_its_key_too() {
+    let keys = ["ann:2001%3Adb8%3A%3A", "ann:2001:db8::/64"];
+    for text in ["ann:2001:db8::5", "ann:2001:db8::", "ann:2001%3Adb8%3A%3A5"] {
+        assert!(AddressKeys::advice(text).is_some_and(|advice| keys.iter().all(|key| advice.contains(key))), "{text}");
+    }
+    assert_eq!([keys[0], keys[1], "ann:10.0.0.1"].map(AddressKeys::advice), [None, None, None]);
 }

@@ -3,12 +3,10 @@
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::read_range;
+use super::{read_range, split_range};
 
 /// Format 6 stores this pattern, which no key can be, if ranges hold. Without it, `10.0.0.0/8` is only a key.
 const RANGES_HOLD: &str = "";
-/// The length of an IPv6 address whose colons are escaped.
-const ADDRESS_BYTES_MAX: usize = 53;
 
 /// Sorted patterns: a key, a prefix ending in `*`, or a range. A look-up is a binary search for each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,14 +44,8 @@ impl Exemptions {
 
     /// Returns the exempt address at the end of a key like `login:10.0.0.1`. That doesn't make the key exempt.
     pub fn address_inside(&self, key: &str) -> Option<String> {
-        if self.patterns.is_empty() || read_range(key).is_some() || self.contains(key) {
-            return None;
-        }
-        let ends =
-            key.match_indices([':', ' ']).map(|(at, _)| &key[at + 1..]).filter(|end| end.len() <= ADDRESS_BYTES_MAX);
-        // A gate escapes the colons of an address inside a key.
-        let address = ends.map(|end| end.replace("%3A", ":")).find(|end| read_range(end).is_some())?;
-        self.contains(&address).then_some(address)
+        let (before, _) = split_range(key).filter(|(before, _)| !before.is_empty() && !self.contains(key))?;
+        Some(key[before.len()..].replace("%3A", ":")).filter(|address| self.contains(address))
     }
 
     /// Lets the patterns that are ranges hold for their addresses.

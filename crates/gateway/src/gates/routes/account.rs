@@ -33,7 +33,8 @@ const CREDENTIAL: &str = "a string of 1 to 8192 bytes that a client can send";
 #[derive(ToSchema)]
 #[schema(as = GateAccountRequest)]
 pub struct AccountBody {
-    /// The API key, exactly as clients send it in the gate's header, parameter or cookie. Or a JWT.
+    /// The API key, exactly as clients send it in the gate's header, parameter or cookie: for `Authorization`, with
+    /// its scheme, like `Bearer sk-ann` or `Basic c2stYW5uOg==`. Or a JWT.
     #[schema(value_type = String)]
     credential: Field<String>,
 }
