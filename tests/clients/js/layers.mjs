@@ -11,7 +11,7 @@ import { Onceward } from "onceward-client";
 import { attemptOf, idempotency, rateLimit } from "onceward-client/express";
 import { LAYERED } from "./apps/layered.mjs";
 import { newPool } from "./apps/manual.mjs";
-import { listen, logged, nodes, PATIENT, waitUntil } from "./kit.mjs";
+import { listen, logged, nodes, PATIENT, tally, waitUntil } from "./kit.mjs";
 
 const [onceward, pool, otherPool] = [new Onceward(nodes, { deadlineMs: 100_000 }), newPool(), newPool()];
 const payments = async (ref) => (await pool.query("SELECT id FROM payments WHERE ref = $1", [ref])).rows;
@@ -102,6 +102,29 @@ for (const [framework, build] of Object.entries(LAYERED)) {
     const { post, assertPaidOnce, warnings } = await start(t, build, { outer: { when: () => false } });
     await assertPaidOnce(await post());
     assert.deepEqual(warnings(), []);
+  });
+}
+
+for (const [name, when] of [["behind another layer", () => true], ["alone", () => false]]) {
+  test(`${name}, handlers that query the pool of their receipts all get a connection`, async (t) => {
+    logged(t);
+    const [ref, shared] = [randomUUID(), newPool()];
+    const app = express().use(idempotency(onceward, { account: () => ref, when }));
+    let begun = 0;
+    const counting = async (url, init) => {
+      const answer = await fetch(url, init);
+      if (url.endsWith("begin") && answer.status === 201) begun++;
+      return answer;
+    };
+    app.post("/", idempotency(new Onceward(nodes, { fetch: counting, deadlineMs: 100_000 }), { account: () => ref, database: shared, leaseMs: 600_000 }), async (_, response) => {
+      await waitUntil(() => begun >= 30);
+      response.status(201).json(await shared.query("INSERT INTO payments (ref) VALUES ($1)", [ref]).then(() => ({})));
+    });
+    const url = await listen(t, createServer(app));
+    const statuses = tally(30, async (key) => (await fetch(url, { method: "POST", headers: { "idempotency-key": `${key}` } })).status);
+    await waitUntil(async () => (await payments(ref)).length === 30);
+    assert.deepEqual(await statuses, { 201: 30 });
+    await shared.end();
   });
 }
 

@@ -29,6 +29,23 @@ test("a handler that never touches the transaction of its ORM causes one warning
   }
 });
 
+test("a request waits for a connection no longer than its pool allows", async (t) => {
+  logged(t);
+  const small = newPool();
+  small.options.max = 2;
+  const keyed = idempotency(onceward, { account: () => "waiting", database: small });
+  const answer = () => new Response();
+  async function postAnother() {
+    small.options.connectionTimeoutMillis = 1;
+    const { status } = await post(keyed(answer));
+    small.options.connectionTimeoutMillis = 0;
+    return Response.json(status);
+  }
+  assert.equal(await (await post(keyed(postAnother))).json(), 503);
+  assert.equal((await post(keyed(answer))).status, 200);
+  await small.end();
+});
+
 test("migrations can run at once, and beside a payment", async () => {
   for (let round = 0; round < 5; round++) {
     await pool.query("DROP TABLE onceward_receipts");

@@ -145,7 +145,7 @@ export class Keeper {
     if (answer.status !== 201) return refused(answer) ?? this.#notBegun(refusal(answer));
     const held = new Held(this.#nodes, names, answer.json.token, deadlineMs);
     const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
-    const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
+    const found = await receipt?.open(ageMs, { isOfRequest: true }).catch((error) => this.#notBegun(error));
     if (found === undefined) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint }, receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
