@@ -3037,7 +3037,7 @@ var LayerWarnings = class {
   }
   /** @param {Incoming} incoming */
   replaces(incoming) {
-    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. ${REMEDY}, which saves those calls`);
+    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. The outer layer still stores errors from between the layers, which can hide a committed receipt from retries, and applies its own maxBodyBytes. ${REMEDY}, and give receipts a pool of their own`);
   }
   /**
    * @param {RunningAttempt} outer

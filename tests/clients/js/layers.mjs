@@ -105,6 +105,12 @@ for (const [framework, build] of Object.entries(LAYERED)) {
   });
 }
 
+test("the warning says what the outer layer still does", async (t) => {
+  const { post, warnings } = await start(t, LAYERED.fetch, {});
+  await post();
+  assert.match(warnings()[0], /stores errors.*hide a committed receipt.*maxBodyBytes.*when/);
+});
+
 for (const [name, when] of [["behind another layer", () => true], ["alone", () => false]]) {
   test(`${name}, handlers that query the pool of their receipts all get a connection`, async (t) => {
     logged(t);

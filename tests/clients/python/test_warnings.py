@@ -111,6 +111,13 @@ def test_code_that_holds_the_outer_attempt_reaches_the_inner_one(fake: Onceward,
     assert cluster.messages == {"bob": [("seen", 1), ("declined", 2)]}
 
 
+def test_an_inner_receipt_warns_of_what_the_outer_layer_still_does(fake: Onceward, engine: Engine, logged: Logged) -> None:
+    app = Flask("app")
+    app.post("/")(idempotent(fake, account=ann, database=scoped_session(sessionmaker(engine)), required=True)(lambda: "ok"))
+    post(wsgi.Idempotency(app, fake, account=ann))
+    assert re.search("stores errors.*hide a committed receipt.*max_body_bytes.*`when`", logged()[0])
+
+
 @pytest.mark.parametrize(("status", "count"), [(201, 1), (503, 1), (None, 1), (303, 0), (404, 0)])
 @pytest.mark.parametrize("uses_session", [False, True])
 def test_a_handler_that_misses_the_session_of_its_receipt_causes_one_warning(
