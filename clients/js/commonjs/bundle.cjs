@@ -1951,6 +1951,18 @@ async function withFixedBoundary(body, contentType) {
 }
 __name(withFixedBoundary, "withFixedBoundary");
 
+// src/middleware/log.js
+var QUIET_MS = 1e4;
+function rareLog(level) {
+  let [quietUntil, skipped] = [0, 0];
+  return (message) => {
+    if (performance.now() < quietUntil) return void skipped++;
+    console[level](`onceward: ${message}${skipped > 0 ? ` (${skipped} more since the last line)` : ""}`);
+    [quietUntil, skipped] = [performance.now() + QUIET_MS, 0];
+  };
+}
+__name(rareLog, "rareLog");
+
 // src/receipts/table.js
 var CREATE = `BEGIN IF to_regclass(quote_ident(current_schema()) || $$.onceward_receipts_unsent$$) IS NULL THEN
 PERFORM pg_advisory_xact_lock(hashtextextended($$onceward_receipts$$, 0));
@@ -2194,6 +2206,9 @@ async function publish(nodes, account, message) {
 __name(publish, "publish");
 
 // src/receipts/receipt.js
+var POOL_ADVICE = "Write with that transaction. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
+var ORM_ADVICE = "Write with that transaction instead of the ORM's usual client";
+var logUnused = rareLog("warn");
 var sweepAskedAt = /* @__PURE__ */ new WeakMap();
 function stopwatch() {
   const [steady, wall] = [performance.now(), Date.now()];
@@ -2206,6 +2221,8 @@ var Receipt = class {
     __name(this, "Receipt");
   }
   transaction = new OpenTransaction();
+  /** Whether the work has asked for the transaction. */
+  isRequested = false;
   #isCommitting = false;
   #transactionId = "";
   #database;
@@ -2225,6 +2242,14 @@ var Receipt = class {
     this.#terms = terms;
     this.#names = [scope, held.names.account, bare(held.names.key)];
     this.#row = [...this.#names, terms.fingerprint, Math.ceil(terms.ttl_ms / 1e3)];
+  }
+  /** An ORM doesn't report its queries, so its transaction counts as used once the work has asked for it. */
+  get isUsed() {
+    return this.transaction.pooled?.isUsed ?? this.isRequested;
+  }
+  /** @param {string} finding It says which work has not used the transaction. */
+  warnIfUnused(finding) {
+    if (!this.isUsed) logUnused(`${finding}. That is harmless if it wrote nothing, but a retry can repeat other writes. ${this.transaction.pooled ? POOL_ADVICE : ORM_ADVICE}`);
   }
   /**
    * The attempt has ended unless nothing is found. Then the work is to be done, in the open transaction.
@@ -2692,18 +2717,6 @@ var Admission = class {
   }
 };
 
-// src/middleware/log.js
-var QUIET_MS = 1e4;
-function rareLog(level) {
-  let [quietUntil, skipped] = [0, 0];
-  return (message) => {
-    if (performance.now() < quietUntil) return void skipped++;
-    console[level](`onceward: ${message}${skipped > 0 ? ` (${skipped} more since the last line)` : ""}`);
-    [quietUntil, skipped] = [performance.now() + QUIET_MS, 0];
-  };
-}
-__name(rareLog, "rareLog");
-
 // src/middleware/replies.js
 var TITLES = {
   400: "Bad Request",
@@ -2826,10 +2839,7 @@ var REDIRECTS2 = [307, 308];
 var NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but its answer is not stored yet: send it again with the same Idempotency-Key");
 var CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1e3);
 var COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
-var UNUSED = "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry.";
-var UNUSED_POOL = `${UNUSED} With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))`;
-var UNUSED_ORM = `${UNUSED} Write with attempt.transaction instead of the ORM's usual client`;
-var logs = { unused: rareLog("warn"), notKept: rareLog("warn"), undone: rareLog("warn") };
+var logs = { notKept: rareLog("warn"), undone: rareLog("warn") };
 function thrownSuccess() {
   console.error("onceward: a handler was rolled back, because it has thrown: return a redirect instead of throwing it");
   return HANDLER_FAILED;
@@ -2853,7 +2863,6 @@ var RunningAttempt = class {
   #isKept = false;
   #hasEnded = false;
   #isAbandoned = false;
-  #isTouched = false;
   /** @type {RunningAttempt | undefined} The attempt of an inner layer that has replaced this one. */
   #successor;
   /** @type {Headers | undefined} What earlier middleware sets for a replay, too, if the adapter has `Headers`. */
@@ -2889,12 +2898,8 @@ var RunningAttempt = class {
   /** @returns {any} */
   get transaction() {
     if (this.#successor) return this.#successor.transaction;
-    this.#isTouched = true;
+    if (this.#receipt) this.#receipt.isRequested = true;
     return this.#receipt?.transaction.lent;
-  }
-  /** An ORM doesn't tell of its queries, so its transaction counts as used once somebody has asked for it. */
-  get #isUsed() {
-    return this.#receipt?.transaction.pooled?.isUsed ?? this.#isTouched;
   }
   /** @type {Attempt["publish"]} */
   publish(eventType, payload) {
@@ -2913,7 +2918,7 @@ var RunningAttempt = class {
   /** Frees the key for an inner layer. From now on, `finish` lets every response pass. */
   async abandon() {
     if (this.#hasEnded) return;
-    if (this.#receipt && this.#isUsed) logs.undone("an inner layer of idempotency has rolled back what was written with the outer attempt.transaction: give both layers the same database");
+    if (this.#receipt?.isUsed) logs.undone("an inner layer of idempotency has rolled back what was written with the outer attempt.transaction: give both layers the same database");
     [this.#isAbandoned, this.hasReceipt] = [true, false];
     this.#stopRenewing();
     clearTimeout(this.#timeout);
@@ -2943,10 +2948,11 @@ var RunningAttempt = class {
     if (this.#receipt && this.#hasEnded) return HANDLER_FAILED;
     this.#hasEnded = true;
     const hasFailed = this.#receipt !== void 0 && (this.#isKept ? status >= 500 : status >= 400 || this.error !== void 0);
-    if (this.#receipt && !this.#isUsed && (status < 300 || status >= 500)) logs.unused(this.#receipt.transaction.pooled ? UNUSED_POOL : UNUSED_ORM);
     const isListed = this.#basis.options.frees.includes(status);
     if (isListed && this.#isKept && !this.#isReleased) logs.notKept(`keep() has no effect on a response with ${status}: take that status out of the option frees`);
-    const frees = hasFailed || this.#isReleased || REDIRECTS2.includes(status) || isListed;
+    const didNothing = this.#isReleased || REDIRECTS2.includes(status) || isListed;
+    if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#basis.route} has not used attempt.transaction`);
+    const frees = hasFailed || didNothing;
     if (this.#messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
       this.#messages = [];
@@ -3174,7 +3180,7 @@ var Keeper = class {
     const held = new Held(this.#nodes, names, answer2.json.token, deadlineMs);
     const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
     const found = await receipt?.open(ageMs, { isOfRequest: true }).catch((error) => this.#notBegun(error));
-    if (found === void 0) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint }, receipt);
+    if (found === void 0) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint, route: routeOf(incoming) }, receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
   /**
@@ -4274,6 +4280,7 @@ async function once3(nodes, given, work, options) {
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
     if (found === "fingerprint_mismatch") throw new Refused({ status: 422, code: found, detail: "the key was used for another request" });
     if (found) return replay2(found, serializer);
+    if (receipt) receipt.isRequested = work.length > 0;
     let result;
     try {
       result = await (receipt ? work(receipt.transaction.lent) : work());
@@ -4281,6 +4288,8 @@ async function once3(nodes, given, work, options) {
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();
       throw error;
+    } finally {
+      receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);
     }
     return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []), result, serializer), replayed: false };
   } finally {

@@ -42,6 +42,7 @@ export async function once(nodes, given, work, options) {
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
     if (found === "fingerprint_mismatch") throw new Refused({ status: 422, code: found, detail: "the key was used for another request" });
     if (found) return replay(found, serializer);
+    if (receipt) receipt.isRequested = work.length > 0;
     let result;
     try {
       result = await (receipt ? work(receipt.transaction.lent) : work());
@@ -49,6 +50,8 @@ export async function once(nodes, given, work, options) {
       if (receipt) await receipt.discard();
       else if (notDone(error)) await held.abandon();
       throw error;
+    } finally {
+      receipt?.warnIfUnused(`the work of once for the key ${JSON.stringify(names.key)} has not used its parameter, the transaction`);
     }
     return { value: await store((stored) => receipt?.commit(stored, []) ?? held.complete(stored, []), result, serializer), replayed: false };
   } finally {

@@ -29,6 +29,28 @@ test("a handler that never touches the transaction of its ORM causes one warning
   }
 });
 
+test("the warning of an unused transaction names the route, and covers redirects and once", async (t) => {
+  const [lines, own] = [logged(t), new Onceward(nodes, { deadlineMs: 100_000 })];
+  let now = performance.now();
+  t.mock.method(performance, "now", () => now);
+  async function warned(act) {
+    now += 10_000;
+    await act().catch(() => {});
+    return lines.splice(0).filter((line) => line.includes("has not used"));
+  }
+  for (const [database, use] of [[pool, (tx) => tx.query("SELECT 1")], [(work) => db.transaction((tx) => work(tx, tag(tx))), (tx) => tx.raw("SELECT 1")]]) {
+    const keyed = idempotency(own, { account: () => "unused", database });
+    for (const [status, warnings] of [[201, 1], [303, 1], [502, 1], [307, 0], [402, 0]]) {
+      const said = await warned(() => post(keyed(() => new Response(null, { status }))));
+      assert.deepEqual(said.map((line) => /POST \/ has not used.*harmless if it wrote nothing/.test(line)), Array(warnings).fill(true), `${status}`);
+    }
+    assert.deepEqual(await warned(() => post(keyed((request) => (attemptOf(request).release(), new Response(null, { status: 503 }))))), []);
+    for (const [work, warnings] of [[() => 1, 1], [() => assert.fail(), 1], [(tx) => use(tx).then(() => 1), 0], [(tx) => use(tx).then(() => assert.fail()), 0]]) {
+      assert.equal((await warned(() => own.once("unused", randomUUID(), work, { database }))).length, warnings, `${work}`);
+    }
+  }
+});
+
 test("a request waits for a connection no longer than its pool allows", async (t) => {
   logged(t);
   const small = newPool();

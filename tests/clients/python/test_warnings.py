@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 from fastapi import Depends, FastAPI
-from flask import Flask, request
+from flask import Flask, abort, request
 from sqlalchemy import Engine, MetaData, create_engine, text
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -118,7 +118,7 @@ def test_an_inner_receipt_warns_of_what_the_outer_layer_still_does(fake: Oncewar
     assert re.search("stores errors.*hide a committed receipt.*max_body_bytes.*`when`", logged()[0])
 
 
-@pytest.mark.parametrize(("status", "count"), [(201, 1), (503, 1), (None, 1), (303, 0), (404, 0)])
+@pytest.mark.parametrize(("status", "count"), [(201, 1), (503, 1), (None, 1), (303, 1), (307, 0), (404, 0)])
 @pytest.mark.parametrize("uses_session", [False, True])
 def test_a_handler_that_misses_the_session_of_its_receipt_causes_one_warning(
     fake: Onceward, engine: Engine, logged: Logged, status: int | None, count: int, uses_session: bool
@@ -135,6 +135,25 @@ def test_a_handler_that_misses_the_session_of_its_receipt_causes_one_warning(
 
     assert [post(app, key).status_code for key in "ab"] == [status or 500] * 2
     assert ["ran no statement" in warning for warning in logged()] == [True] * (0 if uses_session else count)
+
+
+def test_an_early_failure_hides_no_later_miss_of_the_session(fake: Onceward, engine: Engine, logged: Logged) -> None:
+    app, keyed = Flask("app"), idempotent(fake, account=ann, database=scoped_session(sessionmaker(engine)), required=True)
+    app.post("/<int:status>")(keyed(lambda status: abort(status) if status >= 500 else ("", status)))
+    for status in 404, 502, 503, 201, 200:
+        assert post(app, str(status), f"/{status}").status_code == status
+    failure, success = logged()
+    assert "POST '/502' ran no statement" in failure and "harmless if it wrote nothing" in failure
+    assert "POST '/201' ran no statement" in success
+
+
+def test_failing_work_that_misses_the_session_of_once_causes_one_warning(fake: Onceward, engine: Engine, logged: Logged) -> None:
+    with Session(engine) as session:
+        for key, work in ("used", lambda: session.scalar(text("SELECT 1")) / 0), ("a", lambda: 1 / 0), ("b", lambda: 1 / 0):
+            with pytest.raises(ZeroDivisionError):
+                fake.once("ann", key, work, database=session)
+    (warning,) = logged()
+    assert "'a' ran no statement" in warning
 
 
 def test_work_that_misses_the_session_of_once_causes_one_warning(fake: Onceward, engine: Engine, logged: Logged) -> None:

@@ -15,7 +15,7 @@ import { toStored } from "./stored.js";
 
 /**
  * What a key was begun with. An inner layer of the middleware reads it.
- * @typedef {{ options: Required<IdempotencyOptions<any>> & ReceiptOptions, body: Uint8Array, fingerprint: string }} Basis
+ * @typedef {{ options: Required<IdempotencyOptions<any>> & ReceiptOptions, body: Uint8Array, fingerprint: string, route: string }} Basis
  */
 
 /** These statuses tell the client to send the same request, with the same key, to another URL. */
@@ -24,10 +24,7 @@ const NOT_STORED = problem(504, "outcome_unknown", "the request was handled, but
 const CONFLICT = problem(409, "in_progress", "the request met another one, and was rolled back: send it again with the same Idempotency-Key", 1_000);
 const COMMIT_UNKNOWN = problem(504, "outcome_unknown", "the request may or may not have been committed: send it again with the same Idempotency-Key");
 
-const UNUSED = "a handler has not used attempt.transaction, and what it writes in another way is repeated by a retry.";
-const UNUSED_POOL = `${UNUSED} With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))`;
-const UNUSED_ORM = `${UNUSED} Write with attempt.transaction instead of the ORM's usual client`;
-const logs = { unused: rareLog("warn"), notKept: rareLog("warn"), undone: rareLog("warn") };
+const logs = { notKept: rareLog("warn"), undone: rareLog("warn") };
 
 /** @returns {Reply} It stands for a response that would pass for a success, although its work is rolled back. */
 export function thrownSuccess() {
@@ -57,7 +54,6 @@ export class RunningAttempt {
   #isKept = false;
   #hasEnded = false;
   #isAbandoned = false;
-  #isTouched = false;
   /** @type {RunningAttempt | undefined} The attempt of an inner layer that has replaced this one. */
   #successor;
   /** @type {Headers | undefined} What earlier middleware sets for a replay, too, if the adapter has `Headers`. */
@@ -96,13 +92,8 @@ export class RunningAttempt {
   /** @returns {any} */
   get transaction() {
     if (this.#successor) return this.#successor.transaction;
-    this.#isTouched = true;
+    if (this.#receipt) this.#receipt.isRequested = true;
     return this.#receipt?.transaction.lent;
-  }
-
-  /** An ORM doesn't tell of its queries, so its transaction counts as used once somebody has asked for it. */
-  get #isUsed() {
-    return this.#receipt?.transaction.pooled?.isUsed ?? this.#isTouched;
   }
 
   /** @type {Attempt["publish"]} */
@@ -125,7 +116,7 @@ export class RunningAttempt {
   /** Frees the key for an inner layer. From now on, `finish` lets every response pass. */
   async abandon() {
     if (this.#hasEnded) return;
-    if (this.#receipt && this.#isUsed) logs.undone("an inner layer of idempotency has rolled back what was written with the outer attempt.transaction: give both layers the same database");
+    if (this.#receipt?.isUsed) logs.undone("an inner layer of idempotency has rolled back what was written with the outer attempt.transaction: give both layers the same database");
     [this.#isAbandoned, this.hasReceipt] = [true, false];
     this.#stopRenewing();
     clearTimeout(this.#timeout);
@@ -158,10 +149,12 @@ export class RunningAttempt {
     this.#hasEnded = true;
     // Frameworks turn exceptions into responses, and half of the work may be done by then.
     const hasFailed = this.#receipt !== undefined && (this.#isKept ? status >= 500 : status >= 400 || this.error !== undefined);
-    if (this.#receipt && !this.#isUsed && (status < 300 || status >= 500)) logs.unused(this.#receipt.transaction.pooled ? UNUSED_POOL : UNUSED_ORM);
     const isListed = this.#basis.options.frees.includes(status);
     if (isListed && this.#isKept && !this.#isReleased) logs.notKept(`keep() has no effect on a response with ${status}: take that status out of the option frees`);
-    const frees = hasFailed || this.#isReleased || REDIRECTS.includes(status) || isListed;
+    const didNothing = this.#isReleased || REDIRECTS.includes(status) || isListed;
+    // Most handlers that answer 4xx have refused the request before their first query.
+    if (!didNothing && (status < 400 || status >= 500)) this.#receipt?.warnIfUnused(`the handler of ${this.#basis.route} has not used attempt.transaction`);
+    const frees = hasFailed || didNothing;
     if (this.#messages.length > 0 && (frees || status >= 500)) {
       console.warn(`onceward: the events of a request that was answered with ${status} are not published`);
       this.#messages = [];

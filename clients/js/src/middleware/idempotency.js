@@ -7,7 +7,7 @@ import { refusal } from "../nodes.js";
 import { Receipt, stopwatch } from "../receipts/receipt.js";
 import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
-import { LayerWarnings } from "./layers.js";
+import { LayerWarnings, routeOf } from "./layers.js";
 import { rareLog } from "./log.js";
 import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
@@ -146,7 +146,7 @@ export class Keeper {
     const held = new Held(this.#nodes, names, answer.json.token, deadlineMs);
     const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
     const found = await receipt?.open(ageMs, { isOfRequest: true }).catch((error) => this.#notBegun(error));
-    if (found === undefined) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint }, receipt);
+    if (found === undefined) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint, route: routeOf(incoming) }, receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
 

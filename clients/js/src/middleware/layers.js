@@ -17,7 +17,7 @@ const REMEDY = "Give the outer layer a when that leaves this route out";
 const spelled = (value) => [value].flat().sort().join();
 
 /** @type {(incoming: Incoming) => string} */
-const routeOf = ({ method, target }) => `${method} ${target.split("?")[0]}`;
+export const routeOf = ({ method, target }) => `${method} ${target.split("?")[0]}`;
 
 /** What a layer says about the requests that reach it with an attempt. */
 export class LayerWarnings {

@@ -4,6 +4,7 @@
 
 import { crypto } from "#crypto";
 import { notKept } from "../attempts.js";
+import { rareLog } from "../middleware/log.js";
 import { isConflict, stateOf, withAdvice } from "./errors.js";
 import { markSent } from "./marks.js";
 import { SWEEP_WITHIN_S } from "./sweep.js";
@@ -12,6 +13,10 @@ import { aside, OpenTransaction } from "./transaction.js";
 
 /** @import { Held, Stored } from "../attempts.js" */
 /** @import { Source } from "./transaction.js" */
+
+const POOL_ADVICE = "Write with that transaction. With an ORM, let database be a function: (work) => orm.transaction((tx) => work(tx, sql))";
+const ORM_ADVICE = "Write with that transaction instead of the ORM's usual client";
+const logUnused = rareLog("warn");
 
 /** @type {WeakMap<Source, number>} When a receipt last asked whether somebody sweeps. */
 const sweepAskedAt = new WeakMap();
@@ -27,6 +32,8 @@ const bare = (key) => (key.startsWith('"') ? key.slice(1, -1).replace(/\\(.)/g, 
 
 export class Receipt {
   transaction = new OpenTransaction();
+  /** Whether the work has asked for the transaction. */
+  isRequested = false;
   #isCommitting = false;
   #transactionId = "";
   #database;
@@ -47,6 +54,16 @@ export class Receipt {
     this.#terms = terms;
     this.#names = [scope, held.names.account, bare(held.names.key)];
     this.#row = [...this.#names, terms.fingerprint, Math.ceil(terms.ttl_ms / 1_000)];
+  }
+
+  /** An ORM doesn't report its queries, so its transaction counts as used once the work has asked for it. */
+  get isUsed() {
+    return this.transaction.pooled?.isUsed ?? this.isRequested;
+  }
+
+  /** @param {string} finding It says which work has not used the transaction. */
+  warnIfUnused(finding) {
+    if (!this.isUsed) logUnused(`${finding}. That is harmless if it wrote nothing, but a retry can repeat other writes. ${this.transaction.pooled ? POOL_ADVICE : ORM_ADVICE}`);
   }
 
   /**

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import httpx
@@ -68,7 +69,7 @@ def once(
         if receipt is None:
             result = yield from _work(work, not_done, held.abandon)
         elif (found := (yield from receipt.open(held))) is Found.NOTHING:
-            result = yield from _work(work, BaseException, receipt.discard)
+            result = yield from _work(work, BaseException, partial(_discard, held, receipt))
         elif found is Found.RESPONSE:
             return _replay(codec, receipt.response)
         else:
@@ -97,6 +98,11 @@ def _work(work: Callable[[], Any], not_done: Errors, free: Callable[[], Steps[No
         yield from free()
         raise TypeError("the work returned a coroutine, which has not run: use AsyncOnceward, and await it in the work")
     return result
+
+
+def _discard(held: Held, receipt: Receipt) -> Steps[None]:
+    receipt.warn_if_unused(held.nodes.warnings)
+    return receipt.discard()
 
 
 def _store(held: Held, receipt: Receipt | None, codec: Codec, result: Any) -> Steps[Any]:

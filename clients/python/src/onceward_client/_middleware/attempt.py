@@ -166,7 +166,7 @@ class ReceiptedAttempt(Attempt):
 
     def __init__(self, held: Held, lease: float, request: Request, frees: Collection[int], receipt: Receipt) -> None:
         super().__init__(held, lease, request, frees)
-        self._receipt = receipt
+        self._receipt, self._route = receipt, f"{request.method} {request.path!r}"
 
     def _is_committed(self) -> bool:
         return self._receipt.is_committed
@@ -203,9 +203,14 @@ class ReceiptedAttempt(Attempt):
     def _withdraw(self) -> Steps[None]:
         return self._receipt.withdraw()
 
+    def _warn_if_unused(self, status: int) -> None:
+        # Most handlers that answer 4xx have refused the request before their first statement.
+        if not (400 <= status < 500 or super()._is_freed_by(status)):
+            self._receipt.warn_if_unused(self._keeper.warnings, self._route)
+
     def _prepare(self, status: int, headers: Headers, body: bytes) -> Steps[Reply | None]:
-        if status >= 500:
-            self._receipt.warn_if_unused(self._keeper.warnings)
+        if self._is_freed_by(status):
+            self._warn_if_unused(status)
         yield from super()._prepare(status, headers, body)
         if self._stored is None and status < 400 and not super()._is_freed_by(status):
             log.warning(_RAISED, status)
@@ -220,8 +225,8 @@ class ReceiptedAttempt(Attempt):
                 return CONFLICT
             log.error("the commit of the idempotency key %r has failed", self.key, exc_info=error)
             return COMMIT_UNKNOWN if self._receipt.may_be_committed(error) else HANDLER_FAILED
-        if self._stored is not None and status < 300:
-            self._receipt.warn_if_unused(self._keeper.warnings)
+        if self._stored is not None:
+            self._warn_if_unused(status)
         return None
 
     def _complete(self) -> Steps[Reply | None]:
@@ -234,7 +239,7 @@ class ReceiptedAttempt(Attempt):
         if self._has_ended or isinstance(error, GeneratorExit):
             return None
         self._has_ended = True
-        self._receipt.warn_if_unused(self._keeper.warnings)
+        self._warn_if_unused(HANDLER_FAILED.status)
         yield from self._free()
         return CONFLICT if is_conflict(error) else COMMIT_UNKNOWN if self._receipt.may_be_committed(error) else None
 

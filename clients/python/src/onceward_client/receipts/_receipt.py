@@ -25,8 +25,9 @@ from . import _table
 from ._sweep import SWEEP_WITHIN
 from ._transaction import OtherAttempt, Transaction, is_conflict, state_of
 
-_UNUSED = (
-    "the work of the idempotency key %r ran no statement in the transaction of its receipt, so a retry may repeat its writes: "
+_UNUSED = "%s ran no statement in the transaction of its receipt"
+_ADVICE = (
+    "That is harmless if it wrote nothing, but a retry can repeat other writes: "
     "write with the session or the alias that `database` names"
 )
 
@@ -161,9 +162,13 @@ class Receipt:
             raise
         yield from self._held.abandon()
 
-    def warn_if_unused(self, warnings: Warnings) -> None:
+    def warn_if_unused(self, warnings: Warnings, route: str | None = None) -> None:
+        """It must be called after a commit, or before a rollback."""
         if not self.transaction.was_used():
-            warnings.once(_UNUSED, self._held.key)
+            # Correct work may fail before its first statement, so a failure must not use up the warning of a success.
+            outcome = "succeeded" if self.is_committed else "failed"
+            work = f"the handler of {route}" if route else f"the work of the idempotency key {self._held.key!r}"
+            warnings.once(f"{_UNUSED}, and {outcome}. {_ADVICE}", work)
 
     def complete(self) -> Steps[bool]:
         """Tells the cluster. If that fails, a retry finds the response and `sweep` the events.
