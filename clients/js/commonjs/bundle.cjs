@@ -2865,6 +2865,8 @@ var RunningAttempt = class {
   #isAbandoned = false;
   /** @type {RunningAttempt | undefined} The attempt of an inner layer that has replaced this one. */
   #successor;
+  /** @type {any} The constructor makes it a getter. */
+  transaction;
   /** @type {Headers | undefined} What earlier middleware sets for a replay, too, if the adapter has `Headers`. */
   earlier;
   /** @type {unknown} What the handler has thrown, if the framework tells. */
@@ -2883,6 +2885,7 @@ var RunningAttempt = class {
     this.account = held.names.account;
     this.key = held.names.key;
     this.token = held.names.token;
+    Object.defineProperty(this, "transaction", { enumerable: true, get: /* @__PURE__ */ __name(() => this.#requestTransaction(), "get") });
     this.#held = held;
     this.#basis = basis;
     this.#stopRenewing = held.renew(basis.options.leaseMs, RENEW_MAX_MS);
@@ -2895,8 +2898,7 @@ var RunningAttempt = class {
   get basis() {
     return this.#basis;
   }
-  /** @returns {any} */
-  get transaction() {
+  #requestTransaction() {
     if (this.#successor) return this.#successor.transaction;
     if (this.#receipt) this.#receipt.isRequested = true;
     return this.#receipt?.transaction.lent;

@@ -51,6 +51,12 @@ test("the warning of an unused transaction names the route, and covers redirects
   }
 });
 
+test("a copy of an attempt has its transaction", async () => {
+  const keyed = idempotency(onceward, { account: () => "copied", database: pool });
+  const response = await post(keyed(async (request) => Response.json((await { ...attemptOf(request) }.transaction.query("SELECT 1 AS one")).rows)));
+  assert.deepEqual(await response.json(), [{ one: 1 }]);
+});
+
 test("a request waits for a connection no longer than its pool allows", async (t) => {
   logged(t);
   const small = newPool();

@@ -56,6 +56,8 @@ export class RunningAttempt {
   #isAbandoned = false;
   /** @type {RunningAttempt | undefined} The attempt of an inner layer that has replaced this one. */
   #successor;
+  /** @type {any} The constructor makes it a getter. */
+  transaction;
   /** @type {Headers | undefined} What earlier middleware sets for a replay, too, if the adapter has `Headers`. */
   earlier;
   /** @type {unknown} What the handler has thrown, if the framework tells. */
@@ -74,6 +76,8 @@ export class RunningAttempt {
     this.account = held.names.account;
     this.key = held.names.key;
     this.token = held.names.token;
+    // A getter of the class would be missing from `{ ...attempt }`.
+    Object.defineProperty(this, "transaction", { enumerable: true, get: () => this.#requestTransaction() });
     this.#held = held;
     this.#basis = basis;
     this.#stopRenewing = held.renew(basis.options.leaseMs, RENEW_MAX_MS);
@@ -89,8 +93,7 @@ export class RunningAttempt {
     return this.#basis;
   }
 
-  /** @returns {any} */
-  get transaction() {
+  #requestTransaction() {
     if (this.#successor) return this.#successor.transaction;
     if (this.#receipt) this.#receipt.isRequested = true;
     return this.#receipt?.transaction.lent;
