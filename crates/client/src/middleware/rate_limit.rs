@@ -55,6 +55,7 @@ pub struct RateLimit {
     refusal: Refusal,
     /// A router sets a layer up for each of its routes, but it warns only once.
     warning: Arc<Once>,
+    reset_warning: Arc<Once>,
 }
 
 impl RateLimit {
@@ -85,6 +86,7 @@ impl RateLimit {
             lease: None,
             refusal: Arc::new(|_, decision| Problem::too_many_requests(decision).into_response()),
             warning: Arc::new(Once::new()),
+            reset_warning: Arc::new(Once::new()),
         }
     }
 
@@ -235,8 +237,8 @@ impl RateLimit {
                 return problem.into_response();
             }
         };
-        let is_resettable = self.resets.is_some() && decision.is_some() && self.own_key(&head).is_some();
-        let resettable = is_resettable.then(|| self.key_of(&head).ok()).flatten();
+        let resets = self.resets.as_ref().filter(|_| decision.is_some());
+        let resettable = resets.and_then(|_| self.own_key(&head)).and_then(|_| self.key_of(&head).ok());
         let mut response = match lease {
             None => run(next, Request::from_parts(head, body)).await,
             Some(lease) => {
@@ -244,10 +246,17 @@ impl RateLimit {
                 Admission::new(self.clone(), lease, cost).run(next, Request::from_parts(head, body)).await
             }
         };
-        if let Some((key, statuses)) = resettable.zip(self.resets.as_ref())
-            && statuses.contains(&response.status().as_u16())
-        {
-            self.checker.reset(&self.policies, &key, self.timeout).await;
+        if resets.is_some_and(|statuses| statuses.contains(&response.status().as_u16())) {
+            if let Some(key) = resettable {
+                self.checker.reset(&self.policies, &key, self.timeout).await;
+            } else {
+                self.reset_warning.call_once(|| {
+                    warn!(
+                        "resets has cleared nothing, because key has returned nothing: put the limit behind whatever \
+                         key needs, or leave such requests out with `when`"
+                    );
+                });
+            }
         }
         // The headers of a limit further inside count more.
         if let Some(decision) = decision.filter(|_| !response.headers().contains_key("ratelimit-limit")) {

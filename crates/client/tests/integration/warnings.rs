@@ -1,8 +1,13 @@
 //! An option that has no effect causes one warning, which names the remedy.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
-use axum::{Router, body::Body, extract::Request, routing::post};
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, connect_info::MockConnectInfo},
+    routing::post,
+};
 use onceward_client::{
     OnLeaseExpiry,
     middleware::{Idempotency, RateLimit},
@@ -10,7 +15,7 @@ use onceward_client::{
 };
 use tower::ServiceExt;
 
-use crate::{app, client, limit, log::Log, mock::DEAD};
+use crate::{WAIT_MAX, app, client, limit, log::Log, mock::DEAD, status};
 
 #[tokio::test]
 async fn an_inner_layer_names_its_ignored_options_once() {
@@ -56,5 +61,19 @@ fn a_scope_before_the_addresses_of_a_stored_policy_warns_once() {
         let (log, _guard) = Log::of_this_thread();
         drop([app(layer.clone()), app(layer)]);
         assert_eq!(log.lines_with("exempt").len(), count);
+    }
+}
+
+#[tokio::test]
+async fn resets_warns_once_of_a_login_without_a_key() {
+    let cluster = FakeCluster::start().await.unwrap();
+    let onceward = client(&[&cluster.url]);
+    for (key, resets, count) in [(Some("ann"), 200, 0), (None, 302, 0), (None, 200, 1)] {
+        let layer = RateLimit::new(&onceward, "9/hour").key(move |_| key.map(str::to_owned));
+        let address = MockConnectInfo(SocketAddr::from(([192, 0, 2, 1], 1)));
+        let app = app(layer.resets([resets]).timeout(WAIT_MAX)).layer(address);
+        let (log, _guard) = Log::of_this_thread();
+        assert_eq!([status(&app, "ann").await, status(&app, "ann").await], [200, 200]);
+        assert_eq!(log.lines_with("resets has cleared nothing").len(), count);
     }
 }

@@ -42,6 +42,10 @@ SCOPED_ADDRESSES = (
     "with scope=%r, the keys of the limit %s are no addresses, so no exempt address or range of its policies matches; "
     "leave out scope, and give each app its own policy"
 )
+NOT_RESET = (
+    "resets has cleared nothing, because key has returned nothing: put the limit behind whatever key needs, "
+    "or leave such requests out with `when`"
+)
 NO_ADDRESS = (
     "a request has no key and no client address, as on a Unix socket, so all such requests share one bucket; "
     "set the option key, or let your server take the address from your proxy"
@@ -197,8 +201,8 @@ class Limiter:
         chosen = None if self.key is None else (yield from _value(self.key, request))
         key = self._bucket(request, chosen, route)
         # Anybody could clear the count of an address by logging in to an account of their own.
-        if self.resets and name_of(chosen, "key"):
-            admission.resets = dict.fromkeys(self.resets, partial(self._reset, key))
+        if self.resets:
+            admission.resets = dict.fromkeys(self.resets, partial(self._reset, key if name_of(chosen, "key") else None))
         plan = name_of((yield from _value(self.plan, request)), "plan") if callable(self.plan) else self.plan or None
         limits = []
         for policy, amount, reserve in costs:
@@ -242,8 +246,11 @@ class Limiter:
         admission.headers = limit_headers(answer)
         return None
 
-    def _reset(self, key: str) -> Steps[None]:
+    def _reset(self, key: str | None) -> Steps[None]:
         """If this fails, the key only keeps its count."""
+        if key is None:
+            self._warnings.once(NOT_RESET)
+            return
         for policy in self._policies:
             call = Call("POST", "/v1/limits/reset", {"rate" if is_rate(policy) else "policy": policy, "key": key})
             try:
