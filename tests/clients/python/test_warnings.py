@@ -3,6 +3,7 @@
 import asyncio
 import re
 from collections.abc import Callable, Iterator
+from functools import wraps
 from pathlib import Path
 from typing import Any
 
@@ -221,5 +222,18 @@ def test_a_decorator_above_the_route_of_flask_causes_one_warning(fake: Onceward,
     app.post("/bare", endpoint="bare")(shared)
     ours(app.post("/above", endpoint="above")(lambda: "ok"))
     assert {post(app, path, f"/{path}").status_code for path in ["below", "bare", "above"] * 2} == {200}
+    (warning,) = logged()
+    assert "the view above runs without" in warning
+
+
+def test_another_decorator_does_not_hide_the_order_in_flask(fake: Onceward, logged: Logged) -> None:
+    def login_required(view: Any) -> Any:
+        return wraps(view)(lambda: view())
+
+    app, ours = Flask("app"), limit(fake, "9/s")
+    app.post("/below", endpoint="below")(ours(login_required(shared := lambda: "ok")))
+    app.post("/bare", endpoint="bare")(shared)
+    ours(login_required(app.post("/above", endpoint="above")(lambda: "ok")))
+    assert {post(app, path, f"/{path}").status_code for path in ["below", "bare", "above"]} == {200}
     (warning,) = logged()
     assert "the view above runs without" in warning

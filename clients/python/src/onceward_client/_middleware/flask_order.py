@@ -21,7 +21,8 @@ def watch_order(view: Callable[..., Any]) -> None:
     """A decorator doesn't know its application, so the view's first request tells."""
     # Some callables have no weak references, and an old Flask lacks signals.
     with suppress(TypeError, RuntimeError):
-        _decorated.add(view)
+        # Other decorators may stand between this one and the route, so this adds each function that the view wraps.
+        _decorated.add(inspect.unwrap(view, stop=_decorated.add))
         signals.request_started.connect(_check)
 
 
