@@ -95,5 +95,8 @@ def name_of(value: object, option: str) -> str | None:
 
 
 def hashed(secret: str | None) -> str | None:
-    """A name for whoever has this secret, so that an API key is stored nowhere. `None` stays `None`."""
+    """A name for whoever has this secret, so that an API key is stored nowhere. `None` stays `None`.
+
+    It is not the hash of a gate's account, which `onceward gate account` names.
+    """
     return hashlib.sha256(secret.encode(errors="backslashreplace")).hexdigest()[:32] if secret else None
