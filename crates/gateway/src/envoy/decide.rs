@@ -15,7 +15,7 @@ use onceward_http::{
     problem::Problem,
 };
 use onceward_shard::CheckRequest;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     domains::Domains,
@@ -25,6 +25,7 @@ use super::{
     },
     rules::{Limit, PerUnit, Unit, bucket_key},
 };
+use crate::bounds::GIVE_BACK_DEADLINE;
 
 /// The descriptors of a request. Each is a check of its own, so a shard's queue has to hold them.
 const DESCRIPTORS_MAX: usize = 1_024;
@@ -232,7 +233,8 @@ impl Limits {
         };
         if counted.gives_back && hits > 0 {
             let command = GiveBackCommand { policy: policy.clone(), key: counted.key.clone(), cost: hits };
-            self.app.service.give_back(command, deadline).await.map_err(|_| Overloaded)?;
+            let given = self.app.service.give_back(command, Instant::now() + GIVE_BACK_DEADLINE);
+            timeout_at(deadline, given).await.ok().and_then(Result::ok).ok_or(Overloaded)?;
         }
         if counted.gives_back || hits == 0 {
             // Somebody who counts afterwards asks first whether anything is left.

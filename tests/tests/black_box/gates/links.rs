@@ -1,12 +1,20 @@
-//! Writes of gates while a link between two nodes is down.
+//! Gates while a link between two nodes is down.
 
 use std::time::Duration;
 
 use onceward_tests::links::{Condition, Flow, NetworkKind};
 use serde_json::json;
 
-use super::{cluster, site::exempt, upstream::dead};
-use crate::attempts::{attempt, with_status};
+use super::{
+    WAIT_MAX, cluster,
+    paid::usage,
+    site::{Site, exempt, limited_by_part},
+    upstream::{dead, unresponsive},
+};
+use crate::{
+    attempts::{attempt, strict, with_status},
+    until,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_waits_for_a_link_that_is_dialled_again() {
@@ -26,4 +34,28 @@ async fn a_write_waits_for_a_link_that_is_dialled_again() {
         with_status(answer.unwrap(), 201)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_gates_own_503_refunds_a_quota_over_a_link_that_is_held_up() {
+    let mut site = Site::start(cluster().data_shards(1).network(NetworkKind::Proxies)).await;
+    site.cluster.api(1).settle_policy("calls", strict(json!({"algorithm": "calendar", "rate": "9/month"}))).await;
+    let (gone, port) = unresponsive().await;
+    let routes = [limited_by_part("/", "calls", "{query.user}")];
+    let gate = site.gate("held", json!({"upstream": gone, "routes": routes})).await;
+    let leader = site.cluster.leader_of_shard(1).await;
+    let (follower, api) = (leader % 3 + 1, site.cluster.api(leader));
+    let has_used = async |count: u64| usage(&api, "calls").await.is_ok_and(|usage| usage["used"] == count);
+
+    let mut wire = gate.open(follower.into(), "GET /?user=ann", &[], "").await;
+    until("the request is charged", WAIT_MAX, async || has_used(1).await).await;
+    // Neither the link to the leader nor a relay gets the refund through.
+    let others = [leader, follower % 3 + 1].map(|to| (Flow::between_nodes(follower, to), Condition::hold()));
+    site.cluster.network().set(&others);
+    drop(port);
+    assert_eq!(wire.message().await.unwrap().status(), 503);
+    // By now, the refund is later than the deadline of any call of the API.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    site.cluster.network().heal();
+    until("the request is refunded", WAIT_MAX, async || has_used(0).await).await;
 }

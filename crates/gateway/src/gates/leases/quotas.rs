@@ -9,7 +9,10 @@ use onceward_http::bounds::DEADLINE_MS_MAX;
 use onceward_shard::{CheckAnswer, ServiceError};
 use tokio::time::{Instant, sleep};
 
-use crate::{Gateway, bounds::STORE_AGAIN_AFTER};
+use crate::{
+    Gateway,
+    bounds::{GIVE_BACK_DEADLINE, STORE_AGAIN_AFTER},
+};
 
 #[derive(Default)]
 pub struct TakenQuotas {
@@ -43,14 +46,14 @@ impl TakenQuotas {
     /// Returns false if it is safe and worth repeating.
     async fn try_once(&self, gateway: &Gateway, item: &CheckItem) -> bool {
         let (CheckItem { policy, key, cost, .. }, service) = (item.clone(), &gateway.api.service);
-        let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
         match self.request_id.clone() {
             Some(request_id) => {
+                let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
                 let refund = RefundCommand { policy, key, cost, request_id, by_tenant: false };
                 service.refund(refund, deadline).await.is_ok_and(|reply| reply != RefundReply::AwaitsHold)
             }
             None => matches!(
-                service.give_back(GiveBackCommand { policy, key, cost }, deadline).await,
+                service.give_back(GiveBackCommand { policy, key, cost }, Instant::now() + GIVE_BACK_DEADLINE).await,
                 Ok(_) | Err(ServiceError::Unknown)
             ),
         }
