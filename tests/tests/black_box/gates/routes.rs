@@ -79,7 +79,9 @@ async fn a_gate_that_may_surprise_is_stored_with_warnings(site: &Site) {
         (json!([on("GET", counted("/a")), counted("/a")]), None),
         (json!([on("GET", counted("/a")), on("HEAD", counted("/a"))]), None),
     ] {
-        let written = gate.put(json!({"routes": routes})).await.expect_status(200).json();
+        // An account that no route reads has a warning of its own.
+        let account = routes.to_string().contains("idempotency").then_some("{header.x-api-key|hash}");
+        let written = gate.put(json!({"account": account, "routes": routes})).await.expect_status(200).json();
         for answer in [written, gate.stored().await, gate.explain(json!({"path": "/a"})).await] {
             let is_right = match (word, answer.get("warnings")) {
                 (Some(word), Some(warnings)) => warnings[0].as_str().unwrap().contains(word) && warnings[1].is_null(),
