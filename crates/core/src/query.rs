@@ -310,10 +310,12 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::DeletedPolicies { name } => Answer::DeletedPolicies(system::deleted_policies(rows, name.as_str())?),
         Query::Owners { section } => Answer::Owners(system::owners(rows, section)?),
         Query::Namesakes(query) => Answer::Namesakes(query.answer(rows)?),
-        // These use the clock in the rows. A leader knows the present time of its shard, and calls `answer` of these
-        // three directly.
-        Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),
+        // Only a committed entry ends a month. By a later clock, a charge could still be on its way into the log, or a
+        // restart could take that time back.
         Query::Periods(periods) => Answer::Periods(periods.answer(rows, ShardTime::ZERO)?),
+        // These use the clock in the rows. A leader knows the present time of its shard, and calls `answer` of these
+        // two directly.
+        Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),
         Query::Purchases(purchases) => Answer::Purchases(purchases.answer(rows, ShardTime::ZERO)?),
         Query::Confidential { after } => Answer::Confidential(webhooks::confidential(rows, *after)?),
         Query::Webhook(query) => Answer::Webhook(webhooks::answer(rows, query)?),

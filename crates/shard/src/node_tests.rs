@@ -372,30 +372,6 @@ async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_time_of_lists_stays_at_an_entry_that_is_not_applied_yet() {
-    let cluster = Cluster::start(1).await;
-    let shard = cluster.nodes[&1].serving().unwrap().router.local(ShardId(1)).unwrap();
-    let proposed = || shard.context.stats.read().entries_proposed;
-    loop {
-        let entries = proposed();
-        shard.execute(Command::Expire { up_to: ShardTime::ZERO, limit: 1 }, deadline()).await;
-        sleep(Duration::from_millis(2)).await;
-        let goes_on = shard.applied_until().unwrap() > shard.group.state_clock().unwrap();
-        let term = shard.group.leadership().borrow().term;
-        let stamp = shard.make_entry(Vec::new(), term).unwrap().stamp;
-        sleep(Duration::from_millis(2)).await;
-        let until = shard.applied_until();
-        // The node makes entries of its own while it starts.
-        if proposed() == entries + 1 {
-            assert_eq!((goes_on, until), (true, Some(stamp)));
-            break;
-        }
-    }
-    drop(shard);
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_restarted_node_knows_its_buckets_and_a_directory_is_founded_once() {
     let mut cluster = Cluster::start(1).await;
     put_policy(&cluster.nodes[&1]).await;

@@ -56,10 +56,9 @@ impl Shard {
 
     /// Builds a log entry from the commands, the cached bucket levels that must go with them, and the current shard
     /// time. Returns `None` if the shard's clock hasn't been recovered since a restart.
-    pub(crate) fn make_entry(&self, mut commands: Vec<Command>, term: u64) -> Option<EntryBatch> {
+    pub(super) fn make_entry(&self, mut commands: Vec<Command>, term: u64) -> Option<EntryBatch> {
         let mut memory = self.buckets.lock();
         let stamp = memory.begin_entry(&mut commands, term, self.group.shard_clock()?, self);
-        self.last_stamp.store(stamp.0, Ordering::Relaxed);
         Some(EntryBatch { stamp, commands, term })
     }
 

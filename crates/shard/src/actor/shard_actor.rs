@@ -82,8 +82,6 @@ pub(crate) struct Shard {
     /// The Raft term of the log entry that has been proposed but not resolved, or 0 if there is none. It is kept here
     /// so that it survives a crash of the actor.
     in_flight: AtomicU64,
-    /// The stamp of the last entry that this node has made.
-    pub(super) last_stamp: AtomicU64,
     /// How many handovers are being prepared. No check is answered from memory until this is zero again.
     pub(super) closers: AtomicUsize,
     /// False while this replica is moving onto or off this node.
@@ -161,7 +159,6 @@ impl Shard {
             policies: Mutex::default(),
             buckets,
             in_flight: AtomicU64::new(0),
-            last_stamp: AtomicU64::new(0),
             closers: AtomicUsize::new(0),
             leadership,
             pending: Pending::default(),
@@ -347,17 +344,6 @@ impl Shard {
             self.tell(Message::Scan);
         }
         now
-    }
-
-    /// Works like [`Shard::clock_now`], but stays at the stamp of an entry that is not applied yet. So the rows have
-    /// all that this leader will ever decide before the returned time.
-    pub(crate) fn applied_until(&self) -> Option<ShardTime> {
-        let (now, stamp) = {
-            // Entries are stamped under this lock.
-            let _memory = self.buckets.lock();
-            (self.clock_now()?, ShardTime(self.last_stamp.load(Ordering::Relaxed)))
-        };
-        Some(if self.group.state_clock().ok()? < stamp { now.min(stamp) } else { now })
     }
 
     /// Returns how many commands are queued for the log.

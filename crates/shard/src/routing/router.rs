@@ -21,7 +21,6 @@ use onceward_core::{
     operation::Operation,
     query::{self, Answer, Query},
     rows::RowsError,
-    time::ShardTime,
 };
 use onceward_transport::{CallError, Lane, Request};
 use parking_lot::Mutex;
@@ -311,7 +310,7 @@ impl Router {
         if faults::active(Fault::ReadWithoutReadIndex)
             && let Some(local) = self.local(shard)
         {
-            return read_here(&local, &query, local.clock_now()).await;
+            return read_here(&local, &query).await;
         }
         let mut backoff = Backoff::new(deadline);
         loop {
@@ -546,19 +545,16 @@ pub(crate) async fn answer_here(shard: &Shard, query: &Query) -> Outcome<Answer>
     if let Err(why) = shard.leads() {
         return Outcome::NotApplied(why);
     }
-    // A list may say that a period is over, so no charge from before its time may still be on its way. That time is
-    // taken first, because the leadership is confirmed only up to the read index.
-    let list_time = if query.is_list() { shard.applied_until() } else { None };
     if let Err(error) = shard.group.read_index().await {
         debug!(shard = %shard.id, %error, "no read index");
         return Outcome::NotApplied(NotApplied::NoQuorum);
     }
-    read_here(shard, query, list_time).await
+    read_here(shard, query).await
 }
 
 /// Runs a query on this replica's current rows. The result may be stale unless the caller has confirmed the leadership,
 /// as [`answer_here`] does.
-async fn read_here(shard: &Shard, query: &Query, list_time: Option<ShardTime>) -> Outcome<Answer> {
+async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     let answer = if let Query::Peek(peek) = query {
         let Some(now) = shard.clock_now() else { return Outcome::NotApplied(NotApplied::NoQuorum) };
         let mut policies = shard.policies.lock();
@@ -569,13 +565,12 @@ async fn read_here(shard: &Shard, query: &Query, list_time: Option<ShardTime>) -
     } else if query.is_list() {
         let turn = shard.context.list_readers.clone().acquire_owned().await.expect("nobody closes it");
         let (id, group, query) = (shard.id, shard.group.clone(), query.clone());
-        let now = list_time.unwrap_or_default();
+        let now = shard.clock_now().unwrap_or_default();
         blocking(move || {
             // Keep the permit until the list has been read, even if the caller has stopped waiting, because the thread
             // stays busy.
             let _turn = turn;
             group.read(|rows| match &query {
-                Query::Periods(periods) => periods.answer(rows, now).map(Answer::Periods),
                 Query::Purchases(purchases) => purchases.answer(rows, now).map(Answer::Purchases),
                 query => query::answer(id, rows, query),
             })

@@ -105,6 +105,27 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_final_export_of_an_idle_month_outlasts_a_restart_with_earlier_clocks() {
+    require!("faketime");
+    let clocks = WallClocks::new();
+    let set_before_february = |seconds| (1..=3).for_each(|node| clocks.set(node, offset_s(12) - seconds));
+    set_before_february(600);
+    let mut cluster = clocks.builder().data_shards(1).start().await;
+    let api = cluster.api(1);
+    api.settle_policy("tokens", tokens(100)).await;
+
+    set_before_february(4);
+    until("January is over", WAIT_MAX, async || export(&api, &["--final"]).is_some()).await;
+    cluster.kill_all();
+    set_before_february(600);
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    check(&api, json!([item("tokens", "ann", 1)])).await.expect_status(200);
+    assert_eq!(usage(&api, "tokens", "ann", &["period"]).await[0]["start"], "2032-02-01T00:00:00.000Z");
+    assert_eq!(export(&api, &["--final"]).map(|lines| lines.len()), Some(1), "it has only its header");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
     require!("faketime");
     let clocks = WallClocks::new();

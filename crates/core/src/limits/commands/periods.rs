@@ -70,7 +70,7 @@ struct Reader<'a> {
 }
 
 impl PeriodsQuery {
-    /// `now` is the clock of the shard's leader.
+    /// Answers as of `now`, or of the last applied entry if that is later.
     pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<Option<PeriodsPage>, RowsError> {
         let is_meant = |chain: &Arc<PolicyChain>| self.created_revision.is_none_or(|it| it == chain.created_revision);
         let live = read_chain(rows, &self.policy)?.filter(is_meant);

@@ -37,8 +37,9 @@ use crate::{
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The leader corrects a shard's date when it differs from the wall clocks by more than this.
 const OFF_MS_MAX: u64 = 100;
-/// The leader logs a shard's date at least this often, which also refreshes the UTC offsets of its time zones.
-const AGE_US_MAX: u64 = 3_600_000_000;
+/// The leader logs a shard's date whenever it reaches a multiple of this, as each time zone's midnight is. So a day ends
+/// in the log of an idle shard too. That also refreshes the UTC offsets of its time zones.
+const LOG_EVERY_MS: u64 = 900_000;
 /// How far the date that an operator confirms may be from the wall clocks. It is read as noon in UTC, and they may mean
 /// that day in any time zone.
 const CONFIRMED_OFF_MS_MAX: u64 = 26 * 3_600_000;
@@ -168,7 +169,8 @@ async fn correct(router: &Router, shard: &Shard, wall_ms: Option<u64>) -> Option
     shard.leads().ok()?;
     let (wall_ms, date, now) = (wall_ms?, date_of(shard)?, shard.clock_now()?);
     let wall_ms = if date.refuses(wall_ms, now) { date.now_ms(now) } else { wall_ms };
-    let is_right = date.expected_ms(now).abs_diff(wall_ms) <= OFF_MS_MAX && now.since_us(date.set_at) < AGE_US_MAX;
+    let is_logged = date.expected_ms(date.set_at) % LOG_EVERY_MS + now.since_us(date.set_at) / 1_000 < LOG_EVERY_MS;
+    let is_right = date.expected_ms(now).abs_diff(wall_ms) <= OFF_MS_MAX && is_logged;
     if is_right && date.term == shard.group.leadership().borrow().term {
         return None;
     }
