@@ -2010,40 +2010,6 @@ function confined(tx, transaction) {
 }
 __name(confined, "confined");
 
-// src/receipts/permits.js
-var semaphores = shared("semaphores", /* @__PURE__ */ new WeakMap());
-async function takePermit(pool) {
-  const { max = Infinity, connectionTimeoutMillis: timeoutMs } = pool.options ?? {};
-  const semaphore = semaphores.get(pool) ?? { taken: 0, waiting: /* @__PURE__ */ new Set() };
-  semaphores.set(pool, semaphore);
-  if (semaphore.taken < Math.max(max - 1, 1)) semaphore.taken++;
-  else await waitIn(semaphore.waiting, timeoutMs);
-  return () => {
-    const [next] = semaphore.waiting;
-    if (next) next();
-    else semaphore.taken--;
-  };
-}
-__name(takePermit, "takePermit");
-function waitIn(waiting, timeoutMs) {
-  return new Promise((resolve, reject) => {
-    const timer = timeoutMs ? setTimeout2(expire, timeoutMs) : void 0;
-    function admit() {
-      waiting.delete(admit);
-      clearTimeout2(timer);
-      resolve();
-    }
-    __name(admit, "admit");
-    function expire() {
-      waiting.delete(admit);
-      reject(new Error("the pool had no connection for a receipt within its connectionTimeoutMillis"));
-    }
-    __name(expire, "expire");
-    waiting.add(admit);
-  });
-}
-__name(waitIn, "waitIn");
-
 // src/receipts/transaction.js
 var ADVICE2 = "database must return the promise of one transaction, and sql the rows of a statement in it: (work) => orm.transaction((tx) => work(tx, sql))";
 var GUARD = "DECLARE onceward CURSOR WITH HOLD FOR SELECT current_setting('only the receipt may commit, and its sql must use the transaction')";
@@ -2067,14 +2033,12 @@ var OpenTransaction = class {
   }
   /**
    * @param {Source} database
-   * @param {{ isOfRequest?: boolean }} [options] Requests leave one connection of a pool free.
    * @returns {Promise<void>}
    */
-  async begin(database, { isOfRequest } = {}) {
-    const returnPermit = isOfRequest && typeof database !== "function" ? await takePermit(database) : void 0;
+  begin(database) {
     const transact = typeof database === "function" ? database : (this.pooled = new Pooled(database)).transact;
     let isSpent = false;
-    return await new Promise((begun, failed) => {
+    return new Promise((begun, failed) => {
       const work = /* @__PURE__ */ __name(async (lent, sql) => {
         if (isSpent || typeof sql !== "function") throw new TypeError(ADVICE2);
         [isSpent, this.lent, this.#sql] = [true, confined(lent, this), sql];
@@ -2084,7 +2048,6 @@ var OpenTransaction = class {
       this.#ended = (async () => transact(work))().finally(() => {
         isSpent = true;
         this.#close(false);
-        returnPermit?.();
       });
       this.#ended.then(() => failed(new TypeError(ADVICE2)), failed);
     });
@@ -2254,14 +2217,13 @@ var Receipt = class {
   /**
    * The attempt has ended unless nothing is found. Then the work is to be done, in the open transaction.
    * @param {() => number} ageMs The time since before the key was begun.
-   * @param {{ isOfRequest?: boolean }} [options]
    * @returns {Promise<Stored | "fingerprint_mismatch" | "in_progress" | undefined>}
    */
-  async open(ageMs, options) {
+  async open(ageMs) {
     const [{ transaction }, { fingerprint, lease_ms: leaseMs }] = [this, this.#terms];
     let found;
     try {
-      await transaction.begin(this.#database, options);
+      await transaction.begin(this.#database);
       await transaction.guard();
       const [taken] = await transaction.rows(TAKE, [...this.#row, JSON.stringify(notKept(500)), null]);
       this.#transactionId = taken?.id;
@@ -2342,6 +2304,22 @@ var Receipt = class {
     return isKept2;
   }
 };
+
+// src/receipts/separate-pool.js
+var EVENTS = ["connect", "acquire", "release", "remove", "error"];
+var OPTIONS = { min: 0, idleTimeoutMillis: 1e3, allowExitOnIdle: true };
+var separatePools = shared("separatePools", /* @__PURE__ */ new WeakMap());
+function separatePool(database) {
+  if (!database.options || !database.emit || database.ending) return database;
+  const known = separatePools.get(database);
+  if (known) return known;
+  const pool = Reflect.construct(database.constructor, [database.options]);
+  Object.assign(pool.options, OPTIONS);
+  for (const event of EVENTS) pool.on(event, (...details) => database.ending || database.emit(event, ...details));
+  separatePools.set(database, pool);
+  return pool;
+}
+__name(separatePool, "separatePool");
 
 // src/rates.js
 var POLICY = /^[a-z0-9][a-z0-9_.-]{0,62}$/;
@@ -3180,8 +3158,8 @@ var Keeper = class {
     if (answer2.status === 200) return replay(answer2.json.response, incoming.header("origin"));
     if (answer2.status !== 201) return refused(answer2) ?? this.#notBegun(refusal(answer2));
     const held = new Held(this.#nodes, names, answer2.json.token, deadlineMs);
-    const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
-    const found = await receipt?.open(ageMs, { isOfRequest: true }).catch((error) => this.#notBegun(error));
+    const receipt = database && new Receipt(outer ? separatePool(database) : database, held, String(scope ?? ""), terms);
+    const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
     if (found === void 0) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint, route: routeOf(incoming) }, receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }
@@ -4282,7 +4260,7 @@ async function once3(nodes, given, work, options) {
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
     if (found === "fingerprint_mismatch") throw new Refused({ status: 422, code: found, detail: "the key was used for another request" });
     if (found) return replay2(found, serializer);
-    if (receipt) receipt.isRequested = work.length > 0;
+    if (receipt) receipt.isRequested = hasParameter(work);
     let result;
     try {
       result = await (receipt ? work(receipt.transaction.lent) : work());
@@ -4320,6 +4298,7 @@ async function store(complete, result, serializer) {
   return value;
 }
 __name(store, "store");
+var hasParameter = /* @__PURE__ */ __name((work) => work.length > 0 || !/^[^(=]*\(\s*\)/.test(String(work)), "hasParameter");
 
 // src/plans.js
 async function usage(nodes, policy, key, named) {

@@ -42,7 +42,7 @@ export async function once(nodes, given, work, options) {
     if (found === "in_progress") throw new Unavailable(STILL_HELD);
     if (found === "fingerprint_mismatch") throw new Refused({ status: 422, code: found, detail: "the key was used for another request" });
     if (found) return replay(found, serializer);
-    if (receipt) receipt.isRequested = work.length > 0;
+    if (receipt) receipt.isRequested = hasParameter(work);
     let result;
     try {
       result = await (receipt ? work(receipt.transaction.lent) : work());
@@ -93,3 +93,6 @@ async function store(complete, result, serializer) {
   if (failure || !isKept) throw failure ?? new ResultNotKept(result);
   return value;
 }
+
+/** @type {(work: Function) => boolean} Its `length` leaves out a parameter with a default, and `...rest`. */
+const hasParameter = (work) => work.length > 0 || !/^[^(=]*\(\s*\)/.test(String(work));

@@ -111,28 +111,30 @@ test("the warning says what the outer layer still does", async (t) => {
   assert.match(warnings()[0], /stores errors.*hide a committed receipt.*maxBodyBytes.*when/);
 });
 
-for (const [name, when] of [["behind another layer", () => true], ["alone", () => false]]) {
-  test(`${name}, handlers that query the pool of their receipts all get a connection`, async (t) => {
-    logged(t);
-    const [ref, shared] = [randomUUID(), newPool()];
-    const app = express().use(idempotency(onceward, { account: () => ref, when }));
-    let begun = 0;
-    const counting = async (url, init) => {
-      const answer = await fetch(url, init);
-      if (url.endsWith("begin") && answer.status === 201) begun++;
-      return answer;
-    };
-    app.post("/", idempotency(new Onceward(nodes, { fetch: counting, deadlineMs: 100_000 }), { account: () => ref, database: shared, leaseMs: 600_000 }), async (_, response) => {
-      await waitUntil(() => begun >= 30);
-      response.status(201).json(await shared.query("INSERT INTO payments (ref) VALUES ($1)", [ref]).then(() => ({})));
-    });
-    const url = await listen(t, createServer(app));
-    const statuses = tally(30, async (key) => (await fetch(url, { method: "POST", headers: { "idempotency-key": `${key}` } })).status);
-    await waitUntil(async () => (await payments(ref)).length === 30);
-    assert.deepEqual(await statuses, { 201: 30 });
-    await shared.end();
+test("handlers that commit by themselves keep the whole pool that their receipts name", async (t) => {
+  logged(t);
+  const [ref, shared] = [randomUUID(), newPool()];
+  shared.on("connect", (client) => void client.query("SET application_name = 'listener'"));
+  const options = { account: () => ref, leaseMs: 600_000 };
+  let lent = 0;
+  async function lend(_, response, next) {
+    response.locals.client = await shared.connect();
+    response.on("close", () => response.locals.client.release());
+    lent++;
+    await waitUntil(() => lent >= shared.options.max);
+    next();
+  }
+  const app = express().use(idempotency(onceward, options));
+  app.post("/", lend, idempotency(onceward, { ...options, database: shared }), async (request, response) => {
+    await response.locals.client.query("INSERT INTO payments (ref) VALUES ($1)", [ref]);
+    response.json((await attemptOf(request).transaction.query("SHOW application_name")).rows[0].application_name);
   });
-}
+  const url = await listen(t, createServer(app));
+  const names = tally(30, async (key) => await (await fetch(url, { method: "POST", headers: { "idempotency-key": `${key}` } })).json());
+  await waitUntil(async () => (await payments(ref)).length === 30);
+  assert.deepEqual(await names, { listener: 30 });
+  await shared.end();
+});
 
 test("a warning says that writes in the outer layer's transaction are rolled back", async (t) => {
   const { post, assertPaidOnce, warnings } = await start(t, LAYERED.fetch, { outer: { database: otherPool }, between: (attempt) => insert(attempt, attempt.key) });

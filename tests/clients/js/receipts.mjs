@@ -45,7 +45,7 @@ test("the warning of an unused transaction names the route, and covers redirects
       assert.deepEqual(said.map((line) => /POST \/ has not used.*harmless if it wrote nothing/.test(line)), Array(warnings).fill(true), `${status}`);
     }
     assert.deepEqual(await warned(() => post(keyed((request) => (attemptOf(request).release(), new Response(null, { status: 503 }))))), []);
-    for (const [work, warnings] of [[() => 1, 1], [() => assert.fail(), 1], [(tx) => use(tx).then(() => 1), 0], [(tx) => use(tx).then(() => assert.fail()), 0]]) {
+    for (const [work, warnings] of [[() => 1, 1], [() => assert.fail(), 1], [(tx) => use(tx).then(() => 1), 0], [(...all) => use(...all).then(() => 1), 0], [(tx) => use(tx).then(() => assert.fail()), 0]]) {
       assert.equal((await warned(() => own.once("unused", randomUUID(), work, { database }))).length, warnings, `${work}`);
     }
   }
@@ -57,20 +57,12 @@ test("a copy of an attempt has its transaction", async () => {
   assert.deepEqual(await response.json(), [{ one: 1 }]);
 });
 
-test("a request waits for a connection no longer than its pool allows", async (t) => {
-  logged(t);
+test("requests can use each connection of their pool", async () => {
   const small = newPool();
-  small.options.max = 2;
-  const keyed = idempotency(onceward, { account: () => "waiting", database: small });
-  const answer = () => new Response();
-  async function postAnother() {
-    small.options.connectionTimeoutMillis = 1;
-    const { status } = await post(keyed(answer));
-    small.options.connectionTimeoutMillis = 0;
-    return Response.json(status);
-  }
-  assert.equal(await (await post(keyed(postAnother))).json(), 503);
-  assert.equal((await post(keyed(answer))).status, 200);
+  Object.assign(small.options, { max: 2, connectionTimeoutMillis: 60_000 });
+  const keyed = idempotency(onceward, { account: () => "nested", database: small });
+  const answer = async (request) => Response.json((await attemptOf(request).transaction.query("SELECT 1")).rowCount);
+  assert.equal(await (await post(keyed(async (request) => (await answer(request), await post(keyed(answer)))))).json(), 1);
   await small.end();
 });
 

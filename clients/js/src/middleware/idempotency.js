@@ -5,6 +5,7 @@ import { digest, fromLatin1, textOf, utf8 } from "../bytes.js";
 import { split } from "../multipart.js";
 import { refusal } from "../nodes.js";
 import { Receipt, stopwatch } from "../receipts/receipt.js";
+import { separatePool } from "../receipts/separate-pool.js";
 import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
 import { LayerWarnings, routeOf } from "./layers.js";
@@ -144,8 +145,8 @@ export class Keeper {
     if (answer.status === 200) return replay(answer.json.response, incoming.header("origin"));
     if (answer.status !== 201) return refused(answer) ?? this.#notBegun(refusal(answer));
     const held = new Held(this.#nodes, names, answer.json.token, deadlineMs);
-    const receipt = database && new Receipt(database, held, String(scope ?? ""), terms);
-    const found = await receipt?.open(ageMs, { isOfRequest: true }).catch((error) => this.#notBegun(error));
+    const receipt = database && new Receipt(outer ? separatePool(database) : database, held, String(scope ?? ""), terms);
+    const found = await receipt?.open(ageMs).catch((error) => this.#notBegun(error));
     if (found === undefined) return new RunningAttempt(request, held, { options: this.#options, body, fingerprint, route: routeOf(incoming) }, receipt);
     return found instanceof Reply ? found : typeof found === "string" ? REFUSALS[found] : replay(found, incoming.header("origin"));
   }

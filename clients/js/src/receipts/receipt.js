@@ -69,14 +69,13 @@ export class Receipt {
   /**
    * The attempt has ended unless nothing is found. Then the work is to be done, in the open transaction.
    * @param {() => number} ageMs The time since before the key was begun.
-   * @param {{ isOfRequest?: boolean }} [options]
    * @returns {Promise<Stored | "fingerprint_mismatch" | "in_progress" | undefined>}
    */
-  async open(ageMs, options) {
+  async open(ageMs) {
     const [{ transaction }, { fingerprint, lease_ms: leaseMs }] = [this, this.#terms];
     let found;
     try {
-      await transaction.begin(this.#database, options);
+      await transaction.begin(this.#database);
       await transaction.guard();
       // This response stays only if the work gets a commit past the guard.
       const [taken] = await transaction.rows(TAKE, [...this.#row, JSON.stringify(notKept(500)), null]);

@@ -2,7 +2,6 @@
 
 import { confined } from "./drizzle.js";
 import { stateOf } from "./errors.js";
-import { takePermit } from "./permits.js";
 import { Pooled } from "./pool.js";
 
 /** @import { Database, Sql, Transact } from "../../index.js" */
@@ -31,14 +30,12 @@ export class OpenTransaction {
 
   /**
    * @param {Source} database
-   * @param {{ isOfRequest?: boolean }} [options] Requests leave one connection of a pool free.
    * @returns {Promise<void>}
    */
-  async begin(database, { isOfRequest } = {}) {
-    const returnPermit = isOfRequest && typeof database !== "function" ? await takePermit(database) : undefined;
+  begin(database) {
     const transact = typeof database === "function" ? database : (this.pooled = new Pooled(database)).transact;
     let isSpent = false;
-    return await new Promise((begun, failed) => {
+    return new Promise((begun, failed) => {
       /** @type {Parameters<Transact<any>>[0]} */
       const work = async (lent, sql) => {
         // The handler can't run again for an ORM that retries.
@@ -50,7 +47,6 @@ export class OpenTransaction {
       this.#ended = (async () => transact(work))().finally(() => {
         isSpent = true;
         this.#close(false);
-        returnPermit?.();
       });
       this.#ended.then(() => failed(new TypeError(ADVICE)), failed);
     });
