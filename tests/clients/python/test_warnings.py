@@ -138,6 +138,14 @@ def test_a_handler_that_misses_the_session_of_its_receipt_causes_one_warning(
     assert ["ran no statement" in warning for warning in logged()] == [True] * (0 if uses_session else count)
 
 
+def test_a_harmless_route_hides_no_miss_of_another(fake: Onceward, engine: Engine, logged: Logged) -> None:
+    app, keyed = Flask("app"), idempotent(fake, account=ann, database=scoped_session(sessionmaker(engine)), required=True)
+    app.post("/<path:path>")(keyed(lambda path: path))
+    for path in "noop/1", "noop/ch_2", "pay", "pay":
+        post(app, path, f"/{path}")
+    assert [warning.split("'")[1] for warning in logged()] == ["/noop/1", "/pay"]
+
+
 def test_an_early_failure_hides_no_later_miss_of_the_session(fake: Onceward, engine: Engine, logged: Logged) -> None:
     app, keyed = Flask("app"), idempotent(fake, account=ann, database=scoped_session(sessionmaker(engine)), required=True)
     app.post("/<int:status>")(keyed(lambda status: abort(status) if status >= 500 else ("", status)))

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from ._connections import log
 
+#: Callers choose some subjects, such as a path, so further ones count as one.
+_SUBJECTS_MAX = 200
+
 
 class Warnings:
-    """Logs each message once, with the arguments of its first occasion."""
+    """Logs each message once for each subject, with the arguments of its first occasion."""
 
     def __init__(self) -> None:
         self._logged: dict[str, object] = {}
@@ -14,7 +17,10 @@ class Warnings:
     def __contains__(self, message: str) -> bool:
         return message in self._logged
 
-    def once(self, message: str, *arguments: object) -> None:
+    def once(self, message: str, *arguments: object, subject: str = "") -> None:
+        key = message + subject
+        if key not in self._logged and len(self._logged) >= _SUBJECTS_MAX:
+            key = message
         # Of several threads, only one gets its own mark back.
-        if self._logged.setdefault(message, mark := object()) is mark:
+        if self._logged.setdefault(key, mark := object()) is mark:
             log.warning(message, *arguments)

@@ -27,9 +27,11 @@ from ._transaction import OtherAttempt, Transaction, is_conflict, state_of
 
 _UNUSED = "%s ran no statement in the transaction of its receipt"
 _ADVICE = (
-    "That is harmless if it wrote nothing, but a retry can repeat other writes: "
-    "write with the session or the alias that `database` names"
+    "That is harmless if it wrote nothing. But a retry can repeat the writes of a second session, which can also wait in vain "
+    "for a connection or for SQLite's lock: write with the session or the alias that `database` names"
 )
+#: Paths that differ only in segments with a digit share one warning.
+_ID = re.compile(r"(?<=/)[^/\d]*\d[^/]*")
 
 
 class Found(Enum):
@@ -168,7 +170,7 @@ class Receipt:
             # Correct work may fail before its first statement, so a failure must not use up the warning of a success.
             outcome = "succeeded" if self.is_committed else "failed"
             work = f"the handler of {route}" if route else f"the work of the idempotency key {self._held.key!r}"
-            warnings.once(f"{_UNUSED}, and {outcome}. {_ADVICE}", work)
+            warnings.once(f"{_UNUSED}, and {outcome}. {_ADVICE}", work, subject=_ID.sub("", route or ""))
 
     def complete(self) -> Steps[bool]:
         """Tells the cluster. If that fails, a retry finds the response and `sweep` the events.
