@@ -450,8 +450,8 @@ mod tests {
         gate.routes[2].idempotency.as_mut().expect("keyed").frees.pop();
         gate.jwt = Some(JwtSpec { keys: JwtKeys::Url(String::new()), issuer: None, audience: None });
         let warnings = gate.warnings();
-        assert_eq!(warnings.len(), 4, "{warnings:?}");
-        for (warning, word) in warnings.iter().zip(["audience", "429", "routes[4] never", "{id}"]) {
+        assert_eq!(warnings.len(), 5, "{warnings:?}");
+        for (warning, word) in warnings.iter().zip(["audience", "no token", "429", "routes[4] never", "{id}"]) {
             assert!(warning.contains(word), "{warning}");
         }
     }

@@ -27,7 +27,7 @@ pub fn never_met(gates: &[&Gate], policy: &str, named: Named<'_>) -> Option<Stri
     let all = gates.iter().flat_map(|gate| gate.spec.limits().map(move |limit| (*gate, limit)));
     let limits: Vec<_> = all.filter(|(_, limit)| limit.policy.as_str() == policy).collect();
     let is_address = read_range(text).is_some();
-    // Whoever names an address expects it to hold wherever a key has `{client}`.
+    // A named address is meant to hold for every key with `{client}`, so one such key is enough for a warning.
     let hides_address = |key: &KeyTemplate| is_address && key.has(&Part::Client) && key.only_slot().is_none();
     let is_met = limits.iter().any(|(gate, limit)| gate.spec.may_have(limit, named));
     let (gate, limit) = limits.iter().find(|(_, it)| hides_address(&it.key)).or(limits.first().filter(|_| !is_met))?;

@@ -535,7 +535,11 @@ async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
     assert_eq!(stored.json()["routes"][0]["methods"], json!(["POST", "PATCH"]));
     assert_eq!(stored.json()["hosts"], json!(["*"]));
     let again = api.call("PUT", "/v1/gates/pay", stored.body.clone()).await;
-    assert_eq!((again.status, again.json()), (200, stored.json()));
+    // The policy names keys that no client's address is, and only a write says so.
+    let mut written = again.json();
+    let warnings = written.as_object_mut().unwrap().remove("warnings").unwrap();
+    assert!(warnings.as_array().unwrap().iter().all(|it| it.to_string().contains("is never the key")), "{warnings}");
+    assert_eq!((again.status, written), (200, stored.json()));
     assert_eq!(api.call("GET", "/v1/gates", "").await.json()["gates"][0], stored.json());
     for (change, field) in [
         (json!({"upstream": "http://10.0.0.1:80"}), "upstream"),

@@ -54,7 +54,7 @@ async fn limits_that_cannot_work_are_refused(site: &Site) {
     api.settle_policy("seats", strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
     let with = |more| {
         let limit = merged(json!({"policy": "sized", "key": "ann"}), more);
-        json!({"routes": [{"path": "/**", "limits": [limit]}]})
+        json!({"account": null, "routes": [{"path": "/**", "limits": [limit]}]})
     };
     for (more, words) in [
         (json!({"plan": "{query.plan}"}), ["limits[0].plan", "can't choose"]),
