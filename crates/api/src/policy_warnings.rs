@@ -8,7 +8,7 @@ use onceward_core::{
     gates::{Named, never_met},
     limits::{AddressKeys, Override, Policy, PolicySpec, read_range},
     system::Gate,
-    webhooks::{AppRef, EndpointView, Page, PageIn, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX},
+    webhooks::{AppRef, EndpointSpec, EndpointView, Page, PageIn, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX},
 };
 use onceward_http::{bounds::FIELD_ERRORS_MAX, json::shown};
 use onceward_traffic::Search;
@@ -31,7 +31,7 @@ pub async fn all(app: &App, policy: &Policy) -> Vec<String> {
     warnings.extend(gates.iter().flat_map(|gate| of_gate(app, gate, policy)));
     warnings.extend(unmet_keys(&gates, policy));
     warnings.extend(of_refusals(app, policy).await);
-    warnings.extend(unheard_events(app, &policy.spec).await);
+    warnings.extend(unheard_events(app, &policy.spec, None).await);
     warnings.truncate(FIELD_ERRORS_MAX);
     warnings
 }
@@ -126,8 +126,9 @@ pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
     own.find_map(|row| named_keys::missed_exemption(policy, &row.key))
 }
 
-/// Warns if no operational endpoint gets the events that a quota asks for.
-pub async fn unheard_events(app: &App, spec: &PolicySpec) -> Vec<String> {
+/// Warns if no operational endpoint gets the events that a quota asks for. `planned` stands for the stored endpoints, if
+/// the same change writes those too.
+pub async fn unheard_events(app: &App, spec: &PolicySpec, planned: Option<&[EndpointSpec]>) -> Vec<String> {
     let has_thresholds = spec.kind.calendar().is_some_and(|calendar| !calendar.notify_at.is_empty());
     let asked = [
         ("notify_at", "limit.threshold.reached", has_thresholds),
@@ -136,19 +137,26 @@ pub async fn unheard_events(app: &App, spec: &PolicySpec) -> Vec<String> {
     if asked.iter().all(|(.., is_asked)| !is_asked) {
         return Vec::new();
     }
-    let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
-    let query = WebhookQuery::Endpoints { app: AppRef::Operational, page };
-    let Ok(endpoints) = ask::<Page<EndpointView>>(app, query, Instant::now() + ENDPOINTS_WAIT).await else {
-        return Vec::new();
+    let endpoints = match planned {
+        Some(planned) => Some(planned.to_vec()),
+        None => operational_endpoints(app).await,
     };
+    let Some(endpoints) = endpoints else { return Vec::new() };
     let is_heard = |event: &str| {
-        let mut types = endpoints.items.iter().map(|endpoint| &endpoint.spec.event_types);
+        let mut types = endpoints.iter().filter(|endpoint| !endpoint.disabled).map(|endpoint| &endpoint.event_types);
         types.any(|types| types.as_ref().is_none_or(|types| types.iter().any(|it| it.as_str() == event)))
     };
     let unheard = asked.into_iter().filter(|(_, event, is_asked)| *is_asked && !is_heard(event));
     unheard
         .map(|(field, event, _)| {
-            format!("{field} tells nobody, because no operational endpoint gets {event}; create one")
+            format!("{field} tells nobody, because no operational endpoint gets {event}; create or enable one")
         })
         .collect()
+}
+
+async fn operational_endpoints(app: &App) -> Option<Vec<EndpointSpec>> {
+    let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
+    let query = WebhookQuery::Endpoints { app: AppRef::Operational, page };
+    let found: Page<EndpointView> = ask(app, query, Instant::now() + ENDPOINTS_WAIT).await.ok()?;
+    Some(found.items.into_iter().map(|endpoint| endpoint.spec).collect())
 }

@@ -131,14 +131,12 @@ pub async fn diff_configuration(
     let owners = reader.validator.optional(body.owners, || "owners".to_owned(), "an object");
     let owners = Owners::read(&app, owners, &reader.sections, deadline()).await?;
     let mut report = Report::new(reader.validator, prunes, owners);
+    let (mut compared_policies, mut planned_endpoints) = (None, None);
     if listed_policies.is_some() || listed_gates.is_some() {
         let (stored, stored_gates) = (app.service.policies(deadline()).await?, app.service.gates(deadline()).await?);
         let policies = policies::compare(&mut report, &app, stored, listed_policies, deadline).await?;
         gates::compare(&mut report, (&app, &gateway), &stored_gates, listed_gates, &policies).await?;
-        // Files with operational endpoints create them after their policies.
-        if listed_endpoints.as_ref().is_none_or(Listed::is_empty) {
-            policies::warn_of_unheard_events(&mut report, &app, &policies).await;
-        }
+        compared_policies = Some(policies);
     }
     if let Some(listed) = listed_types {
         event_types::compare(&mut report, &app, listed, deadline).await?;
@@ -147,7 +145,10 @@ pub async fn diff_configuration(
         domains::compare(&mut report, &app, listed)?;
     }
     if let Some(listed) = listed_endpoints {
-        endpoints::compare(&mut report, &app, listed, deadline).await?;
+        planned_endpoints = Some(endpoints::compare(&mut report, &app, listed, deadline).await?);
+    }
+    if let Some(policies) = compared_policies {
+        policies::warn_of_unheard_events(&mut report, &app, &policies, planned_endpoints.as_deref()).await;
     }
     report.finish().map(Json)
 }

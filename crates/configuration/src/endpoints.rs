@@ -16,7 +16,7 @@ use onceward_api::{
     },
 };
 use onceward_core::webhooks::{
-    AppRef, EndpointOptions, EndpointRef, EndpointView, Headers, Name, Page, PageIn, WebhookQuery,
+    AppRef, EndpointOptions, EndpointRef, EndpointSpec, EndpointView, Headers, Name, Page, PageIn, WebhookQuery,
     bounds::OPERATIONAL_ENDPOINTS_MAX, has_credentials,
 };
 use onceward_http::{json::RawObject, problem::Problem};
@@ -46,18 +46,21 @@ pub const FIELDS: [&str; 13] = [
     "oauth",
 ];
 
+/// Returns the endpoints as they will be after the changes.
 pub async fn compare(
     report: &mut Report,
     app: &App,
     listed: Listed<RawObject>,
     deadline: impl Fn() -> Instant,
-) -> Result<(), Problem> {
+) -> Result<Vec<EndpointSpec>, Problem> {
     let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
     let found: Page<EndpointView> = ask(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
     let stored: BTreeMap<_, _> = found.items.into_iter().map(|endpoint| (name_of(&endpoint), endpoint)).collect();
+    let mut after = Vec::new();
     for (name, endpoint) in stored.iter().filter(|(name, _)| !listed.contains_key(*name)) {
         let (id, loses) = (Some(endpoint.id.to_string()), Some("the events that it has not got yet".to_owned()));
         report.unlisted(Change { id, loses, ..Change::delete(SECTION, name) });
+        after.extend((!report.prunes || !report.owners.may_prune(SECTION, name)).then(|| endpoint.spec.clone()));
     }
     report.check_room(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
     for (name, entry) in listed {
@@ -85,8 +88,9 @@ pub async fn compare(
             fields = Some(changes(&settings(app, &before)?, &settings(app, &wanted)?));
         }
         report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { id, ..change }));
+        after.push(wanted.spec);
     }
-    Ok(())
+    Ok(after)
 }
 
 /// An endpoint without a uid goes by its id. A uid must not read like an id, so the name has a hyphen.

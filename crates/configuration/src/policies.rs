@@ -4,6 +4,7 @@ use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, lost_co
 use onceward_core::{
     format::Capability,
     limits::{Override, Policy, PolicyName, PolicySpec},
+    webhooks::EndpointSpec,
 };
 use onceward_http::{
     json::{RawObject, shown},
@@ -87,9 +88,17 @@ pub async fn compare(
     Ok(Policies { before, after, listed, refused })
 }
 
-pub async fn warn_of_unheard_events(report: &mut Report, app: &App, policies: &Policies) {
+pub async fn warn_of_unheard_events(
+    report: &mut Report,
+    app: &App,
+    policies: &Policies,
+    planned: Option<&[EndpointSpec]>,
+) {
     for policy in policies.after.iter().filter(|policy| policies.listed.contains(&policy.name)) {
-        report.warn(&SECTION.path(policy.name.as_str()), policy_warnings::unheard_events(app, &policy.spec).await);
+        report.warn(
+            &SECTION.path(policy.name.as_str()),
+            policy_warnings::unheard_events(app, &policy.spec, planned).await,
+        );
     }
 }
 

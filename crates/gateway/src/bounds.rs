@@ -67,7 +67,7 @@ pub const FORM_FIELDS_MAX: usize = 1_000;
 
 /// How long a gate repeats a write whose outcome it doesn't know. By then, a shard that can have a leader has one.
 pub const REPEAT_FOR: Duration = Duration::from_secs(60);
-/// The deadline of a refund that has no request id. Nobody may send it again, so it must outlast a link's delays.
+/// The deadline of a refund that has no request id. Nobody may send it again, so it must outlast its connection.
 pub const GIVE_BACK_DEADLINE: Duration = Duration::from_secs(60);
 
 /// The calls whose checks may have counted, and which a node goes on settling for as long as that takes. While a shard is

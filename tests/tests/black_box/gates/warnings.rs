@@ -156,16 +156,22 @@ async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
 async fn a_quota_warns_until_an_endpoint_gets_its_events(site: &Site) {
     let (api, file) = (site.cluster.api(1), site.cluster.dir().join("quota.json"));
     let quota = json!({"algorithm": "calendar", "rate": "5/month", "notify_at": [80], "notify_below": 3});
-    fs::write(&file, json!({"policies": {"notifying": quota}}).to_string()).unwrap();
+    let diff = |configuration: Value| {
+        fs::write(&file, configuration.to_string()).unwrap();
+        command(&site.cluster, 1, &["diff", "-f", file.to_str().unwrap()]).1
+    };
+    let disabled = json!({"url": "http://127.0.0.1:9/", "disabled": true});
+    api.webhooks("POST", "/operational-webhook/endpoint", &disabled).await.expect_status(201);
     for (event, unheard) in [
         ("endpoint.created", [true, true]),
         ("limit.threshold.reached", [false, true]),
         ("limit.credits.low", [false, false]),
     ] {
-        let endpoint = json!({"url": "http://127.0.0.1:9/", "filterTypes": [event]});
+        let endpoint = json!({"url": "http://127.0.0.1:9/", "eventTypes": [event]});
+        let planned = diff(json!({"policies": {"notifying": quota}, "operational_endpoints": {"ops": endpoint}}));
         api.webhooks("POST", "/operational-webhook/endpoint", &endpoint).await.expect_status(201);
-        let of_file = command(&site.cluster, 1, &["diff", "-f", file.to_str().unwrap()]).1;
-        for said in [of_file, warnings(&api.put_policy("notifying", quota.clone()).await)] {
+        let of_file = diff(json!({"policies": {"notifying": quota}}));
+        for said in [planned, of_file, warnings(&api.put_policy("notifying", quota.clone()).await)] {
             assert_eq!(["notify_at tells", "notify_below tells"].map(|words| said.contains(words)), unheard, "{said}");
         }
     }

@@ -50,7 +50,9 @@ impl AddressKeys {
 /// Returns the longest range or address at the end of a key, and the text before it.
 pub fn split_range(key: &str) -> Option<(&str, IpNet)> {
     let starts = [0].into_iter().chain(key.match_indices([':', ' ']).map(|(at, _)| at + 1));
-    let mut starts = starts.filter(|at| key.len() - at <= ADDRESS_BYTES_MAX);
+    // A gate escapes all colons of an address, so a name like `ada` before a plain colon is none of its groups.
+    let is_mixed = |text: &str| text.contains("%3A") && text.contains(':');
+    let mut starts = starts.filter(|at| key.len() - at <= ADDRESS_BYTES_MAX && !is_mixed(&key[*at..]));
     starts.find_map(|at| Some((&key[..at], read_range(&key[at..].replace("%3A", ":"))?)))
 }
 
@@ -77,5 +79,7 @@ fn an_address_at_the_end_of_a_key_is_told_its_key_too() {
     for text in ["ann:2001:db8::5", "ann:2001:db8::", "ann:2001%3Adb8%3A%3A5"] {
         assert!(AddressKeys::advice(text).is_some_and(|advice| keys.iter().all(|key| advice.contains(key))), "{text}");
     }
-    assert_eq!([keys[0], keys[1], "ann:10.0.0.1"].map(AddressKeys::advice), [None, None, None]);
+    for key in [keys[0], keys[1], "ann:10.0.0.1", "ada:2001%3Adb8%3A%3A", "1234:2001%3Adb8%3A%3A"] {
+        assert_eq!(AddressKeys::advice(key), None, "{key}");
+    }
 }
