@@ -44,6 +44,9 @@ pub async fn run(ReencryptArgs { target }: ReencryptArgs) -> Result<ExitCode, Fa
         ))?;
         return Ok(ExitCode::from(EXIT_NO));
     }
-    print(&format!("{encrypted} values were encrypted anew, and all have key {key} now."))?;
+    print(&format!(
+        "{encrypted} values were encrypted anew, and all have key {key} now.\nEarlier backups still need the old keys. Keep \
+         a copy of those until these backups are deleted."
+    ))?;
     Ok(ExitCode::SUCCESS)
 }
