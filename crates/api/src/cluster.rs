@@ -34,8 +34,8 @@ pub struct ClusterBody {
     /// Conflicts between this node's settings and the cluster.
     warnings: Vec<String>,
     /// What needs an operator: what a restored cluster holds back, a wrong quota date, a stalled move, a zone that a
-    /// shard depends on, slow links, a damaged file, a replacement, a healing, a log that nobody reads, or a setting
-    /// that differs between nodes.
+    /// shard depends on, slow links, a damaged file, a replacement, a healing, a failed backup, a log that nobody
+    /// reads, or a setting that differs between nodes.
     notices: Vec<String>,
     /// A sentence for each link that fails although both its nodes are up.
     broken_links: Vec<String>,
@@ -77,6 +77,9 @@ pub struct ClusterNodeBody {
     peer_address: String,
     /// Whether this node reaches it now.
     reachable: bool,
+    /// Why the cluster refuses it although it runs, and how to repair that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusal: Option<String>,
     /// Whether its `/readyz` returns 200. Null if it isn't reachable, or has version 0.1.0.
     ready: Option<bool>,
     /// Why it is not ready.
@@ -139,6 +142,7 @@ fn answer_body(status: ClusterStatus) -> ClusterBody {
         http_address: node.http_address,
         peer_address: node.peer_address,
         reachable: node.reachable,
+        refusal: node.refusal,
         ready: node.not_ready.as_ref().map(Option::is_none),
         detail: node.not_ready.flatten(),
         slow_disk: node.slow_disk,

@@ -13,7 +13,7 @@ use crate::{
     target::Target,
 };
 
-/// The exit status is 1 if a node is unreachable or not ready, a disk is slow, a file is damaged, a link is broken, a
+/// The exit status is 1 if a node is unreachable, refused or not ready, a disk is slow, a file is damaged, a link is broken, a
 /// shard has no leader, or the settings contradict the cluster.
 #[derive(Args)]
 pub struct StatusArgs {
@@ -62,6 +62,7 @@ pub struct Node {
     pub id: u16,
     http_address: String,
     pub reachable: bool,
+    refusal: Option<String>,
     /// Why it is not ready.
     detail: Option<String>,
     slow_disk: Option<String>,
@@ -121,7 +122,12 @@ fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
         .filter(|node| !node.draining)
         .filter_map(|node| Some(format!("Node {} is not ready: {}.", node.id, node.detail.as_ref()?)));
     let slow_disks = cluster.nodes.iter().filter_map(|node| node.slow_disk.clone());
-    let problems: Vec<String> = not_ready
+    let refused = cluster
+        .nodes
+        .iter()
+        .filter_map(|node| Some(format!("Node {} is refused: {}.", node.id, node.refusal.as_ref()?)));
+    let problems: Vec<String> = refused
+        .chain(not_ready)
         .chain(slow_disks)
         .chain(cluster.broken_links.iter().cloned())
         .chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}.")))
@@ -183,6 +189,7 @@ fn row(node: &Node, cluster: &Cluster) -> [String; 8] {
         None => "unknown".to_owned(),
     };
     let state = match (node.reachable, &node.detail) {
+        _ if node.refusal.is_some() => "refused",
         (false, _) => "unreachable",
         _ if node.draining => "draining",
         (true, Some(_)) => "not ready",

@@ -25,6 +25,14 @@ impl Stalls {
     }
 }
 
+/// The last scheduled backup that has failed on this node.
+#[derive(Debug, Clone)]
+pub(crate) struct FailedBackup {
+    pub why: String,
+    /// When the last good backup had begun at that time. Another good one makes this failure obsolete.
+    pub last_good_ms: Option<u64>,
+}
+
 /// The date of a shard differs from the wall clocks, and doesn't follow them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WrongDate {

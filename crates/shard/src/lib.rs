@@ -19,6 +19,7 @@
 //! - [`protocol`] has the messages between nodes
 
 mod actor;
+mod admitting;
 mod background;
 mod calls;
 mod common_settings;

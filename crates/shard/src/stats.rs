@@ -8,7 +8,7 @@ use std::{
 use onceward_storage::{Durations, StoreStats, WriterStats};
 use parking_lot::Mutex;
 
-use crate::findings::{Stalls, WrongDate};
+use crate::findings::{FailedBackup, Stalls, WrongDate};
 
 /// A number that only grows.
 #[derive(Debug, Default)]
@@ -44,6 +44,7 @@ pub(crate) struct Stats {
     pub tokens_taken_for_former: Counter,
     pub commit_times: Durations,
     pub wrong_date: Mutex<Option<WrongDate>>,
+    pub failed_backup: Mutex<Option<FailedBackup>>,
     pub stalls: Stalls,
 }
 
@@ -74,7 +75,11 @@ pub struct NodeStats {
     pub apply_engine_reads: u64,
     /// Commands that wait for a log entry now, over all shards.
     pub commands_queued: u64,
-    /// Shards that this node leads now.
+    pub is_ready: bool,
+    /// The members and the shards of the cluster, or 0 while this node is no member.
+    pub nodes: u64,
+    pub shards: u64,
+    /// Shards that this node leads now, while a majority follows it.
     pub shards_led: u64,
     /// Sum of the terms of this node's replicas: grows by one with each election that was won anywhere.
     pub terms: u64,

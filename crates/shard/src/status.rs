@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::{join, join_all, join5};
+use onceward_core::backup::backups;
 use onceward_core::cluster::{MemberId, NodeEntry, NodeId, ShardId};
 use onceward_core::format::Format;
 use onceward_core::layout::{Layout, Role};
@@ -20,6 +21,7 @@ use tracing::warn;
 
 use crate::{
     actor::shard_actor::Shard,
+    admitting,
     common_settings::{CommonSettings, differences, lacking_keys},
     context::MemberContext,
     hashing::{Hashes, StateHashStatus},
@@ -45,8 +47,8 @@ pub struct ClusterStatus {
     /// These sentences say how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
     /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
-    /// zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a log that nobody reads, or
-    /// a setting that differs between nodes.
+    /// zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a failed backup, a log that
+    /// nobody reads, or a setting that differs between nodes.
     pub notices: Vec<String>,
     /// A sentence for each link that fails although both its nodes are up.
     pub broken_links: Vec<String>,
@@ -64,6 +66,8 @@ pub struct NodeStatus {
     pub http_address: String,
     pub peer_address: String,
     pub reachable: bool,
+    /// Why the cluster refuses the process that answers at its address.
+    pub refusal: Option<String>,
     /// `None` if it is not reachable.
     pub build: Option<Build>,
     /// Why it is not ready. The outer `None` means that it didn't say.
@@ -112,10 +116,14 @@ pub(crate) fn readiness(node: &LocalNode) -> Readiness {
     if node.is_stopping() {
         return Readiness::not_ready("the node is stopping");
     }
-    match node.serving.load().as_ref() {
-        Some(serving) => member_readiness(&serving.router),
-        None => Readiness::not_ready(node.why_standing_by()),
+    let Some(serving) = node.serving.load_full() else { return Readiness::not_ready(node.why_standing_by()) };
+    let mut readiness = member_readiness(&serving.router);
+    if !readiness.waiting_shards.is_empty()
+        && let Some(refusal) = node.refusal_by(serving.router.context.others())
+    {
+        readiness.detail = format!("{}; another node refuses this one: {refusal}", readiness.detail);
     }
+    readiness
 }
 
 fn member_readiness(router: &Router) -> Readiness {
@@ -199,15 +207,15 @@ impl ClusterStatus {
 pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: bool) -> ClusterStatus {
     let context = &router.context;
     let (manifest, layout) = (&context.manifest, context.layout());
-    let nodes = join_all(layout.nodes.values().map(|member| node_status(node, context, &member.entry)));
+    let nodes = join_all(layout.nodes.values().map(|member| node_status(node, router, &member.entry)));
     let awaited = join_all(layout.awaited.keys().map(async |id| (*id, why_awaited(node, *id).await)));
     let hashes = async {
         let hash = || hash_all(router.clone());
         if state_hash { node.hashing.ask(hash).await.unwrap_or_default() } else { Arc::default() }
     };
     let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
-    let told = join(stalls_of_all(router, &layout), settings_of_all(context, &layout));
-    let (nodes, awaited, hashes, leaders, (stalls, settings)) = join5(nodes, awaited, hashes, leaders, told).await;
+    let told = join(notices_of_all(router, &layout), settings_of_all(context, &layout));
+    let (nodes, awaited, hashes, leaders, (of_nodes, settings)) = join5(nodes, awaited, hashes, leaders, told).await;
     let shard = |(id, leader)| ShardStatus { leader, ..shard_status(router, id, hashes.get(&id).cloned()) };
     let shards = manifest.shards().zip(leaders).map(shard).collect();
     ClusterStatus {
@@ -215,7 +223,7 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
         node: context.me.node,
         format: Some(router.cluster_format()),
         warnings: [node.warnings(&layout), lacking_keys(&settings)].concat(),
-        notices: [notices(router), stalls, vital_zones(&layout), differences(&settings)].concat(),
+        notices: [notices(router), of_nodes, vital_zones(&layout), differences(&settings)].concat(),
         broken_links: context.mesh.broken_links(),
         nodes,
         shards,
@@ -306,9 +314,22 @@ async fn ask_others<T: DeserializeOwned>(context: &MemberContext, layout: &Layou
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
-async fn stalls_of_all(router: &Router, layout: &Layout) -> Vec<String> {
+async fn notices_of_all(router: &Router, layout: &Layout) -> Vec<String> {
     let others = ask_others::<Vec<String>>(&router.context, layout, Method::Stalls).await;
-    stalls::here(router).into_iter().chain(others.into_iter().flat_map(|(_, stalls)| stalls)).collect()
+    own_notices(router).into_iter().chain(others.into_iter().flat_map(|(_, notices)| notices)).collect()
+}
+
+/// Returns the notices that only this node knows: its stalled moves, and its failed backup.
+pub(crate) fn own_notices(router: &Router) -> Vec<String> {
+    let (me, failed) = (router.context.me.node, router.context.stats.failed_backup.lock().clone());
+    let failed = failed.filter(|failed| failed.last_good_ms == last_backup_ms(router));
+    let failed = failed.map(|failed| format!("The last scheduled backup of node {me} has failed: {}.", failed.why));
+    stalls::here(router).into_iter().chain(failed).collect()
+}
+
+/// Returns when the last good backup began, as far as this node knows.
+pub(crate) fn last_backup_ms(router: &Router) -> Option<u64> {
+    Some(router.local(ShardId::SYSTEM)?.group.read(|rows| backups(rows)).ok()?.last?.began_ms)
 }
 
 async fn settings_of_all(context: &MemberContext, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
@@ -373,7 +394,8 @@ pub(crate) fn shards(router: &Router) -> Vec<ShardStatus> {
 }
 
 /// A node is shown with the addresses that it says it has, or else with those in this node's settings.
-async fn node_status(node: &LocalNode, context: &MemberContext, entry: &NodeEntry) -> NodeStatus {
+async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> NodeStatus {
+    let context = &router.context;
     let (probed, not_ready) = if entry.id == context.me.node {
         (Some((node.probed(), 0)), Some(readiness(node).why_not()))
     } else {
@@ -389,6 +411,7 @@ async fn node_status(node: &LocalNode, context: &MemberContext, entry: &NodeEntr
         http_address: http_address.clone(),
         peer_address: peer_address.clone(),
         reachable: probed.is_some(),
+        refusal: if probed.is_none() { admitting::refusal_of(node, router, entry.id) } else { None },
         build: formats::build_of(context, entry.id).filter(|_| probed.is_some()),
         not_ready,
         slow_disk: context.speeds.why_slow(entry.id, Part::Disk),

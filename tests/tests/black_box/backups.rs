@@ -133,6 +133,12 @@ async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_m
     let api = cluster.api(1);
     until("node 1 fails", WAIT_MAX, async || api.metric("onceward_backups_failed_total").await > 0.0).await;
     assert_eq!(api.metric(LAST_GOOD).await, 0.0);
+    let failure = "The last scheduled backup of node 1 has failed";
+    until("another node's status says so, and succeeds", WAIT_MAX, async || {
+        let (status, said) = crate::command(&cluster, 2, &["status"]);
+        status == 0 && said.lines().any(|line| line.starts_with(failure) && line.contains(text(&broken)))
+    })
+    .await;
 
     for node in [2, 3] {
         cluster.kill(node);
@@ -155,6 +161,7 @@ async fn the_schedule_goes_on_past_a_broken_store_and_a_dead_node_and_keeps_so_m
     heir.wait_log(heir.log().len(), "a scheduled backup is stored", WAIT_MAX).await;
     keeps_two_after(4).await;
     until("node 1 knows of it", WAIT_MAX, async || api.metric(LAST_GOOD).await > 0.0).await;
+    until("the failure is obsolete", WAIT_MAX, async || !api.get("/v1/cluster").await.body.contains(failure)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -197,6 +197,33 @@ async fn an_empty_node_heals_itself_once_a_day() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_volume_is_mounted_after_its_healing_names_the_repair() {
+    let mut cluster = stopped(healing()).await;
+    let (data, volume) = (cluster.node(2).data_dir.clone(), cluster.dir().join("volume"));
+    fs::rename(&data, &volume).unwrap();
+    cluster.start_all();
+    assert_heals(&mut cluster, 2).await;
+    cluster.kill(2);
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&volume, &data).unwrap();
+    cluster.start(2);
+
+    let (status, said) = told(&cluster, 1, "Node 2 is refused: node 2 was replaced").await;
+    assert!(status == 1 && said.contains("`onceward replace 2`") && said.contains("  refused  "), "{said}");
+    let api = cluster.api(2);
+    until("it says why", WAIT_MAX, async || api.get("/readyz").await.body.contains("`onceward replace 2`")).await;
+    assert_eq!(api.metric("onceward_ready").await, 0.0);
+
+    cluster.kill(2);
+    told(&cluster, 1, "  unreachable  ").await;
+    assert_eq!(command(&cluster, 1, &["replace", "2"]).0, 0);
+    cluster.node(2).wipe();
+    cluster.start(2);
+    until("it is ready", WAIT_MAX, async || api.is_ready().await && api.metric("onceward_ready").await == 1.0).await;
+    assert_paid(&api, 0..40).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_empty_node_heals_only_at_its_own_address_with_the_secret_and_the_version_and_once_the_former_is_gone() {
     let mut cluster = healing().data_shards(2).start().await;
     pay(&cluster.api(1), 0..4).await;

@@ -131,7 +131,10 @@ pub fn registry(stats: &NodeStats) -> Registry {
         ),
         ("nodes_healed", "Nodes of the cluster that had to heal themselves within the last day", stats.nodes_healed),
         ("log_kept_bytes", "Bytes of the logs of this node's replicas", stats.log_kept_bytes),
-        ("shards_led", "Shards that this node leads now", stats.shards_led),
+        ("ready", "1 while /readyz returns 200", u64::from(stats.is_ready)),
+        ("nodes", "Members of the cluster, or 0 while this node is none", stats.nodes),
+        ("shards", "Shards of the cluster, with the system shard, or 0 while this node is no member", stats.shards),
+        ("shards_led", "Shards that this node leads now, while a majority follows it", stats.shards_led),
         ("store_memtable_bytes", "Memory for rows not yet in table files", store.memtable_bytes),
         ("store_block_cache_bytes", "Memory for blocks read from disk", store.block_cache_bytes),
     ];

@@ -67,6 +67,7 @@ impl Running {
                 Err(error) => {
                     self.frontend.metrics.backups_failed.inc();
                     error!(%error, "a scheduled backup has failed");
+                    self.service.note_failed_backup(error.to_string());
                     // The lease runs out meanwhile, so that a node whose store works can take over.
                     stopping.run_until_cancelled(sleep(2 * self.lease())).await;
                 }

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use onceward_core::{
-    backup::backups,
     cluster::{NodeId, ShardId},
     command::{Command, Reply},
     format::Format,
@@ -19,6 +18,7 @@ use tokio::time::Instant;
 
 use super::Served;
 use crate::{
+    findings::FailedBackup,
     healing,
     layout::{orders, stalls},
     membership::{
@@ -58,6 +58,8 @@ pub trait ClusterCalls {
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
     /// What a backup consists of, and the last good one.
     fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus>;
+    /// Lets the status say why a scheduled backup has failed here, until the cluster has another good one.
+    fn note_failed_backup(&self, why: String);
     /// Reads a shard for a backup. The deadline is for finding its leader. `None`: there is no
     /// such shard.
     fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>>;
@@ -121,6 +123,11 @@ impl ClusterCalls for Node {
         Box::pin(async move { export::status(&self.serving()?.router, deadline).await })
     }
 
+    fn note_failed_backup(&self, why: String) {
+        let last_good_ms = self.serving().ok().and_then(|serving| status::last_backup_ms(&serving.router));
+        *self.local.stats.failed_backup.lock() = Some(FailedBackup { why, last_good_ms });
+    }
+
     fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>> {
         Box::pin(async move {
             let serving = self.serving()?;
@@ -168,7 +175,10 @@ impl ClusterCalls for Node {
         stats.build = Some(Build::own(self.local.config.tuning.max_format));
         stats.disk_is_low = self.local.disk.is_low();
         stats.disk_is_damaged = self.local.config.store.integrity().damaged_file().is_some();
+        stats.is_ready = self.readiness().ready;
         if let Some(serving) = self.local.serving.load().as_ref() {
+            stats.nodes = serving.router.context.layout().nodes.len() as u64;
+            stats.shards = serving.router.context.manifest.shards().count() as u64;
             stats.nodes_healed = healing::healed_lately(&serving.router).len() as u64;
             stats.format = Some(serving.router.cluster_format());
             let is_slow = |part| serving.router.context.speeds.why_slow(self.local.config.node, part).is_some();
@@ -178,13 +188,11 @@ impl ClusterCalls for Node {
             if let Some(restored) = status::restored(&serving.router) {
                 (stats.holds_deliveries, stats.doubts_keys) = (restored.holds_deliveries, restored.doubts_keys);
             }
-            let system = serving.router.local(ShardId::SYSTEM);
-            let last_backup = system.and_then(|system| system.group.read(|rows| backups(rows)).ok()?.last);
-            stats.last_backup_ms = last_backup.map(|backup| backup.began_ms);
+            stats.last_backup_ms = status::last_backup_ms(&serving.router);
             for shard in serving.router.local_shards() {
                 let leadership = *shard.group.leadership().borrow();
                 stats.commands_queued += shard.queued() as u64;
-                stats.shards_led += u64::from(leadership.am_leader);
+                stats.shards_led += u64::from(shard.leads().is_ok());
                 if leadership.am_leader {
                     let found = shard.group.read(|rows| unsettled(rows, PAGE_MAX));
                     stats.keys_indeterminate += found.map_or(0, |keys| keys.len() as u64);

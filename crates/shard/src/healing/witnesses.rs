@@ -79,7 +79,7 @@ impl Handshakes {
         self.0.lock().insert(hello.node, (hello, clock.monotonic_us()));
     }
 
-    pub(super) fn latest(&self, node: NodeId, clock: &dyn Clock) -> Option<Hello> {
+    pub(crate) fn latest(&self, node: NodeId, clock: &dyn Clock) -> Option<Hello> {
         self.0
             .lock()
             .get(&node)

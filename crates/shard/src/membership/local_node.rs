@@ -143,13 +143,18 @@ impl LocalNode {
         strangers.chain(missing).collect()
     }
 
+    /// Returns why one of these nodes has refused this one, when it was last dialled.
+    pub(crate) fn refusal_by(&self, others: impl IntoIterator<Item = NodeId>) -> Option<String> {
+        let links = self.links.get()?;
+        others.into_iter().find_map(|node| links.last_refusal(node))
+    }
+
     pub(crate) fn why_standing_by(&self) -> String {
         if self.has_left() {
             return known_layout::was_drained(self.config.node);
         }
-        let others = self.config.peers.keys().filter(|node| **node != self.config.node);
-        let refusal = self.links.get().and_then(|links| others.into_iter().find_map(|node| links.last_refusal(*node)));
-        match (refusal, &self.identity.lock().membership) {
+        let others = self.config.peers.keys().copied().filter(|node| *node != self.config.node);
+        match (self.refusal_by(others), &self.identity.lock().membership) {
             (Some(refusal), _) => refusal,
             (None, Membership::Empty) => {
                 "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()

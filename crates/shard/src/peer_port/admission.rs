@@ -4,22 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use onceward_core::{
-    cluster::{DATA_SHARDS_MAX, Generation, Manifest, NodeId},
-    system::ReplaceState,
-};
+use onceward_core::cluster::{DATA_SHARDS_MAX, Manifest, NodeId};
 use onceward_transport::{
     Build, Doorkeeper, Hello, Inbound, Introduction, PROTOCOL_VERSION, Refusal, RefusalCode, Start,
 };
 
 use super::{PeerPort, STOPPED};
 use crate::{
+    admitting::{admit_to_cluster, expect_same_cluster},
     background::blocking,
     entering::enter,
-    healing::setting_aside::UNOPENED,
     membership::{identity::Identity, known_layout, local_node::LocalNode},
     protocol::wire::{self, Adopt},
-    routing::router::Router,
 };
 
 pub(super) fn hello(node: &LocalNode) -> Hello {
@@ -45,12 +41,7 @@ impl Doorkeeper for PeerPort {
         if !node.config.peers.contains_key(&peer.node) && peer.cluster_id.is_none() && node.serving.load().is_none() {
             return Err(format!("node {} is not among the configured nodes of the cluster", peer.node));
         }
-        let own = node.identity.lock().member_of();
-        if let (Some(own), Some(other)) = (own, peer.cluster_id)
-            && own != other
-        {
-            return Err(format!("this node belongs to cluster {own:032x}, node {} to {other:032x}", peer.node));
-        }
+        expect_same_cluster(&node, peer)?;
         if node.has_left() {
             return Err(known_layout::was_drained(node.config.node));
         }
@@ -78,50 +69,6 @@ impl Doorkeeper for PeerPort {
             let Some(start) = node.starts.news(&peer) else { return Ok(()) };
             blocking(move || node.starts.remember(peer.node, start)).await.map_err(|error| error.to_string())
         })
-    }
-}
-
-/// Admits only the data directory that the cluster knows for the node, or an empty one if the node joins or is being
-/// replaced.
-fn admit_to_cluster(router: &Router, peer: &Hello) -> Result<(), String> {
-    let (layout, records) = known_layout::newest(router).map_err(|error| error.to_string())?;
-    let (node, build, format) = (peer.node, peer.build(), router.cluster_format());
-    if build.max_format < format {
-        return Err(format!(
-            "the cluster has format {format}, and node {node} (version {}) supports formats up to {}: upgrade it",
-            build.name(),
-            build.max_format
-        ));
-    }
-    let Some(known) = layout.nodes.get(&node).map(|member| &member.entry) else {
-        let former = records.iter().find(|record| record.entry.id == node).filter(|_| layout.is_stored());
-        return match peer.cluster_id {
-            None if layout.awaited.contains_key(&node) => Ok(()),
-            Some(_) if former.is_some_and(|former| former.entry.generation >= peer.generation) => {
-                Err(known_layout::was_drained(node))
-            }
-            // This node may not have heard yet that the other one has joined.
-            Some(_) if peer.generation > Generation(0) => Ok(()),
-            _ => Err(format!("node {node} is no member of the cluster: `onceward join` makes it one")),
-        };
-    };
-    if known.incarnation == peer.incarnation {
-        return Ok(());
-    }
-    let awaited = records.iter().any(|record| record.entry.id == node && record.replace == ReplaceState::Awaited);
-    match peer.cluster_id {
-        None if awaited => Ok(()),
-        None if peer.incarnation == UNOPENED => Err(format!(
-            "node {node} has a damaged data directory, and no permit to heal itself yet: see `onceward status`"
-        )),
-        None => Err(format!(
-            "node {node} comes with an empty data directory, but the cluster knows it with another one. If its disk is \
-             lost, `onceward replace {node}` (POST /v1/cluster/nodes/{node}/replace) brings it back; otherwise give it \
-             its data directory"
-        )),
-        // This node may not have heard yet that the other one was replaced.
-        Some(_) if peer.generation > known.generation => Ok(()),
-        Some(_) => Err(format!("node {node} was replaced by another data directory; this one must not come back")),
     }
 }
 

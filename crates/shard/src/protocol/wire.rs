@@ -65,7 +65,7 @@ pub(crate) enum Method {
     HoldAfterLook,
     /// Nothing → the receiver's `CommonSettings`. Releases up to format 3 refuse this and the next one.
     CommonSettings,
-    /// Why the receiver can't get replicas to other nodes: nothing → `Vec<String>`.
+    /// The notices that only the receiver knows, such as its stalled moves: nothing → `Vec<String>`.
     Stalls,
     /// The sender's `Speed` → the receiver's. Releases up to format 4 refuse it.
     Speed,

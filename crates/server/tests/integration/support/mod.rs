@@ -485,6 +485,7 @@ impl ClusterCalls for Fake {
                 http_address: "127.0.0.1:4001".to_owned(),
                 peer_address: "127.0.0.1:4101".to_owned(),
                 reachable: true,
+                refusal: None,
                 wall_clock_offset_ms: Some(0),
             }],
             shards: vec![ShardStatus {
@@ -585,6 +586,8 @@ impl ClusterCalls for Fake {
         let waiting_shards = if ready { Vec::new() } else { vec![ShardId(2)] };
         Readiness { ready, detail: "as the script says".to_owned(), waiting_shards }
     }
+
+    fn note_failed_backup(&self, _: String) {}
 
     fn stats(&self) -> NodeStats {
         NodeStats::default()

@@ -44,7 +44,9 @@ pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) 
             problems.push(format!("Node {} is not ready: {why}.", node.id));
         }
         problems.extend(node.slow_disk.clone());
-        if !node.reachable {
+        if let Some(why) = &node.refusal {
+            problems.push(format!("Node {} is refused: {why}.", node.id));
+        } else if !node.reachable {
             problems.push(format!("Node {} can't be reached.", node.id));
         }
         if let Some(offset) = node.wall_clock_offset_ms.filter(|offset| offset.abs() > CLOCK_OFFSET_MAX_MS) {
@@ -198,6 +200,7 @@ fn nodes(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Mark
                         td.name { "Node " (node.id) " " div.quiet { (node.http_address) } }
                         td data-label="Status" {
                             @if is_draining(status, node.id) { (badge(Tone::Info, "Draining")) }
+                            @else if node.refusal.is_some() { (badge(Tone::Bad, "Refused")) }
                             @else if report.is_none() { (badge(Tone::Bad, "Unreachable")) }
                             @else if matches!(node.not_ready, Some(Some(_))) { (badge(Tone::Warning, "Not ready")) }
                             @else { (badge(Tone::Good, "Ready")) }
