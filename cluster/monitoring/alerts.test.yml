@@ -1,18 +1,393 @@
 # promtool test rules alerts.test.yml
+#
+# Each case has two clusters. Its alert is firing for the cluster "fires" in the end, and has never fired for "silent".
 rule_files: [alerts.yml]
 tests:
+  # Two of three nodes are down in the silent cluster, and that has other alerts.
   - interval: 1m
     input_series:
-      - { series: 'onceward_received_requests_total{inbox="a/wrong",outcome="wrong_secret"}', values: 0 0 1x20 }
-      - { series: 'onceward_received_requests_total{inbox="a/unsigned",outcome="wrong_header"}', values: 0+1x20 }
-      - { series: 'onceward_received_requests_total{inbox="a/scanned",outcome="wrong_header"}', values: 0+1x20 }
-      - { series: 'onceward_received_requests_total{inbox="a/scanned",outcome="stored"}', values: 0 0 1x20 }
-      - { series: 'onceward_inbox_oldest_waiting_seconds{inbox="a/down"}', values: 0+60x20 }
-      - { series: 'onceward_inbox_oldest_waiting_seconds{inbox="a/scanned"}', values: 3x20 }
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x5 0x54 }
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="2"}', values: 1x60 }
+      - { series: 'onceward_cluster_format{onceward_cluster="fires",instance="1"}', values: 8x5 stale }
+      - { series: 'onceward_cluster_format{onceward_cluster="fires",instance="2"}', values: 8x5 0x54 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x5 0x54 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="2"}', values: 1x5 0x54 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="3"}', values: 1x60 }
+      - { series: 'onceward_cluster_format{onceward_cluster="silent",instance="3"}', values: 8x60 }
     promql_expr_test:
-      - expr: count by (alertname, inbox) (ALERTS{alertstate="firing",inbox!=""})
-        eval_time: 20m
-        exp_samples:
-          - { labels: '{alertname="OncewardEventsRefused",inbox="a/wrong"}', value: 1 }
-          - { labels: '{alertname="OncewardEventsUnsigned",inbox="a/unsigned"}', value: 1 }
-          - { labels: '{alertname="OncewardEventsWait",inbox="a/down"}', value: 1 }
+      - expr: >-
+          count(ALERTS{alertname="OncewardClusterDown",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardClusterDown",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: &only_fires [{ value: 1 }]
+
+  # In the silent cluster, node 1 reboots, and node 3 is drained and stopped.
+  - interval: 1m
+    input_series:
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x60 }
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="2"}', values: 1x5 0x54 }
+      - { series: 'onceward_cluster_format{onceward_cluster="fires",instance="1"}', values: 8x60 }
+      - { series: 'onceward_cluster_format{onceward_cluster="fires",instance="2"}', values: 8x5 stale }
+      - { series: 'onceward_nodes{onceward_cluster="fires",instance="1"}', values: 2x60 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x5 0x3 1x50 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="2"}', values: 1x60 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="3"}', values: 1x20 0x39 }
+      - { series: 'onceward_cluster_format{onceward_cluster="silent",instance="1"}', values: 8x5 stale _x3 8x50 }
+      - { series: 'onceward_cluster_format{onceward_cluster="silent",instance="2"}', values: 8x60 }
+      - { series: 'onceward_cluster_format{onceward_cluster="silent",instance="3"}', values: 8x19 0 stale }
+      - { series: 'onceward_nodes{onceward_cluster="silent",instance="2"}', values: 3x19 2x40 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardNodeDown",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardNodeDown",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_ready{onceward_cluster="fires"}', values: 1x5 0x54 }
+      - { series: 'onceward_ready{onceward_cluster="silent"}', values: 1x5 0x8 1x45 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardNodeNotReady",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardNodeNotReady",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In both clusters, a node joins. It becomes a target five minutes later, or never.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_nodes{onceward_cluster="fires"}', values: 1x5 2x54 }
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x60 }
+      - { series: 'onceward_nodes{onceward_cluster="silent"}', values: 1x5 2x54 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x60 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="2"}', values: _x10 1x49 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardNodeMissing",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardNodeMissing",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # Both clusters have only one target. It has lost its majority, or is ready.
+  - interval: 1m
+    input_series:
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x60 }
+      - { series: 'onceward_ready{onceward_cluster="fires"}', values: 0x60 }
+      - { series: 'onceward_shards{onceward_cluster="fires"}', values: 9x60 }
+      - { series: 'onceward_shards_led{onceward_cluster="fires"}', values: 0x60 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x60 }
+      - { series: 'onceward_ready{onceward_cluster="silent"}', values: 1x60 }
+      - { series: 'onceward_shards{onceward_cluster="silent"}', values: 9x60 }
+      - { series: 'onceward_shards_led{onceward_cluster="silent"}', values: 3x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardShardWithoutLeader",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardShardWithoutLeader",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, handovers count some shards twice, and then not at all.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_shards{onceward_cluster="fires"}', values: 9x120 }
+      - { series: 'onceward_shards{onceward_cluster="silent"}', values: 9x120 }
+      - { series: 'onceward_shards_led{onceward_cluster="fires",instance="1"}', values: 5x120 }
+      - { series: 'onceward_shards_led{onceward_cluster="fires",instance="2"}', values: 4x5 0x114 }
+      - { series: 'onceward_shards_led{onceward_cluster="silent",instance="1"}', values: 5x5 9 9 5x112 }
+      - { series: 'onceward_shards_led{onceward_cluster="silent",instance="2"}', values: 4x5 4 0 0 4x111 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardShardWithoutLeader",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardShardWithoutLeader",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 2h
+        exp_samples: *only_fires
+
+  # In the silent cluster, three restarts fail some calls, and a drained node fails its /readyz.
+  - interval: 15s
+    input_series:
+      - { series: 'onceward_http_requests_total{onceward_cluster="fires",class="2xx"}', values: 0+15x240 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="silent",class="2xx"}', values: 0+15x240 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="fires",class="5xx"}', values: 0+1x240 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="silent",class="5xx"}', values: 0x20 5x7 10x7 15x200 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="silent",class="5xx",path="/readyz"}', values: 0+5x240 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardRequestsFail",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardRequestsFail",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_http_request_duration_seconds_bucket{onceward_cluster="fires",path="/v1/limits/check",le="0.05"}', values: 0+10x60 }
+      - { series: 'onceward_http_request_duration_seconds_bucket{onceward_cluster="fires",path="/v1/limits/check",le="1000"}', values: 0+100x60 }
+      - { series: 'onceward_http_request_duration_seconds_bucket{onceward_cluster="fires",path="/v1/limits/check",le="+Inf"}', values: 0+100x60 }
+      - { series: 'onceward_http_request_duration_seconds_bucket{onceward_cluster="silent",path="/v1/limits/check",le="0.05"}', values: 0+100x60 }
+      - { series: 'onceward_http_request_duration_seconds_bucket{onceward_cluster="silent",path="/v1/limits/check",le="+Inf"}', values: 0+100x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardChecksSlow",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardChecksSlow",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_commands_refused_overloaded_total{onceward_cluster="fires"}', values: 0+5x60 }
+      - { series: 'onceward_commands_refused_overloaded_total{onceward_cluster="silent"}', values: 0x5 9x54 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardOverloaded",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardOverloaded",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_envoy_unknown_domain_total{onceward_cluster="fires",domain="edge"}', values: 0+5x60 }
+      - { series: 'onceward_envoy_unknown_domain_total{onceward_cluster="silent",domain="edge"}', values: 3x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardEnvoyDomainUnknown",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardEnvoyDomainUnknown",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_disk_refusing{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_disk_refusing{onceward_cluster="silent"}', values: 0x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardDiskFull",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardDiskFull",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_disk_damaged{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_disk_damaged{onceward_cluster="silent"}', values: 0x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardDiskDamaged",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardDiskDamaged",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_nodes_healed{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_nodes_healed{onceward_cluster="silent"}', values: 0x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardNodeHealed",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardNodeHealed",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_disk_slow{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_disk_slow{onceward_cluster="silent"}', values: 0x5 1x2 0x51 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardDiskSlow",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardDiskSlow",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_links_broken{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_links_broken{onceward_cluster="silent"}', values: 0x5 1x2 0x51 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardLinkBroken",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardLinkBroken",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_disk_free_bytes{onceward_cluster="fires"}', values: 90000-100x120 }
+      - { series: 'onceward_disk_free_bytes{onceward_cluster="silent"}', values: 90000-10x120 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardDiskSoonFull",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardDiskSoonFull",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 2h
+        exp_samples: *only_fires
+
+  # The time begins at 0.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_certificate_expiry_timestamp_seconds{onceward_cluster="fires"}', values: 1000000x60 }
+      - { series: 'onceward_certificate_expiry_timestamp_seconds{onceward_cluster="silent"}', values: 2000000x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardCertificateExpires",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardCertificateExpires",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_backup_last_success_timestamp_seconds{onceward_cluster="fires"}', values: -100000x60 }
+      - { series: 'onceward_backup_last_success_timestamp_seconds{onceward_cluster="silent"}', values: -80000x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardBackupIsOld",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardBackupIsOld",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_backups_failed_total{onceward_cluster="fires"}', values: 0+1x60 }
+      - { series: 'onceward_backups_failed_total{onceward_cluster="silent"}', values: 0x20 1x39 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardBackupsFail",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardBackupsFail",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_received_too_large_total{onceward_cluster="fires"}', values: 0 0 1x58 }
+      - { series: 'onceward_received_too_large_total{onceward_cluster="silent"}', values: 1x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardEventTooLarge",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardEventTooLarge",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_received_requests_total{onceward_cluster="fires",outcome="wrong_secret"}', values: 0 0 1x58 }
+      - { series: 'onceward_received_requests_total{onceward_cluster="silent",outcome="wrong_header"}', values: 0+1x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardEventsRefused",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardEventsRefused",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # In the silent cluster, a scanner calls an inbox that also gets events.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_received_requests_total{onceward_cluster="fires",outcome="wrong_header"}', values: 0+1x60 }
+      - { series: 'onceward_received_requests_total{onceward_cluster="silent",outcome="wrong_header"}', values: 0+1x60 }
+      - { series: 'onceward_received_requests_total{onceward_cluster="silent",outcome="stored"}', values: 0 1x59 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardEventsUnsigned",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardEventsUnsigned",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_inbox_oldest_waiting_seconds{onceward_cluster="fires"}', values: 0+60x60 }
+      - { series: 'onceward_inbox_oldest_waiting_seconds{onceward_cluster="silent"}', values: 3x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardEventsWait",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardEventsWait",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_quota_date_wrong{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_quota_date_wrong{onceward_cluster="silent"}', values: 0x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardDateWrong",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardDateWrong",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_moves_stalled{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_moves_stalled{onceward_cluster="silent"}', values: 0x5 1x2 0x51 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardMoveStalled",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardMoveStalled",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_restored_deliveries_held{onceward_cluster="fires"}', values: 1x60 }
+      - { series: 'onceward_restored_deliveries_held{onceward_cluster="silent"}', values: 1x10 0x49 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardDeliveriesHeld",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardDeliveriesHeld",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_restored_keys_doubted{onceward_cluster="fires"}', values: 1x60 }
+      - { series: 'onceward_restored_keys_doubted{onceward_cluster="silent"}', values: 1x10 0x49 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardKeysDoubted",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardKeysDoubted",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # The silent cluster has a rolling restart of ten minutes.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_raft_terms_total{onceward_cluster="fires"}', values: 0+20x60 }
+      - { series: 'onceward_raft_terms_total{onceward_cluster="silent"}', values: 0+50x10 500x49 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardLeadersChange",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardLeadersChange",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_expiry_late_seconds{onceward_cluster="fires"}', values: 0+60x60 }
+      - { series: 'onceward_expiry_late_seconds{onceward_cluster="silent"}', values: 1x5 400 1x53 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardExpiryLate",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardExpiryLate",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_idempotency_keys_indeterminate{onceward_cluster="fires"}', values: 0x5 1x54 }
+      - { series: 'onceward_idempotency_keys_indeterminate{onceward_cluster="silent"}', values: 0x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardKeysIndeterminate",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardKeysIndeterminate",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_webhook_lag_seconds_bucket{onceward_cluster="fires",le="1"}', values: 0+10x60 }
+      - { series: 'onceward_webhook_lag_seconds_bucket{onceward_cluster="fires",le="1000"}', values: 0+100x60 }
+      - { series: 'onceward_webhook_lag_seconds_bucket{onceward_cluster="fires",le="+Inf"}', values: 0+100x60 }
+      - { series: 'onceward_webhook_lag_seconds_bucket{onceward_cluster="silent",le="1"}', values: 0+100x60 }
+      - { series: 'onceward_webhook_lag_seconds_bucket{onceward_cluster="silent",le="+Inf"}', values: 0+100x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardWebhooksLate",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardWebhooksLate",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires

@@ -1,24 +1,59 @@
+# Routine work raises no critical alert. If one Prometheus watches several clusters, give the targets of each their own
+# label onceward_cluster. alerts.test.yml has a case for each alert.
 groups:
   - name: onceward
     rules:
-      - alert: OncewardNodeDown
-        expr: up{job="onceward"} == 0
+      - alert: OncewardClusterDown
+        expr: >-
+          count by (onceward_cluster) (up{job="onceward"}) > 0
+          unless on (onceward_cluster) onceward_cluster_format > 0
         for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No member of the cluster answers."
+
+      # It waits for a reboot. While all members answer, a silent target is a node that has yet to join, or was drained.
+      - alert: OncewardNodeDown
+        expr: >-
+          up{job="onceward"} == 0
+          unless on (onceward_cluster)
+          count by (onceward_cluster) (onceward_cluster_format > 0) >= max by (onceward_cluster) (onceward_nodes)
+        for: 5m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} doesn't answer. The cluster goes on as long as most nodes do."
 
+      - alert: OncewardNodeMissing
+        expr: max by (onceward_cluster) (onceward_nodes) - count by (onceward_cluster) (up{job="onceward"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} members are not among the targets of Prometheus. Add a new node, or look for a pod that can't start."
+
+      - alert: OncewardNodeNotReady
+        expr: onceward_ready == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} runs but is not ready, so the next failure may stop the cluster. Its /readyz says why."
+
+      # Nodes are scraped at different times, so a handover can count a shard twice, or not at all, for one interval.
+      # If all targets are ready, the missing leaders are on a node that isn't scraped.
       - alert: OncewardShardWithoutLeader
-        expr: max_over_time(sum(onceward_shards_led)[1h:1m]) - sum(onceward_shards_led) > 0
-        for: 1m
+        expr: >-
+          max by (onceward_cluster) (onceward_shards) - sum by (onceward_cluster) (onceward_shards_led) > 0
+          unless on (onceward_cluster)
+          count by (onceward_cluster) (up{job="onceward"}) == sum by (onceward_cluster) (onceward_ready)
+        for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} shards have no leader, so calls for their keys get 503."
 
+      # The window is much shorter than the wait, so that the errors of a few restarts don't fill it.
       - alert: OncewardRequestsFail
         expr: >-
-          (sum(rate(onceward_http_requests_total{class="5xx",path!="/readyz"}[5m])) or vector(0))
-          / sum(rate(onceward_http_requests_total[5m])) > 0.01
+          sum by (onceward_cluster) (rate(onceward_http_requests_total{class="5xx",path!="/readyz"}[1m]) or 0 * up)
+          / sum by (onceward_cluster) (rate(onceward_http_requests_total[1m])) > 0.01
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -26,21 +61,21 @@ groups:
 
       - alert: OncewardChecksSlow
         expr: >-
-          histogram_quantile(0.99, sum by (le) (rate(onceward_http_request_duration_seconds_bucket{path="/v1/limits/check"}[5m]))) > 0.1
+          histogram_quantile(0.99, sum by (onceward_cluster, le) (rate(onceward_http_request_duration_seconds_bucket{path="/v1/limits/check"}[5m]))) > 0.1
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "One in a hundred rate-limit checks takes {{ $value | humanizeDuration }} or longer."
 
       - alert: OncewardOverloaded
-        expr: sum by (instance) (increase(onceward_commands_refused_overloaded_total[5m])) > 0
+        expr: sum by (onceward_cluster, instance) (increase(onceward_commands_refused_overloaded_total[5m])) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} refuses commands, because its queues are full."
 
       - alert: OncewardEnvoyDomainUnknown
-        expr: (sum by (domain) (rate(onceward_envoy_unknown_domain_total[5m])) or vector(0)) > 0
+        expr: (sum by (onceward_cluster, domain) (rate(onceward_envoy_unknown_domain_total[5m])) or vector(0)) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -59,7 +94,7 @@ groups:
           summary: "{{ $labels.instance }} has a damaged file, and must be replaced. `onceward status` names the file."
 
       - alert: OncewardNodeHealed
-        expr: max(onceward_nodes_healed) > 0
+        expr: max by (onceward_cluster) (onceward_nodes_healed) > 0
         labels: { severity: warning }
         annotations:
           summary: "A node had to heal itself within the last day, so its disk may be failing. `onceward status` names it."
@@ -93,17 +128,17 @@ groups:
           summary: "The certificate {{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
 
       - alert: OncewardBackupIsOld
-        expr: time() - max(onceward_backup_last_success_timestamp_seconds) > 93600
+        expr: time() - max by (onceward_cluster) (onceward_backup_last_success_timestamp_seconds) > 93600
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The cluster has no good backup from the last 26 hours."
 
       - alert: OncewardBackupsFail
-        expr: sum by (instance) (increase(onceward_backups_failed_total[1h])) > 2
+        expr: sum by (onceward_cluster, instance) (increase(onceward_backups_failed_total[1h])) > 2
         labels: { severity: warning }
         annotations:
-          summary: "Scheduled backups fail on {{ $labels.instance }}. Its log names the cause."
+          summary: "Scheduled backups fail on {{ $labels.instance }}. `onceward status` names the cause."
 
       - alert: OncewardEventTooLarge
         expr: increase(onceward_received_too_large_total[1h]) > 0
@@ -112,7 +147,7 @@ groups:
           summary: "A gate on {{ $labels.instance }} has refused a webhook of more than 3 MiB, whose event may be lost. The console names the inbox."
 
       - alert: OncewardEventsRefused
-        expr: sum by (inbox) (increase(onceward_received_requests_total{outcome=~"wrong_secret|wrong_time"}[1h])) > 0
+        expr: sum by (onceward_cluster, inbox) (increase(onceward_received_requests_total{outcome=~"wrong_secret|wrong_time"}[1h])) > 0
         labels: { severity: warning }
         annotations:
           summary: "The inbox {{ $labels.inbox }} has refused webhooks for their secret or their time, so their events may be lost. Its page in the console names the cause."
@@ -120,14 +155,14 @@ groups:
       # Scanners send such requests too, so they count only while nothing else comes.
       - alert: OncewardEventsUnsigned
         expr: >-
-          sum by (inbox) (increase(onceward_received_requests_total{outcome="wrong_header"}[1h]))
-          / sum by (inbox) (increase(onceward_received_requests_total[1h])) == 1
+          sum by (onceward_cluster, inbox) (increase(onceward_received_requests_total{outcome="wrong_header"}[1h]))
+          / sum by (onceward_cluster, inbox) (increase(onceward_received_requests_total[1h])) == 1
         labels: { severity: warning }
         annotations:
           summary: "All requests to the inbox {{ $labels.inbox }} lack their signature. Does the provider have a secret, and does the route name the right provider?"
 
       - alert: OncewardEventsWait
-        expr: max by (inbox) (onceward_inbox_oldest_waiting_seconds) > 900
+        expr: max by (onceward_cluster, inbox) (onceward_inbox_oldest_waiting_seconds) > 900
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -148,21 +183,23 @@ groups:
           summary: "Replicas don't reach a node. `onceward status` says why."
 
       - alert: OncewardDeliveriesHeld
-        expr: max(onceward_restored_deliveries_held) > 0
+        expr: max by (onceward_cluster) (onceward_restored_deliveries_held) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
           summary: "The restored cluster sends no webhook until `onceward restored release-deliveries`."
 
       - alert: OncewardKeysDoubted
-        expr: max(onceward_restored_keys_doubted) > 0
+        expr: max by (onceward_cluster) (onceward_restored_keys_doubted) > 0
         for: 15m
         labels: { severity: critical }
         annotations:
           summary: "The restored cluster refuses new idempotency keys until `onceward restored trust-unknown-keys`."
 
+      # The wait is longer than the window, so that a rolling restart or a join doesn't count.
       - alert: OncewardLeadersChange
-        expr: sum(increase(onceward_raft_terms_total[15m])) > 100
+        expr: sum by (onceward_cluster) (increase(onceward_raft_terms_total[15m])) > 100
+        for: 30m
         labels: { severity: warning }
         annotations:
           summary: "Shards change their leaders often. Look at the network between the nodes and at their disks."
@@ -175,14 +212,14 @@ groups:
           summary: "{{ $labels.instance }} removes expired rows {{ $value | humanizeDuration }} late."
 
       - alert: OncewardKeysIndeterminate
-        expr: sum(onceward_idempotency_keys_indeterminate) > 0
+        expr: sum by (onceward_cluster) (onceward_idempotency_keys_indeterminate) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} idempotency keys wait for a person. `onceward key list` shows them."
 
       - alert: OncewardWebhooksLate
-        expr: histogram_quantile(0.99, sum by (le) (rate(onceward_webhook_lag_seconds_bucket[10m]))) > 60
+        expr: histogram_quantile(0.99, sum by (onceward_cluster, le) (rate(onceward_webhook_lag_seconds_bucket[10m]))) > 60
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -10,3 +10,4 @@ scrape_configs:
   - job_name: onceward
     static_configs:
       - targets: ["localhost:4001", "localhost:4002", "localhost:4003"]
+        labels: { onceward_cluster: local }

@@ -25,16 +25,21 @@ def queries():
     """The queries of the board and of the alerts. An alert finds nothing on a healthy cluster, so its threshold is left out."""
     for panel in json.loads((FILES / "grafana.json").read_text())["panels"]:
         for target in panel.get("targets", []):
-            yield panel["title"], target["expr"].replace("$__rate_interval", "1m")
+            yield panel["title"], target["expr"].replace("$__rate_interval", "1m").replace("$cluster", "local")
     text = re.sub(r">-\n\s+", "", (FILES / "alerts.yml").read_text())
-    text = re.sub(r"\n\s+/ ", " / ", text)
+    text = re.sub(r"\n\s+(/|unless|count) ", r" \1 ", text)
+    cases = (FILES / "alerts.test.yml").read_text()
     alerts = re.findall(r"- alert: (\w+)\n\s+expr: (.*)", text)
     assert len(alerts) == text.count("- alert:")
     for name, expr in alerts:
+        for cluster in "fires", "silent":
+            assert f'"{name}",alertstate="firing",onceward_cluster="{cluster}"' in cases, f"{name} has no case that is {cluster}"
+        # What silences an alert holds on a healthy cluster.
+        expr, *exceptions = expr.split(" unless on (onceward_cluster) ")
+        yield from ((name, exception) for exception in exceptions)
         measured, count = re.subn(r" (==|>|<) [\d.]+$", "", expr)
         assert count == 1, f"{name} has no threshold"
-        # A subquery has its first value at the next multiple of its step.
-        yield name, measured.replace(":1m]", ":1s]")
+        yield name, measured
 
 
 def life(urls):
@@ -46,6 +51,8 @@ def life(urls):
         ask("POST", f"{urls[0]}/api/v1/app/shop/endpoint", {"url": "http://127.0.0.1:9/"}).raise_for_status()
         route = {"path": "/hooks", "receive": {"scheme": {"token": {"query": "t"}}, "secrets": ["a"]}}
         ask("PUT", f"{urls[0]}/v1/gates/shop", {"upstream": "http://127.0.0.1:9", "routes": [route]}).raise_for_status()
+        with tempfile.TemporaryDirectory() as backups:
+            subprocess.run([os.environ["ONCEWARD_BIN"], "backup", "--to", backups, "--url", urls[0]], check=True, capture_output=True)
         while True:
             ask("POST", f"{os.environ['GATE']}/hooks?t=a", {}).raise_for_status()
             for url in urls:

@@ -14,6 +14,8 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      relabelings:
+        - { targetLabel: onceward_cluster, replacement: {{ printf "%s/%s" .Release.Namespace .Release.Name | quote }} }
       authorization:
         credentials: { name: {{ include "onceward.secret" . | quote }}, key: metrics.token }
 {{- end }}

@@ -82,6 +82,7 @@ async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus
     let mut cluster = builder.set("webhooks.allow_private", vec!["127.0.0.0/8".to_owned()]).start().await;
     let mut script = Command::new(installed(PYTHON));
     script.arg("sdk/monitoring.py").env("GATE", &cluster.gates()[0].url);
+    script.env("ONCEWARD_BIN", onceward_tests::node::binary());
     works(script, &mut cluster).await;
 }
 

@@ -238,6 +238,7 @@ fn bad_values_are_refused_by_name_and_good_ones_fit_together() {
         monitor["endpoints"][0]["authorization"]["credentials"],
         json!({ "name": "own", "key": "metrics.token" })
     );
+    assert_eq!(monitor["endpoints"][0]["relabelings"][0]["targetLabel"], "onceward_cluster");
     let set = &of_kind(&objects, "StatefulSet").unwrap()["spec"];
     let is_peers = |object: &&Value| object["kind"] == "Service" && object["metadata"]["name"] == set["serviceName"];
     let peers = objects.iter().find(is_peers).unwrap();
