@@ -66,6 +66,7 @@ pub struct Meter {
     /// The periods of a quota begin by its clocks.
     pub zone: String,
     overage_cap: u64,
+    is_shadow: bool,
     pub periods: Vec<KeyPeriodBody>,
 }
 
@@ -82,7 +83,7 @@ impl Meter {
         let own = spec.overrides.get(&usage.key).or_else(|| spec.plans.get(usage.plan.as_deref()?));
         let zone = spec.kind.calendar().map_or("UTC", |calendar| &calendar.time_zone).to_owned();
         let limit = limit_text(spec, own.copied().unwrap_or_else(|| default_limit(spec)));
-        Ok(Meter { limit, zone, usage, overage_cap, periods })
+        Ok(Meter { limit, zone, usage, overage_cap, is_shadow: spec.is_shadow, periods })
     }
 
     pub fn is_used(&self) -> bool {
@@ -133,33 +134,54 @@ impl Meter {
                     p.quiet { "Requests are not counted." }
                 } @else if let Some(ms) = usage.banned_for_ms {
                     p.amount { strong { "Banned" } }
-                    p.quiet { "Every request is denied for another " (duration(ms)) "." }
+                    (bar(&[(self.tone(true, true).class(), 1)], 1))
+                    p.quiet { (self.denial()) " for another " (duration(ms)) "." }
                 } @else if let Some(allowance) = self.allowance() {
                     (self.tokens().map_or_else(|| self.amounts(allowance), |tokens| self.bucket(tokens)))
                 } @else {
                     p.amount { strong { "No access" } }
-                    p.quiet { "Every request is denied." }
+                    (bar(&[(self.tone(true, true).class(), 1)], 1))
+                    p.quiet { (self.denial()) "." }
                 }
                 (footer)
             }
         }
     }
 
+    /// Only a limit that refuses now is red.
+    fn tone(&self, is_high: bool, is_reached: bool) -> Tone {
+        match (is_high, is_reached) {
+            _ if self.is_shadow => Tone::Neutral,
+            (_, true) => Tone::Bad,
+            (true, false) => Tone::Warning,
+            (false, false) => Tone::Info,
+        }
+    }
+
+    fn reached(&self) -> Markup {
+        badge(self.tone(true, true), if self.is_shadow { "Would refuse" } else { "Limit reached" })
+    }
+
+    fn denial(&self) -> &'static str {
+        if self.is_shadow { "Every request would be denied" } else { "Every request is denied" }
+    }
+
+    /// The bar shows the missing tokens, so that a full one means the same as for a quota.
     fn bucket(&self, tokens: u64) -> Markup {
         let UsageBody { limit, reserved, debt, more_after_ms, reset_after_ms, .. } = self.usage;
         let is_low = u128::from(tokens) * 100 <= u128::from(limit) * u128::from(100 - WARN_AT_PERCENT);
-        let tone = if is_low { Tone::Warning } else { Tone::Info };
+        let (tone, missing) = (self.tone(is_low, tokens == 0), limit.saturating_sub(tokens).saturating_sub(reserved));
         html! {
             p.amount {
                 strong { (number(tokens)) } " of " (count(limit, "token")) " left "
-                @if tokens == 0 { (badge(Tone::Bad, "Limit reached")) }
+                @if tokens == 0 { (self.reached()) }
             }
-            (bar(&[(tone.class(), tokens), ("reserved", reserved)], limit))
+            (bar(&[(tone.class(), missing), ("reserved", reserved)], limit))
             ul.facts {
                 @if reserved > 0 { li { (number(reserved)) " reserved" } }
                 @if debt > 0 { li { (number(debt)) " over the limit" } }
                 @if let Some(ms) = more_after_ms.filter(|_| tokens < limit) { li { "Next token in " (duration(ms)) } }
-                @if reset_after_ms > 0 { li { "Full in " (duration(reset_after_ms)) } }
+                @if reset_after_ms > 0 { li { "Refilled in " (duration(reset_after_ms)) } }
             }
         }
     }
@@ -170,15 +192,11 @@ impl Meter {
         // The lease of a slot is in `used` already.
         let reserved = if is_slots { 0 } else { reserved };
         let percent = (u128::from(used) * 100).checked_div(limit.into()).unwrap_or(0) as u64;
-        let tone = match remaining {
-            0 => Tone::Bad,
-            _ if percent >= WARN_AT_PERCENT => Tone::Warning,
-            _ => Tone::Info,
-        };
+        let tone = self.tone(percent >= WARN_AT_PERCENT, remaining == 0);
         html! {
             p.amount {
                 strong { (number(used)) } @if limit > 0 { " of " (number(limit)) } @if is_slots { " in use" } @else { " used" } " "
-                @if remaining == 0 { (badge(tone, "Limit reached")) } @else if limit > 0 { span.share { (percent) "%" } }
+                @if remaining == 0 { (self.reached()) } @else if limit > 0 { span.share { (percent) "%" } }
             }
             @if limit > 0 { (bar(&[(tone.class(), used), ("reserved", reserved)], limit)) }
             ul.facts {
