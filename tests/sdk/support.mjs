@@ -76,7 +76,7 @@ async function aRateWithoutAPolicyIsLifted() {
   assert.deepEqual([await check(), await check()], [200, 429]);
   await page.goto(`${urls[0]}/console/customer?key=cus_2`);
   const row = page.getByRole("row", { name: "1/d Rate exceeded" });
-  assert.deepEqual([await row.getByRole("link").textContent(), await page.locator("main img").count()], [`${MARKUP}:cus_2`, 0]);
+  assert.deepEqual([await row.getByRole("link").first().textContent(), await page.locator("main img").count()], [`${MARKUP}:cus_2`, 0]);
   await lift(row);
   assert.deepEqual([new URL(page.url()).searchParams.get("key"), await check()], ["cus_2", 200]);
 }

@@ -11,7 +11,7 @@ use onceward_core::{
     webhooks::{AppRef, EndpointSpec, EndpointView, Page, PageIn, WebhookQuery, bounds::OPERATIONAL_ENDPOINTS_MAX},
 };
 use onceward_http::{bounds::FIELD_ERRORS_MAX, json::shown};
-use onceward_traffic::Search;
+use onceward_traffic::{Search, Selection};
 use tokio::time::Instant;
 
 use crate::{
@@ -121,9 +121,9 @@ pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
 /// Warns if the policy has refused an exempt address. Only its checks show that middleware adds a scope to their keys.
 pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
     policy.spec.exempt.patterns().iter().find(|pattern| read_range(pattern).is_some())?;
-    let refusals = refused::list(app, &Search::default()).await.ok()?.data;
-    let mut own = refusals.iter().filter(|row| row.policy == policy.name.as_str());
-    own.find_map(|row| named_keys::missed_exemption(policy, &row.key))
+    let selection = Selection { policy: Some(policy.name.to_string()), by_count: false };
+    let refusals = refused::list(app, &Search { selection, ..Search::default() }).await.ok()?.data;
+    refusals.iter().find_map(|row| named_keys::missed_exemption(policy, &row.key))
 }
 
 /// Warns if no operational endpoint gets the events that a quota asks for. `planned` stands for the stored endpoints, if

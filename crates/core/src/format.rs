@@ -123,6 +123,8 @@ pub enum Capability {
     Shadows,
     /// Nodes tell each other of the requests that a shadow could not check.
     UncheckedShadows,
+    /// A node can ask the others for the refusals of one policy, and for the most frequent ones.
+    SelectedRefusals,
     /// A key of a rate can be banned.
     Bans,
     /// Nodes tell each other which keys they have refused, and a peek can ask for the plan that has counted a key.
@@ -190,7 +192,7 @@ impl Capability {
             | Capability::Bans
             | Capability::Support
             | Capability::SelfHealing => Format::SEVEN,
-            Capability::UncheckedShadows | Capability::KeptPeriods => Format::EIGHT,
+            Capability::UncheckedShadows | Capability::SelectedRefusals | Capability::KeptPeriods => Format::EIGHT,
         }
     }
 }

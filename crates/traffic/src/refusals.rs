@@ -45,12 +45,38 @@ pub struct Search {
     pub text: String,
     /// The text must be a whole part of the key: `cus_1` is one of `view:cus_1`, but not of `cus_12` or `cus_1_eu`.
     pub only_parts: bool,
+    /// From format 8 on.
+    #[serde(default, skip_serializing_if = "Selection::is_default")]
+    pub selection: Selection,
+}
+
+/// Selects the limit of the rows, and their order.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selection {
+    /// A policy, or a rate with or without its `=`.
+    pub policy: Option<String>,
+    /// The rows with the most refusals come first, instead of the latest.
+    pub by_count: bool,
+}
+
+impl Selection {
+    fn is_default(&self) -> bool {
+        *self == Selection::default()
+    }
+
+    fn has(&self, policy: &str) -> bool {
+        self.policy.as_deref().is_none_or(|wanted| wanted.trim_start_matches('=') == policy.trim_start_matches('='))
+    }
+
+    fn rank(&self, count: u64, last_ms: u64) -> Reverse<(u64, u64)> {
+        Reverse((if self.by_count { count } else { 0 }, last_ms))
+    }
 }
 
 /// The refusals that a search has found.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusalList {
-    /// Keys that have the text as a whole part come first, and then the latest.
+    /// Keys that have the text as a whole part come first, and then the latest or the most frequent.
     pub rows: Vec<Refused>,
     /// There are more than [`REFUSALS_SHOWN`].
     pub has_more: bool,
@@ -135,13 +161,16 @@ impl Refusals {
 
     pub(crate) fn list(&self, search: &Search, now_ms: u64) -> RefusalList {
         let (text, mut list, mut found) = (Texts::of(search), RefusalList::default(), Vec::new());
-        for (is_shadow, policy, share) in self.all() {
+        let selection = &search.selection;
+        for (is_shadow, policy, share) in self.all().filter(|(_, policy, _)| selection.has(policy)) {
             if is_recent(share.forgotten_ms, now_ms) {
                 list.note_forgotten(policy.clone(), share.forgotten_ms);
             }
             for (key, row) in share.rows.iter().filter(|(_, row)| is_recent(row.last_ms, now_ms)) {
                 let place = text.match_in(key).filter(|it| *it == Match::Part || !search.only_parts);
-                found.extend(place.map(|place| ((place, Reverse(row.last_ms)), is_shadow, policy, key, row)));
+                found.extend(
+                    place.map(|place| ((place, selection.rank(row.count, row.last_ms)), is_shadow, policy, key, row)),
+                );
             }
         }
         found.sort_unstable_by_key(|(order, ..)| *order);
@@ -231,9 +260,10 @@ fn match_of(key: &str, text: &str) -> Option<Match> {
 }
 
 impl RefusalList {
-    /// Adds what another node has found for the same search.
+    /// Adds what another node has found for the same search. That node may not have known the selection.
     pub fn add(&mut self, other: RefusalList, search: &Search) {
-        for row in other.rows {
+        let selection = &search.selection;
+        for row in other.rows.into_iter().filter(|row| selection.has(&row.policy)) {
             let name = (&row.policy, &row.key, row.is_shadow);
             let Some(known) = self.rows.iter_mut().find(|it| (&it.policy, &it.key, it.is_shadow) == name) else {
                 self.rows.push(row);
@@ -246,10 +276,14 @@ impl RefusalList {
             }
         }
         let text = Texts::of(search);
-        self.rows.sort_by_cached_key(|row| (text.match_in(&row.key), Reverse(row.last_ms)));
+        self.rows.sort_by_cached_key(|row| (text.match_in(&row.key), selection.rank(row.count, row.last_ms)));
         self.has_more |= other.has_more || self.rows.len() > REFUSALS_SHOWN;
         self.rows.truncate(REFUSALS_SHOWN);
-        other.forgotten.into_iter().for_each(|(policy, at_ms)| self.note_forgotten(policy, at_ms));
+        other
+            .forgotten
+            .into_iter()
+            .filter(|(policy, _)| selection.has(policy))
+            .for_each(|(policy, at_ms)| self.note_forgotten(policy, at_ms));
         self.limits_forgotten_ms = self.limits_forgotten_ms.max(other.limits_forgotten_ms);
     }
 
@@ -271,7 +305,7 @@ mod tests {
     }
 
     fn search(text: &str) -> Search {
-        Search { text: text.to_owned(), only_parts: false }
+        Search { text: text.to_owned(), ..Search::default() }
     }
 
     fn keys(list: &RefusalList) -> Vec<&str> {
@@ -295,6 +329,11 @@ mod tests {
         assert_eq!(one.list(&all, tomorrow), RefusalList::default());
         refuse(&mut one, "api", "ann", tomorrow);
         assert_eq!(one.list(&all, tomorrow).rows[0].count, 1);
+    }
+
+    #[test]
+    fn a_search_without_a_selection_has_the_bytes_of_format_7() {
+        assert_eq!(onceward_core::codec::encode(&search("a")), onceward_core::codec::encode(&("a", false)));
     }
 
     #[test]

@@ -101,3 +101,66 @@ async fn the_console_finds_a_customer_and_shows_what_has_counted() {
     assert!(found.contains("Oldest Ltd"), "{found}");
     shows("applications", "Older applications").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shadows_page_says_whom_it_would_have_refused_beside_a_flood() {
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    let (api, mut shadow) = (cluster.api(1), fixed(1));
+    shadow["shadow"] = true.into();
+    api.settle_policy("trial", shadow).await;
+    api.settle_policy("flooded", fixed(1)).await;
+    cluster.wait_serving("flooded").await;
+    for (node, key) in [(1, "ann"), (2, "ann"), (3, "ann"), (1, "ann"), (2, "bob"), (2, "bob")] {
+        cluster.api(node).check("trial", key).await.expect_status(200);
+    }
+    let rows = |options: &[&str]| {
+        let said = command(&cluster, 3, &[&["limit", "refused", "--json"], options].concat()).1;
+        let found: serde_json::Value = serde_json::from_str(&said).unwrap();
+        Vec::from_iter(found["data"].as_array().unwrap().iter().map(|row| json!([row["key"], row["count"]])))
+    };
+    let by_count = [json!(["ann", 3]), json!(["bob", 1])];
+    until("the shadow has counted", WAIT_MAX, async || rows(&["--by-count"]) == by_count).await;
+    for node in cluster.ids() {
+        let api = cluster.api(node);
+        let refuse = async |number: u32| {
+            for _ in 0..2 {
+                api.check("flooded", &format!("bot-{node}-{number}")).await;
+            }
+        };
+        stream::iter(0..220).for_each_concurrent(8, refuse).await;
+    }
+
+    assert!(!rows(&[]).contains(&by_count[0]), "the flood fills the list of all limits");
+    assert_eq!(rows(&["--policy", "trial", "--by-count"]), by_count);
+    let page = api.get("/console/policy/trial").await.expect_status(200).body;
+    let card = page.split("Would have refused").nth(1).expect(&page);
+    assert!(card.find(">ann<").unwrap() < card.find(">bob<").unwrap() && !card.contains("bot-"), "{card}");
+    api.get("/v1/refusals?policy=tiral").await.expect_status(404);
+    api.get("/v1/refusals?order=first").await.expect_status(400);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_bar_fills_with_use_and_is_red_only_if_it_refuses_now() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let api = cluster.api(1);
+    let bar = async |policy: &str, key: &str| {
+        let page = api.get(&format!("/console/policy/{policy}?key={key}")).await.expect_status(200).body;
+        let rect = page.split("<svg class=\"bar\"").nth(1).expect(&page);
+        ["<rect class=\"", "width=\""].map(|at| rect.split(at).nth(1).unwrap().split('"').next().unwrap().to_owned())
+    };
+    let spend = async |policy: &str, key: &str, cost: u64| {
+        let check = json!({ "checks": [{ "policy": policy, "key": key, "cost": cost }] });
+        api.try_check(&check).await.unwrap().expect_status(200);
+    };
+    for (name, algorithm, rate) in [("bucket", "token_bucket", "4/day"), ("quota", "calendar", "4/month")] {
+        api.settle_policy(name, json!({ "algorithm": algorithm, "rate": rate, "timeout_ms": 2000 })).await;
+        spend(name, "ann", 1).await;
+        assert_eq!(bar(name, "ann").await, ["info", "25.00%"]);
+        spend(name, "ann", 3).await;
+        assert_eq!(bar(name, "ann").await, ["bad", "100.00%"]);
+    }
+    assert_eq!(command(&cluster, 1, &["limit", "ban", "bucket", "bob", "--for", "1h"]).0, 0);
+    assert_eq!(bar("bucket", "bob").await, ["bad", "100.00%"]);
+    api.settle_policy("bucket", json!({ "rate": "4/day", "shadow": true, "timeout_ms": 2000 })).await;
+    assert_eq!(bar("bucket", "ann").await, ["neutral", "100.00%"]);
+}

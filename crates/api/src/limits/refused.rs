@@ -17,7 +17,7 @@ use onceward_http::{
     json::{Validator, shown},
     problem::Problem,
 };
-use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search};
+use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search, Selection};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -38,7 +38,7 @@ struct NodeAnswer {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Refusals)]
 pub struct RefusalsBody {
-    /// Up to 200 rows. The latest come first. A search for `cus_1` puts `cus_1` and `view:cus_1` before `cus_12`.
+    /// Up to 200 rows. The latest or the most frequent come first. A search for `cus_1` puts `cus_1` and `view:cus_1` before `cus_12`.
     pub data: Vec<RefusedBody>,
     /// A sentence for each reason why the list may lack refusals. It is empty if the list is complete.
     pub incomplete: Vec<String>,
@@ -86,25 +86,44 @@ impl From<Refused> for RefusedBody {
 /// The nodes keep them in memory, so a restart or a flood loses some. The response says so.
 #[utoipa::path(
     get, path = "/v1/refusals", tag = "limits",
-    params(("q" = Option<String>, Query, description = "only keys that contain this text, in any case, or the /64 of this IPv6 address")),
+    params(
+        ("q" = Option<String>, Query, description = "only keys that contain this text, in any case, or the /64 of this IPv6 address"),
+        ("policy" = Option<String>, Query, description = "only this policy, or this rate as the list writes it"),
+        ("order" = Option<String>, Query, description = "`latest` (the default), or `count` for the most refusals first"),
+    ),
     responses(
         (status = 200, description = "the refusals", body = RefusalsBody),
         (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy"),
     )
 )]
 pub async fn list_refusals(
     State(app): State<App>,
     Query(parameters): Query<Vec<(String, String)>>,
 ) -> Result<Json<RefusalsBody>, Problem> {
-    let (mut validator, mut text) = (Validator::default(), None);
+    let (mut validator, mut text, mut policy, mut order) = (Validator::default(), None, None, None);
     for (name, value) in parameters {
         match name.as_str() {
             "q" if text.is_none() => text = Some(value),
-            _ => validator.refuse(shown(&name), "is unknown or repeated; expected: q"),
+            "policy" if policy.is_none() => policy = Some(value),
+            "order" if order.is_none() => order = Some(value),
+            _ => validator.refuse(shown(&name), "is unknown or repeated; expected: q, policy, order"),
         }
     }
     validator.finish(Some(()))?;
-    list(&app, &Search { text: text.unwrap_or_default(), only_parts: false }).await.map(Json)
+    let selection = selection(&policy.unwrap_or_default(), &order.unwrap_or_default())?;
+    list(&app, &Search { text: text.unwrap_or_default(), only_parts: false, selection }).await.map(Json)
+}
+
+/// Reads the parameters `policy` and `order`. An empty one has its default.
+pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
+    if policy.len() > KEY_BYTES_MAX {
+        return Err(Problem::invalid("policy must be the name of a policy, or a rate"));
+    }
+    if !["", "latest", "count"].contains(&order) {
+        return Err(Problem::invalid("order must be latest or count"));
+    }
+    Ok(Selection { policy: Some(policy.trim().to_owned()).filter(|it| !it.is_empty()), by_count: order == "count" })
 }
 
 /// Returns this node's answer, if the question is about refusals.
@@ -144,6 +163,10 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     if sum.has_more {
         incomplete.push(format!("more than {REFUSALS_SHOWN} rows match, so search for a part of a key"));
     }
+    let is_unknown = |name: &&String| !name.contains('/') && app.service.policy_here(name).is_none();
+    if let Some(name) = search.selection.policy.as_ref().filter(is_unknown).filter(|_| sum.rows.is_empty()) {
+        return Err(Problem::not_found(format!("there is no policy {:?}", shown(name))));
+    }
     let missed = |row: &Refused| named_keys::missed_exemption(&*app.service.policy_here(&row.policy)?, &row.key);
     let by_policy = BTreeMap::from_iter(sum.rows.iter().filter_map(|row| Some((&row.policy, missed(row)?))));
     let warnings = by_policy.into_values().collect();
@@ -156,7 +179,11 @@ async fn ask_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> 
         incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());
         return [(NodeId(app.frontend.node), answer_here(app, search))].into();
     }
-    let question = Bytes::from([QUESTION, &codec::encode(search)[..]].concat());
+    let mut search = search.clone();
+    if !app.service.format().has(Capability::SelectedRefusals) {
+        search.selection = Selection::default();
+    }
+    let question = Bytes::from([QUESTION, &codec::encode(&search)[..]].concat());
     let (answers, status) = tokio::join!(app.service.ask_all(question), app.service.cluster(false));
     let answers = BTreeMap::from_iter(answers.iter().filter_map(|(node, it)| Some((*node, codec::decode(it).ok()?))));
     let silent = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));

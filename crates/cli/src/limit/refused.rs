@@ -17,6 +17,12 @@ use crate::{
 pub struct RefusedArgs {
     /// Shows only keys that contain this text, such as a customer's id.
     text: Option<String>,
+    /// Shows only the refusals of this policy or rate.
+    #[arg(long)]
+    policy: Option<String>,
+    /// Shows the keys with the most refusals first, instead of the latest.
+    #[arg(long)]
+    by_count: bool,
     #[command(flatten)]
     reading: Reading,
     #[command(flatten)]
@@ -43,9 +49,11 @@ struct Refused {
     last_at: String,
 }
 
-pub async fn run(RefusedArgs { text, reading, target }: RefusedArgs) -> Result<ExitCode, Failure> {
+pub async fn run(RefusedArgs { text, policy, by_count, reading, target }: RefusedArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let request = text.iter().fold(ApiRequest::get(&["v1", "refusals"]), |request, text| request.query("q", text));
+    let parameters = [("q", text), ("policy", policy), ("order", by_count.then(|| "count".to_owned()))];
+    let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
+    let request = given.fold(ApiRequest::get(&["v1", "refusals"]), |request, (name, value)| request.query(name, value));
     let read = async |as_json: bool| {
         let answer = client.ask(&request).await?.succeeded()?;
         let text = if as_json { answer.text } else { described(answer.parse()?) };

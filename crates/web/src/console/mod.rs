@@ -140,6 +140,9 @@ pub struct Shown {
     q: String,
     /// Only customers with this plan are listed.
     plan: String,
+    /// Only refusals of this policy are listed. With the order `count`, the most frequent come first.
+    policy: String,
+    order: String,
     /// With `failed`, only such events are listed.
     status: String,
     /// A list goes on after this row.

@@ -29,7 +29,7 @@ use super::{
     customer_list::ASSIGNMENTS_READ,
     customers, nodes,
     pages::{self, ErrorPage, policy::PolicyPage},
-    policy_form,
+    policy_form, refusals,
     session::Session,
     stale_form,
 };
@@ -136,8 +136,9 @@ async fn render(
         }
         Some(limits::assignments::page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
     };
-    let (hour, warnings, meter, assignments) = tokio::join!(
+    let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::hour(console, policy.name.as_str()),
+        session.with(Right::Support, refusals::of_policy(console, session, policy.name.as_str())),
         policy_warnings::all(&console.api, policy),
         meter,
         assignments
@@ -149,6 +150,7 @@ async fn render(
         policy,
         warnings,
         minutes,
+        refusals,
         meter,
         assignments,
         form,

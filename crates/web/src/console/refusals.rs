@@ -15,7 +15,7 @@ use onceward_http::{
     problem::Problem,
 };
 use onceward_settings::Right;
-use onceward_traffic::Search;
+use onceward_traffic::{Search, Selection};
 
 use super::{
     Console, Shown,
@@ -30,14 +30,25 @@ pub async fn list(
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Support))?;
-    let text = shown.q.trim();
-    let table = find(&console, &session, text, false).await?;
-    Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, text, &shown.done)))
+    let selection = refused::selection(&shown.policy, &shown.order)?;
+    let search = Search { text: shown.q.trim().to_owned(), only_parts: false, selection };
+    let table = search_table(&console, &session, &search).await?;
+    Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
 /// See [`Search`] for the arguments.
 pub async fn find(console: &Console, session: &Session, text: &str, only_parts: bool) -> Result<RefusalTable, Problem> {
-    let found = refused::list(&console.api, &Search { text: text.to_owned(), only_parts }).await?;
+    search_table(console, session, &Search { text: text.to_owned(), only_parts, ..Search::default() }).await
+}
+
+/// Finds the keys that a policy has refused most often.
+pub async fn of_policy(console: &Console, session: &Session, policy: &str) -> Result<RefusalTable, Problem> {
+    let selection = Selection { policy: Some(policy.to_owned()), by_count: true };
+    search_table(console, session, &Search { selection, ..Search::default() }).await
+}
+
+async fn search_table(console: &Console, session: &Session, search: &Search) -> Result<RefusalTable, Problem> {
+    let found = refused::list(&console.api, search).await?;
     let policy_of = |name: &str| console.api.service.policy_here(name);
     let may_reset = found.data.iter().map(|row| policy_of(&row.policy).is_some_and(|it| session.may_reset(&it)));
     Ok(RefusalTable { may_reset: may_reset.collect(), found })

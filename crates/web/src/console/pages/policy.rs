@@ -6,7 +6,13 @@ use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use onceward_traffic::{Estimate, Tally};
 
-use super::{Back, CUSTOMERS, POLICIES, chart::Chart, customer_path, done, policy_form, policy_path, reset, warning};
+use super::{
+    Back, CUSTOMERS, POLICIES,
+    chart::Chart,
+    customer_path, done, policy_form, policy_path,
+    refusals::{self, RefusalTable},
+    reset, warning,
+};
 use crate::{
     console::Shown,
     page::{
@@ -27,6 +33,8 @@ pub struct PolicyPage<'p> {
     pub warnings: Vec<String>,
     /// The checks of the last hour.
     pub minutes: &'p [Tally],
+    /// `None` without the permission `support`.
+    pub refusals: Option<Result<RefusalTable, Problem>>,
     /// The usage of the key that was asked for.
     pub meter: Option<Result<Meter, Problem>>,
     /// The first assignments of a policy with plans.
@@ -60,6 +68,7 @@ impl PolicyPage<'_> {
             @for text in self.meter.iter().flatten().flat_map(|meter| &meter.usage.warnings) { (warning(text)) }
             @if let Some(meter) = &self.meter { (self.usage(meter.as_ref())) }
             (self.last_hour())
+            @if let Some(table) = &self.refusals { (refusals::of_policy(self.policy, table.as_ref())) }
             div.columns {
                 div { (self.limits()) (self.assignments()) (self.overrides()) }
                 @if self.may_change { (self.settings()) }
