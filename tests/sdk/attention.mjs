@@ -56,7 +56,8 @@ async function aGateShowsItsUpstreamsAndWarnings() {
   const gate = { upstreams, hosts: ["api.example.com"], jwt: { jwks: { keys: [key] } }, routes };
   const { warnings } = await (await done("PUT", "/v1/gates/open", gate)).json();
   assert.match(warnings[0], /audience/);
-  await done("PUT", "/v1/gates/strict", { ...gate, hosts: ["b.example.com"], jwt: { ...gate.jwt, audience: "shop" } });
+  const byToken = { path: "/me", limits: [{ policy: "api", key: "{claim.sub}" }] };
+  await done("PUT", "/v1/gates/strict", { ...gate, routes: [...routes, byToken], hosts: ["b.example.com"], jwt: { ...gate.jwt, audience: "shop" } });
   await page.goto(`${urls[0]}/console/gates`);
   const warned = (title) => page.locator("section", { has: page.getByRole("heading", { name: title }) }).locator(".warning").allTextContents();
   const expected = warnings.map((text) => `Warning: ${text}`);

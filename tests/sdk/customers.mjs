@@ -47,7 +47,8 @@ async function policiesOfAllKindsAreCreatedAndSurviveTheirForm() {
     assert.deepEqual(created, JSON.parse(JSON.stringify({ ...created, ...expected[name] })));
     assert.equal(await button("Preview on the last hour").count(), name === "login" ? 1 : 0);
     // The form has no field for this, and a busy machine needs it.
-    const stored = await (await done("PUT", `/v1/policies/${name}`, { ...created, timeout_ms: 2_000 })).json();
+    const { warnings = [], ...stored } = await (await done("PUT", `/v1/policies/${name}`, { ...created, timeout_ms: 2_000 })).json();
+    assert.deepEqual(warnings.map((text) => text.split(",")[0]), name === "monthly" ? ["notify_at tells nobody"] : []);
     await button("Save").click();
     await shown("The policy is saved");
     assert.deepEqual({ ...(await read(`/v1/policies/${name}`)), revision: 0 }, { ...stored, revision: 0 });
