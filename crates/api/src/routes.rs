@@ -50,6 +50,7 @@ pub fn routes(app: &App) -> Routes {
         limits::reset::reset_rate => Unbound(Right::Limits), Unaudited, LIMITS_BODY_BYTES_MAX;
         limits::reset::reset => Either(Right::Policies, Right::Support), Change(Section::Services);
         limits::ban::ban_key => Unbound(Right::Policies), Change(Section::Services), LIMITS_BODY_BYTES_MAX;
+        limits::ban_list::list_bans => Either(Right::Policies, Right::Support), Unaudited;
         limits::refused::list_refusals => Unbound(Right::Support), Unaudited;
         limits::usage::get_usage => OrSupport(Right::Limits), Unaudited;
         limits::periods::list_periods_of_key => Right::Limits, Unaudited;

@@ -40,7 +40,12 @@ pub struct Page<T> {
 
 /// Reads all pages of a list of the webhook API. Returns the last page, with the items of all.
 pub async fn whole(client: &Client, path: &[&str]) -> Result<ApiResponse, Failure> {
-    let first = || ApiRequest::get(path).query("limit", PAGE_MAX);
+    whole_of(client, || ApiRequest::get(path)).await
+}
+
+/// Works like [`whole`] for a list whose request has parameters.
+pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<ApiResponse, Failure> {
+    let first = || list().query("limit", PAGE_MAX);
     let (mut all, mut question) = (Vec::new(), first());
     loop {
         let answer = client.ask(&question).await?.succeeded()?;

@@ -133,6 +133,8 @@ pub enum Capability {
     SelfHealing,
     /// An open period keeps its row for as long as it has a tally, and no two periods of a key share an epoch.
     KeptPeriods,
+    /// A shard has an index of its bans.
+    ListedBans,
 }
 
 impl Capability {
@@ -192,7 +194,10 @@ impl Capability {
             | Capability::Bans
             | Capability::Support
             | Capability::SelfHealing => Format::SEVEN,
-            Capability::UncheckedShadows | Capability::SelectedRefusals | Capability::KeptPeriods => Format::EIGHT,
+            Capability::UncheckedShadows
+            | Capability::SelectedRefusals
+            | Capability::KeptPeriods
+            | Capability::ListedBans => Format::EIGHT,
         }
     }
 }

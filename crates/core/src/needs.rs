@@ -141,6 +141,7 @@ impl Query {
             Query::Audit(_) => Capability::AuditLog.format(),
             Query::Backups | Query::Restored => Capability::Backups.format(),
             Query::Assignments(_) => Capability::Plans.format(),
+            Query::Bans(_) => Capability::ListedBans.format(),
             Query::Namesakes(_) => Capability::Namesakes.format(),
             Query::Periods(query) if query.created_revision.is_some() => Capability::Namesakes.format(),
             Query::Periods(_) => Capability::Billing.format(),

@@ -119,6 +119,8 @@ pub enum Query {
     },
     /// Data shard, from format 6 on.
     Namesakes(limits::NamesakesQuery),
+    /// Data shard, from format 8 on.
+    Bans(limits::BansQuery),
 }
 
 impl Query {
@@ -149,6 +151,7 @@ impl Query {
             | Query::Purchases(_)
             | Query::Holdings { .. }
             | Query::Namesakes(_)
+            | Query::Bans(_)
             | Query::Peek(_) => !shard.is_system(),
         }
     }
@@ -169,6 +172,7 @@ impl Query {
             | Query::DeletedPolicies { .. }
             | Query::Owners { .. }
             | Query::Namesakes(_)
+            | Query::Bans(_)
             | Query::Unsettled { .. } => true,
             Query::Webhook(query) => query.is_list(),
             Query::Policy { .. }
@@ -236,6 +240,7 @@ pub enum Answer {
     DeletedPolicies(Vec<DeletedPolicy>),
     Owners(BTreeMap<String, String>),
     Namesakes(limits::Namesakes),
+    Bans(limits::BansPage),
 }
 
 compile_codec_here!(Query, Answer);
@@ -265,6 +270,7 @@ answers! {
     Vec<DeletedPolicy> { Answer::DeletedPolicies(deleted) => deleted }
     BTreeMap<String, String> { Answer::Owners(owners) => owners }
     limits::Namesakes { Answer::Namesakes(found) => found }
+    limits::BansPage { Answer::Bans(page) => page }
     AuditPage { Answer::Audit(page) => page }
     Backups { Answer::Backups(backups) => *backups }
     Option<Restored> { Answer::Restored(restored) => restored.map(|restored| *restored) }
@@ -314,9 +320,10 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         // restart could take that time back.
         Query::Periods(periods) => Answer::Periods(periods.answer(rows, ShardTime::ZERO)?),
         // These use the clock in the rows. A leader knows the present time of its shard, and calls `answer` of these
-        // two directly.
+        // three directly.
         Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),
         Query::Purchases(purchases) => Answer::Purchases(purchases.answer(rows, ShardTime::ZERO)?),
+        Query::Bans(bans) => Answer::Bans(bans.answer(rows, ShardTime::ZERO)?),
         Query::Confidential { after } => Answer::Confidential(webhooks::confidential(rows, *after)?),
         Query::Webhook(query) => Answer::Webhook(webhooks::answer(rows, query)?),
     })

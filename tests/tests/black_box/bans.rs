@@ -130,5 +130,48 @@ async fn bans_and_shadows_wait_for_the_end_of_the_upgrade() {
     api.put_policy("api", json!({ "rate": "1/s", "shadow": true })).await.expect_status(409);
     api.put_policy("api", json!({ "rate": "1/s", "shadow": false, "ban_ms": 0 })).await.expect_status(201);
     api.try_json("PUT", "/v1/limits/api/eve/ban", &json!({ "ban_ms": 1000 })).await.unwrap().expect_status(409);
+    api.get("/v1/bans").await.expect_status(409);
     assert!(api.get("/v1/refusals").await.expect_status(200).body.contains("upgrade finish"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_running_bans_are_listed_with_who_began_them_after_a_crash() {
+    let mut cluster = Cluster::builder().data_shards(3).start().await;
+    let api = cluster.api(1);
+    api.settle_policy("login", login()).await;
+    let mut expected = Vec::new();
+    for key in (10..30).map(|number| format!("bot-{number}")) {
+        api.check_items(&[item("login", &key, 2)], "enforce").await.expect_status(200);
+        banned(api.check("login", &key).await);
+        expected.push(json!(["login", key, "policy"]));
+    }
+    let ban = ["limit", "ban", "10/min", "2001:db8::/64", "--for", "1h"];
+    until("the ban is acknowledged", WAIT_MAX, async || command(&cluster, 1, &ban).0 == 0).await;
+    expected.push(json!(["=10/min", "2001:db8::/64", "person"]));
+    assert_eq!(command(&cluster, 2, &["limit", "reset", "login", "bot-10"]).0, 0);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    cluster.wait_serving("login").await;
+
+    let (mut found, mut next) = (Vec::new(), Some(String::new()));
+    while let Some(iterator) = next {
+        let page = cluster.api(3).get(&format!("/v1/bans?limit=3{iterator}")).await.expect_status(200).json();
+        found.extend(page["data"].as_array().unwrap().iter().map(|it| json!([it["policy"], it["key"], it["by"]])));
+        next = page["iterator"].as_str().map(|iterator| format!("&iterator={iterator}"));
+    }
+    assert_eq!(found, expected[1..]);
+    for (options, lines, words) in [
+        (&["--policy", "login"][..], 20, "bot-29"),
+        (&["--policy", "10/minute"], 2, "person"),
+        (&["2001:db8::7"], 2, "10/min"),
+        (&["BOT-1"], 10, "policy"),
+        (&["bot-10"], 1, "no such key is banned"),
+    ] {
+        let said = command(&cluster, 2, &[&["limit", "bans"], options].concat()).1;
+        assert!(said.lines().count() == lines && said.contains(words), "{options:?}: {said}");
+    }
+    api.get("/v1/bans?policy=lgoin").await.expect_status(404);
+    api.get("/v1/bans?iterator=AQ").await.expect_status(400);
+    cluster.assert_equal_state().await;
 }

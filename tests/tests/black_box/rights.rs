@@ -86,6 +86,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("PUT", "/v1/limits/{policy}/{key}", Unbound("policies")),
     ("DELETE", "/v1/limits/{policy}/{key}", OneOf(&["policies", "support"])),
     ("PUT", "/v1/limits/{policy}/{key}/ban", Unbound("policies")),
+    ("GET", "/v1/bans", OneOf(&["policies", "support"])),
     ("GET", "/v1/refusals", Unbound("support")),
     ("GET", "/v1/limits/{policy}/{key}/periods", Right("limits")),
     ("POST", "/v1/limits/{policy}/{key}/credits", Unbound("policies")),

@@ -17,6 +17,7 @@ use onceward_http::{
 };
 use onceward_shard::ServiceError;
 use serde::Serialize;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{named_keys, reset, result::to_ms};
@@ -73,14 +74,24 @@ pub async fn ban_key(
     let body: BanBody = read_object(&body, &mut validator)?;
     let allowed = "a whole number from 1000 to 31536000000";
     let ban_ms = validator.number(body.ban_ms, || "ban_ms".to_owned(), BAN_MS_MIN..=BAN_MS_MAX, allowed);
-    let ban_ms = validator.finish(ban_ms)?;
-    check_format(&app, "a ban", Capability::Bans.format())?;
+    ban(&app, policy, key, validator.finish(ban_ms)?, deadline).await.map(Json)
+}
+
+/// Works like [`ban_key`] for valid names and a valid duration.
+pub async fn ban(
+    app: &App,
+    policy: String,
+    key: String,
+    ban_ms: u64,
+    deadline: Instant,
+) -> Result<BanAnswerBody, Problem> {
+    check_format(app, "a ban", Capability::Bans.format())?;
     audit::about("ban_ms", ban_ms);
-    let warnings = Vec::from_iter(app.service.policy_here(&policy).and_then(|it| named_keys::warning(&app, &it, &key)));
+    let warnings = Vec::from_iter(app.service.policy_here(&policy).and_then(|it| named_keys::warning(app, &it, &key)));
     let command = BanCommand { policy: policy.clone(), key, cause: BanCause::Person { for_us: ban_ms * 1_000 } };
     let is_futile = |why: &str| Problem::new(Code::Conflict, format!("{why}, so a ban would refuse nothing"));
     Err(match app.service.ban(command, deadline).await? {
-        BanReply::Banned { left_us } => return Ok(Json(BanAnswerBody { banned_for_ms: to_ms(left_us), warnings })),
+        BanReply::Banned { left_us } => return Ok(BanAnswerBody { banned_for_ms: to_ms(left_us), warnings }),
         BanReply::PolicyNotFound => policy_not_found(&policy),
         BanReply::Misplaced => policy_is_replaced(&policy),
         BanReply::NotARate => Problem::invalid(format!(

@@ -3,6 +3,7 @@
 
 pub mod assignments;
 pub mod ban;
+pub mod ban_list;
 pub mod batch;
 pub(crate) mod batch_permits;
 pub mod check;

@@ -1,12 +1,12 @@
-//! Reads the parameters of the lists of assignments and periods.
+//! Reads the parameters of the lists of assignments, periods and bans.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use onceward_core::limits::bounds::{ASSIGNMENTS_MAX, PERIODS_MAX};
+use onceward_core::limits::bounds::{ASSIGNMENTS_MAX, BANS_MAX, PERIODS_MAX};
 use onceward_http::json::{Validator, shown};
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
-const _: () = assert!(PAGE_MAX == ASSIGNMENTS_MAX && PAGE_MAX == PERIODS_MAX);
+const _: () = assert!(PAGE_MAX == ASSIGNMENTS_MAX && PAGE_MAX == PERIODS_MAX && PAGE_MAX == BANS_MAX);
 
 pub(super) struct Paging<T> {
     pub limit: usize,
@@ -14,7 +14,7 @@ pub(super) struct Paging<T> {
 }
 
 impl<T> Paging<T> {
-    /// `place` reads the bytes of an iterator. The caller has taken out the parameter that it names as its `own`.
+    /// `place` reads the bytes of an iterator. The caller has taken out the parameters that it names as its `own`.
     pub(super) fn read(
         validator: &mut Validator,
         parameters: Vec<(String, String)>,

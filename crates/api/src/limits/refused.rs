@@ -35,7 +35,7 @@ struct NodeAnswer {
     started_ms: u64,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 #[schema(as = Refusals)]
 pub struct RefusalsBody {
     /// Up to 200 rows. The latest or the most frequent come first. A search for `cus_1` puts `cus_1` and `view:cus_1` before `cus_12`.

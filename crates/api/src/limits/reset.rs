@@ -20,14 +20,19 @@ fn is_calendar_month(name: &str) -> bool {
     Policy::of_rate(name).is_some_and(|policy| !policy.spec.is_plain_rate())
 }
 
+/// Reads the name of a policy, or a rate like `=100/min`.
+pub(super) fn policy_name(validator: &mut Validator, policy: String) -> Option<String> {
+    match Policy::rate_in_name(&policy) {
+        Some(_) if is_calendar_month(&policy) => Some(policy),
+        Some(rate) => super::rate(validator, Field::Given(rate.to_owned()), || "policy".to_owned()),
+        None => super::policy(validator, Field::Given(policy), || "policy".to_owned()),
+    }
+}
+
 /// Checks the names in the path.
 pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
     let mut validator = Validator::default();
-    let policy = match Policy::rate_in_name(&policy) {
-        Some(_) if is_calendar_month(&policy) => Some(policy),
-        Some(rate) => super::rate(&mut validator, Field::Given(rate.to_owned()), || "policy".to_owned()),
-        None => super::policy(&mut validator, Field::Given(policy), || "policy".to_owned()),
-    };
+    let policy = policy_name(&mut validator, policy);
     let key = super::key(&mut validator, Field::Given(key), || "key".to_owned());
     validator.finish(policy.zip(key).map(|(policy, key)| ResetCommand { policy, key, only_rates: false }))
 }

@@ -3,6 +3,7 @@
 mod assign;
 mod assignments;
 mod ban;
+mod bans;
 mod cells;
 mod check;
 mod credit;
@@ -36,6 +37,8 @@ pub enum LimitCommand {
     Reset(reset::ResetArgs),
     /// Refuses a key under a rate for a time.
     Ban(ban::BanArgs),
+    /// Lists the keys that are banned now, and says whether a person or the policy began each ban.
+    Bans(bans::BansArgs),
     /// Lists the keys that were refused in the last 24 hours, and those that a shadow would have refused.
     Refused(refused::RefusedArgs),
     /// Shows the plan of a key in each policy, and what it has used there.
@@ -84,6 +87,7 @@ pub async fn run(command: LimitCommand) -> Result<ExitCode, Failure> {
         LimitCommand::Settle(args) => check::settle(args).await,
         LimitCommand::Reset(args) => reset::run(args).await,
         LimitCommand::Ban(args) => ban::run(args).await,
+        LimitCommand::Bans(args) => bans::run(args).await,
         LimitCommand::Refused(args) => refused::run(args).await,
         LimitCommand::Usage(args) => usage::run(args).await,
         LimitCommand::Assign(args) => assign::run(args).await,

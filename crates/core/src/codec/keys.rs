@@ -169,6 +169,8 @@ pub enum Kind {
     DeliveryCounts = 78,
     /// The first message whose deliveries are counted.
     FirstCounted = 79,
+    /// From format 8 on: a key whose bucket may have a ban.
+    Ban = 80,
 }
 
 impl Kind {
@@ -186,7 +188,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 79] = [
+        static KINDS: [Kind; 80] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -266,6 +268,7 @@ impl Kind {
             Kind::PurgedPeriods,
             Kind::DeliveryCounts,
             Kind::FirstCounted,
+            Kind::Ban,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -343,6 +346,11 @@ pub fn quota(policy: &str, key: &str) -> Bytes {
 /// The quota of a policy that was created while a deleted one of its name could be restored.
 pub fn quota_apart(policy: &str, created_revision: u64, key: &str) -> Bytes {
     quota(&format!("{policy}#{created_revision}"), key)
+}
+
+/// With an empty key, this is the prefix of the policy's bans.
+pub fn ban(policy: &str, key: &str) -> Bytes {
+    of_policy(Kind::Ban, policy, key)
 }
 
 pub fn slots(policy: &str, key: &str) -> Bytes {
@@ -815,7 +823,7 @@ pub fn parse_bucket(key: &[u8]) -> Option<(&str, &str)> {
     parse_counter(key).filter(|_| Kind::of(key) == Some(Kind::Bucket))
 }
 
-/// The policy and the key of a bucket, a quota or slots.
+/// The policy and the key of a bucket, a quota, slots or a ban.
 pub fn parse_counter(key: &[u8]) -> Option<(&str, &str)> {
     let (&len, rest) = key.get(1..)?.split_first()?;
     let (policy, key) = rest.split_at_checked(usize::from(len))?;

@@ -106,6 +106,9 @@ pub const FULL_BUCKET_SLACK_US: u64 = 60_000_000;
 pub const BUCKET_RECHECK_US: u64 = 86_400_000_000;
 /// How often a bucket that cannot fill (its key is denied) is looked at again.
 pub const FROZEN_BUCKET_RECHECK_US: u64 = 3_600_000_000;
+/// The bans that a shard returns for one query, and the rows of its index that it reads for them.
+pub const BANS_MAX: usize = 1_000;
+pub const BANS_SEARCHED_MAX: usize = 4_096;
 
 /// How long a leader answers checks from memory after it sent the last append that a majority answered. Heartbeats go
 /// out several times in it, so a busy machine doesn't lose it.

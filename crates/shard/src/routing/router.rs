@@ -572,6 +572,7 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
             let _turn = turn;
             group.read(|rows| match &query {
                 Query::Purchases(purchases) => purchases.answer(rows, now).map(Answer::Purchases),
+                Query::Bans(bans) => bans.answer(rows, now).map(Answer::Bans),
                 query => query::answer(id, rows, query),
             })
         })

@@ -62,8 +62,10 @@ impl BanCommand {
             (BanCause::Refusal, None) => spec.ban_ms.saturating_mul(1_000),
             (BanCause::Person { for_us }, _) => for_us,
         };
-        bucket.books.ban = Some(Ban { until: tx.now.plus_us(for_us), is_by_person: self.cause != BanCause::Refusal });
+        let ban = Ban { until: tx.now.plus_us(for_us), is_by_person: self.cause != BanCause::Refusal };
+        bucket.books.ban = Some(ban);
         tx.put_counter(of, found)?;
+        tx.index_ban(of.policy, of.key, ban)?;
         Ok(BanReply::Banned { left_us: for_us })
     }
 }

@@ -13,6 +13,7 @@ mod format3;
 mod hold;
 mod holdings;
 mod lease;
+mod list_bans;
 mod namesakes;
 mod peek;
 mod periods;
@@ -23,5 +24,6 @@ mod set_date;
 
 pub use self::{
     ahead::*, assign::*, ban::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*, hold::*,
-    holdings::*, lease::*, namesakes::*, peek::*, periods::*, purchases::*, refund::*, reset::*, set_date::*,
+    holdings::*, lease::*, list_bans::*, namesakes::*, peek::*, periods::*, purchases::*, refund::*, reset::*,
+    set_date::*,
 };

@@ -10,6 +10,10 @@ impl View<'_> {
         Ok(!self.format()?.has(Capability::KeptPeriods))
     }
 
+    pub(super) fn lacks_ban_index(&self) -> Result<bool, RowsError> {
+        Ok(!self.format()?.has(Capability::ListedBans))
+    }
+
     /// Returns whether a quota's row may go before the clock has passed its epochs.
     pub(super) fn reuses_epochs(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::KeptPeriods))

@@ -3,6 +3,7 @@
 
 mod admitted;
 mod assignments;
+mod bans;
 mod buckets;
 mod closing;
 mod counters;

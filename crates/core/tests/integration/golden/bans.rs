@@ -1,10 +1,11 @@
-//! What format 7 adds for bans and shadows.
+//! What formats 7 and 8 add for bans and shadows.
 
 use onceward_core::{
     codec::keys,
     command::{Command, Reply},
     format::Format,
-    limits::{BanCause, BanCommand, BanReply, Mark, PlanChoice, PolicyName, PolicySpec},
+    limits::{BanCause, BanCommand, BanReply, BansQuery, Mark, PlanChoice, PolicyName, PolicySpec},
+    query::Query,
     system::SystemCommand,
 };
 
@@ -38,4 +39,20 @@ fn format_7_has_bans_and_shadows() {
     assert_eq!(marks, [Mark::OwesBan, Mark::Banned { left_us: 5 }, Mark::Shadow { would_refuse: Some(true) }]);
     lines.extend(results.iter().map(|result| ("ItemResult", bytes_of(result))));
     assert_golden("format-7/bans.hex", &Vec::from_iter(lines.into_iter().map(|(name, it)| (name.to_owned(), it))));
+}
+
+#[test]
+fn format_8_lists_bans() {
+    let mut shard = Shard::dated(token_bucket("1/h", 1));
+    for key in ["k", "k2"] {
+        shard.apply(BanCommand { policy: "api".into(), key: key.into(), cause: BanCause::Person { for_us: 5 } }.into());
+    }
+    let (row, texts) = (keys::ban("api", "k"), vec!["K".to_owned()]);
+    let query =
+        Query::Bans(BansQuery { policy: Some("api".into()), texts, after: Some(keys::ban("api", "")), limit: 1 });
+    assert_eq!(query.needs(), Format::EIGHT);
+    let answer = as_others_read_it(shard.ask(as_others_read_it(query.clone())));
+    let value = shard.rows.state[&row].clone();
+    let lines = [("Key", row), ("Ban", value), ("Query", bytes_of(&query)), ("Answer", bytes_of(&answer))];
+    assert_golden("format-8/bans.hex", &lines.map(|(name, it)| (name.to_owned(), it)));
 }

@@ -1,5 +1,11 @@
 //! Bans beside plans, holds, reservations and leaders. The exact model has them on a plain bucket.
 
+use onceward_core::{
+    command::Command,
+    format::{Format, RaiseFormat},
+    time::ShardTime,
+};
+
 use super::*;
 
 fn banning(algorithm: &str) -> Shard {
@@ -39,9 +45,85 @@ fn a_ban_outlasts_plans_edits_and_expiry_and_then_leaves_no_row() {
 
 #[test]
 fn a_ban_waits_until_no_former_leader_can_admit_its_key() {
-    let mut shard = Shard::opened_at(onceward_core::format::Format::NEWEST, bucket("100/s", &[]));
+    let mut shard = Shard::opened_at(Format::NEWEST, bucket("100/s", &[]));
     shard.change_leader();
     assert_eq!(ban(&mut shard, SECOND), Reply::Ban(BanReply::Waits));
     shard.now += 10 * SECOND;
     assert_eq!(ban(&mut shard, SECOND), Reply::Ban(BanReply::Banned { left_us: SECOND }));
+}
+
+/// Returns the bans of all pages, as the API merges them.
+fn listed(shards: &[Shard], mut query: BansQuery) -> Vec<ListedBan> {
+    let mut all = Vec::new();
+    loop {
+        let pages = shards.iter().map(|shard| query.answer(&shard.rows, ShardTime(shard.now)).unwrap());
+        let page = BansPage::merged(pages.collect(), query.limit as usize);
+        all.extend(page.bans);
+        query.after = page.more_after;
+        if query.after.is_none() {
+            return all;
+        }
+    }
+}
+
+fn running(shard: &Shard) -> Vec<(u64, bool)> {
+    let found = listed(std::slice::from_ref(shard), BansQuery { limit: 10, ..BansQuery::default() });
+    found.into_iter().map(|ban| (ban.left_us, ban.is_by_person)).collect()
+}
+
+#[test]
+fn a_ban_is_listed_exactly_while_it_refuses_and_then_leaves_no_row() {
+    let spec = PolicySpec { ban_ms: 60_000, ..bucket("10/day", &[]) };
+    let by_policy = |shard: &mut Shard| {
+        shard.apply(BanCommand { policy: "api".into(), key: "k".into(), cause: BanCause::Refusal }.into());
+    };
+    let steps: [&dyn Fn(&mut Shard); 10] = [
+        &by_policy,
+        &|shard| drop(ban(shard, 9 * DAY_US)),
+        &|shard| drop(ban(shard, SECOND)),
+        &|shard| drop(shard.reset()),
+        &|shard| shard.now += 2 * SECOND,
+        &|shard| _ = rows_after(shard, 2 * DAY_US, Kind::Ban),
+        &|shard| shard.policy("api", spec.clone()),
+        &|shard| shard.policy("api", PolicySpec { is_shadow: true, ..spec.clone() }),
+        &|shard| shard.policy("api", slots("1", &[])),
+        &|shard| shard.policy_of_creation("api", spec.clone(), shard.revision + 1),
+    ];
+    for story in 0..10_000 {
+        let mut shard = Shard::dated(spec.clone());
+        for digit in [1, 10, 100, 1_000] {
+            steps[story / digit % 10](&mut shard);
+            let refused = shard.peek(1);
+            let left_us = if let Mark::Banned { left_us } = refused.mark { Some(left_us) } else { None };
+            assert_eq!(Vec::from_iter(running(&shard).iter().map(|it| it.0)), Vec::from_iter(left_us), "{story}");
+        }
+        assert_eq!(rows_after(&mut shard, 10 * DAY_US, Kind::Ban), 0, "{story}");
+    }
+}
+
+#[test]
+fn a_ban_from_before_format_8_is_listed_within_a_day() {
+    let mut shard = Shard::dated_at(Format::SEVEN, bucket("10/day", &[]));
+    ban(&mut shard, 100 * DAY_US);
+    assert_eq!(rows_after(&mut shard, DAY_US, Kind::Ban), 0);
+    shard.apply(Command::RaiseFormat(RaiseFormat { to: Format::EIGHT }));
+    rows_after(&mut shard, DAY_US, Kind::Ban);
+    assert_eq!(running(&shard), [(98 * DAY_US, true)]);
+}
+
+#[test]
+fn the_pages_of_several_shards_have_each_ban_once() {
+    let mut shards = [(); 2].map(|()| banning("token_bucket"));
+    let keys = Vec::from_iter((0..2 * bounds::BANS_SEARCHED_MAX).map(|number| format!("Key-{number:05}")));
+    // One shard's index needs several scans, and the other's only one.
+    for (at, shard) in shards.iter_mut().enumerate() {
+        let own = keys.iter().enumerate().filter(|(number, _)| usize::from(number % 7 == 0) == at);
+        let ban = |key: &String| BanCommand { policy: "api".into(), key: key.clone(), cause: BanCause::Refusal };
+        shard.apply_all(own.map(|(_, key)| ban(key).into()).collect());
+    }
+    for (text, limit) in [("key", 1_000), ("999", 3), ("KEY-081", 1_000), ("nobody", 1)] {
+        let query = BansQuery { policy: Some("api".into()), texts: vec![text.into()], after: None, limit };
+        let expected = keys.iter().filter(|key| key.to_lowercase().contains(&text.to_lowercase()));
+        assert!(listed(&shards, query).iter().map(|ban| &ban.key).eq(expected), "{text}");
+    }
 }

@@ -1,0 +1,126 @@
+//! `GET /v1/bans`: the keys that are banned now.
+
+use axum::{
+    Json,
+    extract::{Query, State},
+};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use futures::future::try_join_all;
+use onceward_core::{
+    cluster::ShardId,
+    codec::keys::Kind,
+    format::Capability,
+    limits::{AddressKeys, BansPage, BansQuery, ListedBan, bounds::KEY_BYTES_MAX},
+    query,
+};
+use onceward_http::{call::Deadline, json::Validator, openapi::NoQuorum, problem::Problem};
+use onceward_shard::ServiceError;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{data_shards, paging::Paging, reset, result::to_ms};
+use crate::{App, capabilities::check_format, instant::Instant, now_ms};
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Bans)]
+pub struct BansBody {
+    pub data: Vec<BannedBody>,
+    /// Pass it as `iterator` to get the next page. Null at the end of the list.
+    pub iterator: Option<String>,
+    pub done: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = BannedKey)]
+pub struct BannedBody {
+    /// For a rate without a policy, it is like `=100/min`.
+    pub policy: String,
+    pub key: String,
+    /// Who began the ban: a `person`, or the `policy` with its `ban_ms`.
+    pub by: &'static str,
+    /// The time until the ban ends.
+    pub banned_for_ms: u64,
+    #[schema(value_type = String, format = DateTime)]
+    pub ends_at: Instant,
+}
+
+impl From<ListedBan> for BannedBody {
+    fn from(ListedBan { policy, key, left_us, is_by_person }: ListedBan) -> BannedBody {
+        let (by, banned_for_ms) = (if is_by_person { "person" } else { "policy" }, to_ms(left_us));
+        BannedBody { policy, key, by, banned_for_ms, ends_at: Instant::of_wall_ms(now_ms() + banned_for_ms) }
+    }
+}
+
+/// Lists the keys that are banned now.
+///
+/// The bans of a policy stand together, in the order of their keys' bytes.
+#[utoipa::path(
+    get, path = "/v1/bans", tag = "limits",
+    params(
+        ("q" = Option<String>, Query, description = "only keys that contain this text, in any case, or the /64 of this IPv6 address"),
+        ("policy" = Option<String>, Query, description = "only this policy, or this rate as the list writes it"),
+        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "default: 100"),
+        ("iterator" = Option<String>, Query, description = "from the page before"),
+    ),
+    responses(
+        (status = 200, description = "a page", body = BansBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such policy"),
+        (status = 409, description = "conflict: the cluster has not finished its upgrade"),
+        NoQuorum,
+    )
+)]
+pub async fn list_bans(
+    State(app): State<App>,
+    Deadline(deadline): Deadline,
+    Query(parameters): Query<Vec<(String, String)>>,
+) -> Result<Json<BansBody>, Problem> {
+    page(&app, parameters, deadline).await.map(Json)
+}
+
+/// Works like [`list_bans`].
+pub async fn page(
+    app: &App,
+    mut parameters: Vec<(String, String)>,
+    deadline: tokio::time::Instant,
+) -> Result<BansBody, Problem> {
+    let [text, policy] = ["q", "policy"].map(|name| {
+        let at = parameters.iter().position(|(given, _)| given == name)?;
+        Some(parameters.remove(at).1).filter(|value| !value.is_empty())
+    });
+    let mut validator = Validator::default();
+    let in_index = |row: Vec<u8>| (Kind::of(&row) == Some(Kind::Ban)).then(|| Bytes::from(row));
+    let Paging { limit, after } = Paging::read(&mut validator, parameters, in_index, Some("q, policy"));
+    if text.as_ref().is_some_and(|text| text.len() > KEY_BYTES_MAX) {
+        validator.refuse("q", format!("must have at most {KEY_BYTES_MAX} bytes, as a key has"));
+    }
+    let policy = policy.and_then(|name| reset::policy_name(&mut validator, name));
+    validator.finish(Some(()))?;
+    check_format(app, "the list of bans", Capability::ListedBans.format())?;
+    if let Some(name) = &policy {
+        reset::named(app, name, deadline).await?;
+    }
+    let of_address = text.as_deref().and_then(AddressKeys::of).into_iter();
+    let texts = of_address.flat_map(|keys| [keys.at_gate, keys.in_middleware]).chain(text).collect();
+    let (mut query, mut data) = (BansQuery { policy, texts, after, limit: 0 }, Vec::new());
+    // A search may pass many bans before it finds one.
+    loop {
+        query.limit = (limit - data.len()) as u32;
+        let BansPage { bans, more_after } = of_all_shards(app, &query, deadline).await?;
+        data.extend(bans.into_iter().map(BannedBody::from));
+        if more_after.is_none() || data.len() == limit {
+            let iterator = more_after.map(|row| URL_SAFE_NO_PAD.encode(row));
+            return Ok(BansBody { data, done: iterator.is_none(), iterator });
+        }
+        query.after = more_after;
+    }
+}
+
+async fn of_all_shards(app: &App, query: &BansQuery, deadline: tokio::time::Instant) -> Result<BansPage, ServiceError> {
+    let read = async |shard| -> Result<BansPage, ServiceError> {
+        let answer = app.service.query(ShardId(shard), query::Query::Bans(query.clone()), deadline).await?;
+        answer.try_into().map_err(|_| ServiceError::Unknown)
+    };
+    Ok(BansPage::merged(try_join_all((1..=data_shards(app)).map(read)).await?, query.limit as usize))
+}

@@ -1,0 +1,56 @@
+//! `onceward limit bans`: the keys that are banned now.
+
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::Deserialize;
+
+use super::in_path;
+use crate::{
+    client::ApiRequest,
+    failure::Failure,
+    output::{Reading, duration, table},
+    paging::{self, Page},
+    target::Target,
+};
+
+#[derive(Args)]
+pub struct BansArgs {
+    /// Shows only keys that contain this text, such as a customer's id.
+    text: Option<String>,
+    /// Shows only the bans of this policy or rate.
+    #[arg(long)]
+    policy: Option<String>,
+    #[command(flatten)]
+    reading: Reading,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(Deserialize)]
+struct Banned {
+    policy: String,
+    key: String,
+    by: String,
+    banned_for_ms: u64,
+}
+
+pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result<ExitCode, Failure> {
+    let client = target.client()?;
+    let parameters = [("q", text), ("policy", policy.as_deref().map(in_path))];
+    let given = parameters.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?)));
+    let list = || given.clone().fold(ApiRequest::get(&["v1", "bans"]), |list, (name, value)| list.query(name, value));
+    let read = async |as_json: bool| {
+        let answer = paging::whole_of(&client, list).await?;
+        Ok((if as_json { answer.text } else { described(answer.parse()?) }, ExitCode::SUCCESS))
+    };
+    reading.repeat(read).await
+}
+
+fn described(Page { data, .. }: Page<Banned>) -> String {
+    let row = |it: Banned| [it.policy.trim_start_matches('=').to_owned(), it.key, it.by, duration(it.banned_for_ms)];
+    match data.is_empty() {
+        true => "no such key is banned".to_owned(),
+        false => table(["LIMIT", "KEY", "BY", "ENDS IN"], data.into_iter().map(row)),
+    }
+}

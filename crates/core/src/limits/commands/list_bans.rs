@@ -1,0 +1,110 @@
+//! Lists the bans that refuse their keys now. It reads the index of bans, and only the buckets that are named there.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::keys::{self, Kind};
+use crate::limits::bounds::{BANS_MAX, BANS_SEARCHED_MAX, POLICY_NAME_BYTES_MAX};
+use crate::limits::{counter::Bucket, policy::Allowance, tx::Chains};
+use crate::rows::{ReadRows, RowsError, Table, corrupt, read, read_clock};
+use crate::time::ShardTime;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BansQuery {
+    /// `None` asks for all policies.
+    pub policy: Option<String>,
+    /// Only keys that contain one of these texts in any case are listed. With none, all are.
+    pub texts: Vec<String>,
+    /// The [`BansPage::more_after`] of the page before.
+    pub after: Option<Bytes>,
+    pub limit: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedBan {
+    pub policy: String,
+    pub key: String,
+    pub left_us: u64,
+    pub is_by_person: bool,
+}
+
+/// The bans of a policy stand together, in the order of their keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BansPage {
+    pub bans: Vec<ListedBan>,
+    /// The last row of the index that this page covers, unless the list ends here. A page may be empty before that.
+    pub more_after: Option<Bytes>,
+}
+
+impl BansQuery {
+    /// `now` is the clock of the shard's leader.
+    pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<BansPage, RowsError> {
+        let prefix = match &self.policy {
+            Some(policy) if policy.len() > POLICY_NAME_BYTES_MAX => return Ok(BansPage::default()),
+            Some(policy) => keys::ban(policy, ""),
+            None => Bytes::copy_from_slice(&Kind::Ban.prefix()),
+        };
+        let (now, limit) = (now.max(read_clock(rows)?), (self.limit as usize).clamp(1, BANS_MAX));
+        let texts = Vec::from_iter(self.texts.iter().map(|text| text.to_lowercase()));
+        let (mut bans, mut chains) = (Vec::new(), Chains::default());
+        let found = rows.scan(Table::State, &prefix, self.after.as_deref(), BANS_SEARCHED_MAX)?;
+        let mut more_after = found.last().filter(|_| found.len() == BANS_SEARCHED_MAX).map(|(row, _)| row.clone());
+        for (row, _) in &found {
+            let (policy, key) = keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "names no ban"))?;
+            if !texts.is_empty() && !texts.iter().any(|text| key.to_lowercase().contains(text)) {
+                continue;
+            }
+            let Some(ban) = running_ban(rows, &mut chains, (policy, key), now)? else { continue };
+            if bans.len() == limit {
+                more_after = bans.last().map(ListedBan::row);
+                break;
+            }
+            bans.push(ban);
+        }
+        Ok(BansPage { bans, more_after })
+    }
+}
+
+/// Returns `None` also if an edit of the policy has left the ban without effect.
+fn running_ban(
+    rows: &dyn ReadRows,
+    chains: &mut Chains,
+    (policy, key): (&str, &str),
+    now: ShardTime,
+) -> Result<Option<ListedBan>, RowsError> {
+    let Some(chain) = chains.get(rows, policy)? else { return Ok(None) };
+    let spec = chain.spec();
+    if !spec.kind.is_rate() || spec.is_shadow || spec.resolve(key, None) == Allowance::Exempt {
+        return Ok(None);
+    }
+    let bucket: Option<Bucket> = read(rows, &keys::bucket(policy, key))?;
+    let ban = bucket.filter(|it| it.created_revision == chain.created_revision).and_then(|it| it.books.ban);
+    Ok(ban.filter(|ban| ban.until > now).map(|ban| ListedBan {
+        policy: policy.to_owned(),
+        key: key.to_owned(),
+        left_us: ban.until.since_us(now),
+        is_by_person: ban.is_by_person,
+    }))
+}
+
+impl ListedBan {
+    fn row(&self) -> Bytes {
+        keys::ban(&self.policy, &self.key)
+    }
+}
+
+impl BansPage {
+    /// Merges the pages that the shards have returned for one query. The result has at most `limit` bans, and ends
+    /// where the first of them ends, because that shard's later bans are unknown.
+    pub fn merged(pages: Vec<BansPage>, limit: usize) -> BansPage {
+        let mut more_after = pages.iter().filter_map(|page| page.more_after.clone()).min();
+        let mut bans = Vec::from_iter(pages.into_iter().flat_map(|page| page.bans));
+        bans.retain(|ban| more_after.as_ref().is_none_or(|last| ban.row() <= *last));
+        bans.sort_by_cached_key(ListedBan::row);
+        if bans.len() > limit {
+            bans.truncate(limit);
+            more_after = bans.last().map(ListedBan::row);
+        }
+        BansPage { bans, more_after }
+    }
+}

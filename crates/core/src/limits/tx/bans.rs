@@ -1,0 +1,32 @@
+//! The index of bans. A ban is a field of its bucket's row, and a row of the index only says that the bucket may have
+//! one. So nothing but expiry removes such a row, and its reader looks at the bucket.
+
+use bytes::Bytes;
+
+use super::{Found, LimitsTx};
+use crate::limits::bounds::BUCKET_RECHECK_US;
+use crate::limits::counter::{Ban, Bucket};
+use crate::rows::{RowsError, Table, corrupt, read};
+use crate::{codec::keys, time::ShardTime};
+
+impl LimitsTx<'_> {
+    /// Adds a banned key to the index, unless it is there.
+    pub(crate) fn index_ban(&mut self, policy: &str, key: &str, ban: Ban) -> Result<(), RowsError> {
+        let row = keys::ban(policy, key);
+        if !self.view().lacks_ban_index()? && !self.has_row(&row)? {
+            self.put_expiring(Found { row, exists: false, value: () }, self.index_due(ban));
+        }
+        Ok(())
+    }
+
+    pub(super) fn ban_indexed_until(&self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
+        let (policy, key) = keys::parse_counter(row).ok_or_else(|| corrupt(Table::State, row, "not a ban's key"))?;
+        let bucket: Option<Bucket> = read(self.rows, &keys::bucket(policy, key))?;
+        Ok(bucket.and_then(|bucket| bucket.books.ban).map(|ban| self.index_due(ban)))
+    }
+
+    /// A long ban is looked at each day, because it may have been lifted.
+    fn index_due(&self, ban: Ban) -> ShardTime {
+        ban.until.min(self.now.plus_us(BUCKET_RECHECK_US))
+    }
+}
