@@ -315,7 +315,7 @@ async fn ask_others<T: DeserializeOwned>(context: &MemberContext, layout: &Layou
 }
 
 async fn notices_of_all(router: &Router, layout: &Layout) -> Vec<String> {
-    let others = ask_others::<Vec<String>>(&router.context, layout, Method::Stalls).await;
+    let others = ask_others::<Vec<String>>(&router.context, layout, Method::Notices).await;
     own_notices(router).into_iter().chain(others.into_iter().flat_map(|(_, notices)| notices)).collect()
 }
 

@@ -224,7 +224,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             let wanted: Vec<NodeId> = wire::decode(&request.body).map_err(invalid)?;
             Ok(wire::encode(&router.context.mesh.gossip.answer(request.from.hello.node, &wanted)))
         }
-        Some(Method::Stalls) => Ok(wire::encode(&status::own_notices(router))),
+        Some(Method::Notices) => Ok(wire::encode(&status::own_notices(router))),
         Some(Method::Clock) => Ok(clock::answer(clock::reading(&shard.group), &request.body)),
         Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),
         Some(Method::HandOver) => {

@@ -66,7 +66,7 @@ pub(crate) enum Method {
     /// Nothing → the receiver's `CommonSettings`. Releases up to format 3 refuse this and the next one.
     CommonSettings,
     /// The notices that only the receiver knows, such as its stalled moves: nothing → `Vec<String>`.
-    Stalls,
+    Notices,
     /// The sender's `Speed` → the receiver's. Releases up to format 4 refuse it.
     Speed,
     /// Any bytes → nothing. Releases up to format 5 refuse this and the next three.
@@ -109,7 +109,7 @@ impl Method {
             Method::Export,
             Method::HoldAfterLook,
             Method::CommonSettings,
-            Method::Stalls,
+            Method::Notices,
             Method::Speed,
             Method::Ping,
             Method::Gossip,
