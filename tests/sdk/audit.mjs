@@ -34,11 +34,18 @@ async function whatPeopleDidIsShownAsText() {
   await link(`http://${address}/webhooks`).click();
   await shown("Signing secret");
 
-  await logged(/Without a token 127.0.0.1 PUT \/v1\/policies\/api Refused, 400/);
+  await logged(/Without a token 127.0.0.1 Creates or replaces a policy. Policy api PUT \/v1\/policies\/api Refused, 400/);
   await logged(String.raw`Key <img src=x onerror=alert(1)>\u{202e}\u{1b}[2J`);
-  await logged(/POST \/console\/webhooks\/open Application app_\w+ Link \w+ Done/);
-  await logged(/Customer Account ann Link \w+ 127.0.0.1 GET \/portal\/endpoint\/ep_\w+ Done/);
+  await logged(/Opens a customer's portal. Application app_\w+ Link \w+ POST \/console\/webhooks\/open Done/);
+  await logged(/Customer Account ann Link \w+ 127.0.0.1 Shows an endpoint with its secret. Endpoint ep_\w+ GET \/portal\/endpoint\/ep_\w+ Done/);
   assert.equal(await page.locator("main img").count(), 0);
+  // The console has named the application by its id, and the API by its uid.
+  await page.getByRole("searchbox").fill("ann");
+  await button("Search").click();
+  await page.waitForURL(/q=ann/);
+  for (const name of ["Opens a customer's portal", "Creates an endpoint"]) await page.getByRole("row", { name }).waitFor();
+  assert.equal(await page.getByRole("row", { name: "/v1/policies" }).count(), 0);
+  await page.goto(`${urls[0]}/console/audit`);
   await link("Cluster").last().click();
   await page.waitForURL(/section=cluster/);
   await link("Older events").click();

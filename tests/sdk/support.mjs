@@ -65,9 +65,63 @@ async function aBanAtAGateIsLifted() {
   const order = async () => (await fetch(process.env.GATE, { headers: { "x-user": "cus_1" } })).status;
   await until("the node knows the gate and its policy", async () => (await order()) === 200);
   assert.deepEqual([await order(), await order()], [429, 429]);
-  await search("cus_1");
-  await lift(page.getByRole("row", { name: /cus_1 orders Banned/ }));
-  assert.equal(await order(), 200);
+  await done("POST", "/api/v1/app", { name: "Ann's shop", uid: "cus_1" });
+  await page.getByRole("link", { name: "Bans" }).click();
+  await page.getByRole("row", { name: /cus_1 Banned orders The policy in 24 h/ }).waitFor();
+  assert.equal(await page.getByRole("button", { name: "Ban" }).count(), 0);
+  await search("ann's");
+  await lift(page.getByRole("row", { name: /cus_1 orders Banned For another 24 hours 2 (now|\d+ s ago)/ }));
+  await page.getByRole("row", { name: /cus_1 orders Ban has ended/ }).waitFor();
+  assert.deepEqual([await page.getByText("Banned", { exact: true }).count(), await order()], [0, 200]);
+  assert.match(await page.locator("main time").first().getAttribute("title"), /^20\d\d-.* UTC$/);
+}
+
+async function aCustomerIsFoundByAnApiKeyThatNoUrlHas() {
+  const routes = [{ path: "/**", limits: [{ policy: "orders", key: "{account}" }] }];
+  await done("PUT", "/v1/gates/keyed", { upstream, hosts: ["keyed.test"], account: "{header.x-api-key|hash}", routes });
+  const { account } = await (await done("POST", "/v1/gates/keyed/account", { credential: "sk-live-bob" })).json();
+  await until("the node knows the gate", async () => {
+    await page.goto(`${urls[0]}/console/customers`);
+    return (await page.getByRole("button", { name: "Find by API key" }).count()) > 0;
+  });
+  const requested = [];
+  page.on("request", (request) => requested.push(request.url()));
+  await page.getByRole("button", { name: "Find by API key" }).click();
+  assert.deepEqual(await page.getByLabel("Gate").locator("option").allTextContents(), ["keyed"]);
+  await page.getByLabel("API key", { exact: true }).fill(" sk-live-bob ");
+  await page.getByRole("button", { name: "Find", exact: true }).click();
+  await page.getByRole("heading", { name: account }).waitFor();
+  const audit = await (await done("GET", "/v1/audit")).text();
+  assert.doesNotMatch([...requested, await page.content(), audit].join(), /sk-live-bob/);
+  return account;
+}
+
+async function anOperatorBansAndFindsThatInTheAuditLog(account) {
+  const admin = watch(await browser.newPage());
+  await admin.context().addCookies([{ name: "onceward-console", value: process.env.ADMIN, url: `${urls[0]}/console` }]);
+  const ban = async (duration) => {
+    await admin.goto(`${urls[0]}/console/customer?key=${account}`);
+    await admin.getByRole("button", { name: "Ban", exact: true }).click();
+    await admin.getByLabel("Duration").fill(duration);
+    await admin.getByRole("dialog").getByRole("button", { name: "Ban" }).click();
+  };
+  await ban("900");
+  await admin.getByText("enter it like 15min").waitFor();
+  await ban("15min");
+  await admin.getByText("Every request is denied for another 15 minutes").waitFor();
+  await until("the ban is audited", async () => {
+    await admin.goto(`${urls[0]}/console/audit?q=${account}`);
+    return (await admin.getByRole("row", { name: /Bans a key under a rate. Policy orders Key \w+ For 15min .* Done/ }).count()) > 0;
+  });
+  assert.equal(await admin.locator("tbody tr").count(), 2);
+  const refused = await page.request.post(`${urls[0]}/console/bans`, { form: { policy: "orders", key: "x", for: "1h" } });
+  assert.equal(refused.status(), 403);
+  await page.goto(`${urls[0]}/console/bans?policy=orders`);
+  await lift(page.getByRole("row", { name: /orders A person in 1[45] min/ }));
+  assert.equal(new URL(page.url()).searchParams.get("policy"), "orders");
+  await shown("No bans");
+  await ban("1h");
+  await admin.getByText("The key is banned").waitFor();
 }
 
 async function aRateWithoutAPolicyIsLifted() {
@@ -92,7 +146,6 @@ async function aQuotaIsShownAndNotReset() {
 }
 
 async function aMessageIsResentAndAKeyIsFoundWithoutTheirContents() {
-  await done("POST", "/api/v1/app", { name: "Ann's shop", uid: "cus_1" });
   await done("POST", "/api/v1/app/cus_1/endpoint", { url: `${upstream}/hook-token` });
   const key = { account: "cus_1", key: "order 7" };
   const { token } = await (await done("POST", "/v1/idempotency/begin", { ...key, fingerprint: "f" })).json();
@@ -128,11 +181,12 @@ try {
   await page.getByRole("button", { name: "Sign in" }).click();
   await page.getByRole("button", { name: "Sign out" }).waitFor();
   const links = await page.getByRole("navigation").getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Customers", "Refusals", "Idempotency keys", "API reference"]);
+  assert.deepEqual(links, ["Customers", "Refusals", "Bans", "Idempotency keys", "API reference"]);
   for (const closed of ["overview", "cluster", "cluster/now", "audit", "gates", "policies", "applications", "webhooks"]) {
     assert.equal((await page.request.get(`${urls[0]}/console/${closed}`)).status(), 403, closed);
   }
   await aBanAtAGateIsLifted();
+  await anOperatorBansAndFindsThatInTheAuditLog(await aCustomerIsFoundByAnApiKeyThatNoUrlHas());
   await aRateWithoutAPolicyIsLifted();
   await aQuotaIsShownAndNotReset();
   const pages = await aMessageIsResentAndAKeyIsFoundWithoutTheirContents();
@@ -140,7 +194,8 @@ try {
     const own = (await (await done("GET", "/v1/audit")).text()).split("\n").filter((line) => line.includes('"desk"'));
     return ["orders/fill", "endpoint/resend"].every((path) => own.some((line) => line.includes(path)));
   });
-  await everybodyCanUse({ ...pages, "support-refusals": `${urls[0]}/console/refusals` }, await page.context().cookies());
+  const lists = { "support-refusals": `${urls[0]}/console/refusals`, "support-bans": `${urls[0]}/console/bans` };
+  await everybodyCanUse({ ...pages, ...lists }, await page.context().cookies());
 } finally {
   await browser.close();
   server.close().closeAllConnections();

@@ -17,6 +17,10 @@ impl Instant {
     pub fn of_wall_ms(wall_ms: u64) -> Instant {
         Instant(wall_ms.min(WALL_MS_MAX))
     }
+
+    pub fn wall_ms(self) -> u64 {
+        self.0
+    }
 }
 
 impl fmt::Display for Instant {

@@ -67,6 +67,7 @@ pub struct Edge {
 impl Edge {
     pub fn new(frontend: Arc<Frontend>, routes: Routes) -> Edge {
         let (node, large, shortcut) = (frontend.node.into(), LargeAnswers::new(&frontend), routes.shortcut.clone());
+        frontend.audited_operations.get_or_init(|| routes.audited_summaries());
         let router = openapi::with_document(routes).into_router();
         Edge { frontend, node, router, shortcut, in_flight: Arc::default(), large }
     }

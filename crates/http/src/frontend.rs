@@ -1,6 +1,6 @@
 //! What all listeners of a node have in common, whichever door a request comes through.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use onceward_settings::{HttpSettings, Settings};
 use onceward_shard::Service;
@@ -8,6 +8,9 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::{audit::Recorder, auth::Authenticator, metrics::Metrics, sampling::Sampling};
+
+/// The method, the path and the first line of an operation's reference.
+pub type Summary = (&'static str, &'static str, &'static str);
 
 pub struct Frontend {
     /// The number of this node.
@@ -24,6 +27,7 @@ pub struct Frontend {
     pub(crate) recorder: Recorder,
     /// The shards know the tokens of customers.
     pub(crate) service: Arc<dyn Service>,
+    pub(crate) audited_operations: OnceLock<Vec<Summary>>,
 }
 
 impl Frontend {
@@ -38,6 +42,11 @@ impl Frontend {
             stopping: CancellationToken::new(),
             recorder: Recorder::new(service.clone()),
             service,
+            audited_operations: OnceLock::new(),
         })
+    }
+
+    pub fn audited_operations(&self) -> &[Summary] {
+        self.audited_operations.get().map_or(&[], Vec::as_slice)
     }
 }

@@ -21,6 +21,7 @@ use crate::{
     audit::{self, Audited},
     auth::{self, Access, Caller},
     call::{Context, Deadline, context},
+    frontend::Summary,
     problem::{Code, Problem},
     snake_case, svix,
 };
@@ -88,7 +89,7 @@ impl Routes {
         H: Handler<T, S, Future = BoxFuture<'static, Response>>,
         S: Clone + Send + Sync + 'static,
     {
-        let (method, path) = method_and_path(description);
+        let (method, path, _) = summary_of(description);
         let handler = Arc::new(move |request| handler.clone().call(request, state.clone()));
         let operation = Operation { method, path, access, audited, body_bytes_max };
         self.routes.push(Route { operation, description, handler });
@@ -135,6 +136,11 @@ impl Routes {
         self.routes.iter().map(|route| route.operation)
     }
 
+    pub(crate) fn audited_summaries(&self) -> Vec<Summary> {
+        let audited = self.routes.iter().filter(|route| route.operation.audited != Audited::Unaudited);
+        audited.map(|route| (route.operation.method, route.operation.path, summary_of(route.description).2)).collect()
+    }
+
     pub(crate) fn into_router(self) -> Router {
         let mut router = self.pages;
         for route in self.routes {
@@ -154,7 +160,7 @@ impl Routes {
     }
 }
 
-fn method_and_path(description: &'static OpenApi) -> (&'static str, &'static str) {
+fn summary_of(description: &'static OpenApi) -> Summary {
     let (path, item) = description.paths.paths.first_key_value().expect("a handler has a path");
     let methods = [
         ("GET", &item.get),
@@ -163,8 +169,9 @@ fn method_and_path(description: &'static OpenApi) -> (&'static str, &'static str
         ("PATCH", &item.patch),
         ("DELETE", &item.delete),
     ];
-    let (method, _) = methods.into_iter().find(|(_, operation)| operation.is_some()).expect("a handler has a method");
-    (method, path)
+    let found = methods.into_iter().find_map(|(method, operation)| Some((method, operation.as_ref()?)));
+    let (method, operation) = found.expect("a handler has a method");
+    (method, path, operation.summary.as_deref().unwrap_or_default())
 }
 
 impl Route {

@@ -10,6 +10,12 @@ impl GateSpec {
         Some(&template.only_slot()?.part)
     }
 
+    /// Returns whether the account is not the credential itself, but its hash, a claim, or what `identify` says.
+    pub fn hides_credential(&self) -> bool {
+        let slot = self.account.as_ref().and_then(KeyTemplate::only_slot);
+        self.options.identify.is_some() || slot.is_some_and(|it| it.is_hashed() || matches!(it.part, Part::Claim(_)))
+    }
+
     /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to
     /// ask about.
     pub fn credential(

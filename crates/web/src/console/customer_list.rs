@@ -6,12 +6,23 @@ use std::{
     sync::Arc,
 };
 
-use axum::extract::{Query, State};
+use axum::{
+    extract::{Query, State},
+    response::Redirect,
+};
 use futures::future::{join_all, try_join_all};
 use maud::Markup;
 use onceward_api::{App, limits::assignments};
-use onceward_core::limits::{AddressKeys, Policy};
-use onceward_http::{auth::Access::OrSupport, call::Deadline, problem::Problem};
+use onceward_core::{
+    limits::{AddressKeys, Policy},
+    system::Gate,
+};
+use onceward_gateway::gates::routes::account::account_of;
+use onceward_http::{
+    auth::Access::{Either, OrSupport},
+    call::Deadline,
+    problem::Problem,
+};
 use onceward_settings::Right;
 use tokio::time::Instant;
 
@@ -22,9 +33,12 @@ use super::{
     refusals,
     session::Session,
 };
-use crate::page::usage::Meter;
+use crate::page::{Form, usage::Meter};
 
 const CUSTOMERS_SHOWN: usize = 50;
+/// A search by name finds the refusals and the most used limit of this many customers. Each costs a question to all
+/// nodes and policies.
+const NAMES_LOOKED_UP: usize = 10;
 /// No index has the plans or the parts of keys, so a search reads this many assignments of each policy for one page.
 pub const ASSIGNMENTS_READ: usize = 1_000;
 
@@ -57,26 +71,35 @@ pub async fn list(
     policies.retain(|policy| !policy.spec.plans.is_empty());
     let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
     let Customers { mut by_key, mut more_after } = assigned(app, &policies, &shown.after, count, deadline).await?;
-    let (mut refusals, mut has_unread_names) = (None, false);
-    // An IPv6 address is counted under the key of its /64.
-    let of_address = AddressKeys::of(typed).into_iter().flat_map(|keys| [keys.at_gate, keys.in_middleware]);
-    let exact_keys: BTreeSet<String> = of_address.chain([typed.to_owned()]).collect();
-    if !text.is_empty() {
-        let (used, refused) = tokio::join!(
-            try_join_all(exact_keys.iter().map(|key| most_used(app, key, deadline))),
-            session.with(Right::Support, refusals::find(&console, &session, typed, false))
-        );
-        refusals = refused.transpose()?;
-        for meter in used?.into_iter().flatten() {
-            let customer = by_key.entry(meter.usage.key.clone()).or_default();
-            customer.meter = Some(meter);
-        }
-    }
+    let mut has_unread_names = false;
     if sees_names && !text.is_empty() {
         let (found, older) = applications::search(app, &text, None, deadline).await?;
         has_unread_names = older.is_some();
         for found in found.into_iter().chain(applications::find(app, typed, deadline).await?) {
             by_key.entry(found.account()).or_default().name = Some(found.spec.name.clone());
+        }
+    }
+    // An IPv6 address is counted under the key of its /64.
+    let of_address = AddressKeys::of(typed).into_iter().flat_map(|keys| [keys.at_gate, keys.in_middleware]);
+    let exact_keys: BTreeSet<String> = of_address.chain([typed.to_owned()]).collect();
+    let mut refusals = None;
+    if !text.is_empty() {
+        let named = by_key.iter().filter(|(key, customer)| customer.name.is_some() && **key > shown.after);
+        let named = Vec::from_iter(named.map(|(key, _)| key.as_str()));
+        let (looked_up, left_out) = named.split_at(named.len().min(NAMES_LOOKED_UP));
+        let keys = BTreeSet::from_iter(exact_keys.iter().map(String::as_str).chain(looked_up.iter().copied()));
+        let (used, refused) = tokio::join!(
+            try_join_all(keys.iter().map(|key| most_used(app, key, deadline))),
+            session.with(Right::Support, refusals::find(app, &session, Some(typed), looked_up, deadline))
+        );
+        refusals = refused.transpose()?;
+        if let Some(table) = refusals.as_mut().filter(|_| !left_out.is_empty()) {
+            let why = format!("only the first {NAMES_LOOKED_UP} customers with such a name were looked up");
+            table.found.incomplete.insert(0, why);
+        }
+        for meter in used?.into_iter().flatten() {
+            let customer = by_key.entry(meter.usage.key.clone()).or_default();
+            customer.meter = Some(meter);
         }
     }
     by_key.retain(|key, customer| {
@@ -90,8 +113,27 @@ pub async fn list(
     }
     join_all(by_key.iter_mut().map(|(key, customer)| customer.complete(app, key, sees_names, deadline))).await;
     let (customers, refusals) = (Customers { by_key, more_after }, refusals.as_ref());
-    let content = pages::customers::content(&customers, refusals, &policies, &shown, has_unread_names);
+    let content = pages::customers::content(&customers, refusals, &policies, &gates(app), &shown, has_unread_names);
     Ok(session.page(pages::CUSTOMERS, content))
+}
+
+/// Returns the gates whose accounts give no API key away, so that they may stand in a URL.
+fn gates(app: &App) -> Vec<Arc<Gate>> {
+    let here = app.service.gates_here();
+    here.iter().flat_map(|gates| gates.all()).filter(|gate| gate.spec.hides_credential()).cloned().collect()
+}
+
+/// Opens the page of the customer who has an API key. The key comes in the body, and is neither logged nor shown.
+pub async fn find_by_credential(
+    State(console): State<Arc<Console>>,
+    session: Session,
+    form: Form,
+) -> Result<Redirect, ErrorPage> {
+    session.check(Either(Right::Limits, Right::Support))?;
+    let gate = gates(&console.api).into_iter().find(|gate| gate.name.as_str() == form.one("gate"));
+    let gate = gate.ok_or_else(|| Problem::not_found("there is no such gate that knows customers by API keys"))?;
+    let account = account_of(&console.gateway, gate.name.as_str(), form.one("credential").trim()).await?;
+    Ok(Redirect::to(&pages::customer_path(&account)))
 }
 
 /// Returns the meter under which this exact key has the smallest share left, if it has used any.

@@ -58,8 +58,9 @@ pub async fn show(
     if key.is_empty() {
         return Err(Problem::invalid("enter the key or account of a customer").into());
     }
+    let customers = &[key];
     let (refusals, usage, keys, application) = tokio::join!(
-        session.with(Right::Support, refusals::find(&console, &session, key, true)),
+        session.with(Right::Support, refusals::find(app, &session, None, customers, deadline)),
         session.about_customer(Right::Limits, meters(app, key, deadline)),
         session.about_customer(Right::Keys, records(app, key, deadline)),
         session.about_customer(Right::Webhooks, applications::with_endpoints(app, key, deadline)),

@@ -4,6 +4,8 @@
 
 mod applications;
 mod attention;
+mod audit;
+mod bans;
 mod customer_list;
 mod customers;
 mod endpoint;
@@ -22,7 +24,7 @@ mod stale_form;
 use std::sync::Arc;
 
 use axum::{
-    extract::{Query, State},
+    extract::State,
     http::{HeaderMap, header::ACCEPT},
     response::{IntoResponse, Redirect, Response},
     routing::{get, post},
@@ -30,7 +32,7 @@ use axum::{
 use bytes::Bytes;
 use maud::Markup;
 use onceward_api::App;
-use onceward_core::audit::{AuditQuery, Cursor, Section};
+use onceward_core::audit::Section;
 use onceward_gateway::{Gateway, gates::routes::explain};
 use onceward_http::{
     Pages,
@@ -46,9 +48,6 @@ use serde_json::{Value, json};
 use session::Session;
 
 use crate::page::{self, Form, ui};
-
-/// Events of the audit log that are shown at once.
-const EVENTS_MAX: usize = 50;
 
 /// The state of the console.
 pub struct Console {
@@ -88,7 +87,10 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/console/policy/{policy}", post(policies::change), Change(Section::Cluster))
         .route("/console/policy/{policy}/fill", post(refusals::reset), Change(Section::Cluster))
         .route("/console/refusals", get(refusals::list), Unaudited)
+        .route("/console/bans", get(bans::list), Unaudited)
+        .route("/console/bans", post(bans::ban), Change(Section::Cluster))
         .route("/console/customers", get(customer_list::list), Unaudited)
+        .route("/console/customers", post(customer_list::find_by_credential), Unaudited)
         .route("/console/customer", get(customers::show), Unaudited)
         .route("/console/customer/plan", post(customers::assign), Change(Section::Cluster))
         .route("/console/endpoint", get(endpoint::show), Unaudited)
@@ -107,7 +109,7 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/console/webhooks/open", post(applications::open), Change(Section::Cluster))
         .route("/console/cluster", get(cluster_page), Unaudited)
         .route("/console/cluster/now", get(cluster_part), Unaudited)
-        .route("/console/audit", get(audit_page), Unaudited)
+        .route("/console/audit", get(audit::list), Unaudited)
         .route("/console/session", post(session::open), Change(Section::Cluster))
         .route("/console/sign-out", post(session::close), Change(Section::Cluster))
         .guarded_by(page::protect)
@@ -140,7 +142,7 @@ pub struct Shown {
     q: String,
     /// Only customers with this plan are listed.
     plan: String,
-    /// Only refusals of this policy are listed. With the order `count`, the most frequent come first.
+    /// Only refusals or bans of this policy are listed. With the order `count`, the most frequent refusals come first.
     policy: String,
     order: String,
     /// With `failed`, only such events are listed.
@@ -230,21 +232,6 @@ async fn webhooks_part(State(console): State<Arc<Console>>, session: Session) ->
 async fn webhooks_now(console: &Console) -> Markup {
     let (activity, failing) = tokio::join!(nodes::activity(console), failing::list(console));
     pages::webhooks::now(&activity, &failing)
-}
-
-async fn audit_page(
-    State(console): State<Arc<Console>>,
-    session: Session,
-    Deadline(deadline): Deadline,
-    Query(shown): Query<Shown>,
-) -> Result<Markup, ErrorPage> {
-    session.check(Right::Cluster)?;
-    let (section, from) = (Section::parse(&shown.section), shown.before.parse().map_or(Cursor::NEWEST, Cursor::Before));
-    let query = AuditQuery { section, from, limit: EVENTS_MAX as u32 + 1 };
-    let mut entries = onceward_api::audit::page(&console.api, query, deadline).await?;
-    let older = (entries.len() > EVENTS_MAX).then(|| entries[EVENTS_MAX - 1].number);
-    entries.truncate(EVENTS_MAX);
-    Ok(session.page(pages::AUDIT, pages::audit::content(&entries, section, older)))
 }
 
 async fn cluster_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {

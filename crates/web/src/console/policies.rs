@@ -138,7 +138,7 @@ async fn render(
     };
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::hour(console, policy.name.as_str()),
-        session.with(Right::Support, refusals::of_policy(console, session, policy.name.as_str())),
+        session.with(Right::Support, refusals::of_policy(&console.api, session, policy.name.as_str(), deadline)),
         policy_warnings::all(&console.api, policy),
         meter,
         assignments
@@ -159,6 +159,7 @@ async fn render(
         told,
         may_change,
         may_reset,
+        may_ban: session.may_ban(policy),
     };
     session.page_in(pages::POLICIES, policy.name.as_str(), page.content())
 }

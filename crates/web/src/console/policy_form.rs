@@ -7,9 +7,9 @@ use onceward_core::limits::Rate;
 use onceward_http::problem::Problem;
 use serde_json::{Map, Value};
 
-use crate::page::Form;
+use crate::page::{Form, duration};
 
-/// The form has these as the API shows them.
+/// The form has these as the API shows them, except that a duration has a unit.
 pub const PLAIN_FIELDS: [&str; 11] = [
     "algorithm",
     "rate",
@@ -61,7 +61,11 @@ pub fn keys(lines: &str) -> Vec<String> {
 pub fn of_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
-    let mut fields = PLAIN_FIELDS.map(|name| (name, text(&stored[name]))).to_vec();
+    let shown = |name: &str| match stored[name].as_u64() {
+        Some(ms @ 1..) if name == "ban_ms" => duration::write(ms),
+        _ => text(&stored[name]),
+    };
+    let mut fields = PLAIN_FIELDS.map(|name| (name, shown(name))).to_vec();
     fields.retain(|(name, value)| *name != "rate" || value != NO_RATE);
     fields.extend([
         ("burst", burst(stored)),
@@ -104,8 +108,13 @@ pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
     for name in ["default", "time_zone", "on_unavailable"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), one(name).into());
     }
-    for name in ["keep_periods", "notify_below", "ban_ms"].into_iter().filter(|name| form.has(name)) {
+    for name in ["keep_periods", "notify_below"].into_iter().filter(|name| form.has(name)) {
         policy.insert(name.to_owned(), number(one(name)));
+    }
+    if form.has("ban_ms") {
+        let ban =
+            if ["", "0"].contains(&one("ban_ms")) { "".into() } else { duration::read_ban(one("ban_ms"))?.into() };
+        policy.insert("ban_ms".to_owned(), ban);
     }
     if form.has("shadow") {
         policy.insert("shadow".to_owned(), if one("shadow") == "true" { true.into() } else { one("shadow").into() });
@@ -176,6 +185,15 @@ mod tests {
             "overrides": { "vip": { "rate": "9/s" } }, "plans": { "pro": { "rate": "50/s" } },
         });
         assert_eq!(changed(&stored, &edited).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_ban_is_shown_and_entered_with_a_unit() {
+        let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "ban_ms": 900_000 });
+        assert_eq!(of_policy(&stored).one("ban_ms"), "15min");
+        let saved = |ban| changed(&stored, &form(&[("algorithm", "token_bucket"), ("ban_ms", ban)]));
+        let bans = ["2h", ""].map(|ban| saved(ban).unwrap()["ban_ms"].as_u64());
+        assert_eq!((bans, saved("3600").is_err()), ([Some(7_200_000), None], true));
     }
 
     #[test]

@@ -6,8 +6,17 @@ use axum::{
     extract::{Query, State},
     response::Redirect,
 };
+use futures::future::{join_all, try_join_all};
 use maud::Markup;
-use onceward_api::limits::{refused, reset};
+use onceward_api::{
+    App,
+    limits::{
+        refused::{self, RefusalsBody, RefusedBody},
+        reset,
+        usage::usage,
+    },
+};
+use onceward_core::limits::{PlanChoice, Policy};
 use onceward_http::{
     audit,
     auth::Access::{Either, Unbound},
@@ -16,42 +25,93 @@ use onceward_http::{
 };
 use onceward_settings::Right;
 use onceward_traffic::{Search, Selection};
+use tokio::time::Instant;
 
 use super::{
     Console, Shown,
-    pages::{self, Back, ErrorPage, refusals::RefusalTable},
+    pages::{
+        self, ErrorPage,
+        refusals::{BanState, RefusalTable, RowState},
+    },
     session::Session,
 };
 use crate::page::Form;
 
+/// The rows that a policy's page shows.
+const OF_POLICY_SHOWN: usize = 10;
+
 pub async fn list(
     State(console): State<Arc<Console>>,
     session: Session,
+    Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Support))?;
     let selection = refused::selection(&shown.policy, &shown.order)?;
     let search = Search { text: shown.q.trim().to_owned(), only_parts: false, selection };
-    let table = search_table(&console, &session, &search).await?;
+    let table = table(&console.api, &session, refused::list(&console.api, &search).await?, deadline).await;
     Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
-/// See [`Search`] for the arguments.
-pub async fn find(console: &Console, session: &Session, text: &str, only_parts: bool) -> Result<RefusalTable, Problem> {
-    search_table(console, session, &Search { text: text.to_owned(), only_parts, ..Search::default() }).await
+/// Finds the refusals of the keys that contain `text`, and of those that have one of the `customers` as a whole part.
+pub async fn find(
+    app: &App,
+    session: &Session,
+    text: Option<&str>,
+    customers: &[&str],
+    deadline: Instant,
+) -> Result<RefusalTable, Problem> {
+    let wanted = customers.iter().map(|key| (*key, true)).chain(text.map(|text| (text, false)));
+    let searches = wanted.map(|(text, only_parts)| Search { text: text.to_owned(), only_parts, ..Search::default() });
+    let lists = try_join_all(searches.map(async |search| refused::list(app, &search).await)).await?;
+    let mut all = RefusalsBody::default();
+    for RefusalsBody { data, incomplete, warnings } in lists {
+        add_new(&mut all.data, data, |row| (row.policy.clone(), row.key.clone(), row.shadow));
+        add_new(&mut all.incomplete, incomplete, String::clone);
+        add_new(&mut all.warnings, warnings, String::clone);
+    }
+    Ok(table(app, session, all, deadline).await)
 }
 
-/// Finds the keys that a policy has refused most often.
-pub async fn of_policy(console: &Console, session: &Session, policy: &str) -> Result<RefusalTable, Problem> {
+fn add_new<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl Fn(&T) -> K) {
+    let known = Vec::from_iter(all.iter().map(&identity));
+    all.extend(more.into_iter().filter(|it| !known.contains(&identity(it))));
+}
+
+/// Finds the keys that a policy has refused most often, and says whether there are more.
+pub async fn of_policy(
+    app: &App,
+    session: &Session,
+    policy: &str,
+    deadline: Instant,
+) -> Result<(RefusalTable, bool), Problem> {
     let selection = Selection { policy: Some(policy.to_owned()), by_count: true };
-    search_table(console, session, &Search { selection, ..Search::default() }).await
+    let mut found = refused::list(app, &Search { selection, ..Search::default() }).await?;
+    let has_more = found.data.len() > OF_POLICY_SHOWN;
+    found.data.truncate(OF_POLICY_SHOWN);
+    // The policy's own warnings include these.
+    found.warnings.clear();
+    Ok((table(app, session, found, deadline).await, has_more))
 }
 
-async fn search_table(console: &Console, session: &Session, search: &Search) -> Result<RefusalTable, Problem> {
-    let found = refused::list(&console.api, search).await?;
-    let policy_of = |name: &str| console.api.service.policy_here(name);
-    let may_reset = found.data.iter().map(|row| policy_of(&row.policy).is_some_and(|it| session.may_reset(&it)));
-    Ok(RefusalTable { may_reset: may_reset.collect(), found })
+async fn table(app: &App, session: &Session, found: RefusalsBody, deadline: Instant) -> RefusalTable {
+    let state = async |row: &RefusedBody| {
+        let Some(policy) = app.service.policy_here(&row.policy) else {
+            return RowState { may_reset: false, may_ban: false, ban: BanState::Over };
+        };
+        let may_be_banned = ["banned", "rate"].contains(&row.reason) && !row.shadow;
+        let ban = if may_be_banned { ban_of(app, &policy, &row.key, deadline).await } else { BanState::Unknown };
+        RowState { may_reset: session.may_reset(&policy), may_ban: session.may_ban(&policy), ban }
+    };
+    RefusalTable { states: join_all(found.data.iter().map(state)).await, found }
+}
+
+async fn ban_of(app: &App, policy: &Policy, key: &str, deadline: Instant) -> BanState {
+    match usage(app, policy, key, PlanChoice::LastUsed, deadline).await.map(|usage| usage.banned_for_ms) {
+        Ok(Some(left_ms)) if !policy.spec.is_shadow => BanState::Running { left_ms },
+        Ok(_) => BanState::Over,
+        Err(_) => BanState::Unknown,
+    }
 }
 
 pub async fn reset(
@@ -64,7 +124,6 @@ pub async fn reset(
     let caller = session.check(Either(Right::Policies, Right::Support))?;
     let key = form.one("key");
     audit::about("key", key);
-    reset::fill(&console.api, &caller, policy.clone(), key.to_owned(), deadline).await?;
-    let about = if form.has("about") { form.one("about") } else { key };
-    Ok(Redirect::to(&Back::named(form.one("back"), about).path(&policy, "filled")))
+    reset::fill(&console.api, &caller, policy, key.to_owned(), deadline).await?;
+    Ok(pages::key_actions::go_back(&form, key, "filled"))
 }

@@ -48,6 +48,10 @@ impl Session {
         self.may(Right::Policies) || (self.may(Right::Support) && policy.spec.kind.is_rate())
     }
 
+    pub fn may_ban(&self, policy: &Policy) -> bool {
+        self.may(Right::Policies) && policy.spec.kind.is_rate() && !policy.spec.is_shadow
+    }
+
     /// Works like [`Session::with`] for a part of a customer's page, which the right `support` sees too.
     pub async fn about_customer<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
         self.with(if self.may(right) { right } else { Right::Support }, read).await

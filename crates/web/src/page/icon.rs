@@ -24,6 +24,7 @@ pub const BACK: Icon = Icon("M14 6l-6 6 6 6");
 pub const SEARCH: Icon = Icon("M4 10.5a6.5 6.5 0 1 0 13 0 6.5 6.5 0 1 0-13 0M15.5 15.5L20 20");
 pub const CHECK: Icon = Icon("M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M8 12.5l3 3 5-6");
 pub const ALERT: Icon = Icon("M12 4l9.5 16h-19zM12 10v4M12 17v.1");
+pub const BAN: Icon = Icon("M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M5.7 5.7l12.6 12.6");
 pub const INFO: Icon = Icon("M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0M12 11v5M12 8v.1");
 
 impl Render for Icon {

@@ -4,6 +4,7 @@
 //! Everything that a page needs comes from the node that serves it. The pages work without JavaScript; htmx keeps lists
 //! up to date.
 
+pub mod duration;
 mod form;
 mod frame;
 pub mod history;

@@ -1,7 +1,7 @@
 //! How the pages write numbers, times and errors.
 
 use maud::{Markup, html};
-use onceward_api::instant::Instant;
+use onceward_api::{instant::Instant, now_ms};
 
 /// Stands where there is no value.
 pub const NONE: &str = "–";
@@ -17,14 +17,31 @@ pub fn time(wall_ms: u64) -> Markup {
     instant(Instant::of_wall_ms(wall_ms))
 }
 
+/// Writes how far an instant is from now. Its tooltip has the instant.
 pub fn instant(at: Instant) -> Markup {
-    instant_in(at, "UTC")
+    html! { time datetime=(at.to_string()) title=(on_clock(at, "UTC")) { (from_now(at.wall_ms(), now_ms())) } }
 }
 
+/// Writes an instant as the clocks of a zone show it.
 pub fn instant_in(at: Instant, zone: &str) -> Markup {
+    html! { time datetime=(at.to_string()) { (on_clock(at, zone)) } }
+}
+
+fn on_clock(at: Instant, zone: &str) -> String {
     let text = at.to_string();
-    let shown = onceward_shard::zones::local(&text, zone).map(|local| format!("{local} {zone}"));
-    html! { time datetime=(text) { (shown.as_ref().unwrap_or(&text)) } }
+    onceward_shard::zones::local(&text, zone).map_or(text, |local| format!("{local} {zone}"))
+}
+
+fn from_now(wall_ms: u64, now_ms: u64) -> String {
+    let rounded = |unit_s: u64| (wall_ms.abs_diff(now_ms) + unit_s * 500) / (unit_s * 1_000);
+    let span = match rounded(1) {
+        0 => return "now".to_owned(),
+        seconds @ ..60 => format!("{seconds} s"),
+        60..5_400 => format!("{} min", rounded(60)),
+        5_400..172_800 => format!("{} h", rounded(3_600)),
+        _ => count(rounded(86_400), "day"),
+    };
+    if wall_ms > now_ms { format!("in {span}") } else { format!("{span} ago") }
 }
 
 pub fn number(value: u64) -> String {
@@ -72,6 +89,14 @@ pub fn rate(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_time_says_how_far_it_is_from_now() {
+        let now_ms = 1_000_000_000;
+        let past = [0, 40_000, 185_000, 18_000_000, 259_200_000].map(|ms| from_now(now_ms - ms, now_ms));
+        assert_eq!(past, ["now", "40 s ago", "3 min ago", "5 h ago", "3 days ago"]);
+        assert_eq!(from_now(now_ms + 899_990, now_ms), "in 15 min");
+    }
 
     #[test]
     fn numbers_are_grouped_and_durations_have_one_unit() {

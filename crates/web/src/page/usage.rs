@@ -105,12 +105,12 @@ impl Meter {
     }
 
     /// Writes the state in a few words.
-    pub fn summary(&self) -> String {
+    pub fn summary(&self) -> Markup {
         let limit = self.usage.limit;
         match self.tokens() {
-            _ if self.usage.banned_for_ms.is_some() => "Banned".to_owned(),
-            Some(tokens) => format!("{} of {} left", number(tokens), count(limit, "token")),
-            None => format!("{} of {}", number(self.usage.used), number(limit)),
+            _ if self.usage.banned_for_ms.is_some() => badge(self.tone(true, true), "Banned"),
+            Some(tokens) => html! { (number(tokens)) " of " (count(limit, "token")) " left" },
+            None => html! { (number(self.usage.used)) " of " (number(limit)) },
         }
     }
 

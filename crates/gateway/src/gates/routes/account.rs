@@ -74,19 +74,26 @@ pub async fn name_account(
     let mut validator = Validator::default();
     let body: AccountBody = read_object(&body, &mut validator)?;
     let credential = validator.text(body.credential, || "credential".to_owned(), CREDENTIAL_BYTES_MAX, CREDENTIAL);
-    let credential = validator.finish(credential)?;
+    Ok(Json(AccountAnswerBody { account: account_of(&gateway, &gate, &validator.finish(credential)?).await? }))
+}
+
+/// Works like [`name_account`].
+pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) -> Result<String, Problem> {
+    let is_wrong = || Problem::invalid(format!("credential must be {CREDENTIAL}"));
+    if !(1..=CREDENTIAL_BYTES_MAX).contains(&credential.len()) {
+        return Err(is_wrong());
+    }
     let gates = gateway.api.service.gates_here().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
-    let gate = gates.named(&gate).ok_or_else(|| not_found(&gate))?;
+    let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
     let no_accounts = || Problem::new(Code::Conflict, "this gate has neither account nor identify");
     let part = gate.spec.credential_part().ok_or_else(no_accounts)?;
-    let head =
-        request_with(part, &credential).ok_or_else(|| Problem::invalid(format!("credential must be {CREDENTIAL}")))?;
+    let head = request_with(part, credential).ok_or_else(is_wrong)?;
     // Unknown credentials count against this address, which no client has.
     let client = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
     let sender = Sender { peer: client, client, is_trusted_proxy: true };
-    let account = RequestContext { gateway: &gateway, gates: &gates, gate, head: &head, sender }.account().await?;
+    let account = RequestContext { gateway, gates: &gates, gate, head: &head, sender }.account().await?;
     let account = account.ok_or_else(|| Problem::not_found("the gate doesn't accept this credential"))?;
-    Ok(Json(AccountAnswerBody { account: account.as_str().to_owned() }))
+    Ok(account.as_str().to_owned())
 }
 
 /// Returns a request that has the credential in this part, so that the gate reads it as it reads a client's.

@@ -2,38 +2,60 @@
 
 use maud::{Markup, html};
 use onceward_core::audit::{Actor, Entry, Outcome, Section};
+use onceward_http::Frontend;
 
+use super::{AUDIT, audit_actions::Action};
 use crate::page::{
-    icon, query,
+    duration, icon, query,
     text::{sentence, time},
     ui::{self, Tone},
 };
 
-/// `older` is the number at which the next page begins, if there is one.
-pub fn content(entries: &[Entry], section: Option<Section>, older: Option<u64>) -> Markup {
-    let address = |section: Option<Section>, before: &str| {
-        format!("/console/audit?{}", query(&[("section", section.map_or("", Section::as_str)), ("before", before)]))
-    };
-    html! {
-        (ui::heading("Audit log", html! { "Who changed the configuration or read a secret, or tried to. " code { "onceward audit" } " exports it." }, ""))
-        div.card {
-            nav.tabs aria-label="Sections" {
-                @for tab in [None].into_iter().chain(Section::ALL.map(Some)) {
-                    a href=(address(tab, "")) aria-current=[(tab == section).then_some("true")] { (word(tab.map_or("all", Section::as_str))) }
+pub struct AuditPage<'p> {
+    pub entries: &'p [Entry],
+    pub section: Option<Section>,
+    /// What the events were searched for.
+    pub text: &'p str,
+    /// The number at which the next page begins, if there is one.
+    pub older: Option<u64>,
+    pub frontend: &'p Frontend,
+}
+
+impl AuditPage<'_> {
+    pub fn content(&self) -> Markup {
+        let AuditPage { entries, section, text, older, frontend } = *self;
+        let name = |section: Option<Section>| section.map_or("", Section::as_str);
+        let address = |section: Option<Section>, before: &str| {
+            format!("{}?{}", AUDIT.address, query(&[("q", text), ("section", name(section)), ("before", before)]))
+        };
+        let about = html! { "Who changed the configuration or read a secret, or tried to. " code { "onceward audit" } " exports it." };
+        let search = ui::search(AUDIT.address, "q", "Id or name", text, ui::hidden("section", name(section)));
+        let why_empty = match (text, older) {
+            ("", _) => "Nothing has been recorded in this section.",
+            (_, None) => "No event in this section has this text.",
+            (_, Some(_)) => "The search has not reached the older events.",
+        };
+        html! {
+            (ui::heading("Audit log", about, search))
+            div.card {
+                nav.tabs aria-label="Sections" {
+                    @for tab in [None].into_iter().chain(Section::ALL.map(Some)) {
+                        a href=(address(tab, "")) aria-current=[(tab == section).then_some("true")] { (word(tab.map_or("all", Section::as_str))) }
+                    }
                 }
-            }
-            @if entries.is_empty() { (ui::empty(icon::LIST, "No events", "Nothing has been recorded in this section.")) } @else {
-                table.audit {
-                    thead { tr { th { "Time" } th { "Actor" } th { "IP address" } th { "Request" } th { "Outcome" } } }
-                    tbody { @for entry in entries { (row(entry)) } }
+                @if entries.is_empty() { (ui::empty(icon::LIST, "No events", why_empty)) } @else {
+                    table.audit {
+                        thead { tr { th { "Time" } th { "Actor" } th { "IP address" } th { "Action" } th { "Outcome" } } }
+                        tbody { @for entry in entries { (row(entry, &Action::of(&entry.event, frontend))) } }
+                    }
                 }
+                @if let Some(older) = older { div.pager { a.button href=(address(section, &older.to_string())) { "Older events" } } }
             }
-            @if let Some(older) = older { div.pager { a.button href=(address(section, &older.to_string())) { "Older events" } } }
         }
     }
 }
 
-fn row(Entry { number, event, .. }: &Entry) -> Markup {
+fn row(Entry { number, event, .. }: &Entry, action: &Action<'_>) -> Markup {
     let outcome = event.outcome();
     let tone = match outcome {
         Outcome::Done => Tone::Good,
@@ -53,9 +75,10 @@ fn row(Entry { number, event, .. }: &Entry) -> Markup {
                 @if let Some(link) = event.actor.link() { div.quiet { "Link " (link) } }
             }
             td data-label="IP address" { (event.client) }
-            td.lines data-label="Request" {
-                (event.method) " " (text(&event.path))
-                @for (name, value) in &event.about { div.quiet { (word(name)) " " (text(value)) } }
+            td.lines data-label="Action" {
+                (action.summary)
+                @for (name, value) in &action.names { div { span.quiet { (label(name)) } " " (shown(name, value)) } }
+                div.quiet { (event.method) " " (text(&event.path)) }
             }
             td data-label="Outcome" {
                 (ui::badge(tone, html! {
@@ -65,6 +88,20 @@ fn row(Entry { number, event, .. }: &Entry) -> Markup {
             }
         }
     }
+}
+
+/// Turns the name of a parameter, like `endpoint_id`, into a word.
+fn label(name: &str) -> String {
+    match name.strip_suffix("_id").unwrap_or(name) {
+        "app" => "Application".to_owned(),
+        "msg" => "Message".to_owned(),
+        "ban_ms" => "For".to_owned(),
+        name => word(&name.replace('_', " ")),
+    }
+}
+
+fn shown(name: &str, value: &str) -> Markup {
+    text(&value.parse().ok().filter(|_| name == "ban_ms").map_or_else(|| value.to_owned(), duration::write))
 }
 
 fn word(name: &str) -> String {

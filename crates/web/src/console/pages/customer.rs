@@ -12,8 +12,8 @@ use onceward_http::problem::Problem;
 use onceward_settings::Right;
 
 use super::{
-    Back, CUSTOMERS, KEYS, done, endpoint, key, keys::key_of, open_portal, policy_path, refusals::RefusalTable, reset,
-    warning,
+    CUSTOMERS, KEYS, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal, policy_path,
+    refusals::RefusalTable, warning,
 };
 use crate::{
     console::{
@@ -59,6 +59,8 @@ impl CustomerPage<'_> {
         let policies = self.usage.iter().flatten().flat_map(|usage| &usage.policies);
         let plans: BTreeSet<&str> =
             policies.clone().filter_map(|(_, meter)| meter.as_ref().ok()?.usage.plan.as_deref()).collect();
+        let bannable = policies.clone().map(|(policy, _)| policy).filter(|policy| self.session.may_ban(policy));
+        let (bannable, here) = (Vec::from_iter(bannable.map(|policy| policy.name.as_str())), customer_path(self.key));
         let assignable: Vec<&Policy> =
             policies.map(|(policy, _)| policy).filter(|policy| takes_assignments(policy)).collect();
         let name = self
@@ -73,9 +75,13 @@ impl CustomerPage<'_> {
             @if !plans.is_empty() { "Plan " } @else if !assignable.is_empty() { "No plan" }
             @for plan in plans { (badge(Tone::Info, plan)) " " }
         };
+        let actions = html! {
+            @if self.session.may(Right::Policies) && !assignable.is_empty() { (self.assign(&assignable)) }
+            (key_actions::ban("ban", &bannable, Some(self.key), &here))
+        };
         html! {
             @if self.usage.is_some() { (ui::back(CUSTOMERS.address, CUSTOMERS.name)) }
-            (ui::heading(name.unwrap_or(self.key), about, html! { @if self.session.may(Right::Policies) && !assignable.is_empty() { (self.assign(&assignable)) } }))
+            (ui::heading(name.unwrap_or(self.key), about, actions))
             (done(what))
             @for text in self.warnings() { (warning(text)) }
             @if self.is_blank() {
@@ -84,7 +90,7 @@ impl CustomerPage<'_> {
                     a href={ (CUSTOMERS.address) "?" (query(&[("q", self.key)])) } { "Search for similar customers" }
                 }))
             }
-            (part("Refusals in the last 24 hours", &self.refusals, |table| (self.similar_keys(), table.show(Back::Customer(self.key)))))
+            (part("Refusals in the last 24 hours", &self.refusals, |table| (self.similar_keys(), table.show(&here))))
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
             (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
             (part("Endpoints", &self.application, |found| endpoints(found.as_ref(), self.session.may(Right::Webhooks))))
@@ -163,7 +169,7 @@ impl CustomerPage<'_> {
             }
             @if policy.spec.is_shadow { p.quiet { "This policy is a shadow, and refuses nothing." } }
             @if self.session.may_reset(policy) && meter.is_used() {
-                div.foot { (reset(&format!("reset/{name}"), "Reset usage", (name, self.key), Back::Customer(self.key))) }
+                div.foot { (key_actions::reset(&format!("reset/{name}"), "Reset usage", (name, self.key), &customer_path(self.key))) }
             }
         }
     }

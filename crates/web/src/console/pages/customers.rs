@@ -1,11 +1,11 @@
 //! The page *Customers*: those who have a plan, and the way to any other.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use maud::{Markup, html};
-use onceward_core::limits::Policy;
+use onceward_core::{gates::Part, limits::Policy, system::Gate};
 
-use super::{Back, CUSTOMERS, customer_path, done, refusals::RefusalTable};
+use super::{CUSTOMERS, customer_path, done, refusals::RefusalTable};
 use crate::{
     console::{
         Shown,
@@ -13,15 +13,16 @@ use crate::{
     },
     page::{
         icon, query,
-        ui::{self, Tone},
+        ui::{self, Dialog, Tone},
     },
 };
 
-/// With `has_unread_names`, the search has not reached the oldest applications.
+/// The `gates` know customers by API keys. With `has_unread_names`, the search has not reached the oldest applications.
 pub fn content(
     customers: &Customers<'_>,
     refusals: Option<&RefusalTable>,
     policies: &[Policy],
+    gates: &[Arc<Gate>],
     shown: &Shown,
     has_unread_names: bool,
 ) -> Markup {
@@ -34,13 +35,18 @@ pub fn content(
             }
         }
     };
-    let search = ui::search(CUSTOMERS.address, "q", "Customer's key or name", text, filter);
+    let search = html! {
+        (ui::search(CUSTOMERS.address, "q", "Customer's id or name", text, filter))
+        @if !gates.is_empty() { (find_by_credential(gates)) }
+    };
+    let here =
+        format!("{}?{}", CUSTOMERS.address, query(&[("q", text), ("plan", &shown.plan), ("after", &shown.after)]));
     let may_open = !text.is_empty() && !customers.by_key.contains_key(text);
     html! {
         (ui::heading("Customers", "Customers with an assigned plan. A search also finds any other.", search))
         (done(&shown.done))
         @if let Some(table) = refusals.filter(|table| !(table.found.data.is_empty() && table.found.incomplete.is_empty())) {
-            (ui::card("Refusals in the last 24 hours", "", table.show(Back::Customers(text))))
+            (ui::card("Refusals in the last 24 hours", "", table.show(&here)))
         }
         div.card {
             @if !customers.by_key.is_empty() {
@@ -64,6 +70,35 @@ pub fn content(
             }
         }
     }
+}
+
+/// Unlike the search, this form is a POST, so that the key is in no URL.
+fn find_by_credential(gates: &[Arc<Gate>]) -> Markup {
+    let dialog = Dialog {
+        id: "credential",
+        opener: "Find by API key",
+        title: "Find a customer by API key",
+        action: CUSTOMERS.address,
+        confirm: "Find",
+        is_destructive: false,
+    };
+    let reads_scheme =
+        |gate: &Arc<Gate>| matches!(gate.spec.credential_part(), Some(Part::Header(name)) if name == "authorization");
+    dialog.around(html! {
+        div.field {
+            label for="gate" { "Gate" }
+            select #gate name="gate" { @for gate in gates { option { (gate.name.as_str()) } } }
+        }
+        div.field {
+            label for="api-key" { "API key" }
+            input #api-key name="credential" type="password" required aria-describedby="api-key-hint" autocomplete="off";
+            p.hint #api-key-hint {
+                "Enter it exactly as the customer sends it"
+                @if gates.iter().any(reads_scheme) { ": for the header Authorization, like " code { "Bearer sk-ann" } }
+                ". It is neither stored nor logged."
+            }
+        }
+    })
 }
 
 fn row(key: &str, Customer { name, plans, meter }: &Customer<'_>) -> Markup {

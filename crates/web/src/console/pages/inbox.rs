@@ -142,7 +142,7 @@ pub fn event(inbox: &Inbox, event: &MessageView, attempts: &Page<AttemptView>, w
             div { dt { "Message ID" } dd.mono { (event.id) } }
             div { dt { "Received" } dd { (time(event.created_wall_ms)) } }
             @if let Some(arrivals) = event.arrivals.filter(|it| it.duplicates > 0) {
-                div { dt { "Duplicates" } dd { (number(arrivals.duplicates.into())) ", the last at " (time(arrivals.last_wall_ms)) } }
+                div { dt { "Duplicates" } dd { (number(arrivals.duplicates.into())) ", the last " (time(arrivals.last_wall_ms)) } }
             }
             @if let Some(key) = &event.ordering_key { div { dt { "Ordering key" } dd.mono { (key) } } }
         }

@@ -2,6 +2,8 @@
 
 pub mod applications;
 pub mod audit;
+mod audit_actions;
+pub mod bans;
 mod chart;
 pub mod cluster;
 pub mod customer;
@@ -10,6 +12,7 @@ pub mod endpoint;
 pub mod gates;
 pub mod inbox;
 pub mod key;
+pub mod key_actions;
 pub mod keys;
 pub mod limits;
 pub mod overview;
@@ -27,7 +30,7 @@ use onceward_settings::Right;
 use crate::page::{
     self, Frame, Link,
     icon::{self, Icon},
-    ui::{self, Dialog, Tone},
+    ui::{self, Tone},
 };
 
 const fn link(group: &'static str, name: &'static str, address: &'static str, icon: Icon) -> Link {
@@ -39,6 +42,7 @@ pub const TRAFFIC: Link = link("Limits", "Traffic", "/console/limits", icon::PUL
 pub const POLICIES: Link = link("Limits", "Policies", "/console/policies", icon::SLIDERS);
 pub const CUSTOMERS: Link = link("Limits", "Customers", "/console/customers", icon::PERSON);
 pub const REFUSALS: Link = link("Limits", "Refusals", "/console/refusals", icon::ALERT);
+pub const BANS: Link = link("Limits", "Bans", "/console/bans", icon::BAN);
 pub const GATES: Link = link("Requests", "Gates", "/console/gates", icon::GATE);
 pub const KEYS: Link = link("Requests", "Idempotency keys", "/console/keys", icon::KEY);
 pub const APPLICATIONS: Link = link("Webhooks", "Applications", "/console/applications", icon::GRID);
@@ -48,12 +52,13 @@ pub const AUDIT: Link = link("Operations", "Audit log", "/console/audit", icon::
 pub const REFERENCE: Link = link("Operations", "API reference", "/docs", icon::CODE);
 
 /// The navigation. Each page needs one of its rights.
-pub const LINKS: [(Link, &[Right]); 11] = [
+pub const LINKS: [(Link, &[Right]); 12] = [
     (OVERVIEW, &[Right::Cluster]),
     (TRAFFIC, &[Right::Limits]),
     (POLICIES, &[Right::Limits]),
     (CUSTOMERS, &[Right::Limits, Right::Support]),
     (REFUSALS, &[Right::Support]),
+    (BANS, &[Right::Policies, Right::Support]),
     (GATES, &[Right::Gates]),
     (KEYS, &[Right::Keys, Right::Support]),
     (APPLICATIONS, &[Right::Webhooks]),
@@ -113,7 +118,7 @@ pub fn policy_path(policy: &str, parameters: &[(&str, &str)]) -> String {
     format!("/console/policy/{policy}{}{query}", if query.is_empty() { "" } else { "?" })
 }
 
-fn customer_path(key: &str) -> String {
+pub fn customer_path(key: &str) -> String {
     format!("/console/customer?{}", page::query(&[("key", key)]))
 }
 
@@ -127,6 +132,7 @@ fn done(what: &str) -> Markup {
         "created" => "The policy is created.",
         "changed" => "The policy is saved. Every check from now on uses it.",
         "filled" => "The usage is reset.",
+        "banned" => "The key is banned.",
         "assigned" => "The assignment is saved. Every check from now on uses it.",
         "resent" => "The message is sent again.",
         "settled" => "The key is completed. Its retries get the response that you entered.",
@@ -143,66 +149,6 @@ fn live(path: &str, part: &Markup) -> Markup {
 /// The button that stops the updates of a [`live`] part.
 fn pause() -> Markup {
     html! { button.live type="button" data-pause { "Pause updates" } }
-}
-
-/// The page that follows a reset, with the key or the search text that it is about.
-#[derive(Clone, Copy)]
-pub enum Back<'b> {
-    Policy(&'b str),
-    Customer(&'b str),
-    Customers(&'b str),
-    Refusals(&'b str),
-}
-
-impl<'b> Back<'b> {
-    /// Reads the fields that [`reset`] has put into its form.
-    pub fn named(name: &str, about: &'b str) -> Back<'b> {
-        let others = [Back::Customer(about), Back::Customers(about), Back::Refusals(about)];
-        others.into_iter().find(|back| back.fields().0 == name).unwrap_or(Back::Policy(about))
-    }
-
-    fn fields(self) -> (&'static str, &'b str) {
-        match self {
-            Back::Policy(key) => ("policy", key),
-            Back::Customer(key) => ("customer", key),
-            Back::Customers(text) => ("customers", text),
-            Back::Refusals(text) => ("refusals", text),
-        }
-    }
-
-    pub fn path(self, policy: &str, done: &str) -> String {
-        let (name, about) = self.fields();
-        match self {
-            Back::Policy(_) => policy_path(policy, &[("key", about), ("done", done)]),
-            Back::Customer(_) => format!("/console/{name}?{}", page::query(&[("key", about), ("done", done)])),
-            Back::Customers(_) | Back::Refusals(_) => {
-                format!("/console/{name}?{}", page::query(&[("q", about), ("done", done)]))
-            }
-        }
-    }
-}
-
-/// The button that resets a key. `id` is unique on its page.
-fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: Back<'_>) -> Markup {
-    let (back, about) = back.fields();
-    let dialog = Dialog {
-        id,
-        opener,
-        title: &format!("Reset the usage of {}?", policy.trim_start_matches('=')),
-        // The name of a rate has a slash.
-        action: &format!("/console/policy/{}/fill", policy.replace('/', "%2F")),
-        confirm: "Reset",
-        is_destructive: true,
-    };
-    dialog.around(html! {
-        (ui::hidden_exactly("key", key))
-        (ui::hidden("back", back))
-        (ui::hidden_exactly("about", about))
-        p {
-            code { (key) } " gets its whole limit again, and keeps its plan. A ban is lifted. "
-            "Its reservations and slots end, even if their calls still run."
-        }
-    })
 }
 
 /// `id` lets the focus stay on the button when its list is read again.

@@ -7,11 +7,11 @@ use onceward_http::problem::Problem;
 use onceward_traffic::{Estimate, Tally};
 
 use super::{
-    Back, CUSTOMERS, POLICIES,
+    CUSTOMERS, POLICIES, bans,
     chart::Chart,
-    customer_path, done, policy_form, policy_path,
+    customer_path, done, key_actions, policy_form, policy_path,
     refusals::{self, RefusalTable},
-    reset, warning,
+    warning,
 };
 use crate::{
     console::Shown,
@@ -33,8 +33,8 @@ pub struct PolicyPage<'p> {
     pub warnings: Vec<String>,
     /// The checks of the last hour.
     pub minutes: &'p [Tally],
-    /// `None` without the permission `support`.
-    pub refusals: Option<Result<RefusalTable, Problem>>,
+    /// The most frequent refusals, and whether there are more. `None` without the permission `support`.
+    pub refusals: Option<Result<(RefusalTable, bool), Problem>>,
     /// The usage of the key that was asked for.
     pub meter: Option<Result<Meter, Problem>>,
     /// The first assignments of a policy with plans.
@@ -47,6 +47,7 @@ pub struct PolicyPage<'p> {
     pub told: Option<Markup>,
     pub may_change: bool,
     pub may_reset: bool,
+    pub may_ban: bool,
 }
 
 impl PolicyPage<'_> {
@@ -55,14 +56,14 @@ impl PolicyPage<'_> {
         let about = html! {
             (kind(spec.kind.name()))
             @if let Some(calendar) = spec.kind.calendar() { ", time zone " (calendar.time_zone) }
-            @if spec.ban_ms > 0 { ", bans for " (duration(spec.ban_ms)) }
+            @if spec.ban_ms > 0 { ", " a href=(bans::path("", name, "")) { "bans" } " for " (duration(spec.ban_ms)) }
         };
         html! {
             (ui::back(POLICIES.address, POLICIES.name))
             (ui::heading(name, about, ui::search(&policy_path(name, &[]), "key", "Usage of a key", &self.shown.key, "")))
             (done(&self.shown.done))
             @if spec.is_shadow {
-                (ui::notice(Tone::Info, "This policy is a shadow: it counts, but refuses nothing. What it shows as denied has passed."))
+                (ui::notice(Tone::Info, "This policy is a shadow: it counts, but refuses nothing."))
             }
             @for text in &self.warnings { (warning(text)) }
             @for text in self.meter.iter().flatten().flat_map(|meter| &meter.usage.warnings) { (warning(text)) }
@@ -77,10 +78,12 @@ impl PolicyPage<'_> {
     }
 
     fn usage(&self, meter: Result<&Meter, &Problem>) -> Markup {
-        let key = &self.shown.key;
+        let (name, key) = (self.policy.name.as_str(), self.shown.key.as_str());
+        let here = policy_path(name, &[("key", key)]);
         let actions = html! {
             a.button href=(customer_path(key)) { "View customer" }
-            @if self.may_reset && meter.is_ok() { (reset("reset", "Reset usage", (self.policy.name.as_str(), key), Back::Policy(key))) }
+            @if self.may_reset && meter.is_ok() { (key_actions::reset("reset", "Reset usage", (name, key), &here)) }
+            @if self.may_ban && meter.is_ok() { (key_actions::ban("ban", &[name], Some(key), &here)) }
         };
         ui::card("Usage", actions, meter.map_or_else(ui::error, |meter| meter.show(key, "")))
     }
@@ -96,7 +99,11 @@ impl PolicyPage<'_> {
         }
         let values =
             [hour.allowed, hour.refused].map(|part| format!("{} ({})", number(part), percent(part, hour.total())));
-        Chart::of_checks("minutes", self.minutes, 60).card_with(1, "/min", |series| values[series].clone())
+        let mut chart = Chart::of_checks("minutes", self.minutes, 60);
+        if self.policy.spec.is_shadow {
+            (chart.series[1].name, chart.series[1].colour) = ("Would be denied".to_owned(), "two");
+        }
+        chart.card_with(1, "/min", |series| values[series].clone())
     }
 
     fn limits(&self) -> Markup {

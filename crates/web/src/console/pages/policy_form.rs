@@ -77,7 +77,7 @@ pub fn fields(form: &Form, is_new: bool) -> Markup {
         }
         div.fields.for-rate {
             (select(form, "shadow", "Beyond the limit", &[("", "Refuse requests"), ("true", "Only count (shadow)")]))
-            (field("ban_ms", "Ban in milliseconds", "A refused key stays refused for this long, like 900000. Default: no ban."))
+            (field("ban_ms", "Ban", "A refused key stays refused for this long, like 15min. Default: no ban."))
         }
         div.fields.for-calendar {
             (field("time_zone", "Time zone", "Like Europe/Berlin. Default: UTC."))

@@ -6,21 +6,33 @@ use onceward_core::limits::Policy;
 use onceward_http::problem::Problem;
 use onceward_traffic::Search;
 
-use super::{Back, REFUSALS, customer_path, done, reset, warning};
+use super::{REFUSALS, customer_path, done, key_actions, policy_path, warning};
 use crate::page::{
     icon, query,
-    text::{instant, number, sentence},
+    text::{duration, instant, number, sentence},
     ui::{self, Tone, badge},
 };
 
 pub struct RefusalTable {
     pub found: RefusalsBody,
-    /// Whether the session may reset each row.
-    pub may_reset: Vec<bool>,
+    /// One for each row.
+    pub states: Vec<RowState>,
 }
 
-/// The rows that a policy's page shows.
-const OF_POLICY_SHOWN: usize = 10;
+/// A row tells of the past. This is what holds now.
+pub struct RowState {
+    pub may_reset: bool,
+    pub may_ban: bool,
+    pub ban: BanState,
+}
+
+/// It is read only for a key that a rate or a ban has refused.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum BanState {
+    Running { left_ms: u64 },
+    Over,
+    Unknown,
+}
 
 pub fn content(table: &RefusalTable, Search { text, selection, .. }: &Search, what: &str) -> Markup {
     let (policy, order) = (selection.policy.as_deref().unwrap_or(""), if selection.by_count { "count" } else { "" });
@@ -38,17 +50,17 @@ pub fn content(table: &RefusalTable, Search { text, selection, .. }: &Search, wh
     html! {
         (ui::heading("Refusals", about, ui::search(REFUSALS.address, "q", "Part of a key", text, kept)))
         (done(what))
-        (ui::card(title, links, table.show(Back::Refusals(text))))
+        (ui::card(title, links, table.show(&path(text, policy, order))))
     }
 }
 
 /// Shows whom a policy has refused most often, or as a shadow would have.
-pub fn of_policy(policy: &Policy, table: Result<&RefusalTable, &Problem>) -> Markup {
+pub fn of_policy(policy: &Policy, found: Result<&(RefusalTable, bool), &Problem>) -> Markup {
     let title =
         if policy.spec.is_shadow { "Would have refused in the last 24 hours" } else { "Refused in the last 24 hours" };
-    let has_more = table.is_ok_and(|table| table.found.data.len() > OF_POLICY_SHOWN);
+    let has_more = found.is_ok_and(|(_, has_more)| *has_more);
     let all = html! { @if has_more { a.button.small href=(path("", policy.name.as_str(), "count")) { "View all" } } };
-    ui::card(title, all, table.map_or_else(ui::error, |table| table.first_rows(OF_POLICY_SHOWN, Back::Policy(""))))
+    ui::card(title, all, found.map_or_else(ui::error, |(table, _)| table.show(&policy_path(policy.name.as_str(), &[]))))
 }
 
 fn path(text: &str, policy: &str, order: &str) -> String {
@@ -56,30 +68,17 @@ fn path(text: &str, policy: &str, order: &str) -> String {
 }
 
 impl RefusalTable {
-    /// `back` is the page that shows the table.
-    pub fn show(&self, back: Back<'_>) -> Markup {
+    /// `here` is the path and the query of the page that shows the table.
+    pub fn show(&self, here: &str) -> Markup {
+        let RefusalsBody { data, incomplete, warnings } = &self.found;
         html! {
-            @for text in &self.found.warnings { (warning(text)) }
-            (self.first_rows(usize::MAX, back))
-        }
-    }
-
-    fn first_rows(&self, count: usize, back: Back<'_>) -> Markup {
-        let RefusalsBody { data, incomplete, .. } = &self.found;
-        html! {
+            @for text in warnings { (warning(text)) }
             @if data.is_empty() {
                 (ui::empty(icon::CHECK, "No refusals", "No such key was refused in the last 24 hours."))
             } @else {
                 table {
                     thead { tr { th { "Key" } th { "Limit" } th { "Reason" } th.number { "Refusals" } th { "Last" } td {} } }
-                    tbody {
-                        @for (at, (refused, may_reset)) in data.iter().zip(&self.may_reset).take(count).enumerate() {
-                            // A reset changes nothing about these.
-                            @let button = (*may_reset && !["no_plan", "unknown_plan", "unreadable"].contains(&refused.reason))
-                                .then(|| reset(&format!("refused-{at}"), "Reset", (&refused.policy, &refused.key), back));
-                            (row(refused, button))
-                        }
-                    }
+                    tbody { @for (at, (refused, state)) in data.iter().zip(&self.states).enumerate() { (row(at, refused, state, here)) } }
                 }
             }
             @if !incomplete.is_empty() {
@@ -89,7 +88,10 @@ impl RefusalTable {
     }
 }
 
-fn row(refused: &RefusedBody, button: Option<Markup>) -> Markup {
+fn row(at: usize, refused: &RefusedBody, state: &RowState, here: &str) -> Markup {
+    let (policy, key) = (refused.policy.as_str(), refused.key.as_str());
+    // A reset or a ban changes nothing about these.
+    let is_counted = !["no_plan", "unknown_plan", "unreadable"].contains(&refused.reason);
     html! {
         tr {
             td.name { a href=(customer_path(&refused.key)) { (refused.key) } }
@@ -98,7 +100,7 @@ fn row(refused: &RefusedBody, button: Option<Markup>) -> Markup {
             }
             td data-label="Reason" {
                 div {
-                    (badge(if refused.shadow { Tone::Neutral } else { Tone::Warning }, told(refused.reason)))
+                    (reason(refused, state.ban))
                     @if refused.shadow { div.quiet { "Shadow: the requests passed" } }
                 }
             }
@@ -106,8 +108,24 @@ fn row(refused: &RefusedBody, button: Option<Markup>) -> Markup {
             td data-label="Last" {
                 div { (instant(refused.last_at)) @if refused.count > 1 { div.quiet { "First " (instant(refused.first_at)) } } }
             }
-            td.end { @if let Some(button) = button { div.actions { (button) } } }
+            td.end {
+                div.actions {
+                    @if is_counted && state.may_reset { (key_actions::reset(&format!("refused-{at}"), "Reset", (policy, key), here)) }
+                    @if is_counted && state.may_ban { (key_actions::ban(&format!("ban-{at}"), &[policy], Some(key), here)) }
+                }
+            }
         }
+    }
+}
+
+fn reason(refused: &RefusedBody, ban: BanState) -> Markup {
+    match (refused.reason, ban) {
+        (_, BanState::Running { left_ms }) => {
+            html! { (badge(Tone::Bad, "Banned")) div.quiet { "For another " (duration(left_ms)) } }
+        }
+        ("banned", BanState::Over) => badge(Tone::Neutral, "Ban has ended"),
+        ("banned", BanState::Unknown) => badge(Tone::Warning, "Was banned"),
+        (reason, _) => badge(if refused.shadow { Tone::Neutral } else { Tone::Warning }, told(reason)),
     }
 }
 

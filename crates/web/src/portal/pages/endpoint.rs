@@ -211,7 +211,7 @@ pub fn state(endpoint: &EndpointView, last: Option<&AttemptView>) -> Markup {
         p.state { (status(endpoint, last)) span.quiet { "Subscribed to" } " " (event_types(endpoint, usize::MAX)) }
         @if let Some(AttemptView { answer, message, .. }) = last.filter(|attempt| has_failed(attempt)) {
             (ui::notice(Tone::Bad, html! {
-                "The last attempt, at " (time(answer.started_wall_ms)) ", got "
+                "The last attempt, " (time(answer.started_wall_ms)) ", got "
                 // Without an answer, the body says what went wrong.
                 @if answer.status_code == 0 { "no response: " (answer.body) } @else { "status " (answer.status_code) }
                 ". "

@@ -1,0 +1,60 @@
+//! The page *Bans*: the keys that are banned now.
+
+use maud::{Markup, html};
+use onceward_api::limits::ban_list::{BannedBody, BansBody};
+
+use super::{BANS, customer_path, done, key_actions};
+use crate::{
+    console::Shown,
+    page::{
+        icon, query,
+        text::instant,
+        ui::{self, Tone, badge},
+    },
+};
+
+/// The session may ban keys under the policies that are `bannable`.
+pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
+    let Shown { q, policy, after, .. } = shown;
+    let (text, here) = (q.trim(), path(q, policy, after));
+    let about = match policy.as_str() {
+        "" => "The keys that are banned now.".to_owned(),
+        _ => format!("The keys that are banned now under {}.", policy.trim_start_matches('=')),
+    };
+    let actions = html! {
+        (ui::search(BANS.address, "q", "Part of a key", text, ui::hidden("policy", policy)))
+        (key_actions::ban("ban", bannable, None, ""))
+    };
+    html! {
+        (ui::heading("Bans", about, actions))
+        (done(&shown.done))
+        div.card {
+            @if found.data.is_empty() { (ui::empty(icon::CHECK, "No bans", "No such key is banned now.")) } @else {
+                table {
+                    thead { tr { th { "Key" } th { "Limit" } th { "Begun by" } th { "Ends" } td {} } }
+                    tbody { @for (at, ban) in found.data.iter().enumerate() { (row(at, ban, &here)) } }
+                }
+            }
+            div.pager {
+                @if !policy.is_empty() { a href=(path(text, "", "")) { "All limits" } }
+                @if let Some(next) = &found.iterator { a.button href=(path(text, policy, next)) { "Next" } }
+            }
+        }
+    }
+}
+
+pub fn path(text: &str, policy: &str, after: &str) -> String {
+    format!("{}?{}", BANS.address, query(&[("q", text), ("policy", policy), ("after", after)]))
+}
+
+fn row(at: usize, BannedBody { policy, key, by, ends_at, .. }: &BannedBody, here: &str) -> Markup {
+    html! {
+        tr {
+            td.name { a href=(customer_path(key)) { (key) } " " (badge(Tone::Bad, "Banned")) }
+            td data-label="Limit" { a href=(path("", policy, "")) { (policy.trim_start_matches('=')) } }
+            td data-label="Begun by" { @if *by == "person" { "A person" } @else { "The policy" } }
+            td data-label="Ends" { (instant(*ends_at)) }
+            td.end { div.actions { (key_actions::reset(&format!("banned-{at}"), "Reset", (policy, key), here)) } }
+        }
+    }
+}

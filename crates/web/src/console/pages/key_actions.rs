@@ -1,0 +1,73 @@
+//! The buttons that reset and ban a key of a limit. Several pages have them, so each form names the page to go back to.
+
+use axum::response::Redirect;
+use maud::{Markup, html};
+
+use super::customer_path;
+use crate::page::{
+    Form,
+    ui::{self, Dialog},
+};
+
+/// Leads to the page that has shown the form, or else to the key's. That page says what was `done`.
+pub fn go_back(form: &Form, key: &str, done: &str) -> Redirect {
+    let back = form.one("back");
+    let is_own = back.starts_with("/console/") && back.bytes().all(|byte| byte.is_ascii_graphic());
+    let back = if is_own { back.to_owned() } else { customer_path(key) };
+    Redirect::to(&format!("{back}{}done={done}", if back.contains('?') { '&' } else { '?' }))
+}
+
+/// `id` is unique on its page, and `back` is the path and the query of that page.
+pub fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: &str) -> Markup {
+    let dialog = Dialog {
+        id,
+        opener,
+        title: &format!("Reset the usage of {}?", policy.trim_start_matches('=')),
+        // The name of a rate has a slash.
+        action: &format!("/console/policy/{}/fill", policy.replace('/', "%2F")),
+        confirm: "Reset",
+        is_destructive: true,
+    };
+    dialog.around(html! {
+        (ui::hidden_exactly("key", key))
+        (ui::hidden("back", back))
+        p {
+            code { (key) } " gets its whole limit again, and keeps its plan. A ban is lifted. "
+            "Its reservations and slots end, even if their calls still run."
+        }
+    })
+}
+
+/// Works like [`reset`]. The person chooses one of the `policies`, and enters the key unless it is given.
+pub fn ban(id: &str, policies: &[&str], key: Option<&str>, back: &str) -> Markup {
+    if policies.is_empty() {
+        return html! {};
+    }
+    let opener = if key.is_some() { "Ban" } else { "Ban a key" };
+    let dialog =
+        Dialog { id, opener, title: "Ban a key", action: "/console/bans", confirm: "Ban", is_destructive: true };
+    let [key_id, policy_id, for_id, hint_id] = ["key", "policy", "for", "hint"].map(|name| format!("{id}-{name}"));
+    dialog.around(html! {
+        (ui::hidden("back", back))
+        @if let Some(key) = key {
+            (ui::hidden_exactly("key", key))
+            p { "The limit refuses every request of " code { (key) } " until the ban ends, or the key is reset." }
+        } @else {
+            div.field {
+                label for=(key_id) { "Key, exactly as Refusals shows it" }
+                input id=(key_id) name="typed_key" required spellcheck="false" autocomplete="off";
+            }
+        }
+        div.field {
+            label for=(policy_id) { "Limit" }
+            select id=(policy_id) name="policy" {
+                @for policy in policies { option value=(policy) { (policy.trim_start_matches('=')) } }
+            }
+        }
+        div.field {
+            label for=(for_id) { "Duration" }
+            input id=(for_id) name="for" required aria-describedby=(hint_id) spellcheck="false" autocomplete="off";
+            p.hint id=(hint_id) { "Like 15min, 2h or 7d. It replaces a ban that the key has." }
+        }
+    })
+}
