@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tracing::{debug, error, info};
 
 use crate::{
+    backoff::Backoffs,
     config::DispatchConfig,
     failing::Failing,
     failure::Failure,
@@ -29,7 +30,7 @@ use crate::{
     tokens::{Grant, NoToken, Tokens},
     upstreams::{self, InboxEvent, Unanswered},
     vault::{Use, Vault, VaultError},
-    verdict::{verdict, verdict_in_inbox},
+    verdict::{as_chat_means_it, verdict, verdict_in_inbox},
 };
 
 const UNAUTHORIZED: u16 = 401;
@@ -41,6 +42,7 @@ pub(crate) struct Node {
     pub permits: Permits,
     pub stats: Stats,
     pub failing: Failing,
+    pub backoffs: Backoffs,
     pub tokens: Tokens,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
@@ -234,7 +236,7 @@ impl Node {
     /// Also returns false if an event of an inbox has certainly not reached its upstream.
     async fn send(
         &self,
-        Delivery { endpoint, item, .. }: Delivery,
+        Delivery { endpoint, item, began, .. }: Delivery,
         Ready { found: Found { target, delivery, .. }, outgoing, is_probe, started_wall_ms }: Ready,
     ) -> (DeliveryOutcome, bool) {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
@@ -255,11 +257,13 @@ impl Node {
                     headers: revealed.headers.iter().map(|(name, value)| (name.as_str(), &value[..])).collect(),
                     body,
                 };
-                match &revealed.grant {
+                let answered = match &revealed.grant {
                     // Boxed, because most attempts need none of it.
-                    Some(grant) => (Box::pin(self.post_with_token(&post, (endpoint, grant))).await, true),
-                    None => (self.sender.post(&post).await, true),
-                }
+                    Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant))).await,
+                    None => self.sender.post(&post).await,
+                };
+                self.backoffs.note((endpoint, item.message), began, &answered);
+                (as_chat_means_it(answered, target.options.preset), true)
             }
             Outgoing::ToUpstream(inbox, request) => {
                 drop(delivery.payload);

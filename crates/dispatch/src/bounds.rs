@@ -103,5 +103,8 @@ pub const AGAIN: Duration = Duration::from_millis(100);
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A longer `Retry-After` from a receiver is cut to this.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// A 429 pauses its whole endpoint for at most this long. No chat's `Retry-After` counts as longer either, because
+/// Discord may give it in milliseconds.
+pub const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Retries are moved by up to this many percent in both directions, so that a receiver that comes back isn't flooded.
 pub const JITTER_PERCENT: u64 = 20;

@@ -13,6 +13,7 @@ use tracing::{error, warn};
 use crate::{
     attempt::Node,
     backlogs,
+    backoff::{Backoffs, SlowedEndpoint},
     bounds::STOP_TIMEOUT,
     config::DispatchConfig,
     dispatcher::{self, DispatcherActor},
@@ -76,6 +77,7 @@ impl Dispatch {
             permits,
             stats: Stats::default(),
             failing: Failing::default(),
+            backoffs: Backoffs::default(),
             tokens: Tokens::default(),
             clock,
             entropy,
@@ -97,6 +99,11 @@ impl Dispatch {
     /// The endpoints whose last attempt failed, as far as this node knows, the oldest trouble first.
     pub fn failing(&self) -> Vec<FailingEndpoint> {
         self.node.failing.list()
+    }
+
+    /// Returns the endpoints that this node slows down, because their receivers have answered 429.
+    pub fn slowed(&self) -> Vec<SlowedEndpoint> {
+        self.node.backoffs.slowed()
     }
 
     /// Starts no more attempts, and gives running ones [`STOP_TIMEOUT`] to end and to be recorded. The next leader

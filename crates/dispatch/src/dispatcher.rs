@@ -381,15 +381,16 @@ impl Dispatcher {
         self.follow_route(endpoint);
         self.probe(endpoint)?;
         let now = Instant::now();
-        if !self.lanes.get(endpoint).is_some_and(|lane| lane.may_start() && lane.next().is_some()) {
+        let Some(next) = self.lanes.get(endpoint).filter(|lane| lane.may_start()).and_then(|lane| lane.next()) else {
             return Ok(None);
-        }
+        };
         if !self.lanes.has_share(endpoint) || !self.unrecorded.has_share(endpoint.app) {
             self.lanes.hold_back(endpoint);
             return Ok(None);
         }
         let Some(lane) = self.lanes.get(endpoint) else { return Ok(None) };
-        if let Err(wait) = throttle(&mut self.apps, lane, endpoint.app, self.leads_since, now) {
+        let throttles = || throttle(&mut self.apps, lane, endpoint.app, self.leads_since, now);
+        if let Err(wait) = self.node.backoffs.take_turn((endpoint, next.item.message), now, throttles) {
             lane.pause(now + wait);
             return Ok(None);
         }

@@ -8,7 +8,8 @@
 //! - [`attempt`]: one attempt, from rows to outcome; [`verdict`], what happens to the delivery next
 //! - [`failing`]: the endpoints whose last attempt failed
 //! - [`unrecorded`], [`recording`]: reports with the outcomes of attempts
-//! - [`permits`], [`shares`], [`throttle`], [`pacing`]: how many attempts at once, how they are shared, and how fast
+//! - [`permits`], [`shares`], [`throttle`], [`pacing`]: how many attempts at once, how they are shared, and how fast;
+//!   [`backoff`], how fast after a receiver's 429
 //! - [`sender`]: the POST, over [`connection`]s that are kept in a pool, to addresses that the [`guard`] allows;
 //!   [`transport`], how these are reached; [`spelling`], headers with capitals
 //! - [`signature`]: Standard Webhooks, with keys from the [`vault`]; [`tokens`], for receivers behind OAuth 2
@@ -17,6 +18,7 @@
 mod ahead;
 mod attempt;
 mod backlogs;
+mod backoff;
 pub mod bounds;
 mod config;
 mod connection;
@@ -47,6 +49,7 @@ mod vault;
 mod verdict;
 
 pub use backlogs::Backlog;
+pub use backoff::SlowedEndpoint;
 pub use config::DispatchConfig;
 pub use dispatch::{Dispatch, StartError};
 pub use failing::FailingEndpoint;

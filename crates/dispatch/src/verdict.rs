@@ -2,14 +2,26 @@
 
 use std::time::Duration;
 
-use onceward_core::webhooks::Verdict;
+use onceward_core::webhooks::{Preset, Verdict};
 
 use crate::{
-    bounds::{JITTER_PERCENT, RETRY_AFTER_MAX},
+    bounds::{JITTER_PERCENT, PAUSE_MAX, RETRY_AFTER_MAX},
     sender::{Answered, Directive},
 };
 
+const NOT_FOUND: u16 = 404;
 const GONE: u16 = 410;
+
+/// Applies a chat's own rules to its answer. Discord forbids calling a hook again after 404.
+pub(crate) fn as_chat_means_it(mut answered: Answered, preset: Option<Preset>) -> Answered {
+    if preset.is_some() {
+        answered.retry_after = answered.retry_after.map(|asked| asked.min(PAUSE_MAX));
+    }
+    if preset == Some(Preset::Discord) && answered.status == NOT_FOUND {
+        answered.directive = Some(Directive::Disable);
+    }
+    answered
+}
 
 /// `tries` is the number of attempts of the schedule before this one.
 pub(crate) fn verdict(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {

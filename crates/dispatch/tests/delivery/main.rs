@@ -1,6 +1,7 @@
 //! Deliveries to real receivers on this machine.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod backoff;
 mod dispatching;
 mod inboxes;
 mod isolation;

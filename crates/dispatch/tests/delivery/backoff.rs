@@ -1,0 +1,199 @@
+//! Receivers that push back with 429, in simulated time and with the default retry schedule.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use onceward_core::{
+    command::Command,
+    format::{Format, RaiseFormat},
+    webhooks::{EndpointId, EndpointPatch, OptionsPatch, Preset},
+};
+use onceward_dispatch::{Answered, Dispatch, DispatchConfig, Exchange, Feed, Post, TokenRequest};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::kit::{Counting, Shard, SystemClock};
+
+const URL: &str = "https://receiver.example/";
+const MINUTE: Duration = Duration::from_secs(60);
+
+type Rule = Box<dyn FnMut(f64, &[u8]) -> u16 + Send>;
+
+/// A receiver whose rule gets the seconds since the start and the body, and returns a status.
+struct Mock {
+    rule: Mutex<Rule>,
+    retry_after_s: Option<u64>,
+    latency: Duration,
+    began: Instant,
+    /// The time, the body and the status of each request.
+    requests: Mutex<Vec<(f64, String, u16)>>,
+}
+
+impl Exchange for Mock {
+    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered> {
+        Box::pin(async move {
+            let at_s = self.began.elapsed().as_secs_f64();
+            let status = self.rule.lock()(at_s, &post.body);
+            self.requests.lock().push((at_s, String::from_utf8_lossy(&post.body).into_owned(), status));
+            sleep(self.latency).await;
+            let retry_after = self.retry_after_s.filter(|_| status == 429).map(Duration::from_secs);
+            Answered { status, retry_after, ..Answered::default() }
+        })
+    }
+
+    fn request_token<'r>(&'r self, _: &'r TokenRequest<'_>) -> BoxFuture<'r, Answered> {
+        unreachable!("no endpoint has OAuth")
+    }
+}
+
+fn token_bucket(per_second: f64, burst: f64) -> Rule {
+    let (mut tokens, mut last_s) = (burst, 0.0);
+    Box::new(move |at_s, _| {
+        (tokens, last_s) = (burst.min(tokens + (at_s - last_s) * per_second), at_s);
+        let is_taken = tokens >= 1.0;
+        tokens -= f64::from(u8::from(is_taken));
+        if is_taken { 200 } else { 429 }
+    })
+}
+
+fn fixed_window(count: u32, length_s: f64) -> Rule {
+    let mut counts = BTreeMap::<u64, u32>::new();
+    Box::new(move |at_s, _| {
+        let taken = counts.entry((at_s / length_s) as u64).or_default();
+        *taken += 1;
+        if *taken <= count { 200 } else { 429 }
+    })
+}
+
+struct Setup {
+    mock: Arc<Mock>,
+    shards: Vec<Arc<Shard>>,
+    nodes: Vec<Dispatch>,
+    endpoint: EndpointId,
+}
+
+impl Setup {
+    /// Each node leads the given number of shards. All of them have the same endpoint, as with an operational one.
+    async fn new(shards_of_nodes: &[usize], rule: Rule, retry_after_s: Option<u64>, latency_ms: u64) -> Setup {
+        let (rule, latency, began) = (Mutex::new(rule), Duration::from_millis(latency_ms), Instant::now());
+        let mock = Arc::new(Mock { rule, retry_after_s, latency, began, requests: Mutex::default() });
+        let shards = Vec::from_iter((0..shards_of_nodes.iter().sum()).map(|_| Shard::leading()));
+        let endpoints = Vec::from_iter(shards.iter().map(|shard| shard.endpoint(URL)));
+        assert!(endpoints.iter().all(|id| *id == endpoints[0]));
+        let (mut nodes, mut feeds) = (Vec::new(), shards.iter().map(|shard| shard.clone() as Arc<dyn Feed>));
+        for count in shards_of_nodes {
+            let (feeds, entropy) = (feeds.by_ref().take(*count).collect(), Arc::<Counting>::default());
+            let node = Dispatch::over(DispatchConfig::default(), feeds, mock.clone(), Arc::new(SystemClock), entropy);
+            nodes.push(node.await.unwrap());
+        }
+        Setup { mock, shards, nodes, endpoint: endpoints[0] }
+    }
+
+    fn publish(&self, count: usize) {
+        for shard in self.shards.iter().cycle().take(count) {
+            shard.publish(URL, "{}");
+        }
+    }
+
+    fn times_of(&self, status: u16) -> Vec<f64> {
+        self.mock.requests.lock().iter().filter(|it| it.2 == status).map(|it| it.0).collect()
+    }
+
+    fn set_preset(&self, preset: Preset) {
+        self.shards[0].apply(Command::RaiseFormat(RaiseFormat { to: Format::NEWEST }));
+        let options = OptionsPatch { preset: Some(Some(preset)), ..OptionsPatch::default() };
+        self.shards[0].patch(self.endpoint, EndpointPatch { options, ..EndpointPatch::default() });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_that_takes_one_a_second_has_190_of_200_within_five_minutes_also_from_all_nodes() {
+    for shards in [&[1][..], &[8], &[3, 3, 2]] {
+        for (retry_after_s, latency_ms) in
+            [None, Some(1), Some(2), Some(5)].into_iter().flat_map(|it| [(it, 2), (it, 300)])
+        {
+            let setup = Setup::new(shards, token_bucket(1.0, 5.0), retry_after_s, latency_ms).await;
+            setup.publish(200);
+            sleep(5 * MINUTE).await;
+            let (taken, refused) = (setup.times_of(200).len(), setup.times_of(429).len());
+            assert!(taken >= 190, "{shards:?}, {retry_after_s:?}, {latency_ms} ms: {taken} taken, {refused} refused");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_that_takes_100_a_second_gets_at_least_50() {
+    let rules: [fn() -> Rule; 3] =
+        [|| token_bucket(100.0, 100.0), || token_bucket(100.0, 5.0), || fixed_window(100, 1.0)];
+    for (kind, rule) in rules.into_iter().enumerate() {
+        for (retry_after_s, latency_ms) in [(None, 2), (Some(1), 100)] {
+            let setup = Setup::new(&[1], rule(), retry_after_s, latency_ms).await;
+            setup.publish(5_000);
+            sleep(MINUTE).await;
+            let taken = setup.times_of(200).len();
+            assert!(taken >= 50 * 60, "receiver {kind}, {retry_after_s:?}: {taken}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_always_gets_429_holds_the_others_up_only_once() {
+    for retry_after_s in [None, Some(30), Some(60), Some(3_600)] {
+        let rule = Box::new(|_, body: &[u8]| if body == b"null" { 429 } else { 200 });
+        let setup = Setup::new(&[1], rule, retry_after_s, 20).await;
+        setup.shards[0].publish(URL, "null");
+        for number in 1..=400 {
+            sleep(Duration::from_secs(2)).await;
+            setup.shards[0].publish(URL, &(2 * number).to_string());
+        }
+        sleep(MINUTE).await;
+        let requests = setup.mock.requests.lock();
+        let waits =
+            Vec::from_iter(requests.iter().filter_map(|(at_s, body, _)| Some(at_s - body.parse::<f64>().ok()?)));
+        let longest = waits.iter().copied().fold(0.0, f64::max);
+        assert!(waits.len() == 400 && longest <= 60.0, "{retry_after_s:?}: {} arrived, {longest} s", waits.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_behind_a_message_that_always_gets_429_arrives_within_a_minute() {
+    for delay_s in [0, 1, 7, 20] {
+        let setup = Setup::new(&[1], Box::new(|_, body| if body == b"null" { 429 } else { 200 }), None, 20).await;
+        setup.shards[0].publish(URL, "null");
+        sleep(Duration::from_secs(delay_s)).await;
+        setup.publish(1_000);
+        sleep(MINUTE).await;
+        assert_eq!(setup.times_of(200).len(), 1_000, "{delay_s} s later");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_sent_during_a_pause_and_the_limit_ends_after_the_last_429() {
+    let setup = Setup::new(&[2], Box::new(|at_s, _| if at_s < 200.0 { 429 } else { 200 }), Some(60), 20).await;
+    setup.publish(6);
+    sleep(MINUTE / 2).await;
+    assert_eq!(setup.nodes[0].slowed()[0].paused_ms / 1_000, 30);
+    setup.publish(1_000);
+    sleep(12 * MINUTE).await;
+    let later = Vec::from_iter(setup.times_of(429).into_iter().filter(|at_s| *at_s > 1.0).map(|at_s| at_s as u64));
+    assert_eq!(later, [60, 120, 180]);
+    assert!(setup.times_of(200).len() >= 1_000 && setup.nodes[0].slowed().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chat_is_retried_within_a_minute_and_only_discord_is_disabled_by_404() {
+    for (preset, requests) in [(None, 1), (Some(Preset::Discord), 2)] {
+        let setup = Setup::new(&[1], Box::new(|_, _| 429), Some(2_000), 20).await;
+        preset.into_iter().for_each(|preset| setup.set_preset(preset));
+        setup.publish(1);
+        sleep(2 * MINUTE).await;
+        assert_eq!(setup.times_of(429).len(), requests);
+    }
+    for preset in Preset::ALL {
+        let setup = Setup::new(&[1], Box::new(|_, _| 404), None, 20).await;
+        setup.set_preset(preset);
+        setup.publish(1);
+        sleep(MINUTE).await;
+        assert_eq!(setup.shards[0].is_disabled(setup.endpoint), preset == Preset::Discord);
+    }
+}
