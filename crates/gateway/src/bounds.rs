@@ -52,18 +52,8 @@ pub const STORE_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// routes.
 pub const INBOX_SHARES: usize = 4;
 
-/// How far a signed timestamp may be from the node's clock. Most providers' SDKs allow five minutes.
-pub const TOLERANCE_S_DEFAULT: u64 = 300;
-pub const TOLERANCE_S_MAX: u64 = 86_400;
-
-/// The JSON of a route's own scheme. It is read for each request.
-pub const SCHEME_BYTES_MAX: usize = 2 << 10;
-
 /// A secret that a route shares with a provider.
 pub const SECRET_BYTES_MAX: usize = 512;
-
-/// The fields of a signed form. They are sorted before anybody knows whether the form is forged.
-pub const FORM_FIELDS_MAX: usize = 1_000;
 
 /// How long a gate repeats a write whose outcome it doesn't know. By then, a shard that can have a leader has one.
 pub const REPEAT_FOR: Duration = Duration::from_secs(60);

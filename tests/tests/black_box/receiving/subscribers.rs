@@ -104,6 +104,9 @@ async fn a_route_whose_only_secret_is_replaced_keeps_its_order_and_its_duplicate
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_parameter_that_names_the_event_gives_it_no_queue_of_its_own() {
     let (cluster, app) = (builder().nodes(1).start().await, Receiver::start().await);
+    let in_host = json!({ "scheme": { "token": { "header": "Host" } }, "secrets": ["a"] });
+    let refusal = put_routes(&cluster, &app, json!([{ "path": "/bot", "receive": in_host }])).await;
+    assert!(refusal.expect_status(400).body.contains("the gate removes or changes"));
     let scheme = json!({ "token": { "header": "x-proof" }, "event_id": "{query.id}" });
     let receive = json!({ "scheme": scheme, "secrets": ["a"], "ordering_key": "{body.message.chat.id}" });
     put_routes(&cluster, &app, json!([{ "path": "/bot", "receive": receive }])).await.expect_status(201);

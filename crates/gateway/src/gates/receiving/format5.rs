@@ -4,8 +4,9 @@ use onceward_core::{
     gates::{KeyTemplate, RouteSpec, SignedBy},
     webhooks::{Name, ReceivedRequest},
 };
+use onceward_schemes::scheme::Scheme;
 
-use super::{Reception, scheme::Scheme, signer::Fingerprints, subscriber::hash};
+use super::{Reception, signer::Fingerprints, subscriber::hash};
 use crate::gates::routes::receive::inbox_of;
 
 impl Reception<'_> {

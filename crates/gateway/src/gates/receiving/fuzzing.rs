@@ -2,8 +2,9 @@
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use onceward_core::gates::SignedBy;
+use onceward_schemes::{scheme::Scheme, signature::Content};
 
-use super::{handshake, scheme::Scheme, signature::Content};
+use super::handshake;
 
 /// It is text, base64 and hexadecimal.
 const SECRET: &[u8] = b"abcd0123";

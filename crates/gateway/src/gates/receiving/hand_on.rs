@@ -15,14 +15,13 @@ use onceward_core::{
     webhooks::{Inbox, bounds::ANSWER_BYTES_MAX},
 };
 use onceward_dispatch::{InboxEvent, InboxLimits, Unanswered, Upstreams};
-use tokio::time::timeout;
-
-use super::{
-    MESSAGE_ID,
-    destination::Destination,
+use onceward_schemes::{
     signature::{Content, Wrong},
     token::hide,
 };
+use tokio::time::timeout;
+
+use super::{MESSAGE_ID, destination::Destination};
 use crate::{
     Gateway,
     gates::{

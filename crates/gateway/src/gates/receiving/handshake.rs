@@ -2,9 +2,8 @@
 //! nothing.
 
 use onceward_core::gates::{form_value, json_value};
+use onceward_schemes::signature::Wrong;
 use subtle::ConstantTimeEq;
-
-use super::signature::Wrong;
 
 /// Returns the challenge, if this verified body has one.
 pub(super) fn of_slack(body: &[u8]) -> Option<String> {

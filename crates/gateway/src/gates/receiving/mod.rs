@@ -1,6 +1,5 @@
 //! Routes that receive webhooks. A request is verified, stored in the route's inbox, and only then answered with 200.
 //!
-//! - [`scheme`], [`signature`], [`token`]: how providers prove who they are; `presets.json` has the known ones
 //! - [`signer`]: the secrets of a route
 //! - [`event`]: what is stored of a request
 //! - [`subscriber`]: what makes it a duplicate
@@ -17,11 +16,8 @@ pub mod fuzzing;
 pub mod hand_on;
 mod handshake;
 pub mod inboxes;
-pub(super) mod scheme;
-mod signature;
 mod signer;
 mod subscriber;
-mod token;
 
 use axum::{
     body::Body,
@@ -40,12 +36,14 @@ use onceward_http::{
     call::read_within,
     problem::{Code, Problem},
 };
+use onceward_schemes::{
+    scheme::{Handshake, Scheme, Signed},
+    signature::{Claimed, Content, Wrong},
+    token::Token,
+};
 use onceward_shard::WebhookCall;
-use scheme::{Handshake, Scheme, Signed};
-use signature::{Claimed, Content, Wrong};
 use signer::Signer;
 pub use signer::{Fingerprints, reveal};
-use token::Token;
 use tokio::{
     task::yield_now,
     time::{Instant, sleep},

@@ -8,11 +8,10 @@ use onceward_core::{
     webhooks::{RouteAtArrival, Sealed, Use},
 };
 use onceward_dispatch::Vault;
+use onceward_schemes::{scheme::Scheme, signature::Wrong};
 use onceward_shard::Gates;
 use ring::hmac;
 use subtle::ConstantTimeEq;
-
-use super::{scheme::Scheme, signature::Wrong};
 
 /// The lists have an entry for each secret.
 pub(super) struct Signer<'s> {

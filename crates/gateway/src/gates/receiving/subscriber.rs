@@ -11,10 +11,11 @@ use onceward_core::{
     sha256::Sha256,
     webhooks::{InboxSubscriber, Name, ReceivedRequest},
 };
+use onceward_schemes::{scheme::Signed, signature::BODY_HASH};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
-use super::{Reception, scheme::Signed, signature::BODY_HASH, signer::Signer};
+use super::{Reception, signer::Signer};
 use crate::gates::request_context::host_of;
 
 impl Reception<'_> {

@@ -13,6 +13,10 @@ use onceward_core::{
 };
 use onceward_dispatch::Vault;
 use onceward_http::json::{Elements, Field, Object, RawObject, object};
+use onceward_schemes::{
+    scheme::{Handshake, Scheme, Signed},
+    token::Token,
+};
 use ring::digest;
 use serde::Serialize;
 use url::Url;
@@ -24,10 +28,7 @@ use super::{
 };
 use crate::{
     bounds::SECRET_BYTES_MAX,
-    gates::receiving::{
-        reveal,
-        scheme::{Handshake, Scheme, Signed},
-    },
+    gates::{headers::passes_unchanged, receiving::reveal},
 };
 
 const MASK: &str = "****";
@@ -210,6 +211,9 @@ impl Reader<'_> {
             }
         };
         let scheme = self.read(&path(field), Scheme::of(&signed_by))?;
+        if matches!(&scheme.token, Some(Token::Header(name)) if !passes_unchanged(name)) {
+            self.validator.refuse(path(field), "can't have its token in a header that the gate removes or changes");
+        }
         let secrets = self.texts(body.secrets, &path("secrets"), "a list of 1 to 8 secrets");
         let secrets = secrets.iter().enumerate();
         let secrets =

@@ -2,16 +2,17 @@
 
 use std::{borrow::Cow, collections::BTreeSet};
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use hyper::http::{HeaderMap, HeaderName, HeaderValue};
 use ring::{digest, hmac};
 use subtle::ConstantTimeEq;
 use url::{Position, Url, form_urlencoded};
 
 use super::scheme::{Scheme, Signed};
-use crate::bounds::FORM_FIELDS_MAX;
 
+/// The fields of a signed form. They are sorted before anybody knows whether the form is forged.
+const FORM_FIELDS_MAX: usize = 1_000;
 /// The parameter in which a URL has the hash of a body that is no form.
-pub(super) const BODY_HASH: &str = "bodySHA256";
+pub const BODY_HASH: &str = "bodySHA256";
 
 /// What is wrong with a request. Each text is a sentence for the owner of the gate.
 #[derive(Debug, PartialEq, Eq)]

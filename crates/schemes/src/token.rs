@@ -1,13 +1,12 @@
 //! Some providers send the secret itself. It is taken out of a request before that is stored, and put back for each
 //! attempt.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
+use hyper::http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use memchr::memmem;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{scheme::Encoding, signature::Wrong};
-use crate::gates::headers::passes_unchanged;
 
 /// Where a request has the secret.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -21,7 +20,7 @@ pub enum Token {
 
 impl Token {
     /// The error completes "the secret …".
-    pub(super) fn check(&self, secret: &[u8]) -> Result<(), &'static str> {
+    pub fn check(&self, secret: &[u8]) -> Result<(), &'static str> {
         match self {
             // With one spelling, the URL can be put together again as the provider may have signed it.
             Token::Query(_) if !is_unreserved(secret) => {
@@ -33,7 +32,7 @@ impl Token {
     }
 
     /// Returns the token of a request.
-    pub(super) fn read(&self, headers: &HeaderMap, target: &str) -> Result<Vec<u8>, Wrong> {
+    pub fn read(&self, headers: &HeaderMap, target: &str) -> Result<Vec<u8>, Wrong> {
         let (found, place) = match self {
             Token::Header(name) => (headers.get(name).map(|it| it.as_bytes().to_vec()), format!("the header {name}")),
             Token::Query(name) => {
@@ -50,7 +49,7 @@ impl Token {
     }
 
     /// Empties the place of the token.
-    pub(super) fn remove(&self, headers: &mut HeaderMap, target: &mut String) {
+    pub fn remove(&self, headers: &mut HeaderMap, target: &mut String) {
         if let Token::Query(name) = self {
             // Proxies repeat the URL in headers such as X-Original-Uri.
             for pair in pairs(target).filter(|pair| value_of(pair, name).is_some()) {
@@ -62,7 +61,7 @@ impl Token {
         self.write(headers, target, b"");
     }
 
-    pub(super) fn write(&self, headers: &mut HeaderMap, target: &mut String, secret: &[u8]) {
+    pub fn write(&self, headers: &mut HeaderMap, target: &mut String, secret: &[u8]) {
         let value = |bytes: &[u8]| HeaderValue::from_bytes(bytes).expect("a secret has no control characters");
         match self {
             Token::Header(name) => drop(headers.insert(name, value(secret))),
@@ -84,7 +83,7 @@ impl Token {
 }
 
 /// Overwrites a token in an answer of the upstream. Error pages repeat URLs and headers, and answers are stored.
-pub(super) fn hide(answer: &mut [u8], secret: &[u8]) {
+pub fn hide(answer: &mut [u8], secret: &[u8]) {
     for spelling in [secret, Encoding::Base64.encode(secret).as_bytes()] {
         for at in memmem::find_iter(answer, spelling).collect::<Vec<_>>() {
             answer[at..at + spelling.len()].fill(b'*');
@@ -105,8 +104,7 @@ fn is_unreserved(text: &[u8]) -> bool {
 }
 
 fn header<'de, D: Deserializer<'de>>(deserializer: D) -> Result<HeaderName, D::Error> {
-    let name = String::deserialize(deserializer)?.parse().ok().filter(passes_unchanged);
-    name.ok_or_else(|| D::Error::custom("token.header must name a header, and none that the gate removes or changes"))
+    String::deserialize(deserializer)?.parse().map_err(|_| D::Error::custom("token.header must name a header"))
 }
 
 fn parameter<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {

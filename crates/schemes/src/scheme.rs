@@ -7,11 +7,11 @@ use std::{
     sync::LazyLock,
 };
 
-use axum::http::HeaderName;
 use base64::{
     Engine as _, alphabet,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
+use hyper::http::HeaderName;
 use jiff::Timestamp;
 use onceward_core::gates::{KeyTemplate, SignedBy};
 use ring::hmac;
@@ -21,7 +21,13 @@ use serde::{
 };
 
 use super::token::Token;
-use crate::bounds::{SCHEME_BYTES_MAX, TOLERANCE_S_DEFAULT, TOLERANCE_S_MAX};
+
+/// How far a signed timestamp may be from the node's clock. Most providers' SDKs allow five minutes.
+const TOLERANCE_S_DEFAULT: u64 = 300;
+const TOLERANCE_S_MAX: u64 = 86_400;
+
+/// The JSON of a user's own scheme. It is read for each request.
+const SCHEME_BYTES_MAX: usize = 2 << 10;
 
 static PRESETS: LazyLock<BTreeMap<String, Scheme>> =
     LazyLock::new(|| serde_json::from_str(include_str!("presets.json")).expect("a test reads the presets"));
@@ -386,7 +392,6 @@ mod tests {
             (json!({ "timestamp_format": "date" }), "timestamp_format only if"),
             (json!({ "url_decoded": ":" }), "url_decoded only if"),
             (json!({ "token": "basic" }), "has a token, so it may only have"),
-            (json!({ "token": { "header": "Host" } }), "the gate removes or changes"),
             (json!({ "token": { "query": "a&b" } }), "letters, digits"),
             (json!({ "hash": "md5" }), "`sha512`"),
             (json!({ "colour": "red" }), "`signature_header`"),
