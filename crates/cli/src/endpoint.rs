@@ -19,7 +19,15 @@ use crate::{
     target::Target,
 };
 
-const OPTIONS: [&str; 4] = ["filter", "template", "preset", "oauth"];
+/// What `--remove` takes, and the field of each.
+const OPTIONS: [(&str, &str); 6] = [
+    ("filter", "filter"),
+    ("template", "template"),
+    ("preset", "preset"),
+    ("oauth", "oauth"),
+    ("second-signature", "secondSignature"),
+    ("throttle-rate", "throttleRate"),
+];
 
 #[derive(Subcommand)]
 pub enum EndpointCommand {
@@ -36,14 +44,14 @@ pub enum EndpointCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Changes the filter, the body or the OAuth client of an endpoint. What you don't name stays.
+    /// Changes an endpoint's filter, body, OAuth client, second signature or throttle. What you don't name stays.
     Set {
         #[command(flatten)]
         one: OneEndpoint,
         #[command(flatten)]
         options: Box<OptionFlags>,
         /// Removes this option. Can be repeated.
-        #[arg(long, value_name = "OPTION", value_parser = OPTIONS)]
+        #[arg(long, value_name = "OPTION", value_parser = OPTIONS.map(|(name, _)| name))]
         remove: Vec<String>,
     },
     /// Lists the endpoints of an account.
@@ -138,13 +146,15 @@ async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Resu
     let (client, path) = (one.target.client()?, ["api", "v1", "app", &one.account, "endpoint", &one.endpoint]);
     let stored: Endpoint = client.ask(&ApiRequest::get(&path)).await?.succeeded()?.parse()?;
     let mut fields = options.fields(stored.oauth)?;
-    for name in OPTIONS.into_iter().filter(|name| remove.iter().any(|it| it == name)) {
-        if fields.insert(name, raw(())).is_some() {
+    for (name, field) in OPTIONS.into_iter().filter(|(name, _)| remove.iter().any(|it| it == name)) {
+        if fields.insert(field, raw(())).is_some() {
             return Err(Failure::new(format!("give the {name} or remove it, but not both")));
         }
     }
     if fields.is_empty() {
-        return Err(Failure::new("name what to change: --filter, --template, --preset, --oauth-… or --remove"));
+        return Err(Failure::new(
+            "name what to change: --filter, --template, --preset, --oauth-…, --second-signature, --throttle-rate or --remove",
+        ));
     }
     write(&client, ApiRequest::new(Method::PATCH, &path, None), &fields).await?;
     print(&format!("changed the endpoint {}", one.endpoint)).map(|()| ExitCode::SUCCESS)

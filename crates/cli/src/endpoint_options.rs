@@ -1,4 +1,4 @@
-//! The flags of `endpoint add` and `endpoint set` for a filter, a body of the receiver's choice, and OAuth 2.
+//! The flags of `endpoint add` and `endpoint set` that fit an endpoint to its receiver.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -11,8 +11,9 @@ use serde_json::{
 
 use crate::{failure::Failure, input::document};
 
-/// Other users can see a command line, so the secret comes from the environment.
-const SECRET_VARIABLE: &str = "ONCEWARD_OAUTH_SECRET";
+/// Other users can see a command line, so secrets come from the environment.
+const OAUTH_SECRET: &str = "ONCEWARD_OAUTH_SECRET";
+const SIGNATURE_SECRET: &str = "ONCEWARD_SIGNATURE_SECRET";
 
 /// The members of a request's body. They stay text, so that numbers keep their digits.
 pub type Fields = BTreeMap<&'static str, Box<RawValue>>;
@@ -43,6 +44,16 @@ pub struct OptionFlags {
     /// The audience of the token. '' removes it.
     #[arg(long, value_name = "AUDIENCE")]
     oauth_audience: Option<String>,
+    /// The API that the token is for (RFC 8707). '' removes it.
+    #[arg(long, value_name = "RESOURCE")]
+    oauth_resource: Option<String>,
+    /// Also signs as this provider does, like stripe, or by a scheme as JSON or @FILE. The secret is taken from
+    /// ONCEWARD_SIGNATURE_SECRET.
+    #[arg(long, value_name = "PROVIDER|JSON")]
+    second_signature: Option<String>,
+    /// Sends at most this many messages a second.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    throttle_rate: Option<u16>,
 }
 
 impl OptionFlags {
@@ -55,6 +66,11 @@ impl OptionFlags {
             }
         }
         fields.extend(self.preset.as_ref().map(|preset| ("preset", raw(preset))));
+        fields.extend(self.throttle_rate.map(|rate| ("throttleRate", raw(rate))));
+        if let Some(given) = &self.second_signature {
+            let signature = second_signature(given).map_err(|failure| failure.at("--second-signature"))?;
+            fields.insert("secondSignature", raw(signature));
+        }
         let scopes = Vec::from_iter(self.oauth_scopes.iter().flat_map(|scopes| scopes.split_whitespace()));
         let text = |flag: &Option<String>| flag.as_ref().map(|text| json!(Some(text).filter(|it| !it.is_empty())));
         let given = [
@@ -63,10 +79,11 @@ impl OptionFlags {
             ("clientAuth", text(&self.oauth_client_auth)),
             ("scopes", (!self.oauth_scopes.is_empty()).then(|| json!(scopes))),
             ("audience", text(&self.oauth_audience)),
+            ("resource", text(&self.oauth_resource)),
         ];
         if given.iter().any(|(_, value)| value.is_some()) {
             let mut oauth = stored_oauth.unwrap_or_default();
-            oauth["clientSecret"] = json!(self.oauth_client_id.as_ref().and(std::env::var(SECRET_VARIABLE).ok()));
+            oauth["clientSecret"] = json!(self.oauth_client_id.as_ref().and(std::env::var(OAUTH_SECRET).ok()));
             for (name, value) in given.into_iter().filter_map(|(name, value)| Some((name, value?))) {
                 oauth[name] = value;
             }
@@ -74,6 +91,17 @@ impl OptionFlags {
         }
         Ok(fields)
     }
+}
+
+fn second_signature(given: &str) -> Result<Fields, Failure> {
+    let secret = std::env::var(SIGNATURE_SECRET).ok().filter(|secret| !secret.is_empty());
+    let secret = secret.ok_or_else(|| Failure::new(format!("set {SIGNATURE_SECRET} to the receiver's secret")))?;
+    let signed_by = if given.trim_start().starts_with(['{', '@']) {
+        ("scheme", json_or_file(given)?)
+    } else {
+        ("provider", raw(given))
+    };
+    Ok([signed_by, ("secret", raw(secret))].into())
 }
 
 pub fn raw(value: impl Serialize) -> Box<RawValue> {

@@ -135,6 +135,8 @@ pub enum Capability {
     KeptPeriods,
     /// A shard has an index of its bans.
     ListedBans,
+    /// An endpoint can have a second signature, and its OAuth client a resource.
+    SecondSignatures,
 }
 
 impl Capability {
@@ -197,7 +199,8 @@ impl Capability {
             Capability::UncheckedShadows
             | Capability::SelectedRefusals
             | Capability::KeptPeriods
-            | Capability::ListedBans => Format::EIGHT,
+            | Capability::ListedBans
+            | Capability::SecondSignatures => Format::EIGHT,
         }
     }
 }

@@ -37,6 +37,8 @@ pub enum Use {
     Receiving,
     /// The secret of an OAuth client. Format 7.
     ClientSecret,
+    /// The secret of an endpoint's second signature. Format 8.
+    SecondSignature,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

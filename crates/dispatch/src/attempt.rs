@@ -13,6 +13,7 @@ use onceward_core::{
         ReceiverAnswer, Sealed, Secret, Target, Verdict,
     },
 };
+use onceward_schemes::sending::Sent;
 use onceward_trace::{Span, SpanKind};
 use tokio::time::Instant;
 use tracing::{debug, error, info};
@@ -24,16 +25,18 @@ use crate::{
     failure::Failure,
     feed::{Feed, read},
     permits::{EndpointHealth, Permits},
+    second_signature::{add_second_signature, as_requested},
     sender::{Answered, Exchange, Post, retry_after, text_of},
     signature::{SigningKey, sign},
     stats::Stats,
-    tokens::{Grant, NoToken, Tokens},
+    tokens::{Grant, NoToken, Occasion, Token, Tokens},
     upstreams::{self, InboxEvent, Unanswered},
     vault::{Use, Vault, VaultError},
     verdict::{as_chat_means_it, verdict, verdict_in_inbox},
 };
 
-const UNAUTHORIZED: u16 = 401;
+/// A token from before the client got its role has 403.
+const REFUSES_TOKEN: [u16; 2] = [401, 403];
 
 /// What all shards of a node share.
 pub(crate) struct Node {
@@ -80,7 +83,7 @@ pub(crate) enum Ended {
 struct Found {
     target: Target,
     delivery: PendingDelivery,
-    /// It is read only for a template or a preset.
+    /// It is read only for a template, a preset or a second signature.
     event: Option<Event>,
     omits_failed_probes: bool,
 }
@@ -119,6 +122,7 @@ struct Ready {
     outgoing: Outgoing,
     /// It is not due yet.
     is_probe: bool,
+    occasion: Occasion,
     started_wall_ms: u64,
 }
 
@@ -170,7 +174,10 @@ impl Node {
             error!(endpoint_id = %delivery.endpoint.endpoint, why, "a delivery waits");
             Ended::Crashed
         })?;
-        Ok(Ready { found, outgoing, is_probe: now < delivery.item.at, started_wall_ms })
+        let due_at = || Instant::now().checked_sub(Duration::from_micros(now.since_us(delivery.item.at)));
+        let asked_at = found.delivery.asked.and_then(|_| due_at());
+        let occasion = Occasion { edited_wall_ms: found.target.updated_wall_ms, asked_at };
+        Ok(Ready { found, outgoing, is_probe: now < delivery.item.at, occasion, started_wall_ms })
     }
 
     fn outgoing(&self, message: MessageId, found: &Found, wall_ms: u64) -> Result<Outgoing, String> {
@@ -179,7 +186,7 @@ impl Node {
             let request = codec::decode(payload).map_err(|why| format!("its request can't be read: {why}"))?;
             return Ok(Outgoing::ToUpstream(inbox, request));
         }
-        let revealed = Revealed::of(target, &self.config.vault)
+        let mut revealed = Revealed::of(target, &self.config.vault)
             .map_err(|why| format!("a secret of its endpoint can't be decrypted: {why}"))?;
         let body = match event.as_ref().map_or_else(|| Ok(payload.clone()), |event| target.options.body(event, payload))
         {
@@ -188,28 +195,47 @@ impl Node {
         };
         let message_id = message.to_string();
         let signature = sign(&revealed.keys, &message_id, wall_ms / 1_000, &body);
+        if let Some(second) = &target.options.second_signature {
+            let (url, event_type) =
+                (&as_requested(&target.url), event.as_ref().map_or("", |it| it.event_type.as_str()));
+            let sent = Sent { url, message_id: &message_id, event_type, body: &body, now_s: wall_ms / 1_000 };
+            add_second_signature(&mut revealed.headers, second, &sent, &self.config.vault)
+                .map_err(|why| format!("its second signature can't be made: {why}"))?;
+        }
         Ok(Outgoing::ToEndpoint { revealed, message_id, signature, body })
     }
 
-    /// Posts with the endpoint's token. After a 401, it renews the token and posts once more.
-    async fn post_with_token(&self, post: &Post<'_>, grant: (EndpointKey, &Grant)) -> Answered {
-        let (began, mut rejected) = (Instant::now(), None);
-        let answered = loop {
-            let token = match self.tokens.get(&self.sender, grant, rejected.as_ref()).await {
-                Ok(token) => token,
-                Err(NoToken { failure, retry_after }) => {
-                    break Answered { failure: Some(failure), retry_after, ..Answered::default() };
-                }
-            };
+    /// Posts with the endpoint's token. If the receiver refuses that, it posts once more with a new one, if it gets one.
+    async fn post_with_token(&self, post: &Post<'_>, grant: (EndpointKey, &Grant), occasion: Occasion) -> Answered {
+        let post_with = async |token: &Token| {
             let (authorization, mut post) = (token.authorization(), post.clone());
             post.headers.push(("authorization", authorization.as_bytes()));
             let mut answered = self.sender.post(&post).await;
-            if answered.status != UNAUTHORIZED || rejected.is_some() {
-                token.mask(&mut answered);
-                break answered;
-            }
-            rejected = Some(token);
+            token.mask(&mut answered);
+            answered
         };
+        let posted = async {
+            let first = self.tokens.get(&self.sender, grant, None).await?;
+            let answered = post_with(&first).await;
+            if !REFUSES_TOKEN.contains(&answered.status) {
+                return Ok(answered);
+            }
+            let second = self.tokens.get(&self.sender, grant, Some((&first, occasion))).await?;
+            if Arc::ptr_eq(&first, &second) {
+                return Ok(answered);
+            }
+            let answered = post_with(&second).await;
+            if (200..300).contains(&answered.status) {
+                self.tokens.note_accepted(grant.0, &second);
+            }
+            Ok(answered)
+        };
+        let began = Instant::now();
+        let answered = posted.await.unwrap_or_else(|NoToken { failure, retry_after }| Answered {
+            failure: Some(failure),
+            retry_after,
+            ..Answered::default()
+        });
         Answered { took: began.elapsed(), ..answered }
     }
 
@@ -237,7 +263,7 @@ impl Node {
     async fn send(
         &self,
         Delivery { endpoint, item, began, .. }: Delivery,
-        Ready { found: Found { target, delivery, .. }, outgoing, is_probe, started_wall_ms }: Ready,
+        Ready { found: Found { target, delivery, .. }, outgoing, is_probe, occasion, started_wall_ms }: Ready,
     ) -> (DeliveryOutcome, bool) {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, Outgoing::ToUpstream(..)));
@@ -259,7 +285,7 @@ impl Node {
                 };
                 let answered = match &revealed.grant {
                     // Boxed, because most attempts need none of it.
-                    Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant))).await,
+                    Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), occasion)).await,
                     None => self.sender.post(&post).await,
                 };
                 self.backoffs.note((endpoint, item.message), began, &answered);
@@ -345,7 +371,7 @@ fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<Fo
         };
         let pending = webhooks::pending_delivery(rows, delivery.endpoint, delivery.item.message)?;
         let omits_failed_probes = now < delivery.item.at && webhooks::format5::omits_failed_probes(rows)?;
-        let event = match target.options.has_own_body() {
+        let event = match target.options.has_own_body() || target.options.second_signature.is_some() {
             true => webhooks::event(rows, delivery.endpoint.app, delivery.item.message)?,
             false => None,
         };

@@ -67,6 +67,8 @@ pub const RECALLED_FAILURES_MAX: usize = 32;
 pub const TOKENS_MAX: usize = 10_000;
 /// A token is renewed after nine tenths of its life, but at most this long before it expires.
 pub const TOKEN_MARGIN_MAX: Duration = Duration::from_secs(60);
+/// While a receiver refuses new tokens too, one is fetched at most this often.
+pub const TOKEN_COOLDOWN: Duration = Duration::from_secs(300);
 /// How long a token is used if its server doesn't say, and how long at most.
 pub const TOKEN_LIFE_DEFAULT: Duration = Duration::from_secs(3_600);
 pub const TOKEN_LIFE_MAX: Duration = Duration::from_secs(30 * 86_400);

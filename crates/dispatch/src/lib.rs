@@ -12,7 +12,8 @@
 //!   [`backoff`], how fast after a receiver's 429
 //! - [`sender`]: the POST, over [`connection`]s that are kept in a pool, to addresses that the [`guard`] allows;
 //!   [`transport`], how these are reached; [`spelling`], headers with capitals
-//! - [`signature`]: Standard Webhooks, with keys from the [`vault`]; [`tokens`], for receivers behind OAuth 2
+//! - [`signature`]: Standard Webhooks, with keys from the [`vault`]; [`second_signature`], as a former sender's;
+//!   [`tokens`], for receivers behind OAuth 2
 //! - [`upstreams`]: the events of inboxes, which gates sign and send; [`probes`] and [`backlogs`], those that wait
 
 mod ahead;
@@ -35,6 +36,7 @@ mod permits;
 mod probes;
 mod recording;
 mod resolve;
+mod second_signature;
 mod sender;
 mod shares;
 mod signature;
@@ -60,6 +62,6 @@ pub use resolve::{Resolve, SystemResolver};
 pub use sender::{Answered, Directive, Exchange, Post, Sender, TokenRequest};
 pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
-pub use transport::{Proxy, Transport};
+pub use transport::{DirectHosts, Proxy, Transport};
 pub use upstreams::{InboxEvent, InboxLimits, Unanswered, Upstreams};
 pub use vault::{Use, Vault, VaultError};

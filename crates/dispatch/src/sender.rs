@@ -39,7 +39,7 @@ use crate::{
     guard::{Guard, UrlError},
     resolve::{Names, Resolve},
     spelling::spelling,
-    transport::{Proxy, Transport, credentials},
+    transport::{DirectHosts, Proxy, Transport, credentials},
 };
 
 const AGENT: HeaderValue = HeaderValue::from_static(concat!("Onceward/", env!("CARGO_PKG_VERSION")));
@@ -159,6 +159,7 @@ pub struct Sender {
     pool: Arc<Pool<Connection>>,
     tls: TlsConnector,
     proxy: Option<Proxy>,
+    no_proxy: Vec<DirectHosts>,
     clock: Arc<dyn Clock>,
     names: Vec<SignedNames>,
 }
@@ -182,7 +183,8 @@ impl Sender {
         let (tls, proxy) = (TlsConnector::from(Arc::new(transport.tls()?)), transport.proxy.clone());
         let idle_max = transport.idle_max.map_or(IDLE_MAX, |max| max.min(IDLE_MAX));
         let (pool, signed) = (Pool::new(IDLE_TIMEOUT, idle_max), signed_names("webhook").into_iter().collect());
-        Ok(Sender { guard, timeout, resolved: Names::new(resolver), pool, tls, proxy, clock, names: signed })
+        let no_proxy = transport.no_proxy.clone();
+        Ok(Sender { guard, timeout, resolved: Names::new(resolver), pool, tls, proxy, no_proxy, clock, names: signed })
     }
 
     /// Says in which headers the signatures are. A prefix that can't be in the name of a header is left out.
@@ -200,7 +202,7 @@ impl Sender {
     pub async fn check_url(&self, text: &str) -> Result<Url, UrlError> {
         let url = self.guard.check_url(text)?;
         if let Some(Host::Domain(name)) = url.host()
-            && self.proxy.is_none()
+            && self.proxy_for(&url).is_none()
             && let Some(addresses) = self.resolved.lookup_if_free(name).await
         {
             self.guard.check_name(name, &addresses)?;
@@ -268,11 +270,16 @@ impl Sender {
         self.read(app, origin, connection, response, answered).await
     }
 
+    fn proxy_for(&self, url: &Url) -> Option<&Proxy> {
+        let is_direct = || url.host().is_some_and(|host| self.no_proxy.iter().any(|hosts| hosts.contain(&host)));
+        self.proxy.as_ref().filter(|_| !is_direct())
+    }
+
     /// Connects to an address of the URL that may be reached.
     async fn connect(&self, app: AppId, url: &Url) -> Result<Connection, Failure> {
         let tls = if url.scheme() == "https" { Some(server_name(url)?) } else { None };
         let port = url.port_or_known_default().ok_or(Failure::Url)?;
-        if let Some(proxy) = &self.proxy {
+        if let Some(proxy) = self.proxy_for(url) {
             self.guard.check_url(url.as_str()).map_err(|_| Failure::Proxy)?;
             let receiver = format!("{}:{port}", url.host_str().ok_or(Failure::Url)?);
             return Connection::over(proxy.connect(&receiver).await?, tls.map(|name| (&self.tls, name))).await;

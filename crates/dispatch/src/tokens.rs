@@ -2,6 +2,9 @@
 //!
 //! All attempts to an endpoint share one token, and one request for it. Tokens are only in this node's memory, so a new
 //! leader asks for its own.
+//!
+//! A token that the receiver refuses is renewed. Token servers count their tokens, so a [`Cooldown`] follows, unless the
+//! receiver accepts the new one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -15,7 +18,7 @@ use tokio::time::Instant;
 use url::form_urlencoded;
 
 use crate::{
-    bounds::{TOKEN_LIFE_DEFAULT, TOKEN_LIFE_MAX, TOKEN_MARGIN_MAX, TOKENS_MAX},
+    bounds::{TOKEN_COOLDOWN, TOKEN_LIFE_DEFAULT, TOKEN_LIFE_MAX, TOKEN_MARGIN_MAX, TOKENS_MAX},
     failure::Failure,
     sender::{Answered, Exchange, TokenRequest, text_of},
 };
@@ -48,39 +51,97 @@ pub(crate) struct NoToken {
     pub retry_after: Option<Duration>,
 }
 
+/// What lets an attempt renew a refused token during a [`Cooldown`].
+#[derive(Clone, Copy)]
+pub(crate) struct Occasion {
+    /// The time of the endpoint's last edit.
+    pub edited_wall_ms: u64,
+    /// When a person has asked for this attempt.
+    pub asked_at: Option<Instant>,
+}
+
+/// The time after a renewal in which no refused token is renewed.
+struct Cooldown {
+    since: Instant,
+    edited_wall_ms: u64,
+}
+
+impl Cooldown {
+    fn holds_for(&self, Occasion { edited_wall_ms, asked_at }: Occasion) -> bool {
+        let is_lifted = edited_wall_ms != self.edited_wall_ms || asked_at.is_some_and(|at| at > self.since);
+        self.since.elapsed() < TOKEN_COOLDOWN && !is_lifted
+    }
+}
+
+struct Known {
+    grant: Grant,
+    fetch: Fetch,
+    cooldown: Option<Cooldown>,
+}
+
+impl Known {
+    /// Returns whether its token is still being fetched, or still good.
+    fn serves(&self) -> bool {
+        self.fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(|token| Instant::now() < token.renew_at))
+    }
+
+    fn has(&self, token: &Arc<Token>) -> bool {
+        matches!(self.fetch.peek(), Some(Ok(own)) if Arc::ptr_eq(own, token))
+    }
+}
+
 #[derive(Default)]
-pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, (Grant, Fetch)>>);
+pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, Known>>);
 
 impl Tokens {
-    /// Returns the endpoint's token, and asks for one if there is none that is still good. `rejected` is one that the
-    /// receiver has refused.
+    /// Returns the endpoint's token, and asks for one if there is none that is still good. `refused` is one that the
+    /// receiver has refused. During a cooldown, that one is returned again.
     pub(crate) async fn get(
         &self,
         sender: &Arc<dyn Exchange>,
         (endpoint, grant): (EndpointKey, &Grant),
-        rejected: Option<&Arc<Token>>,
+        refused: Option<(&Arc<Token>, Occasion)>,
     ) -> Result<Arc<Token>, NoToken> {
-        let is_good =
-            |token: &Arc<Token>| Instant::now() < token.renew_at && rejected.is_none_or(|it| !Arc::ptr_eq(it, token));
-        let serves = |fetch: &Fetch| fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(is_good));
+        let start_fetch = || {
+            let fetch = grant.clone().fetch(sender.clone(), endpoint).boxed().shared();
+            // The request ends in its time even if all attempts that wait for it are dropped.
+            tokio::spawn(fetch.clone().map(drop));
+            fetch
+        };
         let fetch = {
-            let mut known = self.0.lock();
-            if !known.get(&endpoint).is_some_and(|(own, fetch)| own == grant && serves(fetch)) {
-                if known.len() >= TOKENS_MAX {
-                    known.retain(|_, (_, fetch)| serves(fetch));
-                    // A quarter goes at once, so that the next endpoints find room without this search.
-                    while known.len() > TOKENS_MAX / 4 * 3 {
-                        known.pop_first();
-                    }
-                }
-                let fetch = grant.clone().fetch(sender.clone(), endpoint).boxed().shared();
-                // The request ends in its time even if all attempts that wait for it are dropped.
-                tokio::spawn(fetch.clone().map(drop));
-                known.insert(endpoint, (grant.clone(), fetch));
+            let mut all = self.0.lock();
+            if all.get(&endpoint).is_none_or(|known| known.grant != *grant) {
+                make_room(&mut all);
+                all.insert(endpoint, Known { grant: grant.clone(), fetch: start_fetch(), cooldown: None });
             }
-            known[&endpoint].1.clone()
+            let known = all.get_mut(&endpoint).expect("it was just inserted");
+            let may_renew = |occasion| known.cooldown.as_ref().is_none_or(|it| !it.holds_for(occasion));
+            if let Some((_, occasion)) = refused.filter(|(token, occasion)| known.has(token) && may_renew(*occasion)) {
+                known.cooldown = Some(Cooldown { since: Instant::now(), edited_wall_ms: occasion.edited_wall_ms });
+                known.fetch = start_fetch();
+            } else if !known.serves() {
+                known.fetch = start_fetch();
+            }
+            known.fetch.clone()
         };
         fetch.await
+    }
+
+    /// Ends the cooldown, because the receiver has taken with this token what it had refused with the one before.
+    pub(crate) fn note_accepted(&self, endpoint: EndpointKey, token: &Arc<Token>) {
+        if let Some(known) = self.0.lock().get_mut(&endpoint).filter(|known| known.has(token)) {
+            known.cooldown = None;
+        }
+    }
+}
+
+fn make_room(all: &mut BTreeMap<EndpointKey, Known>) {
+    if all.len() >= TOKENS_MAX {
+        all.retain(|_, known| known.serves());
+        // A quarter goes at once, so that the next endpoints find room without this search.
+        while all.len() > TOKENS_MAX / 4 * 3 {
+            all.pop_first();
+        }
     }
 }
 
@@ -91,10 +152,11 @@ impl Grant {
 
     async fn fetch(self, sender: Arc<dyn Exchange>, endpoint: EndpointKey) -> Result<Arc<Token>, NoToken> {
         let (began, secret) = (Instant::now(), String::from_utf8_lossy(&self.secret));
-        let OAuth { token_url, client_id, authenticates_in_body, scopes, audience, .. } = &self.client;
+        let OAuth { token_url, client_id, authenticates_in_body, scopes, audience, resource, .. } = &self.client;
         let mut fields = vec![("grant_type", "client_credentials".to_owned())];
         fields.extend((!scopes.is_empty()).then(|| ("scope", scopes.join(" "))));
         fields.extend(audience.clone().map(|audience| ("audience", audience)));
+        fields.extend(resource.clone().map(|resource| ("resource", resource)));
         let authorization = if *authenticates_in_body {
             fields.extend([("client_id", client_id.clone()), ("client_secret", secret.to_string())]);
             None

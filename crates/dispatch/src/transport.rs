@@ -1,6 +1,6 @@
 //! How receivers are reached: which certificates count, and through which proxy.
 
-use std::{error::Error, fmt, sync::Arc};
+use std::{error::Error, fmt, net::IpAddr, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use hyper::{Uri, header::HeaderValue};
@@ -13,9 +13,9 @@ use percent_encoding::percent_decode_str;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{self, ClientConfig, client::ResolvesClientCert, pki_types::CertificateDer};
 use tower::{Service, service_fn};
-use url::{Position, Url};
+use url::{Host, Position, Url};
 
-use crate::failure::Failure;
+use crate::{failure::Failure, guard::Cidr};
 
 #[derive(Debug, Clone, Default)]
 pub struct Transport {
@@ -24,6 +24,7 @@ pub struct Transport {
     /// What receivers get that ask for a certificate.
     pub client: Option<Arc<dyn ResolvesClientCert>>,
     pub proxy: Option<Proxy>,
+    pub no_proxy: Vec<DirectHosts>,
     /// Whether receivers may choose HTTP/2. It needs TLS.
     pub http2: bool,
     /// At most this many idle connections are kept, if that is fewer than the usual number.
@@ -45,7 +46,50 @@ impl Transport {
     }
 }
 
-/// A proxy through which all deliveries go: HTTP with CONNECT, or SOCKS5. It looks the names of receivers up, and must
+/// Hosts that deliveries reach without the proxy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DirectHosts {
+    /// This name, and all names below it.
+    Domain(String),
+    /// URLs that have such an address instead of a name.
+    Range(Cidr),
+}
+
+impl DirectHosts {
+    /// Reads a name like `example.com`, an address or a range. As in curl, `.example.com` means the same name.
+    pub fn parse(text: &str) -> Option<DirectHosts> {
+        let text = text.trim();
+        if let Ok(range) = text.parse().or_else(|_| text.trim_matches(['[', ']']).parse::<IpAddr>().map(Cidr::from)) {
+            return Some(DirectHosts::Range(range));
+        }
+        let Ok(Host::Domain(name)) = Host::parse(text.trim_matches('.')) else { return None };
+        let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+        is_name.then_some(DirectHosts::Domain(name))
+    }
+
+    pub(crate) fn contain(&self, host: &Host<&str>) -> bool {
+        match (self, host) {
+            (DirectHosts::Domain(own), Host::Domain(name)) => {
+                let before = name.trim_end_matches('.').strip_suffix(own);
+                before.is_some_and(|before| before.is_empty() || before.ends_with('.'))
+            }
+            (DirectHosts::Range(range), Host::Ipv4(address)) => range.contains(&IpAddr::V4(*address)),
+            (DirectHosts::Range(range), Host::Ipv6(address)) => range.contains(&IpAddr::V6(*address)),
+            _ => false,
+        }
+    }
+}
+
+impl fmt::Display for DirectHosts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DirectHosts::Domain(name) => name.fmt(f),
+            DirectHosts::Range(range) => range.fmt(f),
+        }
+    }
+}
+
+/// A proxy through which deliveries go: HTTP with CONNECT, or SOCKS5. It looks the names of receivers up, and must
 /// refuse inner addresses by itself.
 #[derive(Clone)]
 pub struct Proxy(Url);
@@ -114,6 +158,28 @@ pub(crate) fn credentials(url: &Url) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_stands_for_itself_and_those_below_it_and_a_range_for_addresses() {
+        for (entry, host, is_direct) in [
+            ("Corp.Example", "corp.example", true),
+            (".corp.example", "a.b.corp.example.", true),
+            ("corp.example", "evilcorp.example", false),
+            ("corp.example", "corp.example.com", false),
+            ("10.0.0.0/8", "10.1.2.3", true),
+            ("10.0.0.1", "10.0.0.2", false),
+            ("[::1]", "[::1]", true),
+            ("127.0.0.1", "localhost", false),
+        ] {
+            let url = Url::parse(&format!("http://{host}/")).unwrap();
+            assert_eq!(DirectHosts::parse(entry).unwrap().contain(&url.host().unwrap()), is_direct, "{entry} {host}");
+        }
+        for wrong in
+            ["", "*", "*.example.com", "a.example,b.example", "a.example:80", "http://a.example", "10.0.0.0/33", "10.1"]
+        {
+            assert_eq!(DirectHosts::parse(wrong), None, "{wrong}");
+        }
+    }
 
     #[test]
     fn a_proxy_is_named_by_its_url_and_shown_without_its_password() {

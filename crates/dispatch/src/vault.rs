@@ -23,6 +23,7 @@ fn name(of: Use) -> &'static [u8] {
         Use::Password => b"password",
         Use::Receiving => b"receiving",
         Use::ClientSecret => b"client secret",
+        Use::SecondSignature => b"second signature",
     }
 }
 

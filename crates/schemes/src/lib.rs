@@ -3,8 +3,10 @@
 //!
 //! - [`scheme`]: the description of a scheme; `presets.json` has those of known providers
 //! - [`signature`]: verifies and makes an HMAC
+//! - [`sending`]: the headers of a delivery
 //! - [`token`]: for providers that send the secret itself
 
 pub mod scheme;
+pub mod sending;
 pub mod signature;
 pub mod token;

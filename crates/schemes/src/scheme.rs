@@ -62,7 +62,7 @@ pub struct Scheme {
     #[serde(default, deserialize_with = "names")]
     pub timestamp_header: Vec<HeaderName>,
     timestamp_format: Option<TimeFormat>,
-    tolerance_s: Option<u64>,
+    pub(crate) tolerance_s: Option<u64>,
     /// It has the event's id, which is signed.
     #[serde(default, deserialize_with = "names")]
     pub id_header: Vec<HeaderName>,

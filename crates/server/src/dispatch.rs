@@ -66,7 +66,15 @@ pub fn transport(
     let authorities = settings.ca.as_ref().map(|ca| onceward_tls::certificates("webhooks.ca", ca)).transpose()?;
     let (client, idle_max) = (client.map(|pair| pair as _), Some(budget.idle_to_receivers as usize));
     let proxy = settings.proxy.as_ref().and_then(|proxy| Proxy::parse(proxy.reveal()));
-    Ok(Transport { authorities: authorities.unwrap_or_default(), client, proxy, http2: settings.http2, idle_max })
+    let no_proxy = settings.no_proxy.0.clone();
+    Ok(Transport {
+        authorities: authorities.unwrap_or_default(),
+        client,
+        proxy,
+        no_proxy,
+        http2: settings.http2,
+        idle_max,
+    })
 }
 
 /// The shards of a node, as its dispatchers read them.

@@ -355,6 +355,9 @@ fn check_webhooks(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
                 .to_owned(),
         ));
     }
+    if settings.webhooks.proxy.is_none() && !settings.webhooks.no_proxy.0.is_empty() {
+        errors.push(InvalidSetting("webhooks.no_proxy has no effect without webhooks.proxy".to_owned()));
+    }
     let schedule = &settings.webhooks.retry_schedule_ms.0;
     if schedule.len() > RETRIES_MAX {
         errors.push(InvalidSetting(format!(

@@ -3,7 +3,7 @@
 use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use onceward_core::webhooks::bounds::RETENTION_DAYS_DEFAULT;
-use onceward_dispatch::{Cidr, DispatchConfig, Guard, Transport, Vault};
+use onceward_dispatch::{Cidr, DirectHosts, DispatchConfig, Guard, Transport, Vault};
 use onceward_shard::Tuning;
 use toml::Value;
 
@@ -52,8 +52,10 @@ section! {
         /// What receivers get that ask for a certificate.
         cert: Option<PathBuf> = None;
         key: Option<PathBuf> = None;
-        /// All deliveries go through this proxy. Its URL may have a password.
+        /// Deliveries go through this proxy. Its URL may have a password.
         proxy: Option<Secret> = None;
+        /// The hosts that deliveries reach without the proxy.
+        no_proxy: List<DirectHosts> = List(Vec::new());
         /// What links to the portal begin with. `None`: the address that the call for the link went to.
         portal_url: Option<String> = None;
         /// They encrypt the confidential parts of endpoints.
@@ -101,6 +103,28 @@ impl WebhookSettings {
             vault: self.vault(),
             upstreams: None,
         }
+    }
+}
+
+impl Setting for DirectHosts {
+    fn read(value: Value, path: &str, errors: &mut Vec<InvalidSetting>) -> Option<Self> {
+        let hosts = value.as_str().and_then(DirectHosts::parse);
+        if hosts.is_none() {
+            errors.push(InvalidSetting(format!(
+                "{path} must be one name like \"corp.example\", which includes those below it, an address or a range, \
+                 without a port or a *, not {}",
+                brief(&value)
+            )));
+        }
+        hosts
+    }
+
+    fn show(&self) -> Option<Value> {
+        Some(Value::String(self.to_string()))
+    }
+
+    fn declare(path: &str, declared: &mut Vec<Declared>) {
+        declared.push(Declared { name: path.to_owned(), notation: Notation::Toml });
     }
 }
 

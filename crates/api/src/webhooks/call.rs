@@ -7,6 +7,7 @@ use axum::{
 };
 use bytes::Bytes;
 use onceward_core::{
+    format::Capability,
     idempotency::Key,
     operation::OtherReply,
     sha256::Sha256,
@@ -221,6 +222,9 @@ where
 {
     let what = match action {
         Action::StartJob(_) => "this filter",
+        _ if action.has_options() && action.format() == Capability::SecondSignatures.format() => {
+            "an endpoint's secondSignature or oauth.resource"
+        }
         _ if action.has_options() => "an endpoint's filter, template, preset or oauth",
         _ => ANY_UID,
     };

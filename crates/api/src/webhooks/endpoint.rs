@@ -19,10 +19,11 @@ use onceward_core::webhooks::{
 use onceward_dispatch::SigningKey;
 use onceward_http::{
     audit,
+    auth::Caller,
     call::Deadline,
     json::{Elements, Field, Object, RawObject, Validator, object, read_tolerantly, shown},
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
-    problem::{Problem, RequestPart},
+    problem::{Code, Problem, RequestPart},
 };
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -40,6 +41,7 @@ use super::{
     fields::{Describes, HeadersIn, MetadataIn, Removable, SetIn, removable},
     options::{self, OAuthBody, OptionsIn, OptionsOut},
     page::{ListBody, Parameters},
+    second_signature::{self, SecondSignatureBody},
     secret, unprocessable,
 };
 use crate::{App, instant::Instant};
@@ -107,6 +109,8 @@ pub struct EndpointBody {
     preset: Field<String>,
     #[schema(value_type = OAuthBody, required = false)]
     oauth: Field<Object<OAuthBody>>,
+    #[schema(value_type = SecondSignatureBody, required = false, rename = "secondSignature")]
+    second_signature: Field<Object<SecondSignatureBody>>,
     /// Accepted, but has no effect.
     #[schema(value_type = u16, required = false, minimum = 1)]
     version: Field<u64>,
@@ -132,6 +136,7 @@ object!(EndpointBody {
     template,
     preset,
     oauth,
+    second_signature: "secondSignature",
     version,
 });
 
@@ -175,6 +180,7 @@ fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes
         template: std::mem::take(&mut body.template),
         preset: take(&mut body.preset),
         oauth: std::mem::take(&mut body.oauth),
+        second_signature: std::mem::take(&mut body.second_signature),
     };
     EndpointPatch {
         uid: removable(take(&mut body.uid), |field| fields::uid(validator, field, "uid")),
@@ -394,7 +400,17 @@ pub(super) fn common(endpoint: EndpointView) -> EndpointCommonOut {
     }
 }
 
-fn out(mut endpoint: EndpointView) -> EndpointOut {
+/// Refuses a portal's token that names the second signature.
+fn check_rights(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
+    let read = || read_tolerantly::<EndpointBody>(body, &mut Validator::default());
+    if caller.portal_token().is_some() && !matches!(read()?.second_signature, Field::Absent) {
+        return Err(Problem::new(Code::Forbidden, "a portal's token can't change secondSignature"));
+    }
+    Ok(())
+}
+
+fn out(caller: &Caller, mut endpoint: EndpointView) -> EndpointOut {
+    endpoint.spec.options.second_signature.take_if(|_| caller.portal_token().is_some());
     EndpointOut {
         id: endpoint.id.to_string(),
         metadata: std::mem::take(&mut endpoint.spec.metadata),
@@ -404,9 +420,9 @@ fn out(mut endpoint: EndpointView) -> EndpointOut {
     }
 }
 
-fn stored((endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
+fn stored(caller: &Caller, (endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> Response {
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    (status, Json(EndpointOut { warnings, ..out(endpoint) })).into_response()
+    (status, Json(EndpointOut { warnings, ..out(caller, endpoint) })).into_response()
 }
 
 /// Lists endpoints, newest first.
@@ -427,6 +443,7 @@ fn stored((endpoint, created): (EndpointView, bool), warnings: Vec<String>) -> R
 )]
 pub async fn list_endpoints(
     State(app): State<App>,
+    caller: Caller,
     Owner(owner): Owner,
     Deadline(deadline): Deadline,
     mut parameters: Parameters,
@@ -436,7 +453,7 @@ pub async fn list_endpoints(
     let page = parameters.finish(page)?;
     let found: Page<EndpointView> = ask(&app, WebhookQuery::Endpoints { app: owner, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
-    Ok(Json(ListBody::new(found, page.backwards, text, |endpoint| endpoint.id.0, out)))
+    Ok(Json(ListBody::new(found, page.backwards, text, |endpoint| endpoint.id.0, |it| out(&caller, it))))
 }
 
 /// Creates an endpoint.
@@ -465,15 +482,17 @@ pub async fn list_endpoints(
 )]
 pub async fn create_endpoint(
     State(app): State<App>,
+    caller: Caller,
     owner: Owner,
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
+    check_rights(&caller, &call.body)?;
     let described = parse(&call.body)?;
     let request = call.request(owner.scope());
     let made = create(&app, Owner(owner.0.clone()), described, request, deadline).await?;
     let warnings = warnings::of_write(&app, &owner.0, (Write::Post, &call.body), &made.0.spec, deadline).await;
-    Ok(stored(made, warnings))
+    Ok(stored(&caller, made, warnings))
 }
 
 /// Vets and stores a new endpoint.
@@ -512,6 +531,7 @@ pub async fn prepare(
     }
     check_types(app, owner, spec.event_types.as_ref(), deadline).await?;
     spec.password = seal_password(app, &mut spec.url);
+    second_signature::prepare(app, &owner.0, spec.options.second_signature.as_deref_mut())?;
     options::prepare(app, spec.options.oauth.as_deref_mut(), deadline).await
 }
 
@@ -527,17 +547,19 @@ pub async fn prepare(
 )]
 pub async fn get_endpoint(
     State(app): State<App>,
+    caller: Caller,
     Owner(owner): Owner,
     At(endpoint): At<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<EndpointOut>, Problem> {
-    Ok(Json(out(ask(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?)))
+    Ok(Json(out(&caller, ask(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?)))
 }
 
 /// Replaces an endpoint, or creates it if the path names a new uid.
 ///
 /// An existing endpoint keeps its secret and its headers. If `User-Agent` begins with `svix-libs/`, it also keeps
-/// `ordering`, `retryScheduleSeconds`, `polling`, `filter`, `template`, `preset` and `oauth` where they are omitted.
+/// `ordering`, `retryScheduleSeconds`, `polling`, `filter`, `template`, `preset`, `oauth` and `secondSignature` where
+/// they are omitted.
 #[utoipa::path(
     put, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}", tag = "webhooks", operation_id = "v1.endpoint.update",
     request_body = EndpointBody,
@@ -555,11 +577,13 @@ pub async fn get_endpoint(
 )]
 pub async fn put_endpoint(
     State(app): State<App>,
+    caller: Caller,
     owner: Owner,
     At(endpoint): At<EndpointRef>,
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
+    check_rights(&caller, &call.body)?;
     let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
     let kept: Option<EndpointView> = call.kept(&app, query.clone(), deadline).await?;
     let Described { uid, mut spec, secret, .. } = parse_keeping(&call.body, kept.as_ref().map(|kept| &kept.spec))?;
@@ -570,18 +594,24 @@ pub async fn put_endpoint(
     }
     prepare(&app, &owner, &mut spec, deadline).await?;
     credentials::check_url(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
-    // A body with `polling` gives no URL, but an endpoint that doesn't poll can't begin to, and still needs its own.
-    if spec.polled
+    let is_customer = caller.portal_token().is_some();
+    if (spec.polled || is_customer)
         && let WebhookAnswer::Endpoint(before) = app.service.webhook_query(query, deadline).await?
     {
-        spec.url = before.spec.url;
+        // A body with `polling` gives no URL, but an endpoint that doesn't poll can't begin to, and still needs its own.
+        if spec.polled {
+            spec.url = before.spec.url;
+        }
+        if is_customer {
+            spec.options.second_signature = before.spec.options.second_signature;
+        }
     }
     let (secret, retention_us) = (seal_secret(&app, &secret.unwrap_or_else(secret::draw)), app.webhooks.retention_us());
     let put = PutEndpoint { app: owner.0.clone(), endpoint, uid, spec, secret, retention_us };
     let made: (EndpointView, bool) = change(&app, Action::PutEndpoint(put), None, deadline).await?;
     let write = if made.1 { Write::PutOfNew } else { Write::Change };
     let warnings = warnings::of_write(&app, &owner.0, (write, &call.body), &made.0.spec, deadline).await;
-    Ok(stored(made, warnings))
+    Ok(stored(&caller, made, warnings))
 }
 
 /// Changes the given fields of an endpoint.
@@ -600,14 +630,16 @@ pub async fn put_endpoint(
 )]
 pub async fn patch_endpoint(
     State(app): State<App>,
+    caller: Caller,
     owner: Owner,
     At(endpoint): At<EndpointRef>,
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
+    check_rights(&caller, &call.body)?;
     let made = patch(&app, Owner(owner.0.clone()), endpoint, parse_patch(&call.body)?, deadline).await?;
     let warnings = warnings::of_write(&app, &owner.0, (Write::Change, &call.body), &made.0.spec, deadline).await;
-    Ok(stored(made, warnings))
+    Ok(stored(&caller, made, warnings))
 }
 
 /// Vets and stores the changes of an endpoint.
@@ -624,6 +656,7 @@ pub async fn patch(
         credentials::check_url(app, (&owner.0, &endpoint), url, deadline).await?;
     }
     check_types(app, &owner, patch.event_types.iter().flatten().next(), deadline).await?;
+    second_signature::prepare(app, &owner.0, patch.options.second_signature.as_mut().and_then(Option::as_deref_mut))?;
     options::prepare(app, patch.options.oauth.as_mut().and_then(Option::as_deref_mut), deadline).await?;
     if owner.0 == AppRef::Operational {
         (patch.channels, patch.ordering) = (None, None);

@@ -346,7 +346,7 @@ const RESERVED: [&str; 16] = [
 ];
 const RESERVED_PREFIXES: [&str; 6] = ["webhook-", "svix-", "x-svix-", "onceward-", "proxy-", "sec-"];
 
-fn check_header_name(name: &str) -> Result<(), String> {
+pub(super) fn check_header_name(name: &str) -> Result<(), String> {
     if HeaderName::try_from(name).is_err() {
         return Err("is not a header's name: letters, digits and any of !#$%&'*+-.^_`|~".to_owned());
     }

@@ -30,6 +30,7 @@ pub mod portal_access;
 pub mod portal_token;
 mod routes;
 pub mod schemas;
+mod second_signature;
 pub mod secret;
 mod url_guard;
 

@@ -1,4 +1,5 @@
-//! Reads and writes the options of an endpoint: its filter, its template or preset, and its OAuth client.
+//! Reads and writes the options of an endpoint: its filter, its template or preset, its OAuth client and its second
+//! signature.
 
 use bytes::Bytes;
 use onceward_core::webhooks::{
@@ -18,6 +19,7 @@ use utoipa::ToSchema;
 use super::{
     endpoint::{url, vet},
     fields::{Describes, removable},
+    second_signature::{self, SecondSignatureBody, SecondSignatureOut},
     unprocessable,
 };
 use crate::App;
@@ -44,6 +46,9 @@ pub struct OAuthBody {
     scopes: Field<Elements<String, SCOPES_MAX>>,
     #[schema(value_type = String, required = false, max_length = 2048)]
     audience: Field<String>,
+    /// The API that the token is for, like `https://api.example.com` (RFC 8707).
+    #[schema(value_type = String, required = false, max_length = 2048)]
+    resource: Field<String>,
 }
 
 object!(OAuthBody {
@@ -53,6 +58,7 @@ object!(OAuthBody {
     client_auth: "clientAuth",
     scopes,
     audience,
+    resource,
 });
 
 /// The members of an endpoint's body that have its options.
@@ -61,12 +67,13 @@ pub(super) struct OptionsIn {
     pub template: Field<Box<RawValue>>,
     pub preset: Field<String>,
     pub oauth: Field<Object<OAuthBody>>,
+    pub second_signature: Field<Object<SecondSignatureBody>>,
 }
 
 /// A client's secret stays in clear until [`prepare`].
 pub(super) fn read(
     validator: &mut Validator,
-    OptionsIn { filter, template, preset, oauth }: OptionsIn,
+    OptionsIn { filter, template, preset, oauth, second_signature }: OptionsIn,
 ) -> OptionsPatch {
     OptionsPatch {
         filter: removable(filter, |field| {
@@ -84,6 +91,11 @@ pub(super) fn read(
             let body = validator.required(field, || "oauth".to_owned(), "an object")?;
             let body = validator.object(body, "oauth.");
             client(validator, body).map(Box::new)
+        }),
+        second_signature: removable(second_signature, |field| {
+            let body = validator.required(field, || second_signature::FIELD.to_owned(), "an object")?;
+            let body = validator.object(body, "secondSignature.");
+            second_signature::read(validator, body).map(Box::new)
         }),
     }
 }
@@ -107,6 +119,7 @@ fn client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
     let client_id = text(body.client_id, "clientId");
     let secret = Describes::Whole.kept(body.client_secret, |field| text(field, "clientSecret"));
     let audience = Describes::Whole.kept(body.audience, |field| text(field, "audience"));
+    let resource = Describes::Whole.kept(body.resource, |field| text(field, "resource"));
     let places = [("basic", false), ("body", true)];
     let in_body =
         Describes::Whole.kept(body.client_auth, |field| one_of(validator, field, "oauth.clientAuth", &places));
@@ -118,6 +131,7 @@ fn client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
         authenticates_in_body: in_body.unwrap_or_default(),
         scopes: scopes.unwrap_or_default(),
         audience,
+        resource,
     })
 }
 
@@ -159,12 +173,15 @@ pub fn refused(refusal: OptionsRefusal) -> Problem {
     let (field, message) = match refusal {
         OptionsRefusal::TemplateAndPreset => ("template", "can't stand beside a preset; set one of them to null"),
         OptionsRefusal::Polled => {
-            ("polling", "sends no requests, so the endpoint can have no template, preset or oauth")
+            ("polling", "sends no requests, so the endpoint can have no template, preset, oauth or secondSignature")
         }
         OptionsRefusal::NeedsClientSecret => (
             "oauth.clientSecret",
             "is needed for a new client, and again whenever the token URL or the origin of the endpoint's URL changes",
         ),
+        OptionsRefusal::NeedsSignatureSecret => {
+            ("secondSignature.secret", "is needed for a new signature, and whenever its provider or scheme changes")
+        }
         OptionsRefusal::OtherCredentials => {
             ("oauth", "can't stand beside credentials in the URL or an Authorization header; only one can be sent")
         }
@@ -190,6 +207,8 @@ pub struct OptionsOut {
     preset: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     oauth: Option<OAuthOut>,
+    #[serde(rename = "secondSignature", skip_serializing_if = "Option::is_none")]
+    second_signature: Option<SecondSignatureOut>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -202,10 +221,12 @@ pub struct OAuthOut {
     scopes: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     audience: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resource: Option<String>,
 }
 
 impl From<EndpointOptions> for OptionsOut {
-    fn from(EndpointOptions { filter, template, preset, oauth }: EndpointOptions) -> OptionsOut {
+    fn from(EndpointOptions { filter, template, preset, oauth, second_signature }: EndpointOptions) -> OptionsOut {
         let [filter, template] = [filter, template].map(|text| RawValue::from_string(text?).ok());
         let oauth = oauth.map(|it| OAuthOut {
             token_url: it.token_url,
@@ -213,7 +234,9 @@ impl From<EndpointOptions> for OptionsOut {
             client_auth: if it.authenticates_in_body { "body" } else { "basic" },
             scopes: it.scopes,
             audience: it.audience,
+            resource: it.resource,
         });
-        OptionsOut { filter, template, preset: preset.map(Preset::name), oauth }
+        let second_signature = second_signature.map(|it| SecondSignatureOut::from(*it));
+        OptionsOut { filter, template, preset: preset.map(Preset::name), oauth, second_signature }
     }
 }

@@ -202,6 +202,11 @@ impl KeyTemplate {
         }
     }
 
+    /// Returns the name of the header, if the template is nothing else.
+    pub fn only_header(&self) -> Option<&str> {
+        if let Part::Header(name) = &self.only_slot()?.part { Some(name) } else { None }
+    }
+
     /// Writes the key of a bucket. `value` fills the slots.
     ///
     /// In a value beside other text, `%` and `:` are written `%25` and `%3A`. So if there is a `:` between two values,

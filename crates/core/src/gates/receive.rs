@@ -105,6 +105,13 @@ pub enum SignedBy {
     Scheme(String),
 }
 
+impl SignedBy {
+    /// Reads the name of a preset as people write it, like `Standard Webhooks`.
+    pub fn provider(name: &str) -> SignedBy {
+        SignedBy::Provider(name.trim().to_lowercase().replace([' ', '_'], "-"))
+    }
+}
+
 impl ReceiveSpec {
     pub fn all_secrets(&self) -> impl Iterator<Item = &Sealed> {
         self.secrets.iter().chain(&self.verify_token)

@@ -291,7 +291,12 @@ impl Action {
             Action::Receive(Receive { subscriber: Some(_), .. }) => return Capability::SubscriberSecrets.format(),
             Action::Receive(Receive { digest: Some(_), .. }) => return Capability::Subscribers.format(),
             Action::Receive(_) => return Capability::Inboxes.format(),
-            _ if self.has_options() => return Capability::EndpointOptions.format(),
+            Action::CreateEndpoint(CreateEndpoint { spec, .. }) | Action::PutEndpoint(PutEndpoint { spec, .. })
+                if self.has_options() =>
+            {
+                return spec.options.needs();
+            }
+            Action::PatchEndpoint(PatchEndpoint { patch, .. }) if self.has_options() => return patch.options.needs(),
             Action::PutApp(PutApp { app: AppRef::Uid(uid), uid: None, .. }) => Some(uid),
             Action::CreateApp(CreateApp { uid, .. }) | Action::PutApp(PutApp { uid, .. }) => uid.as_ref(),
             Action::PatchApp(PatchApp { patch, .. }) => patch.uid.as_ref().and_then(Option::as_ref),

@@ -79,6 +79,8 @@ pub struct Target {
     /// See [`super::EndpointSpec::retry_schedule_s`].
     pub retry_schedule_s: Option<Vec<u32>>,
     pub options: EndpointOptions,
+    /// It changes with each edit of the endpoint.
+    pub updated_wall_ms: u64,
 }
 
 /// A delivery that is still pending.
@@ -175,6 +177,7 @@ pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Res
         disabled,
         retry_schedule_s,
         options,
+        updated_wall_ms: row.updated_wall_ms,
     }))
 }
 
@@ -214,7 +217,7 @@ pub fn pending_delivery(
     }))
 }
 
-/// Returns what a template or a preset can say about a message.
+/// Returns what a template, a preset or a second signature can say about a message.
 pub fn event(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<Event>, RowsError> {
     let message: Option<MessageRow> = read(rows, &keys::message(app, id))?;
     Ok(message.map(|it| Event { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))

@@ -73,7 +73,7 @@ pub(crate) use message::Earlier;
 pub use message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish, endpoints_of};
 pub use operational::{CopyOperational, OPERATIONAL_TYPES, OperationalEndpoint};
 pub(crate) use operational::{all as all_operational, revision as operational_revision};
-pub use options::{EndpointOptions, Event, OAuth, OptionsPatch, OptionsRefusal};
+pub use options::{EndpointOptions, Event, OAuth, OptionsPatch, OptionsRefusal, SecondSignature};
 pub use ordering::{Ordering, Skip};
 pub(crate) use outcome::NOTICE_ROWS;
 pub use outcome::{

@@ -1,4 +1,5 @@
-//! What fits an endpoint to its receiver, from format 7 on: a filter, a body of the receiver's choice, and OAuth 2.
+//! What fits an endpoint to its receiver, from format 7 on: a filter, a body of the receiver's choice, OAuth 2,
+//! and a second signature.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -15,6 +16,8 @@ use super::{
     transaction::WebhookTx,
 };
 use crate::{
+    format::{Capability, Format},
+    gates::SignedBy,
     id::{AppId, MessageId},
     names::Name,
     sealed::Sealed,
@@ -28,6 +31,9 @@ pub struct EndpointOptions {
     pub template: Option<String>,
     pub preset: Option<Preset>,
     pub oauth: Option<Box<OAuth>>,
+    /// From format 8 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_signature: Option<Box<SecondSignature>>,
 }
 
 /// `None` leaves an option as it is, and `Some(None)` removes it.
@@ -41,6 +47,9 @@ pub struct OptionsPatch {
     pub preset: Option<Option<Preset>>,
     #[serde(with = "removable")]
     pub oauth: Option<Option<Box<OAuth>>>,
+    /// From format 8 on.
+    #[serde(default, with = "removable", skip_serializing_if = "Option::is_none")]
+    pub second_signature: Option<Option<Box<SecondSignature>>>,
 }
 
 /// How deliveries get their access token: by the client credentials grant of RFC 6749.
@@ -54,13 +63,24 @@ pub struct OAuth {
     pub authenticates_in_body: bool,
     pub scopes: Vec<String>,
     pub audience: Option<String>,
+    /// The API that the token is for (RFC 8707). From format 8 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resource: Option<String>,
+}
+
+/// A signature that deliveries carry beside the standard one, for receivers that verify a former sender's.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecondSignature {
+    pub signed_by: SignedBy,
+    /// No view has it. A command leaves it out to keep the stored one.
+    pub secret: Option<Sealed>,
 }
 
 /// Why an endpoint can't have its options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OptionsRefusal {
     TemplateAndPreset,
-    /// A receiver that polls gets no requests, so it has no use for a body or a token.
+    /// A receiver that polls gets no requests, so it has no use for a body, a token or a second signature.
     Polled,
     /// The client is new, or its token URL or the receiver's origin has changed.
     NeedsClientSecret,
@@ -68,6 +88,8 @@ pub enum OptionsRefusal {
     OtherCredentials,
     /// The application's filters would have more than [`APP_FILTER_TERMS_MAX`] terms.
     TooManyTerms,
+    /// From format 8 on: the second signature is new, or its scheme has changed.
+    NeedsSignatureSecret,
 }
 
 /// What a body can say about a message, besides its payload.
@@ -86,6 +108,13 @@ impl Event {
     }
 }
 
+fn needs(oauth: Option<&OAuth>, names_second_signature: bool) -> Format {
+    match names_second_signature || oauth.is_some_and(|oauth| oauth.resource.is_some()) {
+        true => Capability::SecondSignatures.format(),
+        false => Capability::EndpointOptions.format(),
+    }
+}
+
 impl OptionsPatch {
     pub fn over(self, before: EndpointOptions) -> EndpointOptions {
         EndpointOptions {
@@ -93,7 +122,13 @@ impl OptionsPatch {
             template: self.template.unwrap_or(before.template),
             preset: self.preset.unwrap_or(before.preset),
             oauth: self.oauth.unwrap_or(before.oauth),
+            second_signature: self.second_signature.unwrap_or(before.second_signature),
         }
+    }
+
+    /// Returns the format that the cluster must have before these changes are sent.
+    pub(super) fn needs(&self) -> Format {
+        needs(self.oauth.as_ref().and_then(Option::as_deref), self.second_signature.is_some())
     }
 }
 
@@ -113,12 +148,18 @@ impl EndpointOptions {
         })
     }
 
+    /// Returns the format that the cluster must have before these options are sent.
+    pub(super) fn needs(&self) -> Format {
+        needs(self.oauth.as_deref(), self.second_signature.is_some())
+    }
+
     pub(super) fn parsed_filter(&self) -> Option<Filter> {
         Filter::parse(self.filter.as_ref()?).ok()
     }
 
     pub(super) fn without_secret(mut self) -> EndpointOptions {
         self.oauth.iter_mut().for_each(|oauth| oauth.client_secret = None);
+        self.second_signature.iter_mut().for_each(|signature| signature.secret = None);
         self
     }
 }
@@ -136,7 +177,7 @@ pub(super) fn accept(
     if options.template.is_some() && options.preset.is_some() {
         return refuse(OptionsRefusal::TemplateAndPreset);
     }
-    if *polled && (options.has_own_body() || options.oauth.is_some()) {
+    if *polled && (options.has_own_body() || options.oauth.is_some() || options.second_signature.is_some()) {
         return refuse(OptionsRefusal::Polled);
     }
     if let Some(oauth) = &mut options.oauth {
@@ -148,6 +189,15 @@ pub(super) fn accept(
         oauth.client_secret = oauth.client_secret.take().or(kept);
         if oauth.client_secret.is_none() {
             return refuse(OptionsRefusal::NeedsClientSecret);
+        }
+    }
+    if let Some(signature) = &mut options.second_signature {
+        // Another scheme may read the secret in another way.
+        let stored = before.and_then(|it| it.options.second_signature.as_ref());
+        let kept = stored.filter(|it| it.signed_by == signature.signed_by).and_then(|it| it.secret.clone());
+        signature.secret = signature.secret.take().or(kept);
+        if signature.secret.is_none() {
+            return refuse(OptionsRefusal::NeedsSignatureSecret);
         }
     }
     let terms = |options: &EndpointOptions| options.parsed_filter().map_or(0, |filter| filter.terms());

@@ -74,7 +74,9 @@ fn values(row: &mut EndpointRow) -> impl Iterator<Item = (Use, &mut Sealed)> {
     let password = row.spec.password.iter_mut().map(|value| (Use::Password, value));
     let client = row.spec.options.oauth.iter_mut().flat_map(|oauth| &mut oauth.client_secret);
     let client = client.map(|value| (Use::ClientSecret, value));
-    secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password).chain(client)
+    let second = row.spec.options.second_signature.iter_mut().flat_map(|signature| &mut signature.secret);
+    let second = second.map(|value| (Use::SecondSignature, value));
+    secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password).chain(client).chain(second)
 }
 
 /// Returns the confidential values in the row of an endpoint.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, Version, body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use onceward_dispatch::{Failure, Post, Proxy, Sender, Transport};
+use onceward_dispatch::{DirectHosts, Failure, Post, Proxy, Sender, Transport};
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedKey, IsCa, KeyPair, generate_simple_self_signed};
 use tokio::{
@@ -269,6 +269,25 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
             assert!(inner.failure.is_some() && asked.lock().len() == 1, "{inner:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn a_host_that_bypasses_the_proxy_meets_the_guard() {
+    let (receiver, asked) = (Receiver::always(ok(200)).await, Arc::<Mutex<Vec<String>>>::default());
+    let proxy = Proxy::parse(&format!("http://ann:secret@{}", proxy(receiver.address, false, asked.clone()).await));
+    let no_proxy = Vec::from_iter(DirectHosts::parse("corp.example"));
+    let (transport, port) = (Transport { proxy, no_proxy, ..Transport::default() }, receiver.address.port());
+    let (inner, outer) = (format!("http://ops.corp.example:{port}/"), format!("http://shop.example:{port}/"));
+    for (allowed, status) in [(&[][..], 0), (&["127.0.0.0/8"], 200)] {
+        let resolver = Box::new(Told::of(&[&[&receiver.address.ip().to_string()]]));
+        let sender = Sender::new(guard(allowed), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
+        assert_eq!(
+            (sender.check_url(&inner).await.is_ok(), sender.post(&post(&inner)).await.status),
+            (status == 200, status)
+        );
+        assert_eq!(sender.post(&post(&outer)).await.status, 200);
+    }
+    assert!(asked.lock().len() == 2 && asked.lock().iter().all(|it| it.contains("shop.example")), "{asked:?}");
 }
 
 #[tokio::test]

@@ -114,7 +114,10 @@ fn a_scheme_is_accepted_only_if_it_verifies_its_own_signatures() {
     let stamped = |header: &str| of(&format!(r#""signed": "{{timestamp}}{{body}}", "timestamp_header": "{header}""#));
     let listed = |prefix: &str| of(&format!(r#""separator": ",", "signature_prefix": "{prefix}""#));
     for signed_by in [stamped("x-time"), listed("v1=")] {
-        assert!(super::super::fuzzing::receive(&signed_by, "/", &[("x-sig", "v1=00")], b"{}"));
+        let (scheme, mut headers) = (Scheme::of(&signed_by).unwrap(), headers("x-sig: v1=00"));
+        let keys = [scheme.key(SECRET).unwrap()];
+        scheme.sign(&mut headers, JSON, &keys, AT_S).unwrap();
+        assert_eq!(scheme.verify(&scheme.claimed(&headers).unwrap(), JSON, &keys, AT_S), Ok(vec![0]));
     }
     assert!(Scheme::of(&stamped("X-Sig")).unwrap_err().contains("different headers"));
     assert!(Scheme::of(&listed("v1,")).unwrap_err().contains("separator in a prefix"));

@@ -30,7 +30,7 @@ impl Form {
             field("ordering", endpoint::name_of(endpoint.spec.ordering)),
             field("polling", if endpoint.spec.polled { "true" } else { "" }),
         ];
-        let EndpointOptions { filter, template, preset, oauth } = &endpoint.spec.options;
+        let EndpointOptions { filter, template, preset, oauth, .. } = &endpoint.spec.options;
         let options = [
             field("filter", filter.as_deref().unwrap_or_default()),
             field("template", template.as_deref().unwrap_or_default()),
@@ -43,6 +43,7 @@ impl Form {
                 field("oauth.clientAuth", if it.authenticates_in_body { "body" } else { "basic" }),
                 field("oauth.scopes", &it.scopes.join(" ")),
                 field("oauth.audience", it.audience.as_deref().unwrap_or_default()),
+                field("oauth.resource", it.resource.as_deref().unwrap_or_default()),
             ]
         });
         Form(texts.into_iter().chain(types).chain(options).chain(client).collect())
@@ -89,6 +90,7 @@ impl Form {
                 "clientAuth": optional("oauth.clientAuth"),
                 "scopes": Vec::from_iter(self.one("oauth.scopes").split_whitespace()),
                 "audience": optional("oauth.audience"),
+                "resource": optional("oauth.resource"),
             })
         });
         fields.extend(self.has("preset").then(|| ("oauth", json!(client))));

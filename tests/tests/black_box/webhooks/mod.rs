@@ -18,6 +18,7 @@ mod recovery;
 mod resends;
 mod sdk;
 mod searches;
+mod second_signature;
 mod warnings;
 
 use std::time::Duration;

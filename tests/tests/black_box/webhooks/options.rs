@@ -143,6 +143,36 @@ async fn a_token_is_shared_renewed_once_and_never_stored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receiver_that_refuses_every_token_costs_two_until_a_person_acts() {
+    for refusal in [401, 403] {
+        let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[])).start().await;
+        let (api, receiver) = (cluster.api(1), Receiver::start().await);
+        api.create_app("shop").await;
+        let oauth =
+            json!({ "tokenUrl": receiver.url("/token"), "clientId": "id", "clientSecret": "s", "resource": "urn:a" });
+        api.create_endpoint("shop", &receiver, "/", json!({ "uid": "e", "oauth": oauth })).await;
+        receiver.script("/token", (1..=9).map(|number| answer(200, json!({ "access_token": format!("t{number}") }))));
+        receiver.behave("/", Behaviour::Answer(refusal));
+        futures::future::join_all((0..40).map(|_| first_attempt(&api))).await;
+        assert_eq!(receiver.count("/token"), 2);
+        assert_eq!(receiver.deliveries("/token")[0].text(), "grant_type=client_credentials&resource=urn%3Aa");
+
+        api.webhooks("PATCH", ENDPOINT, &json!({ "description": "edited" })).await.expect_status(200);
+        first_attempt(&api).await;
+        let message = api.publish("shop", "e", &json!({})).await;
+        api.wait_attempts("shop", &message.id, 1, SOON).await;
+        assert_eq!(receiver.count("/token"), 3);
+
+        // The customer has granted the role, which only a new token has.
+        receiver.script("/", [Behaviour::Answer(refusal), Behaviour::Answer(200)]);
+        api.webhooks("POST", &format!("/app/shop/msg/{}/endpoint/e/resend", message.id), &json!({})).await;
+        api.wait_attempts("shop", &message.id, 2, SOON).await;
+        let last = receiver.deliveries("/").pop().unwrap();
+        assert_eq!((last.status, last.header("authorization")), (200, "Bearer t4"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_url_can_ask_for_a_pause_and_its_answer_has_a_limit() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[1])).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);

@@ -1,9 +1,10 @@
-//! What format 7 adds for webhooks: the options of endpoints, and the counts of their deliveries.
+//! What formats 7 and 8 add for webhooks: the options of endpoints, and the counts of their deliveries.
 
 use onceward_core::{
-    codec::keys::Kind,
+    codec::keys::{self, Kind},
     command::Command,
     format::{Format, RaiseFormat},
+    gates::SignedBy,
     query::Query,
     webhooks::*,
 };
@@ -20,9 +21,11 @@ fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
         authenticates_in_body: true,
         scopes: vec!["events".to_owned()],
         audience: Some("api".to_owned()),
+        resource: None,
     };
     let (filter, template) = (Some(r#"{"a":1}"#.to_owned()), Some(r#"["{payload}"]"#.to_owned()));
-    let options = EndpointOptions { filter, template, preset: None, oauth: Some(Box::new(oauth)) };
+    let options =
+        EndpointOptions { filter, template, preset: None, oauth: Some(Box::new(oauth)), second_signature: None };
     let mut shard = Shard::with_acme();
     shard.apply(RaiseFormat { to: Format::SEVEN }.into());
     let key = shard.endpoint(EndpointSpec { options, ..everything() });
@@ -50,4 +53,38 @@ fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
     }
     let lines = Vec::from_iter(lines.into_iter().map(|(name, it)| (name.to_owned(), it)));
     assert_golden("format-7/endpoint_options.hex", &lines);
+}
+
+#[test]
+fn format_8_has_second_signatures_and_resources() {
+    let oauth = OAuth {
+        token_url: "https://login.example/token".to_owned(),
+        client_id: "shop".to_owned(),
+        client_secret: Some(sealed("secret")),
+        authenticates_in_body: false,
+        scopes: Vec::new(),
+        audience: None,
+        resource: Some("https://api.example".to_owned()),
+    };
+    let signature =
+        |provider, secret| Some(Box::new(SecondSignature { signed_by: SignedBy::provider(provider), secret }));
+    let mut shard = Shard::with_acme();
+    shard.apply(RaiseFormat { to: Format::EIGHT }.into());
+    let key = shard.endpoint(everything());
+    let mut lines = vec![("Use", bytes_of(&Use::SecondSignature))];
+    for options in [
+        OptionsPatch { oauth: Some(Some(Box::new(oauth))), ..Default::default() },
+        OptionsPatch { second_signature: Some(signature("stripe", Some(sealed("old")))), ..Default::default() },
+        OptionsPatch { second_signature: Some(signature("github", None)), ..Default::default() },
+        OptionsPatch { second_signature: Some(None), ..Default::default() },
+    ] {
+        let (endpoint, patch) = (EndpointRef::Id(key.endpoint), EndpointPatch { options, ..Default::default() });
+        let action = Action::PatchEndpoint(PatchEndpoint { app: acme(), endpoint, patch, retention_us: 1 });
+        let command = as_others_read_it(Command::Webhook(Box::new(shard.webhook(action))));
+        assert_eq!(command.needs(), Format::EIGHT);
+        lines.extend([("Command", bytes_of(&command)), ("Reply", bytes_of(&shard.apply(command)))]);
+        lines.push(("row", shard.rows.state[&keys::endpoint(key)].clone()));
+    }
+    let lines = Vec::from_iter(lines.into_iter().map(|(name, it)| (name.to_owned(), it)));
+    assert_golden("format-8/endpoint_options.hex", &lines);
 }

@@ -199,7 +199,7 @@ impl Reader<'_> {
         let path = |name: &str| format!("{at}.{name}");
         let provider = self.optional(body.provider, &path("provider"), "a name like \"stripe\"");
         let (field, signed_by) = match (provider, self.optional(body.scheme, &path("scheme"), "an object")) {
-            (Some(name), None) => ("provider", SignedBy::Provider(name.trim().to_lowercase().replace([' ', '_'], "-"))),
+            (Some(name), None) => ("provider", SignedBy::provider(&name)),
             // The answer of a GET has the members in this order, and sending it back must change nothing.
             (None, Some(json)) => {
                 let json = self.read(&path("scheme"), serde_json::from_str::<serde_json::Value>(json.text()))?;

@@ -60,6 +60,7 @@ pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
                 (select("oauth.clientAuth", "Send the ID and the secret", "", &CLIENT_AUTHS))
                 (text("oauth.scopes", "Scopes", "Optional. Separate them with spaces."))
                 (text("oauth.audience", "Audience", "Optional."))
+                (text("oauth.resource", "Resource", "Optional. Some token servers need the API's address, like https://api.example.com."))
             }
         }
     }

@@ -1,0 +1,131 @@
+//! Reads and writes an endpoint's second signature: that of a former sender, beside the standard one.
+
+use bytes::Bytes;
+use onceward_core::{
+    gates::SignedBy,
+    webhooks::{AppRef, Sealed, SecondSignature, Use},
+};
+use onceward_http::{
+    json::{Field, RawObject, Validator, object},
+    problem::{Problem, RequestPart},
+};
+use onceward_schemes::scheme::Scheme;
+use serde::Serialize;
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use super::{
+    fields::{Describes, check_header_name},
+    unprocessable,
+};
+use crate::App;
+
+pub(super) const FIELD: &str = "secondSignature";
+const SECRET: &str = "secondSignature.secret";
+const SECRET_BYTES_MAX: usize = 512;
+
+/// An HMAC that deliveries carry beside the standard headers. A portal's token can neither read nor change it.
+#[derive(ToSchema)]
+#[schema(as = EndpointSecondSignatureIn)]
+pub struct SecondSignatureBody {
+    /// Signs as this provider of a gate's `receive` does, like `stripe` or `github`. Give either this or `scheme`.
+    #[schema(value_type = String, required = false)]
+    provider: Field<String>,
+    /// A scheme as in a gate's `receive`, like `{"signature_header": "X-Signature", "signature_prefix": "sha256="}`.
+    #[schema(value_type = Object, required = false)]
+    scheme: Field<RawObject>,
+    /// It is never shown. Omit it to keep the stored one, unless the provider or the scheme changes.
+    #[schema(value_type = String, required = false, max_length = 512)]
+    secret: Field<String>,
+}
+
+object!(SecondSignatureBody { provider, scheme, secret });
+
+/// The secret stays in clear until [`prepare`].
+pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Option<SecondSignature> {
+    let provider = validator.optional(body.provider, || format!("{FIELD}.provider"), "a name like \"stripe\"");
+    let scheme = validator.optional(body.scheme, || format!("{FIELD}.scheme"), "an object");
+    let secret = Describes::Whole.kept(body.secret, |field| {
+        validator.text(field, || SECRET.to_owned(), SECRET_BYTES_MAX, "a text of 1 to 512 bytes")
+    });
+    let signed_by = match (provider, scheme) {
+        (Some(name), None) => SignedBy::provider(&name),
+        // The response of a GET has the members in this order, and sending it back must change nothing.
+        (None, Some(json)) => SignedBy::Scheme(
+            serde_json::from_str(json.text()).map_or(json.text().to_owned(), |it: Value| it.to_string()),
+        ),
+        _ => {
+            validator.refuse(FIELD, "must have provider or scheme, and not both");
+            return None;
+        }
+    };
+    let scheme = usable(&signed_by).map_err(|why| validator.refuse(path(&signed_by), why)).ok()?;
+    if let Some(secret) = &secret {
+        // The receiver has it without the line end that a file may have added.
+        let has_control = secret.contains(char::is_control).then_some("must have no line end or control character");
+        has_control.or(scheme.key(secret.as_bytes()).err()).into_iter().for_each(|why| validator.refuse(SECRET, why));
+    }
+    Some(SecondSignature { signed_by, secret: secret.map(|secret| Sealed::Clear(Bytes::from(secret))) })
+}
+
+fn path(signed_by: &SignedBy) -> String {
+    format!("{FIELD}.{}", if matches!(signed_by, SignedBy::Provider(_)) { "provider" } else { "scheme" })
+}
+
+fn usable(signed_by: &SignedBy) -> Result<Scheme, String> {
+    let scheme = Scheme::of(signed_by)?.into_owned();
+    scheme.check_for_sending(signed_by)?;
+    let names = Vec::from_iter(scheme.sent_names());
+    for (at, name) in names.iter().enumerate() {
+        if check_header_name(name.as_str()).is_err() || name == "authorization" || name == "traceparent" {
+            return Err(is_taken(name.as_str()));
+        }
+        if names[..at].contains(name) {
+            return Err(format!("has the header {name} twice"));
+        }
+    }
+    Ok(scheme)
+}
+
+fn is_taken(name: &str) -> String {
+    format!("would replace {name}, a header that deliveries or connections use themselves")
+}
+
+/// Checks what depends on the owner and on the settings, and encrypts the secret.
+pub(super) fn prepare(app: &App, owner: &AppRef, signature: Option<&mut SecondSignature>) -> Result<(), Problem> {
+    let Some(SecondSignature { signed_by, secret }) = signature else { return Ok(()) };
+    if *owner == AppRef::Operational {
+        return Err(unprocessable(RequestPart::Body, FIELD, "is only for the endpoints of applications"));
+    }
+    let scheme = Scheme::of(signed_by).map_err(Problem::invalid)?;
+    let is_standard = |name: &str| {
+        let split = name.rsplit_once('-').filter(|(_, last)| ["id", "timestamp", "signature"].contains(last));
+        split.is_some_and(|(prefix, _)| app.webhooks.header_prefixes.0.iter().any(|own| own == prefix))
+    };
+    if let Some(name) = scheme.sent_names().find(|name| is_standard(name.as_str())) {
+        return Err(unprocessable(RequestPart::Body, &path(signed_by), is_taken(name.as_str())));
+    }
+    if let Some(Sealed::Clear(clear)) = secret {
+        *secret = Some(app.vault.seal(Use::SecondSignature, clear));
+    }
+    Ok(())
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = EndpointSecondSignatureOut)]
+pub struct SecondSignatureOut {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provider: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Object, required = false)]
+    scheme: Option<Value>,
+}
+
+impl From<SecondSignature> for SecondSignatureOut {
+    fn from(signature: SecondSignature) -> SecondSignatureOut {
+        match signature.signed_by {
+            SignedBy::Provider(name) => SecondSignatureOut { provider: Some(name), scheme: None },
+            SignedBy::Scheme(json) => SecondSignatureOut { provider: None, scheme: serde_json::from_str(&json).ok() },
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Adds an endpoint's second signature to the headers of a delivery.
+
+use bytes::Bytes;
+use onceward_core::webhooks::SecondSignature;
+use onceward_schemes::{
+    scheme::Scheme,
+    sending::{Sent, spelled},
+};
+use url::{Position, Url};
+
+use crate::vault::{Use, Vault};
+
+/// It replaces the endpoint's own `headers` of the same names, because a customer can set those.
+pub(crate) fn add_second_signature(
+    headers: &mut Vec<(String, Bytes)>,
+    SecondSignature { signed_by, secret }: &SecondSignature,
+    sent: &Sent<'_>,
+    vault: &Vault,
+) -> Result<(), String> {
+    let secret = secret.as_ref().ok_or("it has no secret")?;
+    let secret = vault.open(Use::SecondSignature, secret).map_err(|why| why.to_string())?;
+    let added = Scheme::of(signed_by)?.headers_of(sent, &secret)?;
+    headers.retain(|(name, _)| !added.contains_key(name));
+    headers.extend(added.iter().map(|(name, it)| (spelled(name, signed_by), Bytes::copy_from_slice(it.as_bytes()))));
+    Ok(())
+}
+
+/// Returns a URL as its receiver sees it: without credentials and fragment.
+pub(crate) fn as_requested(url: &str) -> String {
+    let requested = |url: Url| format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterQuery]);
+    Url::parse(url).map(requested).unwrap_or_default()
+}

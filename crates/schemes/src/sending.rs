@@ -1,0 +1,75 @@
+//! Signs a delivery as another sender would, for an endpoint's second signature.
+
+use hyper::http::{HeaderMap, HeaderName, HeaderValue};
+use onceward_core::gates::{KeyTemplate, SignedBy};
+
+use crate::{
+    scheme::{Scheme, Signed},
+    signature::Content,
+};
+
+/// What a scheme can say about a delivery.
+pub struct Sent<'s> {
+    pub url: &'s str,
+    pub message_id: &'s str,
+    pub event_type: &'s str,
+    pub body: &'s [u8],
+    pub now_s: u64,
+}
+
+impl Scheme {
+    /// Checks that deliveries can follow the scheme. The error completes "the provider …" or "the scheme …".
+    pub fn check_for_sending(&self, signed_by: &SignedBy) -> Result<(), &'static str> {
+        let only_receives = self.tolerance_s.is_some()
+            || self.handshake.is_some()
+            || self.attempt_member.is_some()
+            || !self.subscriber.is_empty();
+        if self.token.is_some() {
+            Err("sends its secret instead of a signature; put that into the endpoint's headers")
+        } else if self.signs(&Signed::Form) {
+            Err("signs a form, but deliveries are JSON")
+        } else if only_receives && matches!(signed_by, SignedBy::Scheme(_)) {
+            Err("can't have tolerance_s, handshake, attempt_member or subscriber, which only a receiver uses")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the names of the headers that [`Scheme::headers_of`] makes.
+    pub fn sent_names(&self) -> impl Iterator<Item = HeaderName> {
+        let signing = [&self.signature_header, &self.timestamp_header].into_iter().flat_map(|names| names.first());
+        signing.cloned().chain(self.id_name()).chain(header_among(&self.event_type))
+    }
+
+    /// Returns the signature, and the message's id and type if the scheme has headers for those. The error completes
+    /// "the secret …".
+    pub fn headers_of(&self, sent: &Sent<'_>, secret: &[u8]) -> Result<HeaderMap, &'static str> {
+        let named = [(self.id_name(), sent.message_id), (header_among(&self.event_type), sent.event_type)];
+        let named = named.into_iter().filter_map(|(name, text)| Some((name?, HeaderValue::try_from(text).ok()?)));
+        let (mut headers, content) = (named.collect(), Content { public_url: sent.url, target: "", body: sent.body });
+        self.sign(&mut headers, content, &[self.key(secret)?], sent.now_s).map_err(|_| "can't sign this message")?;
+        Ok(headers)
+    }
+
+    fn id_name(&self) -> Option<HeaderName> {
+        self.id_header.first().cloned().or_else(|| header_among(&self.event_id))
+    }
+}
+
+/// Returns the header of the first template that is only a header.
+fn header_among(templates: &[KeyTemplate]) -> Option<HeaderName> {
+    templates.iter().find_map(|template| template.only_header()?.parse().ok())
+}
+
+/// Returns a header's name with the capitals that a user's scheme gives it, or else with one for each word. Some
+/// receivers look it up in exactly the former sender's spelling.
+pub fn spelled(name: &HeaderName, signed_by: &SignedBy) -> String {
+    let as_written = |json: &str| {
+        let lower = json.to_ascii_lowercase();
+        let at = lower.find(&format!("\"{name}\"")).or_else(|| lower.find(&format!(".{name}}}")))? + 1;
+        Some(json[at..at + name.as_str().len()].to_owned())
+    };
+    let capital = |word: &str| word.get(..1).map(|first| first.to_ascii_uppercase() + &word[1..]).unwrap_or_default();
+    let own = if let SignedBy::Scheme(json) = signed_by { as_written(json) } else { None };
+    own.unwrap_or_else(|| Vec::from_iter(name.as_str().split('-').map(capital)).join("-"))
+}
