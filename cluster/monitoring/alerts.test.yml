@@ -21,6 +21,15 @@ tests:
         eval_time: 55m
         exp_samples: &only_fires [{ value: 1 }]
 
+  # All targets have vanished long ago.
+  - interval: 1m
+    input_series:
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x5 stale }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="OncewardClusterDown",alertstate="firing"})
+        eval_time: 3h
+        exp_samples: *only_fires
+
   # In the silent cluster, node 1 reboots, and node 3 is drained and stopped.
   - interval: 1m
     input_series:
@@ -69,17 +78,36 @@ tests:
         eval_time: 55m
         exp_samples: *only_fires
 
-  # Both clusters have only one target. It has lost its majority, or is ready.
+  # In the firing cluster, node 3 has joined and node 2 is drained, but the targets are still 1 and 2.
   - interval: 1m
     input_series:
       - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x60 }
-      - { series: 'onceward_ready{onceward_cluster="fires"}', values: 0x60 }
-      - { series: 'onceward_shards{onceward_cluster="fires"}', values: 9x60 }
-      - { series: 'onceward_shards_led{onceward_cluster="fires"}', values: 0x60 }
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="2"}', values: 1x60 }
+      - { series: 'onceward_nodes{onceward_cluster="fires",job="onceward",instance="1"}', values: 2x60 }
+      - { series: 'onceward_cluster_format{onceward_cluster="fires",job="onceward",instance="2"}', values: 0x60 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardNodeMissing",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardNodeMissing",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # The only target of the firing cluster has lost its majority. The silent one exchanges node 2 for one that is no target.
+  - interval: 1m
+    input_series:
+      - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x60 }
+      - { series: 'onceward_ready{onceward_cluster="fires",job="onceward",instance="1"}', values: 0x60 }
+      - { series: 'onceward_nodes{onceward_cluster="fires",job="onceward",instance="1"}', values: 3x60 }
+      - { series: 'onceward_shards{onceward_cluster="fires",job="onceward",instance="1"}', values: 9x60 }
+      - { series: 'onceward_shards_led{onceward_cluster="fires",job="onceward",instance="1"}', values: 0x60 }
       - { series: 'up{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x60 }
-      - { series: 'onceward_ready{onceward_cluster="silent"}', values: 1x60 }
-      - { series: 'onceward_shards{onceward_cluster="silent"}', values: 9x60 }
-      - { series: 'onceward_shards_led{onceward_cluster="silent"}', values: 3x60 }
+      - { series: 'onceward_ready{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x60 }
+      - { series: 'onceward_nodes{onceward_cluster="silent",job="onceward",instance="1"}', values: 3x20 2x39 }
+      - { series: 'onceward_shards{onceward_cluster="silent",job="onceward",instance="1"}', values: 9x60 }
+      - { series: 'onceward_shards_led{onceward_cluster="silent",job="onceward",instance="1"}', values: 4x60 }
+      - { series: 'up{onceward_cluster="silent",job="onceward",instance="2"}', values: 1x60 }
+      - { series: 'onceward_ready{onceward_cluster="silent",job="onceward",instance="2"}', values: 1x5 0x54 }
+      - { series: 'onceward_cluster_format{onceward_cluster="silent",job="onceward",instance="2"}', values: 8x20 0x39 }
     promql_expr_test:
       - expr: >-
           count(ALERTS{alertname="OncewardShardWithoutLeader",alertstate="firing",onceward_cluster="fires"})
@@ -111,6 +139,18 @@ tests:
       - { series: 'onceward_http_requests_total{onceward_cluster="fires",class="5xx"}', values: 0+1x240 }
       - { series: 'onceward_http_requests_total{onceward_cluster="silent",class="5xx"}', values: 0x20 5x7 10x7 15x200 }
       - { series: 'onceward_http_requests_total{onceward_cluster="silent",class="5xx",path="/readyz"}', values: 0+5x240 }
+    promql_expr_test:
+      - expr: >-
+          count(ALERTS{alertname="OncewardRequestsFail",alertstate="firing",onceward_cluster="fires"})
+          unless count(max_over_time(ALERTS{alertname="OncewardRequestsFail",alertstate="firing",onceward_cluster="silent"}[2h]))
+        eval_time: 55m
+        exp_samples: *only_fires
+
+  # With a scrape each minute, calls fail for two minutes of every four.
+  - interval: 1m
+    input_series:
+      - { series: 'onceward_http_requests_total{onceward_cluster="fires",class="2xx"}', values: 0+300x60 }
+      - { series: 'onceward_http_requests_total{onceward_cluster="fires",class="5xx"}', values: 0+300x2 600 600+300x2 1200 1200+300x2 1800 1800+300x2 2400 2400+300x2 3000 3000+300x2 3600 3600+300x2 4200 4200+300x2 4800 4800+300x2 5400 5400+300x2 6000 6000+300x2 6600 6600+300x2 7200 7200+300x2 7800 7800+300x2 8400 8400+300x2 9000 }
     promql_expr_test:
       - expr: >-
           count(ALERTS{alertname="OncewardRequestsFail",alertstate="firing",onceward_cluster="fires"})

@@ -3,9 +3,10 @@
 groups:
   - name: onceward
     rules:
+      # The targets themselves vanish if no pod can start. That is noticed only if no other cluster has any.
       - alert: OncewardClusterDown
         expr: >-
-          count by (onceward_cluster) (up{job="onceward"}) > 0
+          absent(up{job="onceward"}) or count by (onceward_cluster) (up{job="onceward"}) > 0
           unless on (onceward_cluster) onceward_cluster_format > 0
         for: 1m
         labels: { severity: critical }
@@ -23,12 +24,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} doesn't answer. The cluster goes on as long as most nodes do."
 
+      # A target that says it is no member, such as a drained node, stands for none.
       - alert: OncewardNodeMissing
-        expr: max by (onceward_cluster) (onceward_nodes) - count by (onceward_cluster) (up{job="onceward"}) > 0
+        expr: >-
+          max by (onceward_cluster) (onceward_nodes)
+          - count by (onceward_cluster) (up{job="onceward"} unless onceward_cluster_format == 0) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value }} members are not among the targets of Prometheus. Add a new node, or look for a pod that can't start."
+          summary: "{{ $value }} members are not among the targets of Prometheus. Add a new node, or look for a pod that can't start or a node that is empty."
 
       - alert: OncewardNodeNotReady
         expr: onceward_ready == 0
@@ -38,23 +42,25 @@ groups:
           summary: "{{ $labels.instance }} runs but is not ready, so the next failure may stop the cluster. Its /readyz says why."
 
       # Nodes are scraped at different times, so a handover can count a shard twice, or not at all, for one interval.
-      # If all targets are ready, the missing leaders are on a node that isn't scraped.
+      # If a member is missing from the targets while another is ready, the missing leaders are probably its.
       - alert: OncewardShardWithoutLeader
         expr: >-
           max by (onceward_cluster) (onceward_shards) - sum by (onceward_cluster) (onceward_shards_led) > 0
           unless on (onceward_cluster)
-          count by (onceward_cluster) (up{job="onceward"}) == sum by (onceward_cluster) (onceward_ready)
+          max by (onceward_cluster) (onceward_nodes and onceward_ready == 1)
+          > count by (onceward_cluster) (up{job="onceward"} unless onceward_cluster_format == 0)
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} shards have no leader, so calls for their keys get 503."
 
-      # The window is much shorter than the wait, so that the errors of a few restarts don't fill it.
+      # The window holds several scrapes of a minute. It is much shorter than the wait, so that the errors of a few
+      # restarts don't fill that.
       - alert: OncewardRequestsFail
         expr: >-
-          sum by (onceward_cluster) (rate(onceward_http_requests_total{class="5xx",path!="/readyz"}[1m]) or 0 * up)
-          / sum by (onceward_cluster) (rate(onceward_http_requests_total[1m])) > 0.01
-        for: 5m
+          sum by (onceward_cluster) (rate(onceward_http_requests_total{class="5xx",path!="/readyz"}[3m]) or 0 * up)
+          / sum by (onceward_cluster) (rate(onceward_http_requests_total[3m])) > 0.01
+        for: 8m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of all requests get a 5xx."
