@@ -105,10 +105,11 @@ async function anOperatorBansAndFindsThatInTheAuditLog(account) {
     await admin.getByLabel("Duration").fill(duration);
     await admin.getByRole("dialog").getByRole("button", { name: "Ban" }).click();
   };
-  await ban("900");
+  await ban("900d");
   await admin.getByText("enter it like 15min").waitFor();
   await ban("15min");
   await admin.getByText("Every request is denied for another 15 minutes").waitFor();
+  await admin.getByText("it had no usage under this limit").waitFor();
   await until("the ban is audited", async () => {
     await admin.goto(`${urls[0]}/console/audit?q=${account}`);
     return (await admin.getByRole("row", { name: /Bans a key under a rate. Policy orders Key \w+ For 15min .* Done/ }).count()) > 0;
@@ -120,8 +121,16 @@ async function anOperatorBansAndFindsThatInTheAuditLog(account) {
   await lift(page.getByRole("row", { name: /orders A person in 1[45] min/ }));
   assert.equal(new URL(page.url()).searchParams.get("policy"), "orders");
   await shown("No bans");
-  await ban("1h");
-  await admin.getByText("The key is banned").waitFor();
+
+  // This key has a prefix, and no request of it was refused yet.
+  await done("PUT", "/v1/limits/=5%2Fh/view:cus_1/ban", { ban_ms: 3_600_000 });
+  await admin.clock.install();
+  for (const query of ["customers?q=ann", "customer?key=cus_1"]) {
+    await admin.goto(`${urls[0]}/console/${query}`);
+    await admin.getByRole("row", { name: /view:cus_1 Banned 5\/h A person in (59|60) min/ }).waitFor();
+  }
+  await admin.clock.fastForward("30:00");
+  await admin.getByRole("row", { name: /A person in (29|30) min/ }).waitFor();
 }
 
 async function aRateWithoutAPolicyIsLifted() {

@@ -59,6 +59,18 @@ pub struct Selection {
     pub by_count: bool,
 }
 
+impl Search {
+    /// Returns the texts of which a matching key contains one, in lower case.
+    pub fn texts(&self) -> Vec<String> {
+        let Texts { given, of_client } = Texts::of(self);
+        of_client.into_iter().chain([given]).collect()
+    }
+
+    pub fn matches(&self, key: &str) -> bool {
+        Texts::of(self).match_in(key).is_some_and(|it| it == Match::Part || !self.only_parts)
+    }
+}
+
 impl Selection {
     fn is_default(&self) -> bool {
         *self == Selection::default()

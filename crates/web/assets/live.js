@@ -1,3 +1,5 @@
+const withoutTimes = (root) => root.innerHTML.replace(/(<time [^>]*>)[^<]*/g, "$1");
+
 // Some parts of a page are read again every two seconds. Somebody who reads or tabs through them must not lose their
 // place.
 document.addEventListener("htmx:beforeSwap", ({ detail }) => {
@@ -6,7 +8,7 @@ document.addEventListener("htmx:beforeSwap", ({ detail }) => {
   const next = document.createElement("template");
   next.innerHTML = detail.serverResponse;
   // A screen reader would lose its place, and say every notice again.
-  if (next.innerHTML === part.innerHTML) {
+  if (withoutTimes(next) === withoutTimes(part)) {
     detail.shouldSwap = false;
     return;
   }
@@ -19,3 +21,22 @@ document.addEventListener("htmx:beforeSwap", ({ detail }) => {
   if (!detail.shouldSwap) return;
   part.addEventListener("htmx:afterSwap", () => sameLinks(part)[place].focus({ preventScroll: true }), { once: true });
 });
+
+// Times like "3 min ago" stay true, by the node's clock. text.rs writes them in the same way.
+const clockOffsetMs = Number(document.querySelector("meta[name=now]").content) - Date.now();
+
+function fromNow(ms) {
+  const seconds = Math.round(Math.abs(ms) / 1000);
+  if (seconds === 0) return "now";
+  const units = [[60, 1, "s"], [5400, 60, "min"], [172800, 3600, "h"], [Infinity, 86400, "days"]];
+  const [, length, unit] = units.find(([below]) => seconds < below);
+  const span = `${Math.round(seconds / length).toLocaleString("en")} ${unit}`;
+  return ms > 0 ? `in ${span}` : `${span} ago`;
+}
+
+setInterval(() => {
+  for (const time of document.querySelectorAll("time[title]")) {
+    const text = fromNow(Date.parse(time.dateTime) - Date.now() - clockOffsetMs);
+    if (time.firstChild.data !== text) time.firstChild.data = text;
+  }
+}, 5000);

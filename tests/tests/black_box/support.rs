@@ -43,6 +43,7 @@ async fn the_command_line_finds_the_key_that_was_refused_and_says_which_node_is_
     };
     let (found, said) = row(&cluster);
     assert_eq!((found.as_str(), said.contains("did not answer")), ("1/d VIEW:cus_1 – rate 3", false), "{said}");
+    assert!(command(&cluster, 1, &["limit", "refused", "--policy", "1/day"]).1.contains("VIEW:cus_1"));
     assert!(command(&cluster, 1, &["limit", "reset", "1/day", "cus_1"]).1.contains("had no usage"));
     assert!(command(&cluster, 1, &["limit", "ban", "api", "cus_2", "--for", "1h"]).1.contains("had no usage"));
     assert!(command(&cluster, 1, &["limit", "reset", "1/d", "VIEW:cus_1"]).1.contains("full again"));

@@ -11,11 +11,12 @@ use onceward_core::{
     cluster::ShardId,
     codec::keys::Kind,
     format::Capability,
-    limits::{AddressKeys, BansPage, BansQuery, ListedBan, bounds::KEY_BYTES_MAX},
+    limits::{BansPage, BansQuery, ListedBan, bounds::KEY_BYTES_MAX},
     query,
 };
 use onceward_http::{call::Deadline, json::Validator, openapi::NoQuorum, problem::Problem};
 use onceward_shard::ServiceError;
+use onceward_traffic::Search;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -59,7 +60,7 @@ impl From<ListedBan> for BannedBody {
     get, path = "/v1/bans", tag = "limits",
     params(
         ("q" = Option<String>, Query, description = "only keys that contain this text, in any case, or the /64 of this IPv6 address"),
-        ("policy" = Option<String>, Query, description = "only this policy, or this rate as the list writes it"),
+        ("policy" = Option<String>, Query, description = "only this policy, or this rate, like `100/min`"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "default: 100"),
         ("iterator" = Option<String>, Query, description = "from the page before"),
     ),
@@ -95,15 +96,19 @@ pub async fn page(
     if text.as_ref().is_some_and(|text| text.len() > KEY_BYTES_MAX) {
         validator.refuse("q", format!("must have at most {KEY_BYTES_MAX} bytes, as a key has"));
     }
-    let policy = policy.and_then(|name| reset::policy_name(&mut validator, name));
     validator.finish(Some(()))?;
-    check_format(app, "the list of bans", Capability::ListedBans.format())?;
+    let policy = reset::selected_policy(&policy.unwrap_or_default())?;
     if let Some(name) = &policy {
         reset::named(app, name, deadline).await?;
     }
-    let of_address = text.as_deref().and_then(AddressKeys::of).into_iter();
-    let texts = of_address.flat_map(|keys| [keys.at_gate, keys.in_middleware]).chain(text).collect();
-    let (mut query, mut data) = (BansQuery { policy, texts, after, limit: 0 }, Vec::new());
+    let texts = text.map(|text| Search { text, ..Search::default() }.texts()).unwrap_or_default();
+    find(app, BansQuery { policy, texts, after, limit: limit as u32 }, deadline).await
+}
+
+/// Returns a page that has the query's limit, unless it is the last.
+pub async fn find(app: &App, mut query: BansQuery, deadline: tokio::time::Instant) -> Result<BansBody, Problem> {
+    check_format(app, "the list of bans", Capability::ListedBans.format())?;
+    let (limit, mut data) = (query.limit as usize, Vec::new());
     // A search may pass many bans before it finds one.
     loop {
         query.limit = (limit - data.len()) as u32;

@@ -21,7 +21,7 @@ use onceward_traffic::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, S
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::named_keys;
+use super::{named_keys, reset};
 use crate::{App, instant::Instant, now_ms};
 
 /// The question to other nodes is this and a [`Search`]. No other question begins like it.
@@ -88,7 +88,7 @@ impl From<Refused> for RefusedBody {
     get, path = "/v1/refusals", tag = "limits",
     params(
         ("q" = Option<String>, Query, description = "only keys that contain this text, in any case, or the /64 of this IPv6 address"),
-        ("policy" = Option<String>, Query, description = "only this policy, or this rate as the list writes it"),
+        ("policy" = Option<String>, Query, description = "only this policy, or this rate, like `100/min`"),
         ("order" = Option<String>, Query, description = "`latest` (the default), or `count` for the most refusals first"),
     ),
     responses(
@@ -117,13 +117,10 @@ pub async fn list_refusals(
 
 /// Reads the parameters `policy` and `order`. An empty one has its default.
 pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
-    if policy.len() > KEY_BYTES_MAX {
-        return Err(Problem::invalid("policy must be the name of a policy, or a rate"));
-    }
     if !["", "latest", "count"].contains(&order) {
         return Err(Problem::invalid("order must be latest or count"));
     }
-    Ok(Selection { policy: Some(policy.trim().to_owned()).filter(|it| !it.is_empty()), by_count: order == "count" })
+    Ok(Selection { policy: reset::selected_policy(policy)?, by_count: order == "count" })
 }
 
 /// Returns this node's answer, if the question is about refusals.

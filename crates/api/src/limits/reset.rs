@@ -21,12 +21,23 @@ fn is_calendar_month(name: &str) -> bool {
 }
 
 /// Reads the name of a policy, or a rate like `=100/min`.
-pub(super) fn policy_name(validator: &mut Validator, policy: String) -> Option<String> {
+fn policy_name(validator: &mut Validator, policy: String) -> Option<String> {
     match Policy::rate_in_name(&policy) {
         Some(_) if is_calendar_month(&policy) => Some(policy),
         Some(rate) => super::rate(validator, Field::Given(rate.to_owned()), || "policy".to_owned()),
         None => super::policy(validator, Field::Given(policy), || "policy".to_owned()),
     }
+}
+
+/// Reads the parameter `policy` of a list. A rate may lack its `=`.
+pub(super) fn selected_policy(text: &str) -> Result<Option<String>, Problem> {
+    let (mut validator, text) = (Validator::default(), text.trim());
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let name = if text.contains('/') && !text.starts_with('=') { format!("={text}") } else { text.to_owned() };
+    let name = policy_name(&mut validator, name);
+    validator.finish(name).map(Some)
 }
 
 /// Checks the names in the path.

@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Deserialize;
 
-use super::in_path;
 use crate::{
     client::ApiRequest,
     failure::Failure,
@@ -37,7 +36,7 @@ struct Banned {
 
 pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let parameters = [("q", text), ("policy", policy.as_deref().map(in_path))];
+    let parameters = [("q", text), ("policy", policy)];
     let given = parameters.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?)));
     let list = || given.clone().fold(ApiRequest::get(&["v1", "bans"]), |list, (name, value)| list.query(name, value));
     let read = async |as_json: bool| {

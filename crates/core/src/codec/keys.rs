@@ -169,8 +169,10 @@ pub enum Kind {
     DeliveryCounts = 78,
     /// The first message whose deliveries are counted.
     FirstCounted = 79,
-    /// From format 8 on: a key whose bucket may have a ban.
+    /// From format 8 on, like the kind below: a key whose bucket may have a ban.
     Ban = 80,
+    /// The last bucket that was searched for a ban of format 7, while that search is under way.
+    BanBackfill = 81,
 }
 
 impl Kind {
@@ -188,7 +190,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 80] = [
+        static KINDS: [Kind; 81] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -269,6 +271,7 @@ impl Kind {
             Kind::DeliveryCounts,
             Kind::FirstCounted,
             Kind::Ban,
+            Kind::BanBackfill,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -292,6 +295,7 @@ const _: () = assert!(REVISION_LEN == 9 && NODE_LEN == 3 && HOLD_LEN == 17 && DU
 /// The keys of rows that exist once in a shard.
 pub static CLOCK: Bytes = Bytes::from_static(&[Kind::Clock as u8]);
 pub static DATE: Bytes = Bytes::from_static(&[Kind::Date as u8]);
+pub static BAN_BACKFILL: Bytes = Bytes::from_static(&[Kind::BanBackfill as u8]);
 pub static CLOSER: Bytes = Bytes::from_static(&[Kind::Closer as u8]);
 pub static LAYOUT: Bytes = Bytes::from_static(&[Kind::Layout as u8]);
 pub static BACKUPS: Bytes = Bytes::from_static(&[Kind::Backups as u8]);

@@ -7,8 +7,15 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::limits::{ban, ban_list, reset};
-use onceward_core::limits::ResetCommand;
+use onceward_api::{
+    App,
+    limits::{
+        ban,
+        ban_list::{self, BannedBody},
+        reset,
+    },
+};
+use onceward_core::limits::{BansQuery, ResetCommand, bounds::BANS_MAX};
 use onceward_http::{
     audit,
     auth::Access::{Either, Unbound},
@@ -16,9 +23,11 @@ use onceward_http::{
     problem::Problem,
 };
 use onceward_settings::Right;
+use onceward_traffic::Search;
+use tokio::time::Instant;
 
 use super::{
-    Console, Shown,
+    Console, Shown, customers,
     pages::{self, ErrorPage},
     session::Session,
 };
@@ -39,7 +48,19 @@ pub async fn list(
     Ok(session.page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
 }
 
-/// Without a page to go back to, this shows the key's own. That one warns if no request has such a key.
+/// Finds the running bans for a page about customers. Such a page also works without them, so a failure gives none.
+pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> Vec<BannedBody> {
+    if !session.may(Right::Policies) && !session.may(Right::Support) {
+        return Vec::new();
+    }
+    let texts = searches.iter().flat_map(Search::texts).collect();
+    let found =
+        ban_list::find(app, BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() }, deadline).await;
+    let all = found.into_iter().flat_map(|found| found.data);
+    all.filter(|ban| searches.iter().any(|search| search.matches(&ban.key))).collect()
+}
+
+/// Without a page to go back to, this shows the key's own.
 pub async fn ban(
     State(console): State<Arc<Console>>,
     session: Session,
@@ -51,6 +72,9 @@ pub async fn ban(
     audit::about("policy", form.one("policy"));
     audit::about("key", key);
     let ResetCommand { policy, key, .. } = reset::command(form.one("policy").to_owned(), key.to_owned())?;
-    ban::ban(&console.api, policy, key.clone(), duration::read_ban(form.one("for"))?, deadline).await?;
-    Ok(pages::key_actions::go_back(&form, &key, "banned"))
+    let (app, ban_ms) = (&console.api, duration::read_ban(form.one("for"))?);
+    let before = customers::meter(app, &reset::named(app, &policy, deadline).await?, &key, deadline).await;
+    ban::ban(app, policy, key.clone(), ban_ms, deadline).await?;
+    let is_unused = before.is_ok_and(|meter| !meter.is_used());
+    Ok(pages::key_actions::go_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
 }

@@ -27,9 +27,9 @@ use onceward_settings::Right;
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, applications,
+    Console, Shown, applications, bans,
     customers::{AT_ONCE, meter, meters},
-    pages::{self, ErrorPage},
+    pages::{self, ErrorPage, customers::Found},
     refusals,
     session::Session,
 };
@@ -82,18 +82,20 @@ pub async fn list(
     // An IPv6 address is counted under the key of its /64.
     let of_address = AddressKeys::of(typed).into_iter().flat_map(|keys| [keys.at_gate, keys.in_middleware]);
     let exact_keys: BTreeSet<String> = of_address.chain([typed.to_owned()]).collect();
-    let mut refusals = None;
+    let mut found = Found { has_unread_names, bans: Vec::new(), refusals: None };
     if !text.is_empty() {
         let named = by_key.iter().filter(|(key, customer)| customer.name.is_some() && **key > shown.after);
         let named = Vec::from_iter(named.map(|(key, _)| key.as_str()));
         let (looked_up, left_out) = named.split_at(named.len().min(NAMES_LOOKED_UP));
         let keys = BTreeSet::from_iter(exact_keys.iter().map(String::as_str).chain(looked_up.iter().copied()));
-        let (used, refused) = tokio::join!(
+        let searches = &refusals::searches(Some(typed), looked_up);
+        let (bans, used, refused) = tokio::join!(
+            bans::find(app, &session, searches, deadline),
             try_join_all(keys.iter().map(|key| most_used(app, key, deadline))),
-            session.with(Right::Support, refusals::find(app, &session, Some(typed), looked_up, deadline))
+            session.with(Right::Support, refusals::find(app, &session, searches, deadline))
         );
-        refusals = refused.transpose()?;
-        if let Some(table) = refusals.as_mut().filter(|_| !left_out.is_empty()) {
+        (found.bans, found.refusals) = (bans, refused.transpose()?);
+        if let Some(table) = found.refusals.as_mut().filter(|_| !left_out.is_empty()) {
             let why = format!("only the first {NAMES_LOOKED_UP} customers with such a name were looked up");
             table.found.incomplete.insert(0, why);
         }
@@ -112,8 +114,7 @@ pub async fn list(
         more_after = by_key.keys().next_back().cloned();
     }
     join_all(by_key.iter_mut().map(|(key, customer)| customer.complete(app, key, sees_names, deadline))).await;
-    let (customers, refusals) = (Customers { by_key, more_after }, refusals.as_ref());
-    let content = pages::customers::content(&customers, refusals, &policies, &gates(app), &shown, has_unread_names);
+    let content = pages::customers::content(&Customers { by_key, more_after }, &found, &policies, &gates(app), &shown);
     Ok(session.page(pages::CUSTOMERS, content))
 }
 

@@ -29,7 +29,7 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::{
-    Console, Shown, applications,
+    Console, Shown, applications, bans,
     pages::{self, ErrorPage, customer::CustomerPage},
     refusals,
     session::Session,
@@ -58,14 +58,15 @@ pub async fn show(
     if key.is_empty() {
         return Err(Problem::invalid("enter the key or account of a customer").into());
     }
-    let customers = &[key];
-    let (refusals, usage, keys, application) = tokio::join!(
-        session.with(Right::Support, refusals::find(app, &session, None, customers, deadline)),
+    let searches = &refusals::searches(None, &[key]);
+    let (bans, refusals, usage, keys, application) = tokio::join!(
+        bans::find(app, &session, searches, deadline),
+        session.with(Right::Support, refusals::find(app, &session, searches, deadline)),
         session.about_customer(Right::Limits, meters(app, key, deadline)),
         session.about_customer(Right::Keys, records(app, key, deadline)),
         session.about_customer(Right::Webhooks, applications::with_endpoints(app, key, deadline)),
     );
-    let page = CustomerPage { key, refusals, usage, keys, application, session: &session };
+    let page = CustomerPage { key, bans, refusals, usage, keys, application, session: &session };
     Ok(session.page_in(pages::CUSTOMERS, key, page.content(&shown.done)))
 }
 

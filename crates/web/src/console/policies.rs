@@ -138,7 +138,7 @@ async fn render(
     };
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::hour(console, policy.name.as_str()),
-        session.with(Right::Support, refusals::of_policy(&console.api, session, policy.name.as_str(), deadline)),
+        session.with(Right::Support, refusals::of_policy(&console.api, session, policy, deadline)),
         policy_warnings::all(&console.api, policy),
         meter,
         assignments

@@ -53,17 +53,19 @@ pub async fn list(
     Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
-/// Finds the refusals of the keys that contain `text`, and of those that have one of the `customers` as a whole part.
+/// Returns the searches for the keys that contain `text`, and for those that have one of the `customers` as a whole part.
+pub fn searches(text: Option<&str>, customers: &[&str]) -> Vec<Search> {
+    let wanted = customers.iter().map(|key| (*key, true)).chain(text.map(|text| (text, false)));
+    wanted.map(|(text, only_parts)| Search { text: text.to_owned(), only_parts, ..Search::default() }).collect()
+}
+
 pub async fn find(
     app: &App,
     session: &Session,
-    text: Option<&str>,
-    customers: &[&str],
+    searches: &[Search],
     deadline: Instant,
 ) -> Result<RefusalTable, Problem> {
-    let wanted = customers.iter().map(|key| (*key, true)).chain(text.map(|text| (text, false)));
-    let searches = wanted.map(|(text, only_parts)| Search { text: text.to_owned(), only_parts, ..Search::default() });
-    let lists = try_join_all(searches.map(async |search| refused::list(app, &search).await)).await?;
+    let lists = try_join_all(searches.iter().map(|search| refused::list(app, search))).await?;
     let mut all = RefusalsBody::default();
     for RefusalsBody { data, incomplete, warnings } in lists {
         add_new(&mut all.data, data, |row| (row.policy.clone(), row.key.clone(), row.shadow));
@@ -82,11 +84,13 @@ fn add_new<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl Fn(&T
 pub async fn of_policy(
     app: &App,
     session: &Session,
-    policy: &str,
+    policy: &Policy,
     deadline: Instant,
 ) -> Result<(RefusalTable, bool), Problem> {
-    let selection = Selection { policy: Some(policy.to_owned()), by_count: true };
+    let selection = Selection { policy: Some(policy.name.to_string()), by_count: true };
     let mut found = refused::list(app, &Search { selection, ..Search::default() }).await?;
+    // It may have refused keys before it became a shadow.
+    found.data.retain(|row| row.shadow || !policy.spec.is_shadow);
     let has_more = found.data.len() > OF_POLICY_SHOWN;
     found.data.truncate(OF_POLICY_SHOWN);
     // The policy's own warnings include these.

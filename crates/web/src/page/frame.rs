@@ -45,6 +45,7 @@ impl Frame<'_> {
                     meta charset="utf-8";
                     meta name="viewport" content="width=device-width, initial-scale=1";
                     meta name="htmx-config" content=r#"{"includeIndicatorStyles":false,"allowEval":false}"#;
+                    meta name="now" content=(onceward_api::now_ms());
                     title { (self.title) " – " (self.name) }
                     @for style in [self.styles, &[STYLE]].concat() { link rel="stylesheet" href=(file(style)); }
                     @for script in [&[HTMX, LIVE], self.scripts].concat() { script src=(file(script)) defer {} }

@@ -17,9 +17,18 @@ pub fn time(wall_ms: u64) -> Markup {
     instant(Instant::of_wall_ms(wall_ms))
 }
 
-/// Writes how far an instant is from now. Its tooltip has the instant.
+/// Writes how far an instant is from now. Its tooltip has the instant, and `live.js` keeps the text true.
 pub fn instant(at: Instant) -> Markup {
     html! { time datetime=(at.to_string()) title=(on_clock(at, "UTC")) { (from_now(at.wall_ms(), now_ms())) } }
+}
+
+/// Works like [`instant`], and also shows the instant, because a phone has no tooltips.
+pub fn exact_instant(at: Instant) -> Markup {
+    html! { (instant(at)) div.quiet { (on_clock(at, "UTC")) } }
+}
+
+pub fn exact_time(wall_ms: u64) -> Markup {
+    exact_instant(Instant::of_wall_ms(wall_ms))
 }
 
 /// Writes an instant as the clocks of a zone show it.

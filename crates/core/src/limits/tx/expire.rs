@@ -20,6 +20,7 @@ impl LimitsTx<'_> {
             Some(Kind::Hold | Kind::Outcome) => return self.look_at_unfinished(row),
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Ban) => self.ban_indexed_until(row)?,
+            Some(Kind::BanBackfill) => self.backfill_bans()?,
             Some(Kind::Closer) => self.close_piece()?,
             Some(Kind::Leases) => self.look_at_leases(row)?,
             _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
@@ -75,10 +76,6 @@ impl LimitsTx<'_> {
         let written_at = bucket.as_of;
         let has_old_advance = bucket.advance.is_some() && self.succession.was_ever_open();
         let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);
-        // A ban that began under format 7 gets into the index here.
-        if let Some(ban) = bucket.books.ban {
-            self.index_ban(policy, key, ban)?;
-        }
         let counted = chain.spec().counted(key, bucket.plan());
         if !bucket.is_full(counted) {
             // So the shard has to know only the changes and debits since a bucket was last looked at.

@@ -1,7 +1,18 @@
 //! What the limits lack up to format 7.
 
-use super::View;
-use crate::{format::Capability, rows::RowsError};
+use bytes::Bytes;
+
+use super::{Found, LimitsTx, View};
+use crate::{
+    codec::keys::{self, Kind},
+    format::{Capability, Format, RaiseFormat},
+    limits::counter::Bucket,
+    rows::{RowsError, Table, decode, read},
+    time::ShardTime,
+};
+
+/// The buckets that one step of the backfill reads.
+const BACKFILL_ROWS: usize = 1_024;
 
 impl View<'_> {
     /// Returns whether the closer removes the row of every open period that it looks at. Only a tally that is filed
@@ -17,5 +28,32 @@ impl View<'_> {
     /// Returns whether a quota's row may go before the clock has passed its epochs.
     pub(super) fn reuses_epochs(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::KeptPeriods))
+    }
+}
+
+impl LimitsTx<'_> {
+    /// Raises the format. If the shard has had bans but no index of them, that begins the index's backfill.
+    pub(crate) fn raise_format(&mut self, command: &RaiseFormat) -> Result<Format, RowsError> {
+        let (before, after) = (self.view().format()?, command.apply(self.rows)?);
+        let gets_index = !before.has(Capability::ListedBans) && after.has(Capability::ListedBans);
+        if gets_index && before.has(Capability::Bans) {
+            let start = Found { row: keys::BAN_BACKFILL.clone(), exists: false, value: None::<Bytes> };
+            self.put_expiring(start, self.now.plus_us(1));
+        }
+        Ok(after)
+    }
+
+    /// Adds the bans of the next buckets to the index. Returns when to go on, unless these were the last.
+    pub(super) fn backfill_bans(&mut self) -> Result<Option<ShardTime>, RowsError> {
+        let after = read::<Option<Bytes>>(self.rows, &keys::BAN_BACKFILL)?.flatten();
+        let found = self.rows.scan(Table::State, &Kind::Bucket.prefix(), after.as_deref(), BACKFILL_ROWS)?;
+        for (row, value) in &found {
+            if let Some(((policy, key), ban)) = keys::parse_bucket(row).zip(decode::<Bucket>(row, value)?.books.ban) {
+                self.index_ban(policy, key, ban)?;
+            }
+        }
+        let Some((last, _)) = found.get(BACKFILL_ROWS - 1) else { return Ok(None) };
+        self.put(keys::BAN_BACKFILL.clone(), &Some(last));
+        Ok(Some(self.now.plus_us(1)))
     }
 }

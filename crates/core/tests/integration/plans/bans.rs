@@ -102,13 +102,15 @@ fn a_ban_is_listed_exactly_while_it_refuses_and_then_leaves_no_row() {
 }
 
 #[test]
-fn a_ban_from_before_format_8_is_listed_within_a_day() {
+fn the_bans_from_before_format_8_are_listed_right_after_the_upgrade() {
     let mut shard = Shard::dated_at(Format::SEVEN, bucket("10/day", &[]));
-    ban(&mut shard, 100 * DAY_US);
-    assert_eq!(rows_after(&mut shard, DAY_US, Kind::Ban), 0);
+    let cause = BanCause::Person { for_us: DAY_US };
+    let ban = |number| BanCommand { policy: "api".into(), key: format!("{number:04}"), cause }.into();
+    shard.apply_all((0..2_500).map(ban).collect());
+    assert_eq!(shard.rows_of(Kind::Ban), 0);
     shard.apply(Command::RaiseFormat(RaiseFormat { to: Format::EIGHT }));
-    rows_after(&mut shard, DAY_US, Kind::Ban);
-    assert_eq!(running(&shard), [(98 * DAY_US, true)]);
+    assert_eq!([1; 3].map(|us| rows_after(&mut shard, us, Kind::BanBackfill)), [1, 1, 0]);
+    assert_eq!(listed(&[shard], BansQuery { limit: 1_000, ..BansQuery::default() }).len(), 2_500);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use onceward_http::Frontend;
 use super::{AUDIT, audit_actions::Action};
 use crate::page::{
     duration, icon, query,
-    text::{sentence, time},
+    text::{exact_time, sentence},
     ui::{self, Tone},
 };
 
@@ -64,7 +64,7 @@ fn row(Entry { number, event, .. }: &Entry, action: &Action<'_>) -> Markup {
     };
     html! {
         tr {
-            td.first { (time(event.wall_ms)) div.quiet { "Event " (number) ", node " (event.node) } }
+            td.first { (exact_time(event.wall_ms)) div.quiet { "Event " (number) ", node " (event.node) } }
             td.lines data-label="Actor" {
                 @match &event.actor {
                     Actor::Anybody => { "Without a token" }

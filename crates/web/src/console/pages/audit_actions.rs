@@ -5,7 +5,7 @@ use onceward_http::Frontend;
 use percent_encoding::percent_decode_str;
 
 /// The calls that the API's reference doesn't have.
-const OF_PAGES: [(&str, &str, &str); 28] = [
+const OUTSIDE_API: [(&str, &str, &str); 29] = [
     ("POST", "/console/session", "Signs in to the console."),
     ("POST", "/console/sign-out", "Signs out of the console."),
     ("POST", "/console/policies/new", "Creates a policy."),
@@ -33,6 +33,7 @@ const OF_PAGES: [(&str, &str, &str); 28] = [
     ("POST", "/portal/endpoint/{endpoint}/recover", "Sends failed messages again."),
     ("POST", "/portal/endpoint/{endpoint}/message/{message}/resend", "Sends a message again."),
     ("POST", "/portal/endpoint/{endpoint}/message/{message}/skip", "Skips a message."),
+    ("HEAL", "", "Lets a node replace its data directory by itself."),
     ("RESTORE", "", "Restores the cluster."),
 ];
 
@@ -45,7 +46,7 @@ pub struct Action<'e> {
 impl Action<'_> {
     pub fn of<'e>(event: &'e Event, frontend: &Frontend) -> Action<'e> {
         let calls =
-            frontend.audited_operations().iter().chain(&OF_PAGES).filter(|(method, ..)| *method == event.method);
+            frontend.audited_operations().iter().chain(&OUTSIDE_API).filter(|(method, ..)| *method == event.method);
         let fitting = calls.filter_map(|(_, pattern, summary)| Some((*summary, parameters(pattern, &event.path)?)));
         // As in the router, a fixed segment wins over a parameter.
         let (summary, mut names) = fitting.min_by_key(|(_, names)| names.len()).unwrap_or_default();

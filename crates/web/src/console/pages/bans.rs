@@ -13,6 +13,8 @@ use crate::{
     },
 };
 
+const IN_CARD: usize = 20;
+
 /// The session may ban keys under the policies that are `bannable`.
 pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
     let Shown { q, policy, after, .. } = shown;
@@ -30,15 +32,27 @@ pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
         (done(&shown.done))
         div.card {
             @if found.data.is_empty() { (ui::empty(icon::CHECK, "No bans", "No such key is banned now.")) } @else {
-                table {
-                    thead { tr { th { "Key" } th { "Limit" } th { "Begun by" } th { "Ends" } td {} } }
-                    tbody { @for (at, ban) in found.data.iter().enumerate() { (row(at, ban, &here)) } }
-                }
+                (table(&found.data, &here))
             }
             div.pager {
                 @if !policy.is_empty() { a href=(path(text, "", "")) { "All limits" } }
                 @if let Some(next) = &found.iterator { a.button href=(path(text, policy, next)) { "Next" } }
             }
+        }
+    }
+}
+
+/// Shows the first bans that a page about customers has found for `text`. `here` is that page.
+pub fn card(bans: &[BannedBody], text: &str, here: &str) -> Markup {
+    let all = html! { @if bans.len() > IN_CARD { a.button.small href=(path(text, "", "")) { "View all" } } };
+    html! { @if !bans.is_empty() { (ui::card("Bans", all, table(&bans[..bans.len().min(IN_CARD)], here))) } }
+}
+
+fn table(bans: &[BannedBody], here: &str) -> Markup {
+    html! {
+        table {
+            thead { tr { th { "Key" } th { "Limit" } th { "Begun by" } th { "Ends" } td {} } }
+            tbody { @for (at, ban) in bans.iter().enumerate() { (row(at, ban, here)) } }
         }
     }
 }

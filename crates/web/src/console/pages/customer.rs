@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use onceward_api::limits::ban_list::BannedBody;
 use onceward_core::{
     idempotency::{RecordState, RecordSummary},
     limits::Policy,
@@ -12,7 +13,7 @@ use onceward_http::problem::Problem;
 use onceward_settings::Right;
 
 use super::{
-    CUSTOMERS, KEYS, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal, policy_path,
+    CUSTOMERS, KEYS, bans, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal, policy_path,
     refusals::RefusalTable, warning,
 };
 use crate::{
@@ -35,6 +36,7 @@ type Part<T> = Option<Result<T, Problem>>;
 
 pub struct CustomerPage<'p> {
     pub key: &'p str,
+    pub bans: Vec<BannedBody>,
     pub refusals: Part<RefusalTable>,
     pub usage: Part<Usage>,
     /// Some idempotency keys, and whether there are more.
@@ -90,6 +92,7 @@ impl CustomerPage<'_> {
                     a href={ (CUSTOMERS.address) "?" (query(&[("q", self.key)])) } { "Search for similar customers" }
                 }))
             }
+            (bans::card(&self.bans, self.key, &here))
             (part("Refusals in the last 24 hours", &self.refusals, |table| (self.similar_keys(), table.show(&here))))
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
             (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
@@ -112,6 +115,7 @@ impl CustomerPage<'_> {
             !policy.spec.overrides.contains_key(self.key) && meter.as_ref().is_ok_and(is_fresh)
         };
         matches!(&self.usage, Some(Ok(usage)) if usage.policies.iter().all(is_unused))
+            && self.bans.is_empty()
             && self.refusals.iter().all(|table| table.as_ref().is_ok_and(|table| table.found.data.is_empty()))
             && self.keys.iter().all(|keys| keys.as_ref().is_ok_and(|(records, _)| records.is_empty()))
             && self.application.iter().all(|found| matches!(found, Ok(None)))

@@ -3,9 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use maud::{Markup, html};
+use onceward_api::limits::ban_list::BannedBody;
 use onceward_core::{gates::Part, limits::Policy, system::Gate};
 
-use super::{CUSTOMERS, customer_path, done, refusals::RefusalTable};
+use super::{CUSTOMERS, bans, customer_path, done, refusals::RefusalTable};
 use crate::{
     console::{
         Shown,
@@ -17,14 +18,21 @@ use crate::{
     },
 };
 
-/// The `gates` know customers by API keys. With `has_unread_names`, the search has not reached the oldest applications.
+/// What a search has found besides customers.
+pub struct Found {
+    /// It has not reached the oldest applications.
+    pub has_unread_names: bool,
+    pub bans: Vec<BannedBody>,
+    pub refusals: Option<RefusalTable>,
+}
+
+/// The `gates` know customers by API keys.
 pub fn content(
     customers: &Customers<'_>,
-    refusals: Option<&RefusalTable>,
+    Found { has_unread_names, bans, refusals }: &Found,
     policies: &[Policy],
     gates: &[Arc<Gate>],
     shown: &Shown,
-    has_unread_names: bool,
 ) -> Markup {
     let (text, plans) = (shown.q.trim(), policies.iter().flat_map(|it| it.spec.plans.keys()).collect::<BTreeSet<_>>());
     let filter = html! {
@@ -45,7 +53,8 @@ pub fn content(
     html! {
         (ui::heading("Customers", "Customers with an assigned plan. A search also finds any other.", search))
         (done(&shown.done))
-        @if let Some(table) = refusals.filter(|table| !(table.found.data.is_empty() && table.found.incomplete.is_empty())) {
+        (bans::card(bans, text, &here))
+        @if let Some(table) = refusals.as_ref().filter(|table| !(table.found.data.is_empty() && table.found.incomplete.is_empty())) {
             (ui::card("Refusals in the last 24 hours", "", table.show(&here)))
         }
         div.card {
@@ -59,7 +68,7 @@ pub fn content(
             } @else {
                 (ui::empty(icon::SEARCH, "No customer found", if customers.more_after.is_some() { "The next page may have some." } else { "" }))
             }
-            @if has_unread_names { p.quiet.unused { "The names of older applications were not searched. Try a longer text, or the whole UID." } }
+            @if *has_unread_names { p.quiet.unused { "The names of older applications were not searched. Try a longer text, or the whole UID." } }
             @if may_open || customers.more_after.is_some() {
                 div.pager {
                     @if may_open { a href=(customer_path(text)) { "Open the key “" (text) "” as it is written" } }

@@ -12,7 +12,7 @@ use crate::{
     console::Shown,
     page::{
         icon, query,
-        text::{NONE, number, sentence, time},
+        text::{NONE, exact_time, number, sentence, time},
         ui::{self, Tone, badge},
     },
     portal::{
@@ -140,7 +140,7 @@ pub fn event(inbox: &Inbox, event: &MessageView, attempts: &Page<AttemptView>, w
         dl.card.details {
             div { dt { "Event ID" } dd.mono { (event_id(event)) } }
             div { dt { "Message ID" } dd.mono { (event.id) } }
-            div { dt { "Received" } dd { (time(event.created_wall_ms)) } }
+            div { dt { "Received" } dd { (exact_time(event.created_wall_ms)) } }
             @if let Some(arrivals) = event.arrivals.filter(|it| it.duplicates > 0) {
                 div { dt { "Duplicates" } dd { (number(arrivals.duplicates.into())) ", the last " (time(arrivals.last_wall_ms)) } }
             }

@@ -6,7 +6,7 @@ use onceward_api::idempotency::read::RecordBody;
 use super::{KEYS, customer_path};
 use crate::page::{
     icon, json, query,
-    text::instant,
+    text::exact_instant,
     ui::{self, Tone, badge},
 };
 
@@ -59,7 +59,7 @@ fn details(record: &RecordBody, sees_response: bool) -> Markup {
             div { dt { "Key" } dd.mono { (record.key) } }
             div { dt { "Account" } dd { a href=(customer_path(&record.account)) { (record.account) } } }
             div { dt { "State" } dd { (state(record.state)) } }
-            @for (name, at) in times { @if let Some(at) = at { div { dt { (name) } dd { (instant(at)) } } } }
+            @for (name, at) in times { @if let Some(at) = at { div { dt { (name) } dd { (exact_instant(at)) } } } }
             @if let Some(response) = &response { div { dt { "Status code" } dd { (response["status"].to_string()) } } }
         }
         @if let Some(response) = response.filter(|_| sees_response) {

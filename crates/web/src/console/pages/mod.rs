@@ -128,6 +128,12 @@ fn warning(text: &str) -> Markup {
 
 /// Says what the form before this page has done.
 fn done(what: &str) -> Markup {
+    if what == "banned-unused" {
+        return warning(
+            "The key is banned, but it had no usage under this limit. Requests may have another key: middleware can add \
+             a prefix, and a gate can hash it. Refusals shows keys as they are counted.",
+        );
+    }
     ui::success(match what {
         "created" => "The policy is created.",
         "changed" => "The policy is saved. Every check from now on uses it.",

@@ -66,7 +66,7 @@ fn row(Policy { name, spec, .. }: &Policy, tally: Tally) -> Markup {
             }
             td.number data-label="Overrides" { (number(spec.overrides.len() as u64)) }
             td.number data-label="Checks, last hour" { (number(tally.total())) }
-            td.number data-label="Denied" { (percent(tally.refused, tally.total())) }
+            td.number data-label="Denied" { (percent(tally.refused, tally.total())) @if spec.is_shadow { div.quiet { "if enforced" } } }
         }
     }
 }

@@ -10,7 +10,7 @@ use super::{done, endpoint_path, endpoints::address};
 use crate::{
     page::{
         icon, json, query,
-        text::{NONE, count, number, time},
+        text::{NONE, count, exact_time, number, time},
         ui::{self, Tone, badge},
     },
     portal::{
@@ -109,7 +109,7 @@ pub fn message(endpoint: &EndpointView, message: &MessageView, attempts: &Page<A
         dl.card.details {
             div { dt { "Message ID" } dd.mono { (message.id) } }
             @if let Some(id) = &message.event_id { div { dt { "Event ID" } dd.mono { (id.as_str()) } } }
-            div { dt { "Created" } dd { (time(message.created_wall_ms)) } }
+            div { dt { "Created" } dd { (exact_time(message.created_wall_ms)) } }
             div { dt { "Endpoint" } dd { (address(endpoint)) } }
         }
         (payload_and_attempts(message, attempts))
