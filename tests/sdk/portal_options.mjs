@@ -25,6 +25,13 @@ try {
   await press("Preview");
   await page.getByText("unknown operator $regex").waitFor();
   await fill("Filter", '{"severity": {"$gte": 3}}');
+  await page.getByLabel("Chat message").selectOption("Slack");
+  await press("Preview");
+  await page.getByText("It can't stand beside a chat message; remove one of them").waitFor();
+  const summary = await page.getByRole("alert").getByRole("link", { name: "Template" }).boundingBox();
+  assert.ok(summary.y >= 0 && summary.y < page.viewportSize().height, "the error is on the screen");
+  await page.getByLabel("Chat message").selectOption("");
+  await fill("Messages per second", "7");
   await press("Preview");
   await page.getByText('"text": "Alarm at <img src=x>"').waitFor();
   assert.deepEqual(await page.locator("#preview .badge").allTextContents(), ["Would be sent", "Filtered out"]);
@@ -35,8 +42,8 @@ try {
   await page.getByLabel("Endpoint URL").press("Enter");
   await page.getByText("All events that match its filter").waitFor();
   await page.getByRole("link", { name: "Edit" }).click();
-  const [{ id, filter, oauth }] = await stored();
-  assert.deepEqual([filter, oauth.clientId], [{ severity: { $gte: 3 } }, "plant"]);
+  const [{ id, filter, oauth, throttleRate }] = await stored();
+  assert.deepEqual([filter, oauth.clientId, throttleRate], [{ severity: { $gte: 3 } }, "plant", 7]);
   assert.match(await page.getByLabel("Template").inputValue(), /12345678901234567890/);
   assert.doesNotMatch(await page.content(), /the-secret/);
   await everybodyCanUse({ "portal-options": page.url() }, await page.context().cookies());

@@ -85,7 +85,9 @@ pub async fn compare(
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = described(app, endpoint, wanted.secret.is_some(), deadline()).await?;
-            fields = Some(changes(&settings(app, &before)?, &settings(app, &wanted)?));
+            // A chat's URL is its password.
+            let hides_url = [&before, &wanted].iter().any(|it| it.spec.options.has_own_body());
+            fields = Some(changes(&settings(app, &before, hides_url)?, &settings(app, &wanted, hides_url)?));
         }
         report.writes.extend(Change::write(SECTION, &name, fields).map(|change| Change { id, ..change }));
         after.push(wanted.spec);
@@ -126,13 +128,17 @@ async fn described(
     Ok(Described { uid: None, spec, headers, secret })
 }
 
-fn settings(app: &App, Described { spec, headers, secret: key, .. }: &Described) -> Result<Value, Problem> {
+fn settings(
+    app: &App,
+    Described { spec, headers, secret: key, .. }: &Described,
+    hides_url: bool,
+) -> Result<Value, Problem> {
     let mut options = serde_json::to_value(OptionsOut::from(spec.options.clone())).unwrap_or_default();
     if let Some(sealed) = spec.options.oauth.as_ref().and_then(|oauth| oauth.client_secret.as_ref()) {
         options["oauth"]["clientSecret"] = secret(&open_client_secret(app, sealed)?);
     }
     Ok(json!({
-        "url": spec.url,
+        "url": if hides_url { secret(spec.url.as_bytes()) } else { json!(spec.url) },
         "description": spec.description,
         "eventTypes": spec.event_types.as_ref().map(|types| types.iter().map(Name::as_str).collect::<Value>()),
         "secret": key.as_ref().map(|key| secret(&key.key)),

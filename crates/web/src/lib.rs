@@ -7,6 +7,7 @@ mod console;
 mod page;
 mod portal;
 mod reference;
+mod slowed;
 
 use std::sync::Arc;
 

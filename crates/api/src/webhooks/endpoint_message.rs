@@ -6,7 +6,7 @@ use axum::{Json, extract::State};
 use bytes::Bytes;
 use onceward_core::webhooks::{
     Action, AppRef, DeliveryStatus, EndpointMessageView, EndpointRef, EndpointView, EventTypeView, MessageId,
-    MessageView, Name, NewMessage, Page, Publish, RequestKey, Tally, WebhookQuery,
+    MessageView, Name, NewMessage, PING, Page, Publish, RequestKey, Tally, WebhookQuery,
 };
 use onceward_http::{
     auth::Caller,
@@ -38,8 +38,6 @@ use crate::{App, instant::Instant, webhooks::schemas};
 
 /// Statistics reach back this far.
 const STATS_DAYS_MAX: u64 = 28;
-/// Its example needs no schema.
-pub const PING: &str = "svix.ping";
 
 /// An endpoint's message, with its delivery status.
 #[derive(Serialize, ToSchema)]

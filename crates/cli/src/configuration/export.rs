@@ -166,6 +166,10 @@ impl Export {
             *url = plain;
             names.push("Authorization");
         }
+        // A chat's URL is its password.
+        if endpoint.get("preset").or(endpoint.get("template")).is_some() {
+            endpoint.set("url", Node::text(self.variable(&["endpoint", name, "url"])));
+        }
         let header = |header: &str| (header.to_owned(), Node::text(self.variable(&["endpoint", name, header])));
         let headers: Vec<_> = names.into_iter().map(header).collect();
         if !headers.is_empty() {

@@ -82,7 +82,7 @@ pub use outcome::{
 pub use pieces::next_piece;
 pub use polling::{MoveConsumer, MoveTo, PolledMessage, PolledMessages, ReadFrom};
 pub use portal::{CreatePortalToken, PortalTokenView, TokenHash};
-pub use preset::Preset;
+pub use preset::{PING, Preset};
 pub use query::{
     AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, Tally, WebhookAnswer,
     WebhookQuery,

@@ -10,6 +10,8 @@ use super::{
     options::Event,
 };
 
+/// The event type of a test message, as Svix names it.
+pub const PING: &str = "svix.ping";
 /// Slack takes 150 characters in a header. Discord takes 256 in a title, in which each may need an escape.
 const TITLE_CHARS_MAX: usize = 120;
 /// All lines together. Slack takes 3000 characters in a section, Discord 4096 in a description, and Teams 28 KB in all.
@@ -40,7 +42,8 @@ impl Preset {
     }
 
     pub(super) fn render(self, event: &Event, payload: &str) -> String {
-        let (title, lines) = (cut(event.event_type.as_str(), TITLE_CHARS_MAX), self.lines(payload));
+        let title = Some(event.event_type.as_str()).filter(|name| *name != PING).unwrap_or("Test message");
+        let (title, lines) = (cut(title, TITLE_CHARS_MAX), self.lines(payload));
         let footer = format!("{} · {}", event.id, event.time());
         let message = match self {
             Preset::Slack => slack(&title, &lines, &footer),

@@ -11,9 +11,7 @@ use onceward_api::{
     App,
     webhooks::{call::ask, portal_token},
 };
-use onceward_core::webhooks::{
-    AppId, AppRef, AppView, AttemptView, EndpointView, Page, PageIn, WebhookQuery, bounds::PAGE_MAX,
-};
+use onceward_core::webhooks::{AppId, AppRef, AppView, EndpointView, Page, PageIn, WebhookQuery, bounds::PAGE_MAX};
 use onceward_http::{
     audit,
     auth::Access::Unbound,
@@ -28,7 +26,10 @@ use super::{
     pages::{self, ErrorPage},
     session::Session,
 };
-use crate::{page::Form, portal};
+use crate::{
+    page::Form,
+    portal::{self, deliveries::Health},
+};
 
 /// No index has the names, so the list reads this many pages of applications and sorts them.
 const PAGES_READ: u32 = 8;
@@ -99,17 +100,17 @@ pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<App
     }
 }
 
-/// An application with its newest endpoints, and the last attempt of each.
+/// An application with its newest endpoints, and the health of each.
 pub struct Application {
     pub view: AppView,
     pub endpoints: Page<EndpointView>,
-    pub attempts: Vec<Option<AttemptView>>,
+    pub health: Vec<Health>,
 }
 
 pub async fn with_endpoints(app: &App, name: &str, deadline: Instant) -> Result<Option<Application>, Problem> {
     let Some(view) = find(app, name, deadline).await? else { return Ok(None) };
-    let (endpoints, attempts) = portal::deliveries::endpoints(app, view.id, None, deadline).await?;
-    Ok(Some(Application { view, endpoints, attempts }))
+    let (endpoints, health) = portal::deliveries::endpoints(app, view.id, None, deadline).await?;
+    Ok(Some(Application { view, endpoints, health }))
 }
 
 /// Opens the portal of an application, with its endpoints, messages and attempts.

@@ -43,14 +43,14 @@ pub async fn show(
     )?;
     let deliveries = Deliveries { app, owner: owner.id, endpoint: &endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);
-    let (messages, attempts, last_attempt) = tokio::try_join!(
+    let (messages, attempts, health) = tokio::try_join!(
         deliveries.list(shown.q.trim(), false, before),
         deliveries.attempts_before(&shown.after, ATTEMPTS_SHOWN),
-        deliveries.last_attempt(),
+        deliveries.health(),
     )?;
     let sees_urls = session.may(Right::Webhooks);
     let page =
-        EndpointPage { owner: &owner, endpoint: &endpoint, messages, attempts, last_attempt, shown: &shown, sees_urls };
+        EndpointPage { owner: &owner, endpoint: &endpoint, messages, attempts, health, shown: &shown, sees_urls };
     Ok(session.page_in(pages::CUSTOMERS, "Endpoint", page.content()))
 }
 

@@ -1,4 +1,4 @@
-//! The endpoints that fail now.
+//! The endpoints that fail now, and those that are slowed down.
 //!
 //! A node reports an endpoint until one of its own attempts succeeds. Meanwhile the endpoint may be deleted, get
 //! another URL, or answer a new leader. So the console checks each report against the endpoint's shard.
@@ -8,17 +8,22 @@ use std::{collections::HashSet, time::Duration};
 use futures::future::join_all;
 use onceward_api::{App, webhooks::call::ask};
 use onceward_core::webhooks::{
-    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, Page,
-    PageIn, WebhookQuery,
+    AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, Inbox,
+    Page, PageIn, WebhookQuery,
 };
-use onceward_dispatch::FailingEndpoint;
+use onceward_dispatch::{FailingEndpoint, SlowedEndpoint};
 use onceward_http::problem::{Code, Problem};
 use tokio::{sync::Mutex, time::Instant};
 
-use super::{Console, nodes};
+use super::{
+    Console, nodes,
+    pages::endpoint::{address, origin},
+};
+use crate::slowed;
 
 /// Endpoints in the list.
 const ROWS_MAX: usize = 100;
+const SLOWED_ROWS_MAX: usize = 20;
 /// Reports that are checked at once. The API's lists use the same readers, and must not wait for the console.
 const CHECKS_AT_ONCE: usize = 8;
 /// How long all checks may take. A report that can't be checked in time is shown as it is.
@@ -34,6 +39,8 @@ pub struct FailingList {
 #[derive(Clone)]
 pub struct FailingRow {
     pub reported: FailingEndpoint,
+    /// As much of its URL as the console shows.
+    pub address: String,
     /// `None` if the shard didn't answer.
     pub account: Option<String>,
     pub is_disabled: bool,
@@ -72,7 +79,9 @@ pub async fn list(console: &Console) -> FailingList {
             match answer {
                 Ok(Some(row)) => rows.push(row),
                 Err(problem) if problem.code != Code::NotFound => {
-                    rows.push(FailingRow { reported: report.clone(), account: None, is_disabled: false });
+                    let is_of_inbox = Inbox::of_url(&report.url).is_some();
+                    let address = if is_of_inbox { report.url.clone() } else { origin(&report.url) };
+                    rows.push(FailingRow { reported: report.clone(), address, account: None, is_disabled: false });
                 }
                 Ok(None) | Err(_) => drop(checked.outdated.insert(key(report))),
             }
@@ -90,7 +99,7 @@ pub async fn list(console: &Console) -> FailingList {
 
 /// `None` if the endpoint has another URL by now, or has answered since. A deleted one is the problem `not_found`.
 async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result<Option<FailingRow>, Problem> {
-    let app = if report.app == AppId::OPERATIONAL { AppRef::Operational } else { AppRef::Id(report.app) };
+    let app = owner(report.app);
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
     let found: EndpointView = ask(api, query, deadline).await?;
@@ -103,6 +112,35 @@ async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result
     if has_recovered || found.spec.url != report.url {
         return Ok(None);
     }
-    let owner: AppView = ask(api, WebhookQuery::App { app }, deadline).await?;
-    Ok(Some(FailingRow { reported: report.clone(), account: Some(owner.account()), is_disabled: found.spec.disabled }))
+    let view: AppView = ask(api, WebhookQuery::App { app }, deadline).await?;
+    let (address, account) = (address(&found, true), Some(view.account()));
+    Ok(Some(FailingRow { reported: report.clone(), address, account, is_disabled: found.spec.disabled }))
+}
+
+pub struct SlowedRow {
+    pub slowed: SlowedEndpoint,
+    pub address: String,
+    /// `None` for an operational endpoint.
+    pub account: Option<String>,
+}
+
+/// Returns some slowed endpoints, and how many more there are.
+pub async fn slowed_rows(api: &App) -> (Vec<SlowedRow>, usize) {
+    let (all, deadline) = (slowed::find(api, None).await, Instant::now() + CHECKS_TIMEOUT);
+    let row = async |slowed: &SlowedEndpoint| {
+        let (app, endpoint) = (owner(slowed.endpoint.app), EndpointRef::Id(slowed.endpoint.endpoint));
+        let found: EndpointView =
+            ask(api, WebhookQuery::Endpoint { app: app.clone(), endpoint }, deadline).await.ok()?;
+        let account = match app {
+            AppRef::Operational => None,
+            app => Some(ask::<AppView>(api, WebhookQuery::App { app }, deadline).await.ok()?.account()),
+        };
+        (!found.spec.disabled).then(|| SlowedRow { slowed: *slowed, address: address(&found, true), account })
+    };
+    let rows = join_all(all.values().take(SLOWED_ROWS_MAX).map(row)).await;
+    (rows.into_iter().flatten().collect(), all.len().saturating_sub(SLOWED_ROWS_MAX))
+}
+
+fn owner(app: AppId) -> AppRef {
+    if app == AppId::OPERATIONAL { AppRef::Operational } else { AppRef::Id(app) }
 }

@@ -230,8 +230,9 @@ async fn webhooks_part(State(console): State<Arc<Console>>, session: Session) ->
 }
 
 async fn webhooks_now(console: &Console) -> Markup {
-    let (activity, failing) = tokio::join!(nodes::activity(console), failing::list(console));
-    pages::webhooks::now(&activity, &failing)
+    let (activity, failing, (slowed, more)) =
+        tokio::join!(nodes::activity(console), failing::list(console), failing::slowed_rows(&console.api));
+    pages::webhooks::now(&activity, &failing, &pages::webhooks::slowed(&slowed, more))
 }
 
 async fn cluster_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {

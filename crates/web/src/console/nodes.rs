@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{Console, history::Activity};
+use crate::slowed;
 
 /// Answers are used again for this long, however many people look.
 pub const FRESH: Duration = Duration::from_secs(1);
@@ -84,7 +85,7 @@ pub struct Asked(Mutex<HashMap<Bytes, (Instant, Answers)>>);
 
 /// How this node answers another one. Empty if it doesn't know the question.
 pub fn answer(console: &Console, question: &[u8]) -> Bytes {
-    if let Some(answer) = refused::answer(&console.api, question) {
+    if let Some(answer) = refused::answer(&console.api, question).or_else(|| slowed::answer(&console.api, question)) {
         return answer;
     }
     match codec::decode(question) {

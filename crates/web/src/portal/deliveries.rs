@@ -13,8 +13,11 @@ use onceward_core::webhooks::{
     Name, Page, PageIn, Tally, WebhookQuery,
     bounds::{PAGE_DEFAULT, PAGE_MAX},
 };
+use onceward_dispatch::SlowedEndpoint;
 use onceward_http::problem::{Code, Problem};
 use tokio::time::Instant;
+
+use crate::slowed;
 
 /// Messages on a page.
 const MESSAGES: u32 = 25;
@@ -38,6 +41,12 @@ impl Delivery {
     fn has_failed(&self) -> bool {
         self.is_retrying() || has_ended_undelivered(&self.message)
     }
+}
+
+/// How an endpoint is doing now.
+pub struct Health {
+    pub last_attempt: Option<AttemptView>,
+    pub slowed: Option<SlowedEndpoint>,
 }
 
 pub struct Stats {
@@ -64,8 +73,17 @@ impl Deliveries<'_> {
         (AppRef::Id(self.owner), EndpointRef::Id(self.endpoint.id))
     }
 
+    pub async fn health(self) -> Result<Health, Problem> {
+        let (last_attempt, slowed) = tokio::join!(self.last_attempt(), slowed::find(self.app, Some(self.owner)));
+        Ok(Health { last_attempt: last_attempt?, slowed: slowed.get(&self.key()).copied() })
+    }
+
+    fn key(self) -> EndpointKey {
+        EndpointKey { app: self.owner, endpoint: self.endpoint.id }
+    }
+
     /// The endpoint's last attempt. An attempt at a former URL doesn't count.
-    pub async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
+    async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
         let mut found = self.attempts(AttemptFilter::default(), newest(None, 1)).await?;
         Ok(found.items.pop().filter(|attempt| attempt.answer.url == self.endpoint.spec.url))
     }
@@ -239,14 +257,18 @@ pub async fn endpoints(
     owner: AppId,
     before: Option<Id>,
     deadline: Instant,
-) -> Result<(Page<EndpointView>, Vec<Option<AttemptView>>), Problem> {
+) -> Result<(Page<EndpointView>, Vec<Health>), Problem> {
     /// Each endpoint takes a query.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest(before, ENDPOINTS) };
     let found: Page<EndpointView> = ask(app, query, deadline).await?;
-    let last = |endpoint| Deliveries { app, owner, endpoint, deadline }.last_attempt();
-    let attempts = try_join_all(found.items.iter().map(last)).await?;
-    Ok((found, attempts))
+    let all = Vec::from_iter(found.items.iter().map(|endpoint| Deliveries { app, owner, endpoint, deadline }));
+    let (attempts, slowed) =
+        tokio::join!(try_join_all(all.iter().map(|it| it.last_attempt())), slowed::find(app, Some(owner)));
+    let health =
+        |(it, last_attempt): (&Deliveries<'_>, _)| Health { last_attempt, slowed: slowed.get(&it.key()).copied() };
+    let health = all.iter().zip(attempts?).map(health).collect();
+    Ok((found, health))
 }
 
 /// A page of the attempts to deliver a message to one endpoint, newest first. `before` is the id of an attempt, or

@@ -28,6 +28,7 @@ impl Form {
             field("url", &endpoint.spec.url),
             field("description", &endpoint.spec.description),
             field("ordering", endpoint::name_of(endpoint.spec.ordering)),
+            field("throttleRate", &endpoint.spec.rate_limit.map(|rate| rate.to_string()).unwrap_or_default()),
             field("polling", if endpoint.spec.polled { "true" } else { "" }),
         ];
         let EndpointOptions { filter, template, preset, oauth, .. } = &endpoint.spec.options;
@@ -80,7 +81,10 @@ impl Form {
         let mut fields = vec![("description", json!(text("description"))), ("eventTypes", json!(types))];
         fields.extend((!self.polls()).then(|| ("url", json!(text("url")))));
         fields.extend(optional("ordering").map(|ordering| ("ordering", json!(ordering))));
+        // What is not a number stays text, so that the API's check names the field.
+        let rate = optional("throttleRate").map(|text| text.parse::<u64>().map_or(json!(text), |rate| json!(rate)));
         // The form of an older node has none of the options.
+        fields.extend(self.has("throttleRate").then(|| ("throttleRate", json!(rate))));
         fields.extend(self.has("preset").then(|| ("preset", json!(optional("preset")))));
         let client = optional("oauth.tokenUrl").or(optional("oauth.clientId")).map(|_| {
             json!({

@@ -87,8 +87,8 @@ async fn endpoints(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let before = EndpointId::parse(&shown.before).map(|id| id.0);
-    let (found, attempts) = deliveries::endpoints(&app, session.app.id, before, deadline).await?;
-    Ok(page(Some(&session), "Endpoints", pages::endpoints::content(&found, &attempts, &session.own("/portal/new"))))
+    let (found, health) = deliveries::endpoints(&app, session.app.id, before, deadline).await?;
+    Ok(page(Some(&session), "Endpoints", pages::endpoints::content(&found, &health, &session.own("/portal/new"))))
 }
 
 async fn usage_page(
@@ -281,8 +281,8 @@ async fn state_part(
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
-    let last = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.last_attempt().await?;
-    Ok(pages::endpoint::state(&found, last.as_ref()))
+    let health = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline }.health().await?;
+    Ok(pages::endpoint::state(&found, &health))
 }
 
 async fn stats_part(
@@ -309,7 +309,7 @@ async fn endpoint_page(
     let deliveries = Deliveries { app: &app, owner: session.app.id, endpoint: &found, deadline };
     let shown = EndpointPage {
         endpoint: &found,
-        last_attempt: deliveries.last_attempt().await?,
+        health: deliveries.health().await?,
         stats: deliveries.stats().await?,
         secret: secret::newest(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,
         headers: headers::read(&app, session.owner(), EndpointRef::Id(found.id), deadline).await?,

@@ -229,6 +229,15 @@ operational_endpoints:
     assert_eq!(stored["filter"], json!({ "data": { "limit": "5", "key": 7 } }));
     assert!(shell.set("CLIENT_SECRET", "second-4711").with(file, "apply", 0).contains("oauth.clientSecret"));
     assert!(shell.run("export", 0).0.contains("OPS_CLIENT_SECRET"));
+
+    let (chat, url) =
+        ("operational_endpoints: {ops: {url: '${URL}', preset: slack}}", "http://127.0.0.1:9/T0/password");
+    let applied = shell.set("URL", url).with(chat, "apply", 0);
+    let (exported, note) = shell.run("export", 0);
+    assert!(![applied, exported.clone()].concat().contains("password") && note.contains("ENDPOINT_OPS_URL"), "{note}");
+    let secret = cluster.api(1).get("/api/v1/operational-webhook/endpoint/ops/secret").await.json();
+    shell.set("ENDPOINT_OPS_URL", url).set("ENDPOINT_OPS_SECRET", secret["key"].as_str().unwrap());
+    assert_eq!(shell.with(&exported, "apply --prune", 0), NO_DIFFERENCE);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

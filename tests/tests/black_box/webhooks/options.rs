@@ -284,6 +284,34 @@ async fn a_quotas_threshold_reaches_a_chat() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_says_that_a_chat_is_slowed_and_no_page_of_the_console_has_its_url() {
+    let cluster = cluster().data_shards(1).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    let app = api.webhooks("POST", "/app", &json!({ "name": "Shop", "uid": "shop" })).await.json();
+    let endpoint =
+        api.create_endpoint("shop", &receiver, "/T0/password", json!({ "uid": "e", "preset": "slack" })).await;
+    let headers = vec![("retry-after".to_owned(), "60".to_owned())];
+    receiver.behave("/T0/password", Behaviour::AnswerWith { status: 429, headers, body: Vec::new() });
+    api.webhooks("POST", &format!("{ENDPOINT}/send-example"), &json!({ "eventType": "svix.ping" })).await;
+    let sent = receiver.wait("/T0/password", 1, SOON).await.remove(0);
+    assert!(sent.text().contains("Test message") && !sent.text().contains("svix"), "{}", sent.text());
+
+    let link = api.webhooks("POST", "/auth/app-portal-access/shop", &json!({})).await.json();
+    let cookie = format!("onceward-portal={}", link["token"].as_str().unwrap());
+    let of_endpoint = format!("/console/endpoint?app={}&endpoint=e", app["id"].as_str().unwrap());
+    let in_portal = format!("/portal/endpoint/{}", endpoint.id);
+    for api in cluster.apis() {
+        for page in ["/console/webhooks", "/console/customer?key=shop", &of_endpoint, "/portal", &in_portal] {
+            let read = async || api.send("GET", page, &[("cookie", &cookie)], Vec::new()).await.unwrap().body;
+            until(page, WAIT_MAX, async || read().await.contains("Slowed")).await;
+            assert!(page.starts_with("/portal") || !read().await.contains("password"), "{page}");
+        }
+    }
+    assert_eq!(command(&cluster, 2, &["endpoint", "set", "shop", "e", "--throttle-rate", "1"]).0, 0);
+    assert_eq!(api.webhooks_get(ENDPOINT).await.json()["throttleRate"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_setting_says_how_many_deliveries_an_endpoint_gets_at_once() {
     let cluster = cluster().nodes(1).data_shards(1).set("webhooks.endpoint_in_flight_max", 50).start().await;
     let (api, receiver) = (cluster.api(1), Receiver::start().await);

@@ -226,7 +226,7 @@ fn takes_assignments(policy: &Policy) -> bool {
 }
 
 fn endpoints(application: Option<&Application>, sees_secrets: bool) -> (Markup, Markup) {
-    let Some(Application { view, endpoints, attempts }) = application else {
+    let Some(Application { view, endpoints, health }) = application else {
         return (
             html! {},
             ui::empty(icon::SEND, "No application", "No application has this key as its UID, so it gets no webhooks."),
@@ -240,7 +240,7 @@ fn endpoints(application: Option<&Application>, sees_secrets: bool) -> (Markup, 
         @if endpoints.items.is_empty() {
             (ui::empty(icon::SEND, "No endpoints", "The customer can add some in the portal."))
         } @else {
-            (portal::pages::endpoints::table(&endpoints.items, attempts, link))
+            (portal::pages::endpoints::table(&endpoints.items, health, link))
         }
         @if !endpoints.done { div.pager { "The portal has the older endpoints." } }
     };

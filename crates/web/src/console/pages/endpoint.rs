@@ -13,7 +13,7 @@ use crate::{
         ui,
     },
     portal::{
-        deliveries::Delivery,
+        deliveries::{Delivery, Health},
         pages::{endpoints, messages},
     },
 };
@@ -23,7 +23,7 @@ pub struct EndpointPage<'p> {
     pub endpoint: &'p EndpointView,
     pub messages: Page<Delivery>,
     pub attempts: Page<AttemptView>,
-    pub last_attempt: Option<AttemptView>,
+    pub health: Health,
     pub shown: &'p Shown,
     pub sees_urls: bool,
 }
@@ -32,18 +32,23 @@ pub fn path(app: &str, endpoint: &str, more: &[(&str, &str)]) -> String {
     format!("/console/endpoint?{}", query(&[&[("app", app), ("endpoint", endpoint)], more].concat()))
 }
 
-/// The rest of a URL can be a secret, as a chat's is. So a session that doesn't see URLs gets only the origin.
+/// The rest of a URL can be a secret. So a session that doesn't see URLs gets only the origin, and so does every session
+/// for a chat.
 pub fn address(endpoint: &EndpointView, sees_urls: bool) -> String {
-    match sees_urls || endpoint.spec.polled {
+    match (sees_urls && !endpoint.spec.options.has_own_body()) || endpoint.spec.polled {
         true => endpoints::address(endpoint).to_owned(),
-        false => Url::parse(&endpoint.spec.url).map_or("…".to_owned(), |it| it.origin().ascii_serialization() + "/…"),
+        false => origin(&endpoint.spec.url),
     }
+}
+
+pub fn origin(url: &str) -> String {
+    Url::parse(url).map_or("…".to_owned(), |it| it.origin().ascii_serialization() + "/…")
 }
 
 impl EndpointPage<'_> {
     pub fn content(&self) -> Markup {
         let search = ui::search("/console/endpoint", "q", "ID or event type", &self.shown.q, self.names());
-        let about = html! { (endpoints::status(self.endpoint, self.last_attempt.as_ref())) " " (self.endpoint.spec.description) };
+        let about = html! { (endpoints::status(self.endpoint, &self.health)) " " (self.endpoint.spec.description) };
         html! {
             (ui::back(&customer_path(&self.owner.account()), &self.owner.account()))
             (ui::heading(&address(self.endpoint, self.sees_urls), about, search))

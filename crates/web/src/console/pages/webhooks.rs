@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     console::{
-        failing::{FailingList, FailingRow},
+        failing::{FailingList, FailingRow, SlowedRow},
         history::{Activity, SLOT_S, SLOTS},
         nodes::Activities,
     },
@@ -18,6 +18,7 @@ use crate::{
         text::{count, number, percent, time},
         ui::{self, Tone},
     },
+    slowed::how,
 };
 
 pub fn content(now: &Markup) -> Markup {
@@ -47,7 +48,7 @@ pub fn success_rate(chart: &Chart<'_>) -> Markup {
     ui::stat("Delivery success rate", percent(succeeded, all), format!("{} in 10 minutes", count(all, "attempt")))
 }
 
-pub fn now(activity: &Activities, list: &FailingList) -> Markup {
+pub fn now(activity: &Activities, list: &FailingList, slowed: &Markup) -> Markup {
     let chart = chart(activity);
     let [succeeded, failed] = totals(&chart);
     let more = html! { @if list.has_more { "These are the " (list.rows.len()) " that have been failing for the longest time. Others appear when these recover." } };
@@ -58,6 +59,7 @@ pub fn now(activity: &Activities, list: &FailingList) -> Markup {
             (ui::stat("Failed", number(failed), "Last 10 minutes"))
         }
         (chart.card())
+        (slowed)
         (ui::card("Failing endpoints", more, html! {
             @if list.rows.is_empty() {
                 (ui::empty(icon::CHECK, "No failing endpoints", "No endpoint is known to have failed its last attempt."))
@@ -73,11 +75,32 @@ pub fn now(activity: &Activities, list: &FailingList) -> Markup {
     }
 }
 
-fn row(FailingRow { reported, account, is_disabled }: &FailingRow) -> Markup {
+pub fn slowed(rows: &[SlowedRow], more: usize) -> Markup {
+    let table = html! {
+        table {
+            thead { tr { th { "Endpoint" } th { "Customer" } th { "Deliveries are" } } }
+            tbody {
+                @for SlowedRow { slowed, address, account } in rows {
+                    tr {
+                        td.name { (address) }
+                        td data-label="Customer" {
+                            @if let Some(account) = account { a href=(customer_path(account)) { (account) } } @else { "Operational endpoint" }
+                        }
+                        td data-label="Deliveries are" { (how(slowed)) }
+                    }
+                }
+            }
+        }
+        @if more > 0 { div.pager { "There are " (more) " more." } }
+    };
+    html! { @if !rows.is_empty() { (ui::card("Slowed endpoints", "Their receivers have answered 429.", table)) } }
+}
+
+fn row(FailingRow { reported, address, account, is_disabled }: &FailingRow) -> Markup {
     let (is_operational, inbox) = (reported.app == AppId::OPERATIONAL, Inbox::of_url(&reported.url));
     html! {
         tr {
-            td.name { (reported.url) @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) } }
+            td.name { (address) @if *is_disabled { " " (ui::badge(Tone::Neutral, "Disabled")) } }
             td data-label="Customer" {
                 @if is_operational { "Operational endpoint" }
                 @else if let Some(inbox) = &inbox { a href=(inbox::path(inbox)) { "Inbox of a gate" } }
@@ -86,7 +109,7 @@ fn row(FailingRow { reported, account, is_disabled }: &FailingRow) -> Markup {
             td.lines data-label="Last response" { (ui::status_code(reported.status_code)) div.quiet { (reported.error) } }
             td.quiet data-label="Failing since" { (time(reported.since_wall_ms)) }
             td.number data-label="Failures" { (number(reported.failures)) }
-            td.end { @if !is_operational && inbox.is_none() { (open_portal(reported.endpoint.to_string(), reported.app.to_string(), &reported.url)) } }
+            td.end { @if !is_operational && inbox.is_none() { (open_portal(reported.endpoint.to_string(), reported.app.to_string(), address)) } }
         }
     }
 }

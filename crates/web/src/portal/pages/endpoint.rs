@@ -1,8 +1,8 @@
 //! The page of an endpoint: how it is doing, its messages, its secret and its headers.
 
 use maud::{Markup, html};
-use onceward_api::webhooks::{endpoint::warnings, endpoint_message, headers::HeadersOut};
-use onceward_core::webhooks::{AttemptView, EndpointView};
+use onceward_api::webhooks::{endpoint::warnings, headers::HeadersOut};
+use onceward_core::webhooks::{AttemptView, EndpointView, PING};
 
 use super::{
     done, endpoint_path,
@@ -16,8 +16,9 @@ use crate::{
     },
     portal::{
         Shown,
-        deliveries::{Stats, has_failed},
+        deliveries::{Health, Stats, has_failed},
     },
+    slowed,
 };
 
 /// The API hides the values of a few well-known headers. A page is seen by more people, so it also hides those whose
@@ -26,7 +27,7 @@ const SECRET_WORDS: [&str; 8] = ["auth", "credential", "key", "pass", "secret", 
 
 pub struct EndpointPage<'p> {
     pub endpoint: &'p EndpointView,
-    pub last_attempt: Option<AttemptView>,
+    pub health: Health,
     pub stats: Stats,
     pub secret: String,
     pub headers: HeadersOut,
@@ -50,7 +51,7 @@ impl EndpointPage<'_> {
             (ui::heading(address(self.endpoint), &self.endpoint.spec.description, self.actions()))
             (done(&self.shown.done))
             @for text in self.warnings() { (ui::notice(Tone::Warning, sentence(&text))) }
-            div hx-get=(self.path("/state")) hx-trigger="every 2s" { (state(self.endpoint, self.last_attempt.as_ref())) }
+            div hx-get=(self.path("/state")) hx-trigger="every 2s" { (state(self.endpoint, &self.health)) }
             div hx-get=(self.path("/stats")) hx-trigger="every 10s" { (stats(&self.stats)) }
             div.columns.even { (self.secret()) @if !self.endpoint.spec.polled { (self.headers()) } }
             (ui::card("Messages", html! { (self.example()) (self.recover()) }, html! {
@@ -106,7 +107,7 @@ impl EndpointPage<'_> {
             div.field {
                 label for="example" { "Event type" }
                 select #example name="eventType" {
-                    option value=(endpoint_message::PING) { "Test message" }
+                    option value=(PING) { "Test message" }
                     @for name in &self.examples { option { (name) } }
                 }
             }
@@ -206,10 +207,16 @@ impl EndpointPage<'_> {
 }
 
 /// How an endpoint is doing.
-pub fn state(endpoint: &EndpointView, last: Option<&AttemptView>) -> Markup {
+pub fn state(endpoint: &EndpointView, health: &Health) -> Markup {
     html! {
-        p.state { (status(endpoint, last)) span.quiet { "Subscribed to" } " " (event_types(endpoint, usize::MAX)) }
-        @if let Some(AttemptView { answer, message, .. }) = last.filter(|attempt| has_failed(attempt)) {
+        p.state { (status(endpoint, health)) span.quiet { "Subscribed to" } " " (event_types(endpoint, usize::MAX)) }
+        @if let Some(slowed) = health.slowed.as_ref().filter(|_| !endpoint.spec.disabled) {
+            (ui::notice(Tone::Warning, html! {
+                "The receiver has answered 429, so deliveries are " (slowed::how(slowed)) ". "
+                "They speed up while it accepts them, and no message is dropped for waiting."
+            }))
+        }
+        @if let Some(AttemptView { answer, message, .. }) = health.last_attempt.as_ref().filter(|attempt| has_failed(attempt)) {
             (ui::notice(Tone::Bad, html! {
                 "The last attempt, " (time(answer.started_wall_ms)) ", got "
                 // Without an answer, the body says what went wrong.

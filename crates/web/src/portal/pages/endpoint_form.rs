@@ -8,7 +8,10 @@ use onceward_http::problem::Problem;
 
 use super::endpoint_options;
 use crate::{
-    page::{Form, ui},
+    page::{
+        Form,
+        ui::{self, Tone},
+    },
     portal::preview::Previewed,
 };
 
@@ -19,6 +22,34 @@ const ORDERINGS: [(&str, &str); 3] = [
     ("fifo_by_key", "FIFO for each ordering key"),
 ];
 
+const PRESETS: [(&str, &str); 4] =
+    [("", "None: send the event itself"), ("slack", "Slack"), ("discord", "Discord"), ("teams", "Microsoft Teams")];
+
+/// The fields that show their own errors, and their labels. The error of `oauth` as a whole stands beside the token URL.
+const LABELS: [(&str, &str); 13] = [
+    ("url", "Endpoint URL"),
+    ("preset", "Chat message"),
+    ("description", "Description"),
+    ("eventTypes", "Event types"),
+    ("throttleRate", "Messages per second"),
+    ("filter", "Filter"),
+    ("template", "Template"),
+    ("oauth.tokenUrl", "Token URL"),
+    ("oauth.clientId", "Client ID"),
+    ("oauth.clientSecret", "Client secret"),
+    ("oauth.scopes", "Scopes"),
+    ("oauth.audience", "Audience"),
+    ("oauth.resource", "Resource"),
+];
+
+/// Phrases in the API's errors that name its fields, and what this form says instead.
+const REWORDED: [(&str, &str); 4] = [
+    ("a preset; set one of them to null", "a chat message; remove one of them"),
+    ("as clientId and clientSecret", "as the client ID and the client secret"),
+    ("a list of up to 32 scopes without spaces,", "up to 32 scopes,"),
+    ("the origin of the endpoint's URL", "the host or port of the endpoint URL"),
+];
+
 /// Why a form was not accepted.
 pub struct Faults<'p>(Option<&'p Problem>);
 
@@ -26,9 +57,26 @@ impl Faults<'_> {
     /// Returns what is wrong with a field. It completes "It …".
     pub fn of(&self, field: &str) -> Option<String> {
         let errors = self.0.into_iter().flat_map(|problem| &problem.errors);
-        let of_field: Vec<&str> =
-            errors.filter(|error| error.field.starts_with(field)).map(|error| error.message.as_str()).collect();
-        Some(of_field.join("; ")).filter(|text| !text.is_empty())
+        let is_its = |name: &str| name.starts_with(field) || (name, field) == ("oauth", "oauth.tokenUrl");
+        let own = Vec::from_iter(errors.filter(|error| is_its(&error.field)).map(|error| error.message.as_str()));
+        let reworded = REWORDED.iter().fold(own.join("; "), |text, (of_api, here)| text.replace(of_api, here));
+        Some(reworded).filter(|text| !text.is_empty())
+    }
+
+    /// Stands above the form, because the wrong field may be below the screen.
+    fn summary(&self) -> Markup {
+        let Some(problem) = self.0 else { return html! {} };
+        let wrong = Vec::from_iter(LABELS.into_iter().filter(|(name, _)| self.of(name).is_some()));
+        let list = html! {
+            "Nothing is saved. Correct "
+            @for (at, (name, label)) in wrong.iter().enumerate() { @if at > 0 { ", " } a href={ "#" (name) } { (label) } }
+            "."
+        };
+        if wrong.is_empty() {
+            ui::error(problem)
+        } else {
+            html! { div role="alert" { (ui::notice(Tone::Bad, list)) } }
+        }
     }
 }
 
@@ -50,8 +98,6 @@ pub fn content(
     let problem = if let Outcome::Refused(problem) = outcome { Some(problem) } else { None };
     let faults = Faults(problem);
     let wrong = |field: &str| faults.of(field);
-    let in_fields =
-        ["url", "description", "eventTypes", "filter", "template", "oauth."].iter().any(|it| wrong(it).is_some());
     let mut unlisted = BTreeSet::from_iter(original.into_iter().chain([form]).flat_map(|it| it.all("eventTypes")));
     unlisted.retain(|name| types.iter().all(|listed| listed.name.as_str() != *name));
     let choices = types.iter().map(|it| (it.name.as_str(), it.spec.description.as_str()));
@@ -59,7 +105,7 @@ pub fn content(
     html! {
         (ui::back("/portal", "Endpoints"))
         (ui::heading(title(original), "", ""))
-        @if let Some(problem) = problem.filter(|_| !in_fields) { (ui::error(problem)) }
+        (faults.summary())
         // After Back, a browser would restore what was typed beside a newer original.
         form.card.narrow method="post" autocomplete="off" action=(action) {
             @if let Some(original) = original { (ui::original(original)) }
@@ -67,9 +113,10 @@ pub fn content(
                 (ui::hidden("polling", "true"))
             } @else {
                 (field("url", "Endpoint URL", "It gets POST requests. For example, https://shop.example/webhooks.", form.one("url"), wrong("url")))
+                (select("preset", "Chat message", "For a chat's webhook URL: each event becomes a message in its channel.", &PRESETS, form, &faults))
             }
             (field("description", "Description", "Optional.", form.one("description"), wrong("description")))
-            fieldset.field {
+            fieldset.field #eventTypes {
                 legend { "Event types" }
                 @if let Some(wrong) = wrong("eventTypes") { p.wrong { "It " (wrong) } }
                 div.checks {
@@ -93,6 +140,7 @@ pub fn content(
                     }
                     p.hint #ordering-hint { "With FIFO, a message that fails holds up those behind it until you skip it." }
                 }
+                (field("throttleRate", "Messages per second", "Optional. Without a limit, deliveries slow down when your server answers 429.", form.one("throttleRate"), wrong("throttleRate")))
             }
             (endpoint_options::fields(form, &faults))
             // The Enter key presses the first button.
@@ -119,6 +167,25 @@ pub(super) fn field(name: &str, label: &str, about: &str, value: &str, wrong: Op
                 type=[is_secret.then_some("password")] autocomplete=[is_secret.then_some("new-password")]
                 required[name == "url"] spellcheck="false";
             (hint(name, about, wrong))
+        }
+    }
+}
+
+pub(super) fn select(
+    name: &str,
+    label: &str,
+    about: &str,
+    choices: &[(&str, &str)],
+    form: &Form,
+    faults: &Faults<'_>,
+) -> Markup {
+    html! {
+        div.field {
+            label for=(name) { (label) }
+            select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
+                @for (value, label) in choices { option value=(value) selected[form.one(name) == *value] { (label) } }
+            }
+            (hint(name, about, faults.of(name)))
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::endpoint_form::{Faults, field, hint};
+use super::endpoint_form::{Faults, field, hint, select};
 use crate::{
     page::{
         Form,
@@ -13,8 +13,6 @@ use crate::{
     portal::preview::{MESSAGES_SHOWN, Previewed},
 };
 
-const PRESETS: [(&str, &str); 4] =
-    [("", "None"), ("slack", "Slack"), ("discord", "Discord"), ("teams", "Microsoft Teams")];
 const CLIENT_AUTHS: [(&str, &str); 2] = [("basic", "As Basic authentication"), ("body", "In the request's body")];
 
 pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
@@ -29,17 +27,6 @@ pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
             }
         }
     };
-    let select = |name: &str, label: &str, about: &str, choices: &[(&str, &str)]| {
-        html! {
-            div.field {
-                label for=(name) { (label) }
-                select id=(name) name=(name) aria-describedby={ (name) "-hint" } {
-                    @for (value, label) in choices { option value=(value) selected[form.one(name) == *value] { (label) } }
-                }
-                (hint(name, about, faults.of(name)))
-            }
-        }
-    };
     let text = |name: &str, label: &str, about: &str| field(name, label, about, form.one(name), faults.of(name));
     html! {
         details.fold open[is_used(&["filter"])] {
@@ -47,17 +34,16 @@ pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
             (area("filter", "Filter", r#"Only matching messages are sent. For example, {"site": "north", "severity": {"$gte": 3}}."#))
         }
         @if !form.polls() {
-            details.fold open[is_used(&["preset", "template"])] {
+            details.fold open[is_used(&["template"])] {
                 summary { "Send another body" }
-                (select("preset", "Chat message", "Each event becomes a message in the channel of this webhook URL.", &PRESETS))
-                (area("template", "Template", r#"Or write your own JSON, like {"text": "Order {payload.order.id} is paid"}. It can also name {event.type}, {event.id} and {event.time}."#))
+                (area("template", "Template", r#"Your own JSON instead of the payload, like {"text": "Order {payload.order.id} is paid"}. It can also name {event.type}, {event.id} and {event.time}."#))
             }
             details.fold open[is_used(&["oauth", "oauth.tokenUrl", "oauth.clientId"])] {
                 summary { "Authenticate with OAuth 2" }
                 (text("oauth.tokenUrl", "Token URL", "For the client credentials grant. To stop using OAuth, empty this and the client ID."))
                 (text("oauth.clientId", "Client ID", ""))
                 (text("oauth.clientSecret", "Client secret", "It is never shown again. Leave it empty to keep the stored one."))
-                (select("oauth.clientAuth", "Send the ID and the secret", "", &CLIENT_AUTHS))
+                (select("oauth.clientAuth", "Send the ID and the secret", "", &CLIENT_AUTHS, form, faults))
                 (text("oauth.scopes", "Scopes", "Optional. Separate them with spaces."))
                 (text("oauth.audience", "Audience", "Optional."))
                 (text("oauth.resource", "Resource", "Optional. Some token servers need the API's address, like https://api.example.com."))

@@ -9,13 +9,13 @@ use crate::page::{
     text::{NONE, time},
     ui::{self, Tone},
 };
-use crate::portal::deliveries::has_failed;
+use crate::portal::deliveries::{Health, has_failed};
 
 /// Event types that a row names. The endpoint's page has all.
 const TYPES_SHOWN: usize = 3;
 
-/// `attempts` has the last attempt of each endpoint.
-pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>], add_address: &str) -> Markup {
+/// `health` has one entry for each endpoint.
+pub fn content(found: &Page<EndpointView>, health: &[Health], add_address: &str) -> Markup {
     let add = html! { a.button.primary href=(add_address) { (icon::PLUS) "Add endpoint" } };
     html! {
         (ui::heading("Endpoints", "The URLs that get a message when something happens.", add))
@@ -23,7 +23,7 @@ pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>], add
             @if found.items.is_empty() {
                 (ui::empty(icon::SEND, "No endpoints yet", "Add the URL of your server to start getting webhooks."))
             } @else {
-                (table(&found.items, attempts, |it| html! { a href=(endpoint_path(it.id, "")) { (address(it)) } }))
+                (table(&found.items, health, |it| html! { a href=(endpoint_path(it.id, "")) { (address(it)) } }))
             }
             @if let Some(last) = found.cursor.filter(|_| !found.done) {
                 div.pager { a.button href=(format!("/portal?before={}", EndpointId(last))) { "Older endpoints" } }
@@ -32,25 +32,21 @@ pub fn content(found: &Page<EndpointView>, attempts: &[Option<AttemptView>], add
     }
 }
 
-pub fn table(
-    endpoints: &[EndpointView],
-    attempts: &[Option<AttemptView>],
-    link: impl Fn(&EndpointView) -> Markup,
-) -> Markup {
+pub fn table(endpoints: &[EndpointView], health: &[Health], link: impl Fn(&EndpointView) -> Markup) -> Markup {
     html! {
         table {
             thead { tr { th { "URL" } th { "Status" } th { "Event types" } th { "Last attempt" } } }
             tbody {
-                @for (endpoint, attempt) in endpoints.iter().zip(attempts) {
+                @for (endpoint, health) in endpoints.iter().zip(health) {
                     tr {
                         td.name {
                             (link(endpoint))
                             div.quiet { (endpoint.spec.description) }
                         }
-                        td data-label="Status" { (status(endpoint, attempt.as_ref())) }
+                        td data-label="Status" { (status(endpoint, health)) }
                         td data-label="Event types" { (event_types(endpoint, TYPES_SHOWN)) }
                         td data-label="Last attempt" {
-                            @if let Some(AttemptView { answer, .. }) = attempt {
+                            @if let Some(AttemptView { answer, .. }) = &health.last_attempt {
                                 span { (ui::status_code(answer.status_code)) " " span.quiet { (time(answer.started_wall_ms)) } }
                             } @else { (NONE) }
                         }
@@ -65,9 +61,10 @@ pub fn address(endpoint: &EndpointView) -> &str {
     if endpoint.spec.polled { "Polling endpoint" } else { &endpoint.spec.url }
 }
 
-pub fn status(endpoint: &EndpointView, last: Option<&AttemptView>) -> Markup {
-    match (endpoint.spec.disabled, last.is_some_and(has_failed)) {
+pub fn status(endpoint: &EndpointView, health: &Health) -> Markup {
+    match (endpoint.spec.disabled, health.last_attempt.as_ref().is_some_and(has_failed)) {
         (true, _) => ui::badge(Tone::Neutral, "Disabled"),
+        _ if health.slowed.is_some() => ui::badge(Tone::Warning, "Slowed"),
         (false, true) => ui::badge(Tone::Bad, "Failing"),
         (false, false) => ui::badge(Tone::Good, "Enabled"),
     }

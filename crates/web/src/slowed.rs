@@ -1,0 +1,49 @@
+//! The endpoints that are slowed down, because their receivers have answered 429. Only the node that sends to one knows
+//! that, so the portal and the console ask all nodes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use maud::{Markup, html};
+use onceward_api::App;
+use onceward_core::{
+    codec,
+    webhooks::{AppId, EndpointKey},
+};
+use onceward_dispatch::{Dispatch, SlowedEndpoint};
+
+use crate::page::text::decimal;
+
+/// The question to other nodes is this and an optional application. A node of an older release returns nothing.
+const QUESTION: &[u8] = b"slowed?";
+/// The endpoints in one node's answer.
+const ANSWERED_MAX: usize = 1_000;
+
+/// Returns this node's answer, if the question is about slowed endpoints.
+pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
+    let owner: Option<AppId> = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
+    let mut slowed = app.dispatch.get().map(Dispatch::slowed).unwrap_or_default();
+    slowed.retain(|it| owner.is_none_or(|owner| it.endpoint.app == owner));
+    slowed.sort_by_key(|it| it.endpoint);
+    slowed.truncate(ANSWERED_MAX);
+    Some(codec::encode(&slowed))
+}
+
+/// Returns the slowed endpoints of one application, or of all. Several nodes send to an operational one.
+pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
+    let answers = app.service.ask_all([QUESTION, &codec::encode(&owner)[..]].concat().into()).await;
+    let mut all = BTreeMap::new();
+    for slowed in answers.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
+        let sum = all.entry(slowed.endpoint).or_insert(SlowedEndpoint { per_second: 0.0, ..slowed });
+        (sum.per_second, sum.paused_ms) = (sum.per_second + slowed.per_second, sum.paused_ms.min(slowed.paused_ms));
+    }
+    all
+}
+
+/// Says how it is slowed, like "limited to 0.7 messages a second".
+pub fn how(slowed: &SlowedEndpoint) -> Markup {
+    html! {
+        @if slowed.paused_ms > 0 { "paused for up to a minute" }
+        @else { "limited to " (decimal(slowed.per_second)) " messages a second" }
+    }
+}
