@@ -92,22 +92,18 @@ tests:
         eval_time: 55m
         exp_samples: *only_fires
 
-  # The only target of the firing cluster has lost its majority. The silent one exchanges node 2 for one that is no target.
+  # In the firing cluster, only node 2 has a replica of the shards that have lost their majority. In the silent one, their
+  # leader is no target.
   - interval: 1m
     input_series:
-      - { series: 'up{onceward_cluster="fires",job="onceward",instance="1"}', values: 1x60 }
-      - { series: 'onceward_ready{onceward_cluster="fires",job="onceward",instance="1"}', values: 0x60 }
-      - { series: 'onceward_nodes{onceward_cluster="fires",job="onceward",instance="1"}', values: 3x60 }
-      - { series: 'onceward_shards{onceward_cluster="fires",job="onceward",instance="1"}', values: 9x60 }
-      - { series: 'onceward_shards_led{onceward_cluster="fires",job="onceward",instance="1"}', values: 0x60 }
-      - { series: 'up{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x60 }
-      - { series: 'onceward_ready{onceward_cluster="silent",job="onceward",instance="1"}', values: 1x60 }
-      - { series: 'onceward_nodes{onceward_cluster="silent",job="onceward",instance="1"}', values: 3x20 2x39 }
-      - { series: 'onceward_shards{onceward_cluster="silent",job="onceward",instance="1"}', values: 9x60 }
-      - { series: 'onceward_shards_led{onceward_cluster="silent",job="onceward",instance="1"}', values: 4x60 }
-      - { series: 'up{onceward_cluster="silent",job="onceward",instance="2"}', values: 1x60 }
-      - { series: 'onceward_ready{onceward_cluster="silent",job="onceward",instance="2"}', values: 1x5 0x54 }
-      - { series: 'onceward_cluster_format{onceward_cluster="silent",job="onceward",instance="2"}', values: 8x20 0x39 }
+      - { series: 'onceward_shards{onceward_cluster="fires",instance="1"}', values: 9x60 }
+      - { series: 'onceward_shards_led{onceward_cluster="fires",instance="1"}', values: 5x60 }
+      - { series: 'onceward_shards_waiting{onceward_cluster="fires",instance="1"}', values: 0x60 }
+      - { series: 'onceward_shards_waiting{onceward_cluster="fires",instance="2"}', values: 4x60 }
+      - { series: 'onceward_shards{onceward_cluster="silent",instance="1"}', values: 9x60 }
+      - { series: 'onceward_shards_led{onceward_cluster="silent",instance="1"}', values: 5x60 }
+      - { series: 'onceward_shards_waiting{onceward_cluster="silent",instance="1"}', values: 0x60 }
+      - { series: 'onceward_shards_waiting{onceward_cluster="silent",instance="2"}', values: 0x60 }
     promql_expr_test:
       - expr: >-
           count(ALERTS{alertname="OncewardShardWithoutLeader",alertstate="firing",onceward_cluster="fires"})

@@ -42,13 +42,11 @@ groups:
           summary: "{{ $labels.instance }} runs but is not ready, so the next failure may stop the cluster. Its /readyz says why."
 
       # Nodes are scraped at different times, so a handover can count a shard twice, or not at all, for one interval.
-      # If a member is missing from the targets while another is ready, the missing leaders are probably its.
+      # If no replica waits for a leader, the missing leaders are on a node that isn't scraped.
       - alert: OncewardShardWithoutLeader
         expr: >-
           max by (onceward_cluster) (onceward_shards) - sum by (onceward_cluster) (onceward_shards_led) > 0
-          unless on (onceward_cluster)
-          max by (onceward_cluster) (onceward_nodes and onceward_ready == 1)
-          > count by (onceward_cluster) (up{job="onceward"} unless onceward_cluster_format == 0)
+          unless on (onceward_cluster) max by (onceward_cluster) (onceward_shards_waiting) == 0
         for: 2m
         labels: { severity: critical }
         annotations:

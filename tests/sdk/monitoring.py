@@ -27,16 +27,16 @@ def queries():
         for target in panel.get("targets", []):
             yield panel["title"], target["expr"].replace("$__rate_interval", "1m").replace("$cluster", "local")
     text = re.sub(r">-\n\s+", "", (FILES / "alerts.yml").read_text())
-    text = re.sub(r"\n\s+(/|-|>|unless|count|max) ", r" \1 ", text)
+    text = re.sub(r"\n\s+(/|-|unless|count) ", r" \1 ", text)
     cases = (FILES / "alerts.test.yml").read_text()
     alerts = re.findall(r"- alert: (\w+)\n\s+expr: (.*)", text)
     assert len(alerts) == text.count("- alert:")
     for name, expr in alerts:
         for cluster in "fires", "silent":
             assert f'"{name}",alertstate="firing",onceward_cluster="{cluster}"' in cases, f"{name} has no case that is {cluster}"
-        # What silences an alert finds data on a healthy cluster. If it compares two queries, each of them does.
+        # What silences an alert holds on a healthy cluster.
         expr, *exceptions = expr.split(" unless on (onceward_cluster) ")
-        yield from ((name, side) for exception in exceptions for side in re.split(" > (?=count)", exception))
+        yield from ((name, exception) for exception in exceptions)
         measured, count = re.subn(r" (==|>|<) [\d.]+$", "", expr)
         assert count == 1, f"{name} has no threshold"
         yield name, measured

@@ -121,7 +121,7 @@ pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
 /// Warns if the policy has refused an exempt address. Only its checks show that middleware adds a scope to their keys.
 pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
     policy.spec.exempt.patterns().iter().find(|pattern| read_range(pattern).is_some())?;
-    let selection = Selection { policy: Some(policy.name.to_string()), by_count: false };
+    let selection = Selection { policy: Some(policy.name.to_string()), ..Selection::default() };
     let refusals = refused::list(app, &Search { selection, ..Search::default() }).await.ok()?.data;
     refusals.iter().find_map(|row| named_keys::missed_exemption(policy, &row.key))
 }

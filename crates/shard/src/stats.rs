@@ -81,6 +81,8 @@ pub struct NodeStats {
     pub shards: u64,
     /// Shards that this node leads now, while a majority follows it.
     pub shards_led: u64,
+    /// Shards whose replica here has no leader, or has not caught up.
+    pub shards_waiting: u64,
     /// Sum of the terms of this node's replicas: grows by one with each election that was won anywhere.
     pub terms: u64,
     /// Bytes of the logs of this node's replicas.

@@ -29,7 +29,7 @@ use counts::Counts;
 pub use counts::Tally;
 use pending::Pending;
 use refusals::Refusals;
-pub use refusals::{REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search, Selection};
+pub use refusals::{Match, REFUSALS_KEPT_MS, REFUSALS_SHOWN, RefusalList, Refused, Search, Selection};
 use sample::Sample;
 pub use sample::{Estimate, SAMPLE_S};
 

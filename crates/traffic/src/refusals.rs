@@ -57,6 +57,8 @@ pub struct Selection {
     pub policy: Option<String>,
     /// The rows with the most refusals come first, instead of the latest.
     pub by_count: bool,
+    /// Only requests that a shadow has let through.
+    pub only_shadow: bool,
 }
 
 impl Search {
@@ -66,8 +68,9 @@ impl Search {
         of_client.into_iter().chain([given]).collect()
     }
 
-    pub fn matches(&self, key: &str) -> bool {
-        Texts::of(self).match_in(key).is_some_and(|it| it == Match::Part || !self.only_parts)
+    /// Returns how well a key matches, if it does.
+    pub fn match_in(&self, key: &str) -> Option<Match> {
+        Texts::of(self).match_in(key).filter(|it| *it == Match::Part || !self.only_parts)
     }
 }
 
@@ -78,6 +81,10 @@ impl Selection {
 
     fn has(&self, policy: &str) -> bool {
         self.policy.as_deref().is_none_or(|wanted| wanted.trim_start_matches('=') == policy.trim_start_matches('='))
+    }
+
+    fn has_rows(&self, policy: &str, is_shadow: bool) -> bool {
+        self.has(policy) && (is_shadow || !self.only_shadow)
     }
 
     fn rank(&self, count: u64, last_ms: u64) -> Reverse<(u64, u64)> {
@@ -174,7 +181,9 @@ impl Refusals {
     pub(crate) fn list(&self, search: &Search, now_ms: u64) -> RefusalList {
         let (text, mut list, mut found) = (Texts::of(search), RefusalList::default(), Vec::new());
         let selection = &search.selection;
-        for (is_shadow, policy, share) in self.all().filter(|(_, policy, _)| selection.has(policy)) {
+        for (is_shadow, policy, share) in
+            self.all().filter(|(is_shadow, policy, _)| selection.has_rows(policy, *is_shadow))
+        {
             if is_recent(share.forgotten_ms, now_ms) {
                 list.note_forgotten(policy.clone(), share.forgotten_ms);
             }
@@ -231,7 +240,7 @@ impl Share {
 
 /// How a key has a text, the better way first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Match {
+pub enum Match {
     /// No letter or digit stands next to the text.
     Part,
     Within,
@@ -275,7 +284,7 @@ impl RefusalList {
     /// Adds what another node has found for the same search. That node may not have known the selection.
     pub fn add(&mut self, other: RefusalList, search: &Search) {
         let selection = &search.selection;
-        for row in other.rows.into_iter().filter(|row| selection.has(&row.policy)) {
+        for row in other.rows.into_iter().filter(|row| selection.has_rows(&row.policy, row.is_shadow)) {
             let name = (&row.policy, &row.key, row.is_shadow);
             let Some(known) = self.rows.iter_mut().find(|it| (&it.policy, &it.key, it.is_shadow) == name) else {
                 self.rows.push(row);

@@ -163,7 +163,7 @@ async fn the_running_bans_are_listed_with_who_began_them_after_a_crash() {
     assert_eq!(found, expected[1..]);
     for (options, lines, words) in [
         (&["--policy", "login"][..], 20, "bot-29"),
-        (&["--policy", "10/minute"], 2, "person"),
+        (&["--policy", "10 per minute"], 2, "person"),
         (&["--policy", "=10/min"], 2, "person"),
         (&["2001:db8::7"], 2, "10/min"),
         (&["BOT-1"], 10, "policy"),

@@ -136,8 +136,38 @@ async fn a_shadows_page_says_whom_it_would_have_refused_beside_a_flood() {
     let page = api.get("/console/policy/trial").await.expect_status(200).body;
     let card = page.split("Would have refused").nth(1).expect(&page);
     assert!(card.find(">ann<").unwrap() < card.find(">bob<").unwrap() && !card.contains("bot-"), "{card}");
+    let mut lenient = fixed(1);
+    lenient["shadow"] = true.into();
+    api.settle_policy("flooded", lenient).await;
+    until("a former limit lists only what it would refuse as a shadow", WAIT_MAX, async || {
+        api.check("flooded", "newcomer").await;
+        let page = api.get("/console/policy/flooded").await.body;
+        page.contains(">newcomer<") && !page.contains(">bot-")
+    })
+    .await;
     api.get("/v1/refusals?policy=tiral").await.expect_status(404);
     api.get("/v1/refusals?order=first").await.expect_status(400);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_customers_ban_stands_before_similar_ones_and_a_refused_key_is_banned_without_a_warning() {
+    let cluster = Cluster::builder().nodes(1).data_shards(1).start().await;
+    let api = cluster.api(1);
+    api.settle_policy("api", fixed(1)).await;
+    for status in [200, 429] {
+        api.check("api", "view:cus_1").await.expect_status(status);
+    }
+    assert_eq!(command(&cluster, 1, &["limit", "reset", "api", "view:cus_1"]).0, 0);
+    let similar = (10..40).map(|number| (format!("cus_{number}"), true));
+    for (key, is_unused) in similar.chain([("view:cus_1".to_owned(), false)]) {
+        let (form, headers) =
+            (format!("policy=api&key={key}&for=1h"), [("content-type", "application/x-www-form-urlencoded")]);
+        let answer = api.send("POST", "/console/bans", &headers, form.into_bytes()).await.unwrap();
+        assert_eq!(answer.body.contains("had no usage"), is_unused, "{key}");
+    }
+    let page = api.get("/console/customers?q=cus_1").await.body;
+    assert!(page.find(">view:cus_1<").unwrap() < page.find(">cus_10<").unwrap(), "{page}");
+    assert!(api.get("/console/customers?q=cus").await.body.contains("the page Bans has all"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -120,7 +120,7 @@ pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
     if !["", "latest", "count"].contains(&order) {
         return Err(Problem::invalid("order must be latest or count"));
     }
-    Ok(Selection { policy: reset::selected_policy(policy)?, by_count: order == "count" })
+    Ok(Selection { policy: reset::selected_policy(policy)?, by_count: order == "count", only_shadow: false })
 }
 
 /// Returns this node's answer, if the question is about refusals.

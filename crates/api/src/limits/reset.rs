@@ -35,7 +35,7 @@ pub(super) fn selected_policy(text: &str) -> Result<Option<String>, Problem> {
     if text.is_empty() {
         return Ok(None);
     }
-    let name = if text.contains('/') && !text.starts_with('=') { format!("={text}") } else { text.to_owned() };
+    let name = if text.contains(['/', ' ']) && !text.starts_with('=') { format!("={text}") } else { text.to_owned() };
     let name = policy_name(&mut validator, name);
     validator.finish(name).map(Some)
 }

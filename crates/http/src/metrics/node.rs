@@ -135,6 +135,11 @@ pub fn registry(stats: &NodeStats) -> Registry {
         ("nodes", "Members of the cluster, or 0 while this node is none", stats.nodes),
         ("shards", "Shards of the cluster, with the system shard, or 0 while this node is no member", stats.shards),
         ("shards_led", "Shards that this node leads now, while a majority follows it", stats.shards_led),
+        (
+            "shards_waiting",
+            "Shards whose replica on this node has no leader, or has not caught up",
+            stats.shards_waiting,
+        ),
         ("store_memtable_bytes", "Memory for rows not yet in table files", store.memtable_bytes),
         ("store_block_cache_bytes", "Memory for blocks read from disk", store.block_cache_bytes),
     ];

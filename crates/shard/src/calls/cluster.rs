@@ -175,7 +175,8 @@ impl ClusterCalls for Node {
         stats.build = Some(Build::own(self.local.config.tuning.max_format));
         stats.disk_is_low = self.local.disk.is_low();
         stats.disk_is_damaged = self.local.config.store.integrity().damaged_file().is_some();
-        stats.is_ready = self.readiness().ready;
+        let readiness = self.readiness();
+        (stats.is_ready, stats.shards_waiting) = (readiness.ready, readiness.waiting_shards.len() as u64);
         if let Some(serving) = self.local.serving.load().as_ref() {
             stats.nodes = serving.router.context.layout().nodes.len() as u64;
             stats.shards = serving.router.context.manifest.shards().count() as u64;

@@ -11,7 +11,7 @@ use onceward_api::{
     App,
     limits::{
         ban,
-        ban_list::{self, BannedBody},
+        ban_list::{self, BannedBody, BansBody},
         reset,
     },
 };
@@ -28,10 +28,14 @@ use tokio::time::Instant;
 
 use super::{
     Console, Shown, customers,
-    pages::{self, ErrorPage},
+    pages::{self, ErrorPage, bans::FoundBans},
+    refusals,
     session::Session,
 };
 use crate::page::{Form, duration};
+
+/// The bans that a page about customers shows.
+const FOUND_SHOWN: usize = 20;
 
 pub async fn list(
     State(console): State<Arc<Console>>,
@@ -48,16 +52,24 @@ pub async fn list(
     Ok(session.page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
 }
 
-/// Finds the running bans for a page about customers. Such a page also works without them, so a failure gives none.
-pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> Vec<BannedBody> {
+/// Finds the running bans for a page about customers, the best matches first.
+pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> FoundBans {
     if !session.may(Right::Policies) && !session.may(Right::Support) {
-        return Vec::new();
+        return FoundBans::default();
     }
     let texts = searches.iter().flat_map(Search::texts).collect();
-    let found =
-        ban_list::find(app, BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() }, deadline).await;
-    let all = found.into_iter().flat_map(|found| found.data);
-    all.filter(|ban| searches.iter().any(|search| search.matches(&ban.key))).collect()
+    let query = BansQuery { texts, limit: BANS_MAX as u32, ..BansQuery::default() };
+    let BansBody { data: mut bans, done, .. } = match ban_list::find(app, query, deadline).await {
+        Ok(found) => found,
+        Err(problem) => return FoundBans { bans: Vec::new(), incomplete: Some(problem.detail) },
+    };
+    let best_match = |ban: &BannedBody| searches.iter().filter_map(|search| search.match_in(&ban.key)).min();
+    bans.retain(|ban| best_match(ban).is_some());
+    bans.sort_by_cached_key(best_match);
+    let incomplete = (!done || bans.len() > FOUND_SHOWN)
+        .then(|| "many banned keys are similar, and the page Bans has all".to_owned());
+    bans.truncate(FOUND_SHOWN);
+    FoundBans { bans, incomplete }
 }
 
 /// Without a page to go back to, this shows the key's own.
@@ -74,7 +86,7 @@ pub async fn ban(
     let ResetCommand { policy, key, .. } = reset::command(form.one("policy").to_owned(), key.to_owned())?;
     let (app, ban_ms) = (&console.api, duration::read_ban(form.one("for"))?);
     let before = customers::meter(app, &reset::named(app, &policy, deadline).await?, &key, deadline).await;
-    ban::ban(app, policy, key.clone(), ban_ms, deadline).await?;
-    let is_unused = before.is_ok_and(|meter| !meter.is_used());
+    ban::ban(app, policy.clone(), key.clone(), ban_ms, deadline).await?;
+    let is_unused = before.is_ok_and(|meter| !meter.is_used()) && !refusals::has_refused(app, &policy, &key).await;
     Ok(pages::key_actions::go_back(&form, &key, if is_unused { "banned-unused" } else { "banned" }))
 }

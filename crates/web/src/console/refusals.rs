@@ -87,15 +87,22 @@ pub async fn of_policy(
     policy: &Policy,
     deadline: Instant,
 ) -> Result<(RefusalTable, bool), Problem> {
-    let selection = Selection { policy: Some(policy.name.to_string()), by_count: true };
+    // A shadow may have refused keys before it became one.
+    let selection =
+        Selection { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
     let mut found = refused::list(app, &Search { selection, ..Search::default() }).await?;
-    // It may have refused keys before it became a shadow.
-    found.data.retain(|row| row.shadow || !policy.spec.is_shadow);
     let has_more = found.data.len() > OF_POLICY_SHOWN;
     found.data.truncate(OF_POLICY_SHOWN);
     // The policy's own warnings include these.
     found.warnings.clear();
     Ok((table(app, session, found, deadline).await, has_more))
+}
+
+/// Returns whether a limit has refused exactly this key in the last day.
+pub async fn has_refused(app: &App, policy: &str, key: &str) -> bool {
+    let selection = Selection { policy: Some(policy.to_owned()), ..Selection::default() };
+    let found = refused::list(app, &Search { text: key.to_owned(), only_parts: true, selection }).await;
+    found.is_ok_and(|found| found.data.iter().any(|row| row.key == key))
 }
 
 async fn table(app: &App, session: &Session, found: RefusalsBody, deadline: Instant) -> RefusalTable {

@@ -8,12 +8,10 @@ use crate::{
     console::Shown,
     page::{
         icon, query,
-        text::instant,
+        text::{instant, sentence},
         ui::{self, Tone, badge},
     },
 };
-
-const IN_CARD: usize = 20;
 
 /// The session may ban keys under the policies that are `bannable`.
 pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
@@ -42,10 +40,27 @@ pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
     }
 }
 
-/// Shows the first bans that a page about customers has found for `text`. `here` is that page.
-pub fn card(bans: &[BannedBody], text: &str, here: &str) -> Markup {
-    let all = html! { @if bans.len() > IN_CARD { a.button.small href=(path(text, "", "")) { "View all" } } };
-    html! { @if !bans.is_empty() { (ui::card("Bans", all, table(&bans[..bans.len().min(IN_CARD)], here))) } }
+/// The bans that a page about customers has found.
+#[derive(Default)]
+pub struct FoundBans {
+    pub bans: Vec<BannedBody>,
+    /// Why there may be others.
+    pub incomplete: Option<String>,
+}
+
+impl FoundBans {
+    pub fn is_empty(&self) -> bool {
+        self.bans.is_empty() && self.incomplete.is_none()
+    }
+
+    /// `here` is the page that shows the card.
+    pub fn card(&self, here: &str) -> Markup {
+        let body = html! {
+            @if !self.bans.is_empty() { (table(&self.bans, here)) }
+            @if let Some(why) = &self.incomplete { p.quiet.unused { "This list may be incomplete. " (sentence(why)) } }
+        };
+        html! { @if !self.is_empty() { (ui::card("Bans", "", body)) } }
+    }
 }
 
 fn table(bans: &[BannedBody], here: &str) -> Markup {

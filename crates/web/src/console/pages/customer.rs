@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use onceward_api::limits::ban_list::BannedBody;
 use onceward_core::{
     idempotency::{RecordState, RecordSummary},
     limits::Policy,
@@ -13,8 +12,8 @@ use onceward_http::problem::Problem;
 use onceward_settings::Right;
 
 use super::{
-    CUSTOMERS, KEYS, bans, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal, policy_path,
-    refusals::RefusalTable, warning,
+    CUSTOMERS, KEYS, bans::FoundBans, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal,
+    policy_path, refusals::RefusalTable, warning,
 };
 use crate::{
     console::{
@@ -36,7 +35,7 @@ type Part<T> = Option<Result<T, Problem>>;
 
 pub struct CustomerPage<'p> {
     pub key: &'p str,
-    pub bans: Vec<BannedBody>,
+    pub bans: FoundBans,
     pub refusals: Part<RefusalTable>,
     pub usage: Part<Usage>,
     /// Some idempotency keys, and whether there are more.
@@ -92,7 +91,7 @@ impl CustomerPage<'_> {
                     a href={ (CUSTOMERS.address) "?" (query(&[("q", self.key)])) } { "Search for similar customers" }
                 }))
             }
-            (bans::card(&self.bans, self.key, &here))
+            (self.bans.card(&here))
             (part("Refusals in the last 24 hours", &self.refusals, |table| (self.similar_keys(), table.show(&here))))
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
             (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))

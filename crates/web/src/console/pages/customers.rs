@@ -3,10 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use maud::{Markup, html};
-use onceward_api::limits::ban_list::BannedBody;
 use onceward_core::{gates::Part, limits::Policy, system::Gate};
 
-use super::{CUSTOMERS, bans, customer_path, done, refusals::RefusalTable};
+use super::{CUSTOMERS, bans::FoundBans, customer_path, done, refusals::RefusalTable};
 use crate::{
     console::{
         Shown,
@@ -22,7 +21,7 @@ use crate::{
 pub struct Found {
     /// It has not reached the oldest applications.
     pub has_unread_names: bool,
-    pub bans: Vec<BannedBody>,
+    pub bans: FoundBans,
     pub refusals: Option<RefusalTable>,
 }
 
@@ -53,7 +52,7 @@ pub fn content(
     html! {
         (ui::heading("Customers", "Customers with an assigned plan. A search also finds any other.", search))
         (done(&shown.done))
-        (bans::card(bans, text, &here))
+        (bans.card(&here))
         @if let Some(table) = refusals.as_ref().filter(|table| !(table.found.data.is_empty() && table.found.incomplete.is_empty())) {
             (ui::card("Refusals in the last 24 hours", "", table.show(&here)))
         }

@@ -66,7 +66,7 @@ pub fn ban(id: &str, policies: &[&str], key: Option<&str>, back: &str) -> Markup
         }
         div.field {
             label for=(for_id) { "Duration" }
-            input id=(for_id) name="for" required pattern=".*[a-z].*" title="A number with a unit, like 15min" aria-describedby=(hint_id) spellcheck="false" autocomplete="off";
+            input id=(for_id) name="for" required pattern=".*[A-Za-z].*" title="A number with a unit, like 15min" aria-describedby=(hint_id) spellcheck="false" autocomplete="off";
             p.hint id=(hint_id) { "Like 15min, 2h or 7d. It replaces a ban that the key has." }
         }
     })
