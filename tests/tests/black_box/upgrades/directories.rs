@@ -155,6 +155,16 @@ impl Stored {
         app
     }
 
+    /// The release had no index of bans, so the upgrade builds it.
+    async fn assert_bans_are_listed(&self) {
+        let api = self.cluster.api(1);
+        until("both bans are listed", WAIT_MAX, async || {
+            let page = api.get("/v1/bans?policy=banning").await.json();
+            page["data"].as_array().is_some_and(|bans| bans.iter().map(|ban| &ban["key"]).eq(["ann", "bob"]))
+        })
+        .await;
+    }
+
     async fn assert_tokens_grow(&self) {
         let begin = json!({ "account": "shop", "key": "afterwards", "fingerprint": "f" });
         let begun = self.cluster.api(1).try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap();
@@ -224,6 +234,9 @@ async fn opens(name: &str, format: u64) {
     let version = fs::read_to_string(stored.cluster.node(1).data_dir.join("VERSION")).unwrap();
     assert_eq!(version == "0.1.0\n", format == 2, "the release of format 2 opens only its own text: {version}");
     assert_eq!(command(&stored.cluster, 2, &["upgrade", "finish"]).0, 0);
+    if format >= 7 {
+        stored.assert_bans_are_listed().await;
+    }
     let app = if format >= 4 { Some(stored.assert_inbox().await) } else { None };
     stored.assert_goes_on().await;
     if let Some(app) = app {
