@@ -174,8 +174,9 @@ impl Node {
             error!(endpoint_id = %delivery.endpoint.endpoint, why, "a delivery waits");
             Ended::Crashed
         })?;
-        let due_at = || Instant::now().checked_sub(Duration::from_micros(now.since_us(delivery.item.at)));
-        let asked_at = found.delivery.asked.and_then(|_| due_at());
+        let due_at = Instant::now().checked_sub(Duration::from_micros(now.since_us(delivery.item.at)));
+        let is_woken = found.delivery.scheduled_tries.is_none();
+        let asked_at = due_at.filter(|_| is_woken || found.delivery.asked.is_some());
         let occasion = Occasion { edited_wall_ms: found.target.updated_wall_ms, asked_at };
         Ok(Ready { found, outgoing, is_probe: now < delivery.item.at, occasion, started_wall_ms })
     }
@@ -211,6 +212,7 @@ impl Node {
             let (authorization, mut post) = (token.authorization(), post.clone());
             post.headers.push(("authorization", authorization.as_bytes()));
             let mut answered = self.sender.post(&post).await;
+            token.note_response(answered.status);
             token.mask(&mut answered);
             answered
         };
@@ -220,13 +222,13 @@ impl Node {
             if !REFUSES_TOKEN.contains(&answered.status) {
                 return Ok(answered);
             }
-            let second = self.tokens.get(&self.sender, grant, Some((&first, occasion))).await?;
+            let second = self.tokens.get(&self.sender, grant, Some((&first, answered.status, occasion))).await?;
             if Arc::ptr_eq(&first, &second) {
                 return Ok(answered);
             }
             let answered = post_with(&second).await;
             if (200..300).contains(&answered.status) {
-                self.tokens.note_accepted(grant.0, &second);
+                self.tokens.end_cooldown(grant.0);
             }
             Ok(answered)
         };
@@ -288,7 +290,7 @@ impl Node {
                     Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), occasion)).await,
                     None => self.sender.post(&post).await,
                 };
-                self.backoffs.note((endpoint, item.message), began, &answered);
+                self.backoffs.note((endpoint, &target.url), item.message, began, &answered);
                 (as_chat_means_it(answered, target.options.preset), true)
             }
             Outgoing::ToUpstream(inbox, request) => {

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use onceward_core::seams::{Clock, Entropy};
+use onceward_core::{
+    seams::{Clock, Entropy},
+    webhooks::EndpointKey,
+};
 use onceward_tasks::vital;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
@@ -104,6 +107,11 @@ impl Dispatch {
     /// Returns the endpoints that this node slows down, because their receivers have answered 429.
     pub fn slowed(&self) -> Vec<SlowedEndpoint> {
         self.node.backoffs.slowed()
+    }
+
+    /// Lets the next refusal of the endpoint's OAuth token renew it.
+    pub fn end_token_cooldown(&self, endpoint: EndpointKey) {
+        self.node.tokens.end_cooldown(endpoint);
     }
 
     /// Starts no more attempts, and gives running ones [`STOP_TIMEOUT`] to end and to be recorded. The next leader

@@ -381,16 +381,17 @@ impl Dispatcher {
         self.follow_route(endpoint);
         self.probe(endpoint)?;
         let now = Instant::now();
-        let Some(next) = self.lanes.get(endpoint).filter(|lane| lane.may_start()).and_then(|lane| lane.next()) else {
+        if !self.lanes.get(endpoint).is_some_and(|lane| lane.may_start() && lane.next().is_some()) {
             return Ok(None);
-        };
+        }
         if !self.lanes.has_share(endpoint) || !self.unrecorded.has_share(endpoint.app) {
             self.lanes.hold_back(endpoint);
             return Ok(None);
         }
         let Some(lane) = self.lanes.get(endpoint) else { return Ok(None) };
+        let url = lane.url.clone();
         let throttles = || throttle(&mut self.apps, lane, endpoint.app, self.leads_since, now);
-        if let Err(wait) = self.node.backoffs.take_turn((endpoint, next.item.message), now, throttles) {
+        if let Err(wait) = self.node.backoffs.take_turn((endpoint, &url), now, throttles) {
             lane.pause(now + wait);
             return Ok(None);
         }
@@ -435,6 +436,7 @@ impl Dispatcher {
             return Ok(());
         };
         (lane.changed, lane.has_jobs, lane.inbox) = (false, has_jobs, Inbox::of_url(&url));
+        lane.url = url.into();
         lane.rates = Rates { endpoint: rate_limit, app: app_rate_limit };
         if let Some(((mut due, next), limit, clock)) = found {
             if faults::active(Fault::DropDueOnLeaderChange) {

@@ -1,6 +1,6 @@
 //! What the dispatcher knows about one endpoint. Its pending deliveries stay in the rows. Only the next ones are here.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use onceward_core::{
     time::ShardTime,
@@ -55,6 +55,7 @@ pub(crate) struct Lane {
     /// at its stamp or later. Without this, each read would have to skip the rows that were deleted since the store
     /// last cleaned up.
     floor: Option<DueItem>,
+    pub url: Arc<str>,
     pub rates: Rates,
     /// The endpoint is that of an inbox, whose route sets its rate and its concurrency.
     pub inbox: Option<Inbox>,
@@ -88,6 +89,7 @@ impl Lane {
             pacing: Pacing::new(concurrency),
             has_jobs: false,
             floor: None,
+            url: Arc::default(),
             rates: Rates::default(),
             inbox: None,
             concurrency,

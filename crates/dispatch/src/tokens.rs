@@ -6,7 +6,14 @@
 //! A token that the receiver refuses is renewed. Token servers count their tokens, so a [`Cooldown`] follows, unless the
 //! receiver accepts the new one.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -23,6 +30,7 @@ use crate::{
     sender::{Answered, Exchange, TokenRequest, text_of},
 };
 
+const FORBIDDEN: u16 = 403;
 const MASK: &str = "****";
 /// A shorter part of a token may be an ordinary word.
 const TELLING_RUN_MIN: usize = 8;
@@ -40,6 +48,7 @@ pub(crate) struct Grant {
 pub(crate) struct Token {
     value: String,
     renew_at: Instant,
+    was_accepted: AtomicBool,
 }
 
 type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, NoToken>>>;
@@ -95,15 +104,17 @@ pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, Known>>);
 
 impl Tokens {
     /// Returns the endpoint's token, and asks for one if there is none that is still good. `refused` is one that the
-    /// receiver has refused. During a cooldown, that one is returned again.
+    /// receiver has refused, with the status. During a cooldown, that one is returned again, and so it is if the renewal
+    /// after a 403 fails.
     pub(crate) async fn get(
         &self,
         sender: &Arc<dyn Exchange>,
         (endpoint, grant): (EndpointKey, &Grant),
-        refused: Option<(&Arc<Token>, Occasion)>,
+        refused: Option<(&Arc<Token>, u16, Occasion)>,
     ) -> Result<Arc<Token>, NoToken> {
-        let start_fetch = || {
-            let fetch = grant.clone().fetch(sender.clone(), endpoint).boxed().shared();
+        let start_fetch = |fallback: Option<Arc<Token>>| {
+            let fetch = grant.clone().fetch(sender.clone(), endpoint);
+            let fetch = fetch.map(|fetched| fetched.or_else(|why| fallback.ok_or(why))).boxed().shared();
             // The request ends in its time even if all attempts that wait for it are dropped.
             tokio::spawn(fetch.clone().map(drop));
             fetch
@@ -112,24 +123,28 @@ impl Tokens {
             let mut all = self.0.lock();
             if all.get(&endpoint).is_none_or(|known| known.grant != *grant) {
                 make_room(&mut all);
-                all.insert(endpoint, Known { grant: grant.clone(), fetch: start_fetch(), cooldown: None });
+                all.insert(endpoint, Known { grant: grant.clone(), fetch: start_fetch(None), cooldown: None });
             }
             let known = all.get_mut(&endpoint).expect("it was just inserted");
-            let may_renew = |occasion| known.cooldown.as_ref().is_none_or(|it| !it.holds_for(occasion));
-            if let Some((_, occasion)) = refused.filter(|(token, occasion)| known.has(token) && may_renew(*occasion)) {
+            let may_renew = |&(token, status, occasion): &(&Arc<Token>, u16, Occasion)| {
+                let is_revoked = status != FORBIDDEN && token.was_accepted.load(Relaxed);
+                known.has(token) && (is_revoked || known.cooldown.as_ref().is_none_or(|it| !it.holds_for(occasion)))
+            };
+            if let Some((token, status, occasion)) = refused.filter(may_renew) {
                 known.cooldown = Some(Cooldown { since: Instant::now(), edited_wall_ms: occasion.edited_wall_ms });
-                known.fetch = start_fetch();
+                // A 403 may be about one message, and the token still good for the others.
+                known.fetch = start_fetch((status == FORBIDDEN).then(|| token.clone()));
             } else if !known.serves() {
-                known.fetch = start_fetch();
+                known.fetch = start_fetch(None);
             }
             known.fetch.clone()
         };
         fetch.await
     }
 
-    /// Ends the cooldown, because the receiver has taken with this token what it had refused with the one before.
-    pub(crate) fn note_accepted(&self, endpoint: EndpointKey, token: &Arc<Token>) {
-        if let Some(known) = self.0.lock().get_mut(&endpoint).filter(|known| known.has(token)) {
+    /// Lets the next refusal renew the endpoint's token.
+    pub(crate) fn end_cooldown(&self, endpoint: EndpointKey) {
+        if let Some(known) = self.0.lock().get_mut(&endpoint) {
             known.cooldown = None;
         }
     }
@@ -199,7 +214,12 @@ impl Token {
         let life_s = body["expires_in"].as_f64().or_else(|| body["expires_in"].as_str()?.parse().ok());
         let life = life_s.and_then(|it| Duration::try_from_secs_f64(it).ok()).filter(|it| !it.is_zero());
         let life = life.unwrap_or(TOKEN_LIFE_DEFAULT).min(TOKEN_LIFE_MAX);
-        Ok(Token { value: value.to_owned(), renew_at: asked_at + life - (life / 10).min(TOKEN_MARGIN_MAX) })
+        let renew_at = asked_at + life - (life / 10).min(TOKEN_MARGIN_MAX);
+        Ok(Token { value: value.to_owned(), renew_at, was_accepted: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn note_response(&self, status: u16) {
+        self.was_accepted.fetch_or((200..300).contains(&status), Relaxed);
     }
 
     pub(crate) fn authorization(&self) -> String {

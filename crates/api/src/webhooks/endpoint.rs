@@ -400,10 +400,12 @@ pub(super) fn common(endpoint: EndpointView) -> EndpointCommonOut {
     }
 }
 
-/// Refuses a portal's token that names the second signature.
+fn names_second_signature(body: &[u8]) -> Result<bool, Problem> {
+    Ok(!matches!(read_tolerantly::<EndpointBody>(body, &mut Validator::default())?.second_signature, Field::Absent))
+}
+
 fn check_rights(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
-    let read = || read_tolerantly::<EndpointBody>(body, &mut Validator::default());
-    if caller.portal_token().is_some() && !matches!(read()?.second_signature, Field::Absent) {
+    if caller.portal_token().is_some() && names_second_signature(body)? {
         return Err(Problem::new(Code::Forbidden, "a portal's token can't change secondSignature"));
     }
     Ok(())
@@ -557,9 +559,9 @@ pub async fn get_endpoint(
 
 /// Replaces an endpoint, or creates it if the path names a new uid.
 ///
-/// An existing endpoint keeps its secret and its headers. If `User-Agent` begins with `svix-libs/`, it also keeps
-/// `ordering`, `retryScheduleSeconds`, `polling`, `filter`, `template`, `preset`, `oauth` and `secondSignature` where
-/// they are omitted.
+/// An existing endpoint keeps its secret, its headers, and its `secondSignature` if that is omitted. If `User-Agent`
+/// begins with `svix-libs/`, it also keeps `ordering`, `retryScheduleSeconds`, `polling`, `filter`, `template`, `preset`
+/// and `oauth` where they are omitted.
 #[utoipa::path(
     put, path = "/api/v1/app/{app_id}/endpoint/{endpoint_id}", tag = "webhooks", operation_id = "v1.endpoint.update",
     request_body = EndpointBody,
@@ -594,15 +596,15 @@ pub async fn put_endpoint(
     }
     prepare(&app, &owner, &mut spec, deadline).await?;
     credentials::check_url(&app, (&owner.0, &endpoint), &spec.url, deadline).await?;
-    let is_customer = caller.portal_token().is_some();
-    if (spec.polled || is_customer)
+    let keeps_signature = !names_second_signature(&call.body)?;
+    if (spec.polled || keeps_signature)
         && let WebhookAnswer::Endpoint(before) = app.service.webhook_query(query, deadline).await?
     {
         // A body with `polling` gives no URL, but an endpoint that doesn't poll can't begin to, and still needs its own.
         if spec.polled {
             spec.url = before.spec.url;
         }
-        if is_customer {
+        if keeps_signature {
             spec.options.second_signature = before.spec.options.second_signature;
         }
     }

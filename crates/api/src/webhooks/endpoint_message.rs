@@ -32,7 +32,7 @@ use super::{
     message,
     message::MessageOut,
     page::{ListBody, Parameters, days_ago_ms, number},
-    unprocessable,
+    token_renewal, unprocessable,
 };
 use crate::{App, instant::Instant, webhooks::schemas};
 
@@ -288,6 +288,7 @@ async fn publish_to(
     request: Option<RequestKey>,
     deadline: Until,
 ) -> Result<MessageView, Problem> {
+    token_renewal::allow(app, &owner, &endpoint, deadline).await?;
     let (payload, retention_us) = (message.payload.clone(), app.webhooks.retention_us());
     let publish = Publish { app: owner, message, retention_us, only: Some(endpoint) };
     let (message, _): (MessageView, bool) = change(app, Action::Publish(publish), request, deadline).await?;

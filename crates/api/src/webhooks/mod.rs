@@ -32,6 +32,7 @@ mod routes;
 pub mod schemas;
 mod second_signature;
 pub mod secret;
+pub mod token_renewal;
 mod url_guard;
 
 use onceward_core::{

@@ -65,6 +65,14 @@ fn fixed_window(count: u32, length_s: f64) -> Rule {
     })
 }
 
+fn refuse_null(_: f64, body: &[u8]) -> u16 {
+    if body == b"null" { 429 } else { 200 }
+}
+
+fn longest(waits: &[f64]) -> f64 {
+    waits.iter().copied().fold(0.0, f64::max)
+}
+
 struct Setup {
     mock: Arc<Mock>,
     shards: Vec<Arc<Shard>>,
@@ -93,6 +101,19 @@ impl Setup {
         for shard in self.shards.iter().cycle().take(count) {
             shard.publish(URL, "{}");
         }
+    }
+
+    /// Publishes at an even rate, and returns the seconds after which each message that isn't `null` was accepted.
+    async fn waits(&self, per_second: f64, count: usize, is_null: impl Fn(usize) -> bool) -> Vec<f64> {
+        for number in 1..=count {
+            sleep(Duration::from_secs_f64(1.0 / per_second)).await;
+            let now_s = self.mock.began.elapsed().as_secs_f64().to_string();
+            self.shards[0].publish(URL, if is_null(number) { "null" } else { &now_s });
+        }
+        sleep(2 * MINUTE).await;
+        let requests = self.mock.requests.lock();
+        let accepted = requests.iter().filter(|(_, _, status)| *status == 200);
+        accepted.filter_map(|(at_s, body, _)| Some(at_s - body.parse::<f64>().ok()?)).collect()
     }
 
     fn times_of(&self, status: u16) -> Vec<f64> {
@@ -137,34 +158,57 @@ async fn a_receiver_that_takes_100_a_second_gets_at_least_50() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_always_gets_429_holds_the_others_up_only_once() {
-    for retry_after_s in [None, Some(30), Some(60), Some(3_600)] {
-        let rule = Box::new(|_, body: &[u8]| if body == b"null" { 429 } else { 200 });
-        let setup = Setup::new(&[1], rule, retry_after_s, 20).await;
+async fn a_message_that_always_gets_429_holds_the_others_up_once_and_for_at_most_a_minute() {
+    for retry_after_s in [None, Some(20), Some(60), Some(3_600)] {
+        let setup = Setup::new(&[1], Box::new(refuse_null), retry_after_s, 20).await;
         setup.shards[0].publish(URL, "null");
-        for number in 1..=400 {
-            sleep(Duration::from_secs(2)).await;
-            setup.shards[0].publish(URL, &(2 * number).to_string());
-        }
-        sleep(MINUTE).await;
-        let requests = setup.mock.requests.lock();
-        let waits =
-            Vec::from_iter(requests.iter().filter_map(|(at_s, body, _)| Some(at_s - body.parse::<f64>().ok()?)));
-        let longest = waits.iter().copied().fold(0.0, f64::max);
-        assert!(waits.len() == 400 && longest <= 60.0, "{retry_after_s:?}: {} arrived, {longest} s", waits.len());
+        let waits = setup.waits(1.0, 800, |_| false).await;
+        let (longest, later) = (longest(&waits), longest(&waits[61..]));
+        assert!(waits.len() == 800 && longest <= 60.0 && later < 1.0, "{retry_after_s:?}: {longest} s, {later} s");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_burst_behind_a_message_that_always_gets_429_arrives_within_a_minute() {
-    for delay_s in [0, 1, 7, 20] {
-        let setup = Setup::new(&[1], Box::new(|_, body| if body == b"null" { 429 } else { 200 }), None, 20).await;
+    for (delay_s, retry_after_s) in [(0, None), (1, None), (7, None), (20, None), (1, Some(60))] {
+        let setup = Setup::new(&[1], Box::new(refuse_null), retry_after_s, 20).await;
         setup.shards[0].publish(URL, "null");
         sleep(Duration::from_secs(delay_s)).await;
         setup.publish(1_000);
         sleep(MINUTE).await;
         assert_eq!(setup.times_of(200).len(), 1_000, "{delay_s} s later");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_that_refuses_a_few_messages_at_any_rate_soon_gets_the_others_without_delay() {
+    for (every, per_second, retry_after_s) in [(10, 2.0, None), (20, 1.0, Some(60)), (50, 5.0, Some(5))] {
+        let setup = Setup::new(&[1], Box::new(refuse_null), retry_after_s, 20).await;
+        let count = 1_200 * per_second as usize;
+        let waits = setup.waits(per_second, count, |number| number % every == 0).await;
+        assert!(waits.len() == count - count / every && longest(&waits[waits.len() / 2..]) < 1.0, "every {every}th");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn such_a_receiver_recovers_after_it_has_refused_everything() {
+    let rule = Box::new(|at_s, body: &[u8]| if at_s < 20.0 { 429 } else { refuse_null(at_s, body) });
+    let setup = Setup::new(&[1], rule, None, 20).await;
+    let waits = setup.waits(2.0, 1_800, |number| number % 10 == 0).await;
+    assert!(waits.len() == 1_620 && longest(&waits[1_000..]) <= 5.0, "{}, {}", waits.len(), longest(&waits[1_000..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_url_is_not_paused() {
+    let setup = Setup::new(&[1], Box::new(refuse_null), Some(60), 20).await;
+    setup.shards[0].publish(URL, "null");
+    sleep(Duration::from_secs(1)).await;
+    setup.publish(1);
+    sleep(Duration::from_secs(5)).await;
+    assert!(setup.times_of(200).is_empty());
+    setup.shards[0].patch(setup.endpoint, EndpointPatch { url: Some(format!("{URL}new")), ..EndpointPatch::default() });
+    sleep(Duration::from_secs(2)).await;
+    assert!(setup.times_of(200).len() == 1 && setup.nodes[0].slowed().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use onceward_api::{limits::refused, now_ms};
+use onceward_api::{limits::refused, now_ms, webhooks::token_renewal};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
 use onceward_dispatch::{Backlog, Dispatch, FailingEndpoint};
 use onceward_gateway::gates::{
@@ -85,7 +85,8 @@ pub struct Asked(Mutex<HashMap<Bytes, (Instant, Answers)>>);
 
 /// How this node answers another one. Empty if it doesn't know the question.
 pub fn answer(console: &Console, question: &[u8]) -> Bytes {
-    if let Some(answer) = refused::answer(&console.api, question).or_else(|| slowed::answer(&console.api, question)) {
+    let answerers = [refused::answer, slowed::answer, token_renewal::answer];
+    if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, question)) {
         return answer;
     }
     match codec::decode(question) {

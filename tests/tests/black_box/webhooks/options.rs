@@ -169,7 +169,32 @@ async fn a_receiver_that_refuses_every_token_costs_two_until_a_person_acts() {
         api.wait_attempts("shop", &message.id, 2, SOON).await;
         let last = receiver.deliveries("/").pop().unwrap();
         assert_eq!((last.status, last.header("authorization")), (200, "Bearer t4"));
+
+        receiver.behave("/", Behaviour::Answer(refusal));
+        first_attempt(&api).await;
+        let sent = receiver.count("/");
+        receiver.script("/", [Behaviour::Answer(refusal), Behaviour::Answer(200)]);
+        let example = json!({ "eventType": "e", "payload": {} });
+        api.webhooks("POST", &format!("{ENDPOINT}/send-example"), &example).await.expect_status(200);
+        assert_eq!(receiver.wait("/", sent + 2, SOON).await[sent + 1].header("authorization"), "Bearer t6");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_403_for_one_message_neither_loses_a_good_token_nor_keeps_a_revoked_one() {
+    let cluster = cluster().nodes(1).data_shards(1).set("webhooks.retry_schedule_ms", schedule(&[])).start().await;
+    let (api, receiver) = (cluster.api(1), Receiver::start().await);
+    api.create_app("shop").await;
+    let oauth = json!({ "tokenUrl": receiver.url("/token"), "clientId": "id", "clientSecret": "s" });
+    api.create_endpoint("shop", &receiver, "/", json!({ "oauth": oauth })).await;
+    let token = |name: &str| answer(200, json!({ "access_token": name }));
+    receiver.script("/token", [token("old"), Behaviour::Answer(503), token("new")]);
+    receiver.script("/", [403, 200, 401, 200].map(Behaviour::Answer));
+    for status in [403, 200, 200] {
+        assert_eq!(first_attempt(&api).await.0, status);
+    }
+    let tokens = Vec::from_iter(receiver.deliveries("/").iter().map(|it| it.header("authorization").to_owned()));
+    assert_eq!(tokens, ["Bearer old", "Bearer old", "Bearer old", "Bearer new"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

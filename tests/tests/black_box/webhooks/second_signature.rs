@@ -76,6 +76,7 @@ async fn a_portals_token_and_an_sdk_leave_it_alone() {
     }
     let own = json!({ "headers": { "x-acme-sig": "forged" } });
     call(&portal, "PUT", &format!("{ENDPOINT}/headers"), own).await.expect_status(204);
+    api.webhooks("PUT", ENDPOINT, &plain).await.expect_status(200);
     let shown = call(&sdk, "PUT", ENDPOINT, plain).await.expect_status(200).json();
     assert_eq!(shown["secondSignature"], json!({ "scheme": scheme }));
     api.webhooks("PUT", ENDPOINT, &shown).await.expect_status(200);

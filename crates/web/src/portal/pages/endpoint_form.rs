@@ -43,7 +43,9 @@ const LABELS: [(&str, &str); 13] = [
 ];
 
 /// Phrases in the API's errors that name its fields, and what this form says instead.
-const REWORDED: [(&str, &str); 4] = [
+const REWORDED: [(&str, &str); 6] = [
+    (", not a string", ""),
+    (", not null", ""),
     ("a preset; set one of them to null", "a chat message; remove one of them"),
     ("as clientId and clientSecret", "as the client ID and the client secret"),
     ("a list of up to 32 scopes without spaces,", "up to 32 scopes,"),
