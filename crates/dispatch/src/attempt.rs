@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tracing::{debug, error, info};
 
 use crate::{
-    backoff::Backoffs,
+    backoff::{Attempted, Backoffs},
     config::DispatchConfig,
     failing::Failing,
     failure::Failure,
@@ -212,7 +212,6 @@ impl Node {
             let (authorization, mut post) = (token.authorization(), post.clone());
             post.headers.push(("authorization", authorization.as_bytes()));
             let mut answered = self.sender.post(&post).await;
-            token.note_response(answered.status);
             token.mask(&mut answered);
             answered
         };
@@ -290,7 +289,8 @@ impl Node {
                     Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), occasion)).await,
                     None => self.sender.post(&post).await,
                 };
-                self.backoffs.note((endpoint, &target.url), item.message, began, &answered);
+                let attempted = Attempted { message: item.message, is_asked: occasion.asked_at.is_some(), began };
+                self.backoffs.note((endpoint, &target.url), attempted, &answered);
                 (as_chat_means_it(answered, target.options.preset), true)
             }
             Outgoing::ToUpstream(inbox, request) => {

@@ -1,8 +1,8 @@
-//! Finds the rate that a receiver accepts, from its 429 responses. It works like TCP's congestion control.
+//! Finds the rate that a receiver accepts, from its 429 responses.
 //!
-//! A 429 pauses the endpoint. A second one also limits its rate, and each further one cuts that to less than the receiver
-//! has just accepted. Successes raise the rate again. Some receivers refuse a few messages at any rate, so the limit is
-//! lifted if its cuts don't help. [`Phase`] has the details.
+//! Some receivers refuse certain messages at any rate, and slowing down would only starve the others. So the first 429
+//! pauses the endpoint, and further ones count only if many attempts get one. Then the endpoint is limited for some
+//! minutes, as by TCP's congestion control: each 429 pauses it and cuts its rate, and successes raise that again.
 //!
 //! The state is per node, because all shards send to the same operational endpoints. It is only in memory, and changes
 //! no delivery's retries: it only delays attempts that are due.
@@ -33,15 +33,16 @@ const DECREASE: f64 = 0.7;
 /// After a cut, the rate doubles in this time, and four times in twice this time. It is longer after a long pause,
 /// because the next 429 will cost as much.
 const DOUBLING_MIN: Duration = Duration::from_secs(30);
-/// The limit ends when the rate has had time for this many doublings.
+/// A rate that has doubled this often is no limit any more.
 const DOUBLINGS_MAX: f64 = 15.0;
-/// A cut was in vain if the next 429 comes after many successes, but before the rate has risen by this factor.
-const REGAINED: f64 = 1.25;
-/// The limit is lifted after this many such cuts in a row, and after this time in any case.
-const VAIN_CUTS_MAX: u8 = 2;
-const LIFT_AFTER: Duration = Duration::from_secs(300);
-/// A lifted limit comes back when the receiver has refused this many of the last 16 attempts.
-const OVERLOAD_REFUSALS: u32 = 8;
+/// A receiver is overloaded if it has refused this share of the last attempts. A lower one is enough if it accepts their
+/// retries.
+const OVERLOAD_SHARE: f64 = 0.65;
+const OVERLOAD_SHARE_WITH_RETRIES: f64 = 0.2;
+const OVERLOAD_REFUSALS_MIN: usize = 3;
+const HISTORY_KEPT: usize = 32;
+/// How long an overload limits the endpoint.
+const LIMIT_LASTS: Duration = Duration::from_secs(300);
 /// The accepted rate is measured over this many successes.
 const SUCCESSES_KEPT: usize = 8;
 /// After a backlog, the retries of all its refused messages are due together, and must not look like an overload.
@@ -65,37 +66,37 @@ pub(crate) struct Backoffs {
     has_any: AtomicBool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Phase {
-    /// There is no limit. One 429 may be about its message alone.
-    Unlimited,
-    /// The rate begins low, and doubles each second.
-    SlowStart,
-    /// The rate was cut. It rises slowly at first and ever faster, as in CUBIC. `since` is the first cut's time.
-    Recovery { doubling: Duration, since: Instant, vain_cuts: u8 },
-    /// The rate doubles each second, and single 429s neither cut it nor pause the endpoint.
-    Lifted,
-}
-
 #[derive(Debug)]
 struct Backoff {
     /// Another URL is another receiver.
     url: String,
-    phase: Phase,
-    /// When the rate was last set, when the last 429 came, and when the pause ends.
-    changed_at: Instant,
     refused_at: Instant,
     resumes_at: Instant,
-    /// The rate at the end of that pause, and now.
+    /// Until then, each 429 counts.
+    limited_until: Instant,
+    /// When the rate was last set, and to what. Successes have raised it to `rate`.
+    set_at: Instant,
     base_rate: f64,
     rate: f64,
+    /// After a cut, the rate rises slowly at first and ever faster, as in CUBIC. Without this, it doubles each second.
+    doubling: Option<Duration>,
     /// The last attempt's place in the even spacing.
     last_start: Option<Instant>,
     successes: VecDeque<Instant>,
-    /// A bit for each of the last responses, which is set for a 429.
-    history: u16,
-    /// The last messages that got a 429. Their retries say nothing new about the receiver.
+    /// For each of the last responses, whether it was a 429.
+    history: VecDeque<bool>,
+    /// The last messages that got a 429.
     refused: VecDeque<MessageId>,
+    /// Whether the last retry of one of them was accepted, so that its 429 was not about the message.
+    takes_retries: bool,
+}
+
+/// What an attempt was made for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Attempted {
+    pub message: MessageId,
+    pub is_asked: bool,
+    pub began: Instant,
 }
 
 impl Backoffs {
@@ -111,7 +112,7 @@ impl Backoffs {
             drop(all);
             return throttles();
         };
-        let turn = backoff.next_turn(now);
+        let turn = backoff.next_turn();
         if now < turn {
             // The endpoint may get another URL during a long pause.
             return Err((turn - now).min(PAUSE_DEFAULT));
@@ -121,20 +122,19 @@ impl Backoffs {
         Ok(())
     }
 
-    /// Learns from the response to an attempt that started at `began`.
-    pub(crate) fn note(&self, to: (EndpointKey, &str), message: MessageId, began: Instant, answered: &Answered) {
+    pub(crate) fn note(&self, to: (EndpointKey, &str), attempt: Attempted, answered: &Answered) {
         if answered.status == TOO_MANY_REQUESTS {
             let (now, pause) = (Instant::now(), answered.retry_after.unwrap_or(PAUSE_DEFAULT).min(PAUSE_MAX));
             let mut all = self.all.lock();
             if current(&mut all, to, now).is_none() && all.len() == all.capacity() {
                 all.retain(|_, backoff| !backoff.is_over(now));
             }
-            all.entry(to.0).or_insert_with(|| Backoff::new(to.1, now)).note_refusal(message, began, now, pause);
+            all.entry(to.0).or_insert_with(|| Backoff::new(to.1, now, pause)).note_refusal(attempt, now, pause);
             self.has_any.store(true, Relaxed);
         } else if (200..300).contains(&answered.status) && self.has_any.load(Relaxed) {
             let (now, mut all) = (Instant::now(), self.all.lock());
             if let Some(backoff) = current(&mut all, to, now) {
-                backoff.note_success(now);
+                backoff.note_success(attempt.message, now);
             }
             self.has_any.store(!all.is_empty(), Relaxed);
         }
@@ -142,7 +142,7 @@ impl Backoffs {
 
     pub(crate) fn slowed(&self) -> Vec<SlowedEndpoint> {
         let (now, all) = (Instant::now(), self.all.lock());
-        let slowed = all.iter().filter(|(_, backoff)| backoff.is_limited(now) || now < backoff.resumes_at);
+        let slowed = all.iter().filter(|(_, backoff)| backoff.is_slowed(now));
         let slowed = slowed.map(|(endpoint, backoff)| SlowedEndpoint {
             endpoint: *endpoint,
             per_second: backoff.rate,
@@ -165,19 +165,21 @@ fn current<'a>(
 }
 
 impl Backoff {
-    fn new(url: &str, now: Instant) -> Backoff {
+    fn new(url: &str, now: Instant, pause: Duration) -> Backoff {
         Backoff {
             url: url.to_owned(),
-            phase: Phase::Unlimited,
-            changed_at: now,
             refused_at: now,
-            resumes_at: now,
-            base_rate: RATE_START,
-            rate: RATE_START,
+            resumes_at: now + pause,
+            limited_until: now,
+            set_at: now,
+            base_rate: f64::INFINITY,
+            rate: f64::INFINITY,
+            doubling: None,
             last_start: None,
             successes: VecDeque::new(),
-            history: 0,
+            history: VecDeque::new(),
             refused: VecDeque::new(),
+            takes_retries: false,
         }
     }
 
@@ -185,67 +187,66 @@ impl Backoff {
         now > self.refused_at + STATE_KEPT
     }
 
+    fn is_slowed(&self, now: Instant) -> bool {
+        now < self.resumes_at || (now < self.limited_until && self.doublings(now) < DOUBLINGS_MAX)
+    }
+
+    fn next_turn(&self) -> Instant {
+        let spaced = self.last_start.map(|last| last + Duration::from_secs_f64(1.0 / self.rate));
+        spaced.map_or(self.resumes_at, |spaced| spaced.max(self.resumes_at))
+    }
+
     fn doublings(&self, now: Instant) -> f64 {
-        let seconds = now.saturating_duration_since(self.resumes_at).as_secs_f64();
-        match self.phase {
-            Phase::Unlimited => f64::INFINITY,
-            Phase::SlowStart | Phase::Lifted => seconds,
-            Phase::Recovery { doubling, .. } => (seconds / doubling.as_secs_f64()).powi(2),
+        let seconds = now.saturating_duration_since(self.resumes_at.max(self.set_at)).as_secs_f64();
+        self.doubling.map_or(seconds, |doubling| (seconds / doubling.as_secs_f64()).powi(2))
+    }
+
+    fn set_rate(&mut self, rate: f64, doubling: Option<Duration>, now: Instant) {
+        (self.base_rate, self.rate, self.doubling, self.set_at) = (rate, rate, doubling, now);
+    }
+
+    fn note_success(&mut self, message: MessageId, now: Instant) {
+        self.takes_retries |= self.refused.contains(&message);
+        if self.doubling.is_some() && now >= self.limited_until {
+            self.set_rate(self.rate, None, now);
         }
-    }
-
-    fn is_limited(&self, now: Instant) -> bool {
-        self.doublings(now) <= DOUBLINGS_MAX
-    }
-
-    fn next_turn(&self, now: Instant) -> Instant {
-        let last = self.last_start.filter(|_| self.is_limited(now));
-        last.map_or(self.resumes_at, |last| self.resumes_at.max(last + Duration::from_secs_f64(1.0 / self.rate)))
-    }
-
-    fn note_success(&mut self, now: Instant) {
-        self.rate = self.base_rate * self.doublings(now).min(DOUBLINGS_MAX).exp2();
-        self.history <<= 1;
+        let doublings = self.doublings(now);
+        self.rate = if doublings < DOUBLINGS_MAX { self.base_rate * doublings.exp2() } else { f64::INFINITY };
+        remember(&mut self.history, false, HISTORY_KEPT);
         remember(&mut self.successes, now, SUCCESSES_KEPT);
     }
 
-    fn note_refusal(&mut self, message: MessageId, began: Instant, now: Instant, pause: Duration) {
-        let is_first = self.refused.is_empty();
+    fn note_refusal(&mut self, attempt: Attempted, now: Instant, pause: Duration) {
         self.refused_at = now;
-        if self.refused.contains(&message) {
+        let is_limited = now < self.limited_until && self.rate.is_finite();
+        // A retry of a refused message says little about the receiver.
+        if !attempt.is_asked && self.refused.contains(&attempt.message) {
+            self.takes_retries = false;
             return;
         }
-        remember(&mut self.refused, message, REFUSED_KEPT);
-        let successes = self.history.trailing_zeros();
-        self.history = self.history << 1 | 1;
-        match self.phase {
-            Phase::Unlimited if is_first => {}
-            Phase::Lifted if self.history.count_ones() < OVERLOAD_REFUSALS => return,
-            _ if !self.is_limited(now) => self.enter(Phase::SlowStart, RATE_START, now),
-            Phase::Lifted => self.cut(self.base_rate, (now, 0), now, pause),
-            // Attempts that ran together tell of the same overload.
-            _ if began <= self.changed_at => {}
-            Phase::Unlimited | Phase::SlowStart => self.cut(self.rate, (now, 0), now, pause),
-            Phase::Recovery { since, vain_cuts, .. } => {
-                let was_vain = successes >= SUCCESSES_KEPT as u32 && self.rate < REGAINED * self.base_rate;
-                let vain_cuts = if was_vain { vain_cuts + 1 } else { 0 };
-                if vain_cuts == VAIN_CUTS_MAX || (successes > 0 && now > since + LIFT_AFTER) {
-                    (self.history, self.resumes_at) = (0, now);
-                    return self.enter(Phase::Lifted, self.rate, now);
-                }
-                self.cut(self.rate, (since, vain_cuts), now, pause);
+        remember(&mut self.refused, attempt.message, REFUSED_KEPT);
+        remember(&mut self.history, true, HISTORY_KEPT);
+        if !is_limited {
+            if !self.is_overloaded() {
+                return;
             }
+            self.limited_until = now + LIMIT_LASTS;
+            self.set_rate(RATE_START, None, now);
+            self.successes.clear();
+        } else if attempt.began > self.set_at {
+            // Attempts that ran together tell of the same overload, so only one of them gets here.
+            let rate = (self.accepted_rate(now).min(self.rate) * DECREASE).max(RATE_MIN);
+            self.set_rate(rate, Some(DOUBLING_MIN.max(2 * pause)), now);
+            // The time of a long pause must not lower the accepted rate.
+            self.successes.iter_mut().for_each(|at| *at += pause.saturating_sub(PAUSE_DEFAULT));
         }
         self.resumes_at = self.resumes_at.max(now + pause);
     }
 
-    fn cut(&mut self, rate: f64, (since, vain_cuts): (Instant, u8), now: Instant, pause: Duration) {
-        let phase = Phase::Recovery { doubling: DOUBLING_MIN.max(2 * pause), since, vain_cuts };
-        self.enter(phase, (self.accepted_rate(now).min(rate) * DECREASE).max(RATE_MIN), now);
-    }
-
-    fn enter(&mut self, phase: Phase, rate: f64, now: Instant) {
-        (self.phase, self.base_rate, self.rate, self.changed_at) = (phase, rate, rate, now);
+    fn is_overloaded(&self) -> bool {
+        let refusals = self.history.iter().filter(|is_refusal| **is_refusal).count();
+        let share = if self.takes_retries { OVERLOAD_SHARE_WITH_RETRIES } else { OVERLOAD_SHARE };
+        refusals >= OVERLOAD_REFUSALS_MIN && refusals as f64 >= share * self.history.len() as f64
     }
 
     /// Returns the successes per second of late. It is infinite if there are too few to tell.

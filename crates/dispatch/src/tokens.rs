@@ -6,14 +6,7 @@
 //! A token that the receiver refuses is renewed. Token servers count their tokens, so a [`Cooldown`] follows, unless the
 //! receiver accepts the new one.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -48,7 +41,6 @@ pub(crate) struct Grant {
 pub(crate) struct Token {
     value: String,
     renew_at: Instant,
-    was_accepted: AtomicBool,
 }
 
 type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, NoToken>>>;
@@ -72,12 +64,17 @@ pub(crate) struct Occasion {
 /// The time after a renewal in which no refused token is renewed.
 struct Cooldown {
     since: Instant,
+    /// The response that caused the renewal.
+    status: u16,
     edited_wall_ms: u64,
 }
 
 impl Cooldown {
-    fn holds_for(&self, Occasion { edited_wall_ms, asked_at }: Occasion) -> bool {
-        let is_lifted = edited_wall_ms != self.edited_wall_ms || asked_at.is_some_and(|at| at > self.since);
+    fn holds_for(&self, status: u16, Occasion { edited_wall_ms, asked_at }: Occasion) -> bool {
+        // A 403 may have been about one message, but a 401 is about the token.
+        let is_revoked = self.status == FORBIDDEN && status != FORBIDDEN;
+        let is_lifted =
+            is_revoked || edited_wall_ms != self.edited_wall_ms || asked_at.is_some_and(|at| at > self.since);
         self.since.elapsed() < TOKEN_COOLDOWN && !is_lifted
     }
 }
@@ -119,6 +116,7 @@ impl Tokens {
             tokio::spawn(fetch.clone().map(drop));
             fetch
         };
+        let mut replaced = None;
         let fetch = {
             let mut all = self.0.lock();
             if all.get(&endpoint).is_none_or(|known| known.grant != *grant) {
@@ -127,11 +125,12 @@ impl Tokens {
             }
             let known = all.get_mut(&endpoint).expect("it was just inserted");
             let may_renew = |&(token, status, occasion): &(&Arc<Token>, u16, Occasion)| {
-                let is_revoked = status != FORBIDDEN && token.was_accepted.load(Relaxed);
-                known.has(token) && (is_revoked || known.cooldown.as_ref().is_none_or(|it| !it.holds_for(occasion)))
+                known.has(token) && known.cooldown.as_ref().is_none_or(|it| !it.holds_for(status, occasion))
             };
             if let Some((token, status, occasion)) = refused.filter(may_renew) {
-                known.cooldown = Some(Cooldown { since: Instant::now(), edited_wall_ms: occasion.edited_wall_ms });
+                known.cooldown =
+                    Some(Cooldown { since: Instant::now(), status, edited_wall_ms: occasion.edited_wall_ms });
+                replaced = Some(token);
                 // A 403 may be about one message, and the token still good for the others.
                 known.fetch = start_fetch((status == FORBIDDEN).then(|| token.clone()));
             } else if !known.serves() {
@@ -139,7 +138,12 @@ impl Tokens {
             }
             known.fetch.clone()
         };
-        fetch.await
+        let token = fetch.await?;
+        // The renewal has failed, so it has cost no token.
+        if replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, &token)) {
+            self.end_cooldown(endpoint);
+        }
+        Ok(token)
     }
 
     /// Lets the next refusal renew the endpoint's token.
@@ -215,11 +219,7 @@ impl Token {
         let life = life_s.and_then(|it| Duration::try_from_secs_f64(it).ok()).filter(|it| !it.is_zero());
         let life = life.unwrap_or(TOKEN_LIFE_DEFAULT).min(TOKEN_LIFE_MAX);
         let renew_at = asked_at + life - (life / 10).min(TOKEN_MARGIN_MAX);
-        Ok(Token { value: value.to_owned(), renew_at, was_accepted: AtomicBool::new(false) })
-    }
-
-    pub(crate) fn note_response(&self, status: u16) {
-        self.was_accepted.fetch_or((200..300).contains(&status), Relaxed);
+        Ok(Token { value: value.to_owned(), renew_at })
     }
 
     pub(crate) fn authorization(&self) -> String {

@@ -1,6 +1,11 @@
 //! Receivers that push back with 429, in simulated time and with the default retry schedule.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use onceward_core::{
@@ -67,6 +72,11 @@ fn fixed_window(count: u32, length_s: f64) -> Rule {
 
 fn refuse_null(_: f64, body: &[u8]) -> u16 {
     if body == b"null" { 429 } else { 200 }
+}
+
+/// Returns a number below 100 that looks random.
+fn percentile_of(number: usize) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(number) % 100
 }
 
 fn longest(waits: &[f64]) -> f64 {
@@ -181,12 +191,20 @@ async fn a_burst_behind_a_message_that_always_gets_429_arrives_within_a_minute()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receiver_that_refuses_a_few_messages_at_any_rate_soon_gets_the_others_without_delay() {
-    for (every, per_second, retry_after_s) in [(10, 2.0, None), (20, 1.0, Some(60)), (50, 5.0, Some(5))] {
-        let setup = Setup::new(&[1], Box::new(refuse_null), retry_after_s, 20).await;
-        let count = 1_200 * per_second as usize;
-        let waits = setup.waits(per_second, count, |number| number % every == 0).await;
-        assert!(waits.len() == count - count / every && longest(&waits[waits.len() / 2..]) < 1.0, "every {every}th");
+async fn a_receiver_that_refuses_some_messages_at_any_rate_gets_the_others_after_one_pause() {
+    type IsRefused = fn(usize) -> bool;
+    let patterns: [(&str, IsRefused); 5] = [
+        ("every 5th", |number| number % 5 == 0),
+        ("every 20th", |number| number % 20 == 0),
+        ("every 90th", |number| number % 90 == 0),
+        ("a random tenth", |number| percentile_of(number) < 10),
+        ("a random 30 %", |number| percentile_of(number) < 30),
+    ];
+    for ((name, is_null), pause_s) in patterns.into_iter().flat_map(|it| [(it, 1), (it, 60)]) {
+        let setup = Setup::new(&[1], Box::new(refuse_null), Some(pause_s), 20).await;
+        let waits = setup.waits(2.0, 1_400, is_null).await;
+        assert_eq!(waits.len(), (1..=1_400).filter(|number| !is_null(*number)).count(), "{name}");
+        assert!(longest(&waits) <= pause_s as f64, "{name}, {pause_s} s: {}", longest(&waits));
     }
 }
 
@@ -196,6 +214,16 @@ async fn such_a_receiver_recovers_after_it_has_refused_everything() {
     let setup = Setup::new(&[1], rule, None, 20).await;
     let waits = setup.waits(2.0, 1_800, |number| number % 10 == 0).await;
     assert!(waits.len() == 1_620 && longest(&waits[1_000..]) <= 5.0, "{}, {}", waits.len(), longest(&waits[1_000..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn steady_traffic_above_a_receivers_limit_is_slowed_too() {
+    for per_second in [1.2, 1.5, 2.1, 3.3] {
+        let setup = Setup::new(&[1], token_bucket(1.0, 5.0), Some(1), 20).await;
+        setup.waits(per_second, 400, |_| false).await;
+        let (taken, refused) = (setup.times_of(200).len(), setup.times_of(429).len());
+        assert!(refused * 5 < taken, "{per_second} a second: {taken} taken, {refused} refused");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -188,13 +188,13 @@ async fn a_403_for_one_message_neither_loses_a_good_token_nor_keeps_a_revoked_on
     let oauth = json!({ "tokenUrl": receiver.url("/token"), "clientId": "id", "clientSecret": "s" });
     api.create_endpoint("shop", &receiver, "/", json!({ "oauth": oauth })).await;
     let token = |name: &str| answer(200, json!({ "access_token": name }));
-    receiver.script("/token", [token("old"), Behaviour::Answer(503), token("new")]);
-    receiver.script("/", [403, 200, 401, 200].map(Behaviour::Answer));
-    for status in [403, 200, 200] {
+    receiver.script("/token", [token("old"), Behaviour::Answer(503), token("new"), token("newer")]);
+    receiver.script("/", [403, 200, 403, 403, 401, 200].map(Behaviour::Answer));
+    for status in [403, 200, 403, 200] {
         assert_eq!(first_attempt(&api).await.0, status);
     }
     let tokens = Vec::from_iter(receiver.deliveries("/").iter().map(|it| it.header("authorization").to_owned()));
-    assert_eq!(tokens, ["Bearer old", "Bearer old", "Bearer old", "Bearer new"]);
+    assert_eq!(tokens, ["Bearer old", "Bearer old", "Bearer old", "Bearer new", "Bearer new", "Bearer newer"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
