@@ -5,6 +5,7 @@
 
 pub mod audit;
 mod backups;
+mod batches;
 pub mod bounds;
 pub(crate) mod capabilities;
 pub mod cluster;
@@ -30,7 +31,8 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use limits::{batch_permits::BatchPermits, named_keys::ExemptionLog, shadows::SHADOW_TASKS_MAX};
+use batches::permits::BatchPermits;
+use limits::{named_keys::ExemptionLog, shadows::SHADOW_TASKS_MAX};
 use onceward_core::{
     format::Capability,
     limits::{CheckItem, ItemResult, Mode, PlanChoice, Reason},

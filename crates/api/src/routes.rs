@@ -73,6 +73,9 @@ pub fn routes(app: &App) -> Routes {
     };
     let operations = audit::routes(app).merge(backups::routes(app)).merge(restored::routes(app));
     let others = others.with_snake_case(|path| ["/v1/idempotency/complete", "/v1/idempotency/settle"].contains(&path));
+    let handlers = idempotency::batch::Handlers::new(app, &others);
+    let others =
+        others.merge(routes! { handlers; idempotency::batch::batch => Right::Keys, Unaudited, BATCH_BODY_BYTES_MAX; });
     let webhooks = webhooks::routes(app).with_snake_case(|_| true);
     check.modified(&limits::headers::Described).merge(others).merge(operations).merge(webhooks)
 }

@@ -41,4 +41,4 @@ pub use frontend::Frontend;
 pub use listener::{Listener, ServeError};
 pub use pages::Pages;
 pub use request_id::{REQUEST_ID, TRACEPARENT, of_request as request_id_of};
-pub use routes::{Operation, Routes};
+pub use routes::{InnerCall, Operation, Routes};

@@ -10,10 +10,11 @@ use axum::{
     Router,
     extract::Request,
     handler::Handler,
-    http::{Method, Uri},
+    http::{HeaderValue, Method, Uri, header},
     response::{IntoResponse, Response},
     routing::{MethodFilter, on},
 };
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use utoipa::{Modify, openapi::OpenApi};
 
@@ -65,6 +66,19 @@ pub(crate) struct Route {
 }
 
 pub(crate) type ErasedHandler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// The handler of an operation, for the parts of a batch.
+pub struct InnerCall(ErasedHandler);
+
+impl InnerCall {
+    /// Calls it with a body of JSON. It gets the caller and the deadline of `context`, and no right is checked.
+    pub fn call(&self, context: Arc<Context>, body: Bytes) -> BoxFuture<'static, Response> {
+        let mut request = Request::new(body.into());
+        request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        request.extensions_mut().insert(context);
+        self.0(request)
+    }
+}
 
 /// What one or more doors serve on the node's HTTP port. An operation that isn't here cannot be reached.
 #[derive(Default)]
@@ -130,6 +144,11 @@ impl Routes {
         let shortcut = self.routes.first().cloned();
         assert!(shortcut.iter().all(|route| route.operation.audited == Audited::Unaudited), "the router audits");
         Routes { shortcut, ..self }
+    }
+
+    pub fn inner(&self, path: &str) -> InnerCall {
+        let route = self.routes.iter().find(|route| route.operation.path == path).expect("the path has a route");
+        InnerCall(route.handler.clone())
     }
 
     pub fn operations(&self) -> impl Iterator<Item = Operation> {

@@ -12,7 +12,8 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 use crate::{WAIT_MAX, command, until};
 
 /// These operations are no GET, and yet they are not audited.
-const DATA_TRAFFIC: [&str; 16] = [
+const DATA_TRAFFIC: [&str; 17] = [
+    "/v1/idempotency-batch",
     "/v1/limits/check",
     "/v1/limits/batch",
     "/v1/limits/refund",

@@ -21,12 +21,12 @@ pub fn one(policy: &str, key: &str) -> Value {
     json!({ "checks": [{ "policy": policy, "key": key }] })
 }
 
-fn parse(lines: &str) -> Vec<Value> {
+pub fn parse(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 /// Returns the lines in the order of the requests, each of which must have exactly one.
-fn in_order(answer: Answer, count: usize) -> Vec<Value> {
+pub fn in_order(answer: Answer, count: usize) -> Vec<Value> {
     let answer = answer.expect_status(200);
     assert_eq!(answer.header("content-type"), Some("application/x-ndjson"));
     let mut lines = parse(&answer.body);
@@ -39,7 +39,7 @@ pub async fn batch(api: &Api, requests: &[Value]) -> Vec<Value> {
     in_order(api.try_json("POST", PATH, &json!({ "requests": requests })).await.unwrap(), requests.len())
 }
 
-fn statuses(lines: &[Value]) -> Vec<u64> {
+pub fn statuses(lines: &[Value]) -> Vec<u64> {
     lines.iter().map(|line| line["status"].as_u64().unwrap()).collect()
 }
 

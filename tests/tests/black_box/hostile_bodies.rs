@@ -61,7 +61,7 @@ async fn body_bytes_max(api: &Api, method: &str, path: &str) -> usize {
 async fn send(api: &Api, method: &str, path: &str, body: Vec<u8>) -> (u16, String) {
     let answer = api.send(method, path, &[("content-type", "application/json")], body).await.unwrap();
     // The line of a batch has the status of its request.
-    let line = serde_json::from_str::<Value>(&answer.body).ok().filter(|_| path == "/v1/limits/batch");
+    let line = serde_json::from_str::<Value>(&answer.body).ok().filter(|_| path.ends_with("batch"));
     (line.and_then(|line| line["status"].as_u64()).map_or(answer.status, |status| status as u16), answer.body)
 }
 

@@ -43,6 +43,7 @@ mod hostile_bodies;
 mod http_edge;
 mod idempotency;
 mod interfaces;
+mod key_batches;
 mod languages;
 mod limits;
 mod lists;

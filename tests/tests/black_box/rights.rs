@@ -97,6 +97,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/v1/policies/{policy}/assignments", Unbound("policies")),
     ("POST", "/v1/idempotency/begin", Right("keys")),
     ("POST", "/v1/idempotency/complete", Right("keys")),
+    ("POST", "/v1/idempotency-batch", Right("keys")),
     ("POST", "/v1/idempotency/abandon", Right("keys")),
     ("POST", "/v1/idempotency/extend", Right("keys")),
     ("POST", "/v1/idempotency/settle", Unbound("policies")),
@@ -249,6 +250,8 @@ fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
         }
         "/v1/limits/settle" => json!({ "request_id": "r", "checks": [{ "policy": "api", "key": account }] }),
         "/api/v1/app" => json!({ "name": account, "uid": account }),
+        // Each of its lines has a status of its own.
+        "/v1/idempotency-batch" => json!({}),
         _ if path.starts_with("/v1/idempotency") => json!({ "account": account }),
         _ => json!({}),
     };

@@ -5,6 +5,7 @@
 //! it cannot even find out whether a key exists.
 
 pub mod abandon;
+pub mod batch;
 pub mod begin;
 pub mod complete;
 pub mod delete;

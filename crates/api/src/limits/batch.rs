@@ -1,15 +1,14 @@
 //! `POST /v1/limits/batch`: many independent checks in one call. Each gets a line of JSON as soon as it is decided.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Extension,
-    body::Body,
     extract::State,
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderMap, StatusCode},
     response::Response,
 };
-use futures::{future::join_all, stream};
+use futures::future::join_all;
 use onceward_core::faults::{self, Fault};
 use onceward_http::{
     auth::Caller,
@@ -19,26 +18,21 @@ use onceward_http::{
 };
 use onceward_shard::Checked;
 use parking_lot::Mutex;
-use serde::{Serialize, Serializer};
-use tokio::{
-    sync::{Notify, OwnedSemaphorePermit},
-    time::{Instant, timeout},
-};
-use tracing::Instrument;
+use serde::Serialize;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    batch_permits::Permit,
     check::{self, Check, CheckBody, Verdict},
     result::CheckResultBody,
     shadows::is_denied_by_shadow,
 };
 use crate::{
     App,
-    bounds::{BATCH_FIRST_LINES_WITHIN, BATCH_REQUESTS_MAX},
+    batches::lines::{self, by_name},
+    bounds::BATCH_REQUESTS_MAX,
 };
 
-const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 /// The line of a usual check has about this many bytes, and twice as many with its headers.
 const LINE_BYTES: usize = 224;
 
@@ -85,11 +79,6 @@ pub struct LineBody<'a> {
     #[schema(value_type = Option<std::collections::BTreeMap<String, String>>)]
     #[serde(skip_serializing_if = "Option::is_none", serialize_with = "by_name")]
     headers: Option<&'a HeaderMap>,
-}
-
-fn by_name<S: Serializer>(headers: &Option<&HeaderMap>, serializer: S) -> Result<S::Ok, S::Error> {
-    let headers = headers.iter().copied().flatten();
-    serializer.collect_map(headers.map(|(name, value)| (name.as_str(), value.to_str().unwrap_or_default())))
 }
 
 /// The content of a valid body. A request that is wrong fails alone.
@@ -164,27 +153,10 @@ pub async fn batch(
     CountedBody { bytes, room }: CountedBody,
 ) -> Result<Response, Problem> {
     let Batch { requests, with_headers } = parse(&bytes)?;
-    let Some(permit) = app.batch_permits.take(&caller, context.client, requests.len()) else {
-        app.frontend.metrics.refused_in_flight.inc();
-        return Err(Problem::unavailable("not applied: too many checks of batches are in flight on this node"));
-    };
-    let lines = Arc::new(Lines::new(requests.len(), with_headers, (permit, room)));
-    let mut deciding = Box::pin(decide(app, caller, requests, deadline, Writer(lines.clone())));
-    let body = match timeout(BATCH_FIRST_LINES_WITHIN, &mut deciding).await {
-        Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
-        Err(_) => {
-            // In a task of its own, so that a client that reads slowly delays no decision.
-            tokio::spawn(deciding.in_current_span());
-            Body::from_stream(stream::unfold(lines, async |lines| {
-                Some((Ok::<_, Infallible>(lines.next().await?), lines))
-            }))
-        }
-    };
-    let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, NDJSON);
-    // Without this, nginx would hold the first lines back until the last one.
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-    Ok(response)
+    let permit = app.batch_permits.take(&app, &caller, context.client, requests.len())?;
+    let bytes = requests.len() * LINE_BYTES * (1 + usize::from(with_headers));
+    let decide = |lines| decide(app, caller, requests, deadline, Writer { lines, with_headers });
+    Ok(lines::respond(bytes, (permit, room), decide).await)
 }
 
 async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>, deadline: Instant, writer: Writer) {
@@ -221,45 +193,10 @@ async fn decide_each(app: &App, checks: &[(usize, Check)], deadline: Instant, wr
     join_all(all).await;
 }
 
-/// The lines that are decided and not sent yet.
-struct Lines {
-    written: Mutex<Written>,
-    changed: Notify,
+struct Writer {
+    lines: lines::Writer,
     with_headers: bool,
-    /// The batch counts against the node's bounds until it is decided and its client has taken the last line.
-    _counted: (Permit, Option<OwnedSemaphorePermit>),
 }
-
-#[derive(Default)]
-struct Written {
-    bytes: Vec<u8>,
-    is_over: bool,
-    /// It is kept so that a line needs no memory of its own for its headers.
-    headers: HeaderMap,
-}
-
-impl Lines {
-    fn new(count: usize, with_headers: bool, counted: (Permit, Option<OwnedSemaphorePermit>)) -> Lines {
-        let bytes = Vec::with_capacity(count * LINE_BYTES * (1 + usize::from(with_headers)));
-        let written = Mutex::new(Written { bytes, ..Written::default() });
-        Lines { written, changed: Notify::new(), with_headers, _counted: counted }
-    }
-
-    /// Waits for further lines. Returns `None` after the last one.
-    async fn next(&self) -> Option<Vec<u8>> {
-        loop {
-            match &mut *self.written.lock() {
-                Written { bytes, .. } if !bytes.is_empty() => return Some(std::mem::take(bytes)),
-                Written { is_over: true, .. } => return None,
-                _ => {}
-            }
-            self.changed.notified().await;
-        }
-    }
-}
-
-/// The answer ends when this is dropped.
-struct Writer(Arc<Lines>);
 
 impl Writer {
     fn write(&self, index: usize, outcome: Result<&Verdict<'_>, &Problem>) {
@@ -267,33 +204,21 @@ impl Writer {
             Ok(verdict) => (Some(verdict), verdict.refusal.as_ref()),
             Err(problem) => (None, Some(problem)),
         };
-        let mut written = self.0.written.lock();
-        let Written { bytes, headers, .. } = &mut *written;
-        let is_first = bytes.is_empty();
-        if self.0.with_headers {
-            headers.clear();
-            verdict.inspect(|verdict| verdict.write_headers(headers));
-            problem.inspect(|problem| problem.write_retry_after(headers));
-        }
-        let line = LineBody {
-            index,
-            status: problem.is_none().then_some(StatusCode::OK.as_u16()),
-            problem: problem.map(Problem::members),
-            allowed: verdict.map(Verdict::is_allowed),
-            results: verdict.map(Verdict::results),
-            headers: self.0.with_headers.then_some(headers),
-        };
-        serde_json::to_writer(&mut *bytes, &line).expect("strings and numbers are JSON");
-        bytes.push(b'\n');
-        if is_first {
-            self.0.changed.notify_one();
-        }
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        self.0.written.lock().is_over = true;
-        self.0.changed.notify_one();
+        self.lines.line(|bytes, headers| {
+            if self.with_headers {
+                headers.clear();
+                verdict.inspect(|verdict| verdict.write_headers(headers));
+                problem.inspect(|problem| problem.write_retry_after(headers));
+            }
+            let line = LineBody {
+                index,
+                status: problem.is_none().then_some(StatusCode::OK.as_u16()),
+                problem: problem.map(Problem::members),
+                allowed: verdict.map(Verdict::is_allowed),
+                results: verdict.map(Verdict::results),
+                headers: self.with_headers.then_some(headers),
+            };
+            serde_json::to_writer(bytes, &line).expect("strings and numbers are JSON");
+        });
     }
 }

@@ -5,7 +5,6 @@ pub mod assignments;
 pub mod ban;
 pub mod ban_list;
 pub mod batch;
-pub(crate) mod batch_permits;
 pub mod check;
 pub mod credits;
 pub mod headers;

@@ -1,4 +1,4 @@
-//! Bounds the checks that batches have in flight on a node. `http.max_in_flight` counts a whole batch as one request.
+//! Bounds the requests that batches have in flight on a node. `http.max_in_flight` counts a whole batch as one request.
 //!
 //! Callers share the permits fairly, so one caller's flood leaves some for the others.
 
@@ -9,10 +9,10 @@ use std::{
 };
 
 use onceward_core::fair::Shares;
-use onceward_http::{auth::Caller, client::network};
+use onceward_http::{auth::Caller, client::network, problem::Problem};
 use parking_lot::Mutex;
 
-use crate::bounds::BATCH_CHECKS_IN_FLIGHT_MAX;
+use crate::{App, bounds::BATCH_CHECKS_IN_FLIGHT_MAX};
 
 pub(crate) struct BatchPermits {
     shares: Arc<Mutex<Shares<u64>>>,
@@ -20,7 +20,7 @@ pub(crate) struct BatchPermits {
 }
 
 /// The permits of one batch. They are given back when this is dropped.
-pub(super) struct Permit {
+pub(crate) struct Permit {
     shares: Arc<Mutex<Shares<u64>>>,
     caller: u64,
     count: usize,
@@ -36,8 +36,15 @@ impl Default for BatchPermits {
 }
 
 impl BatchPermits {
+    pub(crate) fn take(&self, app: &App, caller: &Caller, client: IpAddr, count: usize) -> Result<Permit, Problem> {
+        self.try_take(caller, client, count).ok_or_else(|| {
+            app.frontend.metrics.refused_in_flight.inc();
+            Problem::unavailable("not applied: too many requests of batches are in flight on this node")
+        })
+    }
+
     /// A caller is the account that its token is bound to, or else its address.
-    pub(super) fn take(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<Permit> {
+    fn try_take(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<Permit> {
         let caller = self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(network(client)));
         let mut shares = self.shares.lock();
         (shares.has_room(count) && shares.may_take(caller, count)).then(|| {
@@ -60,7 +67,7 @@ mod tests {
     #[test]
     fn one_caller_gets_half_of_the_permits_and_another_one_still_gets_some() {
         let permits = BatchPermits::default();
-        let take = |client: &str| permits.take(&Caller::default(), client.parse().unwrap(), 1_000);
+        let take = |client: &str| permits.try_take(&Caller::default(), client.parse().unwrap(), 1_000);
         let flood: Vec<Permit> = (0..1_000).map_while(|_| take("192.0.2.1")).collect();
         assert_eq!(flood.len(), BATCH_CHECKS_IN_FLIGHT_MAX / 2_000);
         assert!(take("192.0.2.2").is_some());

@@ -1,0 +1,109 @@
+//! The response to a batch: a line of JSON for each request, sent as soon as it is decided.
+
+use std::{convert::Infallible, sync::Arc};
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, HeaderValue, header},
+    response::Response,
+};
+use futures::stream;
+use parking_lot::Mutex;
+use serde::Serializer;
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit},
+    time::timeout,
+};
+use tracing::Instrument;
+
+use super::permits::Permit;
+use crate::bounds::BATCH_FIRST_LINES_WITHIN;
+
+const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
+
+/// The batch counts against the node's bounds until it is decided and its client has taken the last line.
+type Permits = (Permit, Option<OwnedSemaphorePermit>);
+
+/// Returns a response with the lines that `decide` writes. They are expected to have about `bytes` in all.
+pub(crate) async fn respond<F>(bytes: usize, permits: Permits, decide: impl FnOnce(Writer) -> F) -> Response
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let written = Mutex::new(Written { bytes: Vec::with_capacity(bytes), ..Written::default() });
+    let lines = Arc::new(Lines { written, changed: Notify::new(), _permits: permits });
+    let mut deciding = Box::pin(decide(Writer(lines.clone())));
+    let body = match timeout(BATCH_FIRST_LINES_WITHIN, &mut deciding).await {
+        Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
+        Err(_) => {
+            // In a task of its own, so that a client that reads slowly delays no decision.
+            tokio::spawn(deciding.in_current_span());
+            Body::from_stream(stream::unfold(lines, async |lines| {
+                Some((Ok::<_, Infallible>(lines.next().await?), lines))
+            }))
+        }
+    };
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, NDJSON);
+    // Without this, nginx would hold the first lines back until the last one.
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
+/// Serializes the headers of a line as an object.
+pub(crate) fn by_name<S: Serializer>(headers: &Option<&HeaderMap>, serializer: S) -> Result<S::Ok, S::Error> {
+    let headers = headers.iter().copied().flatten();
+    serializer.collect_map(headers.map(|(name, value)| (name.as_str(), value.to_str().unwrap_or_default())))
+}
+
+/// The lines that are decided and not sent yet.
+struct Lines {
+    written: Mutex<Written>,
+    changed: Notify,
+    _permits: Permits,
+}
+
+#[derive(Default)]
+struct Written {
+    bytes: Vec<u8>,
+    is_over: bool,
+    /// It is kept so that a line needs no memory of its own for its headers.
+    headers: HeaderMap,
+}
+
+impl Lines {
+    /// Waits for further lines. Returns `None` after the last one.
+    async fn next(&self) -> Option<Vec<u8>> {
+        loop {
+            match &mut *self.written.lock() {
+                Written { bytes, .. } if !bytes.is_empty() => return Some(std::mem::take(bytes)),
+                Written { is_over: true, .. } => return None,
+                _ => {}
+            }
+            self.changed.notified().await;
+        }
+    }
+}
+
+/// The response ends when this is dropped.
+pub(crate) struct Writer(Arc<Lines>);
+
+impl Writer {
+    /// `write` appends a line without its end. It may use the map for that line's headers.
+    pub(crate) fn line(&self, write: impl FnOnce(&mut Vec<u8>, &mut HeaderMap)) {
+        let mut written = self.0.written.lock();
+        let Written { bytes, headers, .. } = &mut *written;
+        let is_first = bytes.is_empty();
+        write(bytes, headers);
+        bytes.push(b'\n');
+        if is_first {
+            self.0.changed.notify_one();
+        }
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.0.written.lock().is_over = true;
+        self.0.changed.notify_one();
+    }
+}

@@ -1,0 +1,199 @@
+//! `POST /v1/idempotency-batch`: many independent begins and completions in one call, so that they share log entries.
+//!
+//! Each goes to the handler of its single call. The path is not below `/v1/idempotency/`, where it would hide an
+//! account's list of keys.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension,
+    body::to_bytes,
+    extract::State,
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
+use onceward_http::{
+    InnerCall, Routes,
+    auth::Caller,
+    call::{Context, CountedBody, Deadline},
+    json::{Elements, Field, Object, RawObject, Validator, object, read_object},
+    problem::{Code, Problem},
+};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{begin::BeginBody, complete::CompleteBody};
+use crate::{
+    App,
+    batches::lines::{self, Writer, by_name},
+    bounds::{BATCH_KEY_LINE_BYTES_MAX, BATCH_PERMITS_OF_KEY, BATCH_REQUESTS_MAX},
+};
+
+/// The line of a new key or of a completion has about this many bytes.
+const LINE_BYTES: usize = 160;
+
+#[derive(Clone)]
+pub struct Handlers(Arc<(App, InnerCall, InnerCall)>);
+
+impl Handlers {
+    pub fn new(app: &App, routes: &Routes) -> Handlers {
+        let [begin, complete] = ["/v1/idempotency/begin", "/v1/idempotency/complete"].map(|path| routes.inner(path));
+        Handlers(Arc::new((app.clone(), begin, complete)))
+    }
+}
+
+#[derive(ToSchema)]
+#[schema(as = KeyBatchRequest)]
+pub struct BatchBody {
+    /// They are decided independently, and in any order.
+    #[schema(value_type = Vec<ItemBody>, min_items = 1, max_items = 1000)]
+    requests: Field<Elements<Object<ItemBody>, BATCH_REQUESTS_MAX>>,
+}
+
+/// It has exactly one of these fields.
+#[derive(ToSchema)]
+#[schema(as = KeyBatchItem)]
+pub struct ItemBody {
+    /// A body of `POST /v1/idempotency/begin`.
+    #[schema(value_type = BeginBody, required = false)]
+    begin: Field<RawObject>,
+    /// A body of `POST /v1/idempotency/complete`.
+    #[schema(value_type = CompleteBody, required = false)]
+    complete: Field<RawObject>,
+}
+
+object!(BatchBody { requests });
+object!(ItemBody { begin, complete });
+
+/// The response to one request of a batch. It also has all members of the body that the single call would have returned.
+#[derive(Serialize, ToSchema)]
+#[schema(as = KeyBatchLine)]
+pub struct LineBody<'a> {
+    /// The index of the request in `requests`, from 0.
+    index: usize,
+    /// The status that the single call would have returned. But a replay of more than 16 KiB is 413: send that `begin`
+    /// alone.
+    #[schema(value_type = u16, required = true)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<u16>,
+    /// Headers like `Retry-After`, with names in lower case.
+    #[schema(value_type = Option<std::collections::BTreeMap<String, String>>)]
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "by_name")]
+    headers: Option<&'a HeaderMap>,
+}
+
+enum Item {
+    Begin(Bytes),
+    Complete(Bytes),
+}
+
+/// Reads the list. A request that is wrong fails alone.
+fn parse(body: &[u8]) -> Result<Vec<Result<Item, Problem>>, Problem> {
+    const _: () = assert!(BATCH_REQUESTS_MAX == 1_000);
+    const ALLOWED: &str = "a list of 1 to 1000 objects with begin or complete";
+    let mut validator = Validator::default();
+    let BatchBody { requests } = read_object(body, &mut validator)?;
+    let requests = validator.required(requests, || "requests".to_owned(), ALLOWED).and_then(|requests| {
+        let count = requests.count;
+        let requests = requests.all().filter(|requests| !requests.is_empty());
+        if requests.is_none() {
+            validator.refuse("requests", format!("must be {ALLOWED}, not of {count}"));
+        }
+        requests
+    });
+    Ok(validator.finish(requests)?.into_iter().enumerate().map(read_item).collect())
+}
+
+fn read_item((at, item): (usize, Field<Object<ItemBody>>)) -> Result<Item, Problem> {
+    const ALLOWED: &str = "an object with either begin or complete, which is the body of that call";
+    let (mut validator, path) = (Validator::default(), || format!("requests[{at}]"));
+    let bytes = |body: RawObject| Bytes::copy_from_slice(body.text().as_bytes());
+    let item = validator.required(item, path, ALLOWED).and_then(|item| match validator.object(item, "") {
+        ItemBody { begin: Field::Given(body), complete: Field::Absent | Field::Null } => Some(Item::Begin(bytes(body))),
+        ItemBody { begin: Field::Absent | Field::Null, complete: Field::Given(body) } => {
+            Some(Item::Complete(bytes(body)))
+        }
+        _ => {
+            validator.refuse(path(), format!("must be {ALLOWED}"));
+            None
+        }
+    });
+    validator.finish(item)
+}
+
+/// Begins and completes up to 1000 keys.
+///
+/// The response has a line of JSON for each request, in the order in which they are decided. No line waits longer than
+/// 5 ms for the others, so read the lines as they arrive. If the response is cut off, the outcome of the missing ones
+/// is unknown.
+#[utoipa::path(
+    post, path = "/v1/idempotency-batch", tag = "idempotency", operation_id = "batch_of_keys", request_body = BatchBody,
+    responses(
+        (
+            status = 200,
+            description = "one line for each request, with its own status",
+            body = LineBody,
+            content_type = "application/x-ndjson"
+        ),
+        (status = 400, description = "invalid_request: the list itself is wrong"),
+        (status = 503, description = "unavailable: the node is overloaded, and nothing was applied"),
+    )
+)]
+pub async fn batch(
+    State(handlers): State<Handlers>,
+    caller: Caller,
+    Extension(context): Extension<Arc<Context>>,
+    // All requests get this deadline from the context.
+    _: Deadline,
+    CountedBody { bytes, room }: CountedBody,
+) -> Result<Response, Problem> {
+    let (app, items) = (&handlers.0.0, parse(&bytes)?);
+    let permit = app.batch_permits.take(app, &caller, context.client, items.len() * BATCH_PERMITS_OF_KEY)?;
+    let bytes = items.len() * LINE_BYTES;
+    Ok(lines::respond(bytes, (permit, room), |writer| decide(handlers, context, items, writer)).await)
+}
+
+async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Item, Problem>>, writer: Writer) {
+    let (_, begin, complete) = &*handlers.0;
+    let decide = async |(index, item)| {
+        let response = match item {
+            Ok(Item::Begin(body)) => begin.call(context.clone(), body).await,
+            Ok(Item::Complete(body)) => complete.call(context.clone(), body).await,
+            Err(problem) => Problem::into_response(problem),
+        };
+        write(&writer, index, within_bound(response)).await;
+    };
+    let mut all = FuturesUnordered::new();
+    for item in items.into_iter().enumerate() {
+        all.push(decide(item));
+    }
+    while all.next().await.is_some() {}
+}
+
+/// A replay has changed nothing, so it may be refused.
+fn within_bound(response: Response) -> Response {
+    let bytes = axum::body::HttpBody::size_hint(response.body()).lower();
+    if response.headers().contains_key(onceward_http::REPLAYED) && bytes > BATCH_KEY_LINE_BYTES_MAX {
+        let detail = "the stored response is too large for a batch; send this begin to /v1/idempotency/begin";
+        return Problem::new(Code::TooLarge, detail).into_response();
+    }
+    response
+}
+
+async fn write(writer: &Writer, index: usize, response: Response) {
+    let (mut head, body) = response.into_parts();
+    let body = to_bytes(body, usize::MAX).await.expect("these bodies are in memory");
+    head.headers.remove(header::CONTENT_TYPE);
+    // The body of a problem has its status already.
+    let status = Some(head.status).filter(StatusCode::is_success).map(|status| status.as_u16());
+    let line = LineBody { index, status, headers: Some(&head.headers).filter(|headers| !headers.is_empty()) };
+    writer.line(|bytes, _| {
+        serde_json::to_writer(&mut *bytes, &line).expect("strings and numbers are JSON");
+        // Both are objects with members, so a comma replaces the end of one and the start of the other.
+        bytes.pop();
+        bytes.push(b',');
+        bytes.extend_from_slice(&body[1..]);
+    });
+}

@@ -1,0 +1,119 @@
+//! `POST /v1/idempotency-batch`: each request is answered as it would be alone, and none waits for another.
+
+use std::time::Duration;
+
+use onceward_tests::{client::Api, cluster::Cluster};
+use serde_json::{Value, json};
+
+use crate::batches::{in_order, parse, statuses};
+
+const PATH: &str = "/v1/idempotency-batch";
+
+async fn batch(api: &Api, requests: &[Value]) -> Vec<Value> {
+    in_order(api.try_json("POST", PATH, &json!({ "requests": requests })).await.unwrap(), requests.len())
+}
+
+fn begin(account: &str, key: &str) -> Value {
+    json!({ "begin": { "account": account, "key": key, "fingerprint": "f", "lease_ms": 600_000 } })
+}
+
+fn complete(account: &str, key: &str, token: &Value, body: &str) -> Value {
+    json!({ "complete": { "account": account, "key": key, "token": token, "response": { "status": 201, "body": body } } })
+}
+
+fn with(mut request: Value, field: &str, value: Value) -> Value {
+    request.as_object_mut().unwrap().values_mut().for_each(|body| body[field] = value.clone());
+    request
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_line_of_a_batch_of_keys_is_what_its_request_gets_alone() {
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let api = cluster.api(1);
+    api.create_app("ann").await;
+    let begun = batch(&api, &["held", "done", "large"].map(|key| begin("ann", key))).await;
+    assert_eq!(statuses(&begun), [201; 3]);
+    let message = json!([{ "event_type": "paid", "event_id": "e1", "payload": {} }]);
+    let done = with(complete("ann", "done", &begun[1]["token"], "a\n\"€"), "messages", message);
+    let large = complete("ann", "large", &begun[2]["token"], &"x".repeat(20_000));
+    assert_eq!(statuses(&batch(&api, &[done.clone(), large]).await), [200; 2]);
+    api.webhooks_get("/app/ann/msg/e1").await.expect_status(200);
+
+    let requests = [
+        done,
+        begin("ann", "done"),
+        begin("ann", "held"),
+        with(begin("ann", "done"), "fingerprint", json!("other")),
+        with(begin("ann", ""), "ttl", json!(1)),
+        complete("ann", "held", &json!(1_000_000), ""),
+    ];
+    let lines = batch(&api, &requests).await;
+    assert_eq!(statuses(&lines), [200, 200, 409, 422, 400, 409]);
+    for (request, line) in requests.iter().zip(lines) {
+        let (operation, body) = request.as_object().unwrap().iter().next().unwrap();
+        let alone = api.try_json("POST", &format!("/v1/idempotency/{operation}"), body).await.unwrap();
+        let mut expected = alone.json();
+        (expected["index"], expected["status"]) = (line["index"].clone(), json!(alone.status));
+        for name in ["retry-after", "idempotent-replayed"] {
+            alone.header(name).into_iter().for_each(|value| expected["headers"][name] = json!(value));
+        }
+        assert_eq!(line, expected);
+    }
+
+    let both = json!({ "begin": {}, "complete": {} });
+    let requests = [begin("ann", "large"), json!(7), json!({}), both, json!({ "abandon": {} }), begin("ann", "new")];
+    assert_eq!(statuses(&batch(&api, &requests).await), [413, 400, 400, 400, 400, 201]);
+    for requests in [vec![], vec![begin("ann", "untouched"); 1_001]] {
+        api.try_json("POST", PATH, &json!({ "requests": requests })).await.unwrap().expect_status(400);
+    }
+    api.get("/v1/idempotency/ann/untouched").await.expect_status(404);
+    api.get("/v1/idempotency/batch").await.expect_status(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiting_begin_holds_up_no_other_line() {
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let api = cluster.api(1);
+    let token = batch(&api, &[begin("ann", "k")]).await[0]["token"].clone();
+    let requests = [with(begin("ann", "k"), "wait_ms", json!(30_000)), begin("ann", "other")];
+    let call = reqwest::Client::builder().no_proxy().build().unwrap().post(format!("{}{PATH}", api.url));
+    let mut response = call.json(&json!({ "requests": requests })).send().await.unwrap();
+    let mut next = async || parse(str::from_utf8(&response.chunk().await.unwrap().unwrap()).unwrap());
+    assert_eq!(statuses(&next().await), [201]);
+    batch(&api, &[complete("ann", "k", &token, "paid")]).await;
+    assert_eq!(next().await[0]["response"]["body"], "paid");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_line_tells_the_truth_when_a_node_is_killed() {
+    let mut cluster = Cluster::builder().start().await;
+    let victim = cluster.leader_of_shard(cluster.shard_of_account("0")).await;
+    let api = cluster.api(victim % 3 + 1);
+    let requests = Vec::from_iter((0..200).map(|account| begin(&account.to_string(), "k")));
+    cluster.node(victim).pause();
+    let (lines, ()) = tokio::join!(batch(&api, &requests), async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        cluster.kill(victim);
+    });
+    cluster.start(victim);
+    cluster.wait_all_ready().await;
+    for (account, status) in statuses(&lines).into_iter().enumerate() {
+        let found = api.get(&format!("/v1/idempotency/{account}/k")).await.status;
+        assert!(matches!((status, found), (201, 200) | (503, 404) | (504, 200 | 404)), "{status}, then {found}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_has_no_more_rights_in_a_batch_of_keys() {
+    const SECRET: &str = "secret-of-ann-0123456789";
+    let tokens = json!([
+        { "name": "ann", "secret": SECRET, "rights": ["keys"], "account": "ann" },
+        { "name": "admin", "secret": onceward_tests::config::TOKEN, "role": "admin" },
+    ]);
+    let cluster = Cluster::builder().nodes(1).set("auth.tokens", toml::Value::try_from(tokens).unwrap()).start().await;
+    let ann = Api::of_stranger(cluster.api(1).url, SECRET, [127, 0, 0, 1].into());
+    let message = json!([{ "eventType": "paid", "payload": {} }]);
+    let requests =
+        [begin("bob", "k"), begin("ann", "k"), with(complete("ann", "k", &json!(1), ""), "messages", message)];
+    assert_eq!(statuses(&batch(&ann, &requests).await), [403, 201, 403]);
+}
