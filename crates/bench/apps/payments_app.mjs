@@ -18,7 +18,10 @@ const pay = async (transaction) => (await transaction.query("INSERT INTO paid (a
 const app = require("express")();
 app.get("/", (_request, response) => response.end());
 
-app.post(["/receipt", "/event"], idempotency(new Onceward(nodes), { account: () => "ann", database }), async (request, response) => {
+const onceward = new Onceward(nodes);
+app.post("/key", idempotency(onceward, { account: () => "ann" }), (_request, response) => response.json({ id: "1" }));
+
+app.post(["/receipt", "/event"], idempotency(onceward, { account: () => "ann", database }), async (request, response) => {
   const attempt = attemptOf(request);
   const payment = await pay(attempt.transaction);
   if (request.url === "/event") attempt.publish("payment.created", payment);

@@ -69,6 +69,14 @@ impl Record {
     fn names(&self) -> String {
         format!("\"account\":\"{}\",\"key\":\"{}\"", self.account, self.key)
     }
+
+    pub fn begin_body(&self, more: &str) -> String {
+        format!("{{{},\"fingerprint\":\"{}\"{more}}}", self.names(), self.fingerprint())
+    }
+
+    pub fn complete_body(&self, token: u64) -> String {
+        format!("{{{},\"token\":{token},\"response\":{}}}", self.names(), self.response())
+    }
 }
 
 /// Text that hardly compresses. It is the same each time.
@@ -83,22 +91,13 @@ pub fn noise(number: u32, bytes: usize, alphabet: &[u8]) -> String {
     text
 }
 
-fn begin(run: Run, number: u32, more: &str) -> Vec<u8> {
-    let record = Record::new(run, number);
-    let (names, fingerprint) = (record.names(), record.fingerprint());
-    post("/v1/idempotency/begin", &format!("{{{names},\"fingerprint\":\"{fingerprint}\"{more}}}"))
-}
-
-fn complete(run: Run, number: u32, token: u64) -> Vec<u8> {
-    let record = Record::new(run, number);
-    let (names, response) = (record.names(), record.response());
-    post("/v1/idempotency/complete", &format!("{{{names},\"token\":{token},\"response\":{response}}}"))
-}
-
 /// The token in the answer to a `begin` that got the key.
 fn token(answer: &[u8]) -> Option<u64> {
-    let text = std::str::from_utf8(answer).ok()?;
-    let digits = text.split_once("\"token\":")?.1;
+    number_after("\"token\":", str::from_utf8(answer).ok()?)
+}
+
+pub fn number_after(name: &str, text: &str) -> Option<u64> {
+    let digits = text.split_once(name)?.1;
     digits.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
@@ -122,7 +121,7 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> Pairs<F> {
 impl<F: FnMut() -> Option<(u32, String)> + 'static> Requests for Pairs<F> {
     fn next(&mut self) -> &[u8] {
         self.request = match self.token {
-            Some(token) => complete(self.run, self.number, token),
+            Some(token) => post("/v1/idempotency/complete", &Record::new(self.run, self.number).complete_body(token)),
             None => {
                 let more = match (self.next)() {
                     Some((number, more)) => {
@@ -131,7 +130,7 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> Requests for Pairs<F> {
                     }
                     None => String::new(),
                 };
-                begin(self.run, self.number, &more)
+                post("/v1/idempotency/begin", &Record::new(self.run, self.number).begin_body(&more))
             }
         };
         &self.request

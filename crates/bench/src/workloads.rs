@@ -46,6 +46,8 @@ pub enum Workload {
     Batches,
     /// A new idempotency key begun and completed
     Pairs,
+    /// 32 new idempotency keys begun in one request and completed in another: batches, or statements of 32 rows
+    PairBatches,
     /// Begins of completed idempotency keys, drawn evenly from 10 000 or from a tenth of --keys
     Replays,
     /// All connections begin the same idempotency key and wait for the one that got it, then the next key
@@ -82,6 +84,7 @@ impl Workload {
             Workload::OneKey => "one key",
             Workload::AllDenied => "all denied",
             Workload::Pairs => "idempotency pairs",
+            Workload::PairBatches => "pairs in batches of 32",
             Workload::Batches => "checks in batches of 32",
             Workload::Replays => "replays",
             Workload::HotKey => "one idempotency key for all",
@@ -128,7 +131,9 @@ impl Workload {
     pub fn expects(self, status: u16) -> bool {
         match self {
             Workload::AllDenied => status == 429,
-            Workload::OneKey | Workload::Pairs | Workload::Replays | Workload::HotKey => matches!(status, 200 | 201),
+            Workload::OneKey | Workload::Pairs | Workload::PairBatches | Workload::Replays | Workload::HotKey => {
+                matches!(status, 200 | 201)
+            }
             _ => matches!(status, 200 | 429),
         }
     }
@@ -173,6 +178,7 @@ impl Workload {
                     Box::new(Drawn::new(protocol, request, move |keys| keys.fill_with(&mut many)))
                 }
                 Workload::Pairs => idempotency(Pattern::New)?,
+                Workload::PairBatches => system.pair_batches(keys.run, keys.numbers.clone())?,
                 Workload::Replays => idempotency(Pattern::Completed { count, seed })?,
                 Workload::HotKey => idempotency(Pattern::Shared)?,
                 Workload::Fastapi | Workload::Express | Workload::Flask => return None,

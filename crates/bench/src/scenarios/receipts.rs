@@ -30,7 +30,12 @@ pub async fn receipts(options: &Options, connections: usize) -> anyhow::Result<(
     server.args(database.addresses()).args(cluster.apis().into_iter().map(|api| api.url));
     let (address, mut app) = (format!("127.0.0.1:{port}"), home.start("app", &mut server, Signal::TERM)?);
     app.wait_ready(&address, &Protocol::HTTP, b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await?;
-    let kinds = [("a table of keys", "table"), ("a receipt", "receipt"), ("a receipt and an event", "event")];
+    let kinds = [
+        ("a table of keys", "table"),
+        ("a receipt", "receipt"),
+        ("a receipt and an event", "event"),
+        ("a key, and no database", "key"),
+    ];
     let mut ways = kinds.map(|(name, path)| {
         let request = format!("POST /{path} HTTP/1.1\r\nhost: localhost\r\nidempotency-key: {path}{KEY_SLOT}\r\n\r\n");
         Way { name, addresses: vec![address.clone()], request: request.into_bytes(), rounds: Vec::new() }

@@ -23,12 +23,13 @@ use super::{
 use crate::{
     connection::{Connection, Protocol, body, check_request, post},
     generator::Requests,
-    idempotency::{Pattern, Run},
+    idempotency::{Pattern, Record, Run, number_after, take},
     keys::KEY_SLOT,
     options::Options,
     usage::Meter,
 };
 
+const KEY_BATCH: &str = "/v1/idempotency-batch";
 /// So many logged checks outnumber all else that an idle shard logs meanwhile.
 const PROBES: usize = 32;
 /// An election takes far less.
@@ -44,6 +45,7 @@ pub struct Target {
     own: Option<Cluster>,
     shards: Shards,
     has_batches: bool,
+    has_key_batches: bool,
     is_logged: bool,
 }
 
@@ -86,8 +88,18 @@ impl Target {
         let count = apis[0].cluster().await.shards.len() as u16 - 1;
         let placement = if is_other && count > 1 { observe_placement(&apis[0], count).await? } else { Placement::Key };
         let has_batches = Connection::open(&addresses[0]).await?.call(&batch(&AMPLE)).await? != 404;
+        let has_key_batches = Connection::open(&addresses[0]).await?.call(&post(KEY_BATCH, "{}")).await? != 404;
         let client = Onceward::new(apis.iter().map(|api| api.url.clone()))?;
-        Ok(Target { client, apis, addresses, own, shards: Shards { placement, count }, has_batches, is_logged })
+        Ok(Target {
+            client,
+            apis,
+            addresses,
+            own,
+            shards: Shards { placement, count },
+            has_batches,
+            has_key_batches,
+            is_logged,
+        })
     }
 
     /// The cluster, if it was started here.
@@ -180,6 +192,49 @@ fn batch_statuses(status: u16, answer: &[u8], statuses: &mut Vec<u16>) {
     statuses.resize(BATCH, if matches!(status, 200 | 429) { 500 } else { status });
 }
 
+struct PairBatches {
+    run: Run,
+    numbers: Rc<Cell<u32>>,
+    records: Vec<Record>,
+    /// It is set while the records are begun. One that failed has 0, so its completion fails too.
+    tokens: Option<[u64; BATCH]>,
+    request: Vec<u8>,
+}
+
+impl Requests for PairBatches {
+    fn protocol(&self) -> Protocol {
+        Protocol { statuses: batch_statuses, ..Protocol::HTTP }
+    }
+
+    fn next(&mut self) -> &[u8] {
+        let requests: Vec<String> = match self.tokens {
+            Some(tokens) => {
+                let bodies = self.records.iter().zip(tokens).map(|(record, token)| record.complete_body(token));
+                bodies.map(|body| format!(r#"{{"complete":{body}}}"#)).collect()
+            }
+            None => {
+                self.records = (0..BATCH).map(|_| Record::new(self.run, take(&self.numbers))).collect();
+                self.records.iter().map(|record| format!(r#"{{"begin":{}}}"#, record.begin_body(""))).collect()
+            }
+        };
+        self.request = post(KEY_BATCH, &format!(r#"{{"requests":[{}]}}"#, requests.join(",")));
+        &self.request
+    }
+
+    fn answered(&mut self, status: u16, answer: &[u8]) -> bool {
+        if self.tokens.take().is_some() || status != 200 {
+            return true;
+        }
+        let tokens = self.tokens.insert([0; BATCH]);
+        for line in str::from_utf8(&body(answer)).unwrap_or_default().lines() {
+            if let Some((index, token)) = number_after("\"index\":", line).zip(number_after("\"token\":", line)) {
+                tokens[index as usize] = token;
+            }
+        }
+        false
+    }
+}
+
 impl Running for Target {
     fn addresses(&self) -> Vec<String> {
         self.addresses.clone()
@@ -215,6 +270,11 @@ impl Running for Target {
 
     fn idempotency(&self, pattern: Pattern, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
         Some(pattern.requests(run, numbers))
+    }
+
+    fn pair_batches(&self, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+        let pairs = PairBatches { run, numbers, records: Vec::new(), tokens: None, request: Vec::new() };
+        self.has_key_batches.then(|| Box::new(pairs) as _)
     }
 
     /// The apps name a rate and no policy, so their checks can't be forced into the log.

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::{
     postgres_protocol::{execute, protocol, query},
     process::{Home, Process, find},
-    running::{AMPLE, Limit, Running, SCARCE, USUAL},
+    running::{AMPLE, BATCH, Limit, Running, SCARCE, USUAL},
 };
 use crate::{
     connection::{Connection, Protocol},
@@ -25,7 +25,9 @@ use crate::{
 const TABLES: &str = "
 CREATE TABLE buckets (key text PRIMARY KEY, full_at timestamptz NOT NULL) WITH (fillfactor = 50);
 CREATE TABLE records (account text, key text, fingerprint text NOT NULL, token bigint NOT NULL, lease_until timestamptz
-    NOT NULL, response text, completed_at timestamptz, PRIMARY KEY (account, key)) WITH (fillfactor = 50);";
+    NOT NULL, response text, completed_at timestamptz, created_at timestamptz NOT NULL DEFAULT now(),
+    PRIMARY KEY (account, key)) WITH (fillfactor = 50);
+CREATE INDEX for_expiry ON records (created_at);";
 
 /// Returns a row if the caller has the key now.
 const BEGIN: &str = "
@@ -36,6 +38,19 @@ RETURNING token";
 const COMPLETE: &str = "
 UPDATE records SET response = $4, completed_at = now()
 WHERE account = $1 AND key = $2 AND token = $3 AND completed_at IS NULL";
+
+/// The same for many keys. Each parameter has one value per line.
+const BEGIN_MANY: &str = "
+INSERT INTO records AS r (account, key, fingerprint, token, lease_until) SELECT *, 1, now() + '30 s'
+FROM unnest(string_to_array($1, E'\\n'), string_to_array($2, E'\\n'), string_to_array($3, E'\\n'))
+ON CONFLICT (account, key) DO UPDATE SET token = r.token + 1, lease_until = excluded.lease_until
+    WHERE r.completed_at IS NULL AND r.lease_until < now() AND r.fingerprint = excluded.fingerprint
+RETURNING account, key, token";
+const COMPLETE_MANY: &str = "
+UPDATE records AS r SET response = given.response, completed_at = now()
+FROM unnest(string_to_array($1, E'\\n'), string_to_array($2, E'\\n'), string_to_array($3, E'\\n'))
+    AS given (account, key, response)
+WHERE r.account = given.account AND r.key = given.key AND token = 1 AND completed_at IS NULL";
 
 /// Takes a token and returns a row, or returns none. A bucket is the time at which it will be full again. What is
 /// denied at the first look writes and locks nothing.
@@ -151,6 +166,10 @@ impl Running for Postgres {
             Pattern::Expiring { .. } | Pattern::Completed { .. } | Pattern::Shared => None,
         }
     }
+
+    fn pair_batches(&self, run: Run, numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+        Some(Box::new(PairBatches { run, numbers, records: Vec::new(), begun: false, request: Vec::new() }))
+    }
 }
 
 /// Begins a key, completes it, takes the next.
@@ -177,6 +196,43 @@ impl Requests for Pairs {
             false => execute("begin", &[account, key, &record.fingerprint()]),
             // The first attempt of a key has token 1.
             true => execute("complete", &[account, key, "1", &record.response()]),
+        };
+        &self.request
+    }
+
+    fn answered(&mut self, status: u16, _answer: &[u8]) -> bool {
+        self.begun = !self.begun && status == 200;
+        !self.begun
+    }
+}
+
+struct PairBatches {
+    run: Run,
+    numbers: Rc<Cell<u32>>,
+    records: Vec<Record>,
+    begun: bool,
+    request: Vec<u8>,
+}
+
+impl Requests for PairBatches {
+    fn protocol(&self) -> Protocol {
+        // The plan is made while the table is empty, and must still use the index when it has grown.
+        let mut protocol = protocol(&[("begin", BEGIN_MANY), ("complete", COMPLETE_MANY)]);
+        protocol
+            .greeting
+            .push(query("SET enable_seqscan = off; SET enable_hashjoin = off; SET enable_mergejoin = off"));
+        Protocol { statuses: |status, _, statuses| statuses.resize(BATCH, status), ..protocol }
+    }
+
+    fn next(&mut self) -> &[u8] {
+        if !self.begun {
+            self.records = (0..BATCH).map(|_| Record::new(self.run, take(&self.numbers))).collect();
+        }
+        let lines = |value: fn(&Record) -> String| Vec::from_iter(self.records.iter().map(value)).join("\n");
+        let (accounts, keys) = (lines(|it| it.account.clone()), lines(|it| it.key.clone()));
+        self.request = match self.begun {
+            false => execute("begin", &[&accounts, &keys, &lines(Record::fingerprint)]),
+            true => execute("complete", &[&accounts, &keys, &lines(Record::response)]),
         };
         &self.request
     }

@@ -101,6 +101,11 @@ pub trait Running {
         None
     }
 
+    /// Begins [`BATCH`] new keys in one request, and completes them in the next.
+    fn pair_batches(&self, _run: Run, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
+        None
+    }
+
     /// How an app limits its users with this system, if it can.
     fn limiter(&self) -> Option<Limiter> {
         None
