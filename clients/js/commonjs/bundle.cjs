@@ -74,6 +74,16 @@ var [clearInterval2, clearTimeout2, setInterval2, setTimeout2] = [real("clearInt
 // src/crypto-node.js
 var import_node_crypto = require("node:crypto");
 
+// src/batches/routes.js
+var CHECKS = { path: "/v1/limits/batch", bodyOf: /* @__PURE__ */ __name((bodies) => `{"headers":true,"requests":[${bodies}]}`, "bodyOf"), inFlightMax: 32 };
+var ofKeys = /* @__PURE__ */ __name((operation) => ({
+  path: "/v1/idempotency-batch",
+  bodyOf: /* @__PURE__ */ __name((bodies) => `{"requests":[${bodies.map((body) => `{"${operation}":${body}}`)}]}`, "bodyOf"),
+  inFlightMax: 64
+}), "ofKeys");
+var BEGINS = ofKeys("begin");
+var COMPLETIONS = ofKeys("complete");
+
 // src/copies.js
 var NAME = "onceward-client 0.6.0";
 var values = (
@@ -1111,7 +1121,7 @@ function currentTrace() {
 __name(currentTrace, "currentTrace");
 var isSampled = /* @__PURE__ */ __name((trace) => trace !== "" && /^traceparent: \S+[13579bdf]\r/m.test(trace), "isSampled");
 
-// src/checks/batch.js
+// src/batches/batch.js
 var RECONNECTS_MAX = 2;
 var ROUNDS_MAX = 3;
 var Batch = class {
@@ -1120,8 +1130,8 @@ var Batch = class {
   }
   #nodes;
   #queue;
-  /** The checks that the current node is asked about. */
-  #checks;
+  /** The calls that the current node is asked about. */
+  #entries;
   /** @type {Node[]} */
   #tried = [];
   /** @type {string[]} What went wrong at each of them. */
@@ -1136,13 +1146,13 @@ var Batch = class {
   #partialLine = "";
   /**
    * @param {Nodes} nodes
-   * @param {CheckQueue} queue
-   * @param {Check[]} checks They have the same terms.
+   * @param {CallQueue} queue
+   * @param {Entry[]} entries They have the same terms.
    */
-  constructor(nodes, queue, checks) {
+  constructor(nodes, queue, entries) {
     this.#nodes = nodes;
     this.#queue = queue;
-    this.#checks = checks;
+    this.#entries = entries;
     this.#signs = signsOf(nodes.all);
     this.#askNext();
   }
@@ -1153,33 +1163,34 @@ var Batch = class {
    * @returns {boolean}
    */
   onData(chunk, exchange) {
-    if (this.#checks.length === 1 || !hasLines(exchange)) return false;
+    if (this.#entries.length === 1 || !hasLines(exchange)) return false;
     if (this.#decoder === void 0) this.#queue.release(this);
     this.#decoder ??= new TextDecoder();
     const lines = (this.#partialLine + this.#decoder.decode(chunk, { stream: true })).split("\n");
     this.#partialLine = lines.pop() ?? "";
     for (const text of lines) {
       const line = objectOf(text);
-      const check = this.#checks[Number(line.index)];
-      if (check !== void 0) this.#take(check, new Answer(exchange, line));
+      const entry = this.#entries[Number(line.index)];
+      if (entry !== void 0) this.#take(entry, new Answer(exchange, line));
     }
     return true;
   }
   /** @param {Exchange} exchange */
   onEnd(exchange) {
     const { failure, node } = exchange;
-    const isSingle = this.#checks.length === 1;
+    const isSingle = this.#entries.length === 1;
     if (!failure && !isSingle && this.#isRefusedAsBatch(exchange)) {
-      this.#queue.putBack(this.#checks);
+      this.#queue.putBack(this.#entries);
       return this.#queue.onEnd(this);
     }
     if (!failure && (isSingle || !hasLines(exchange))) {
       const answer2 = new Answer(exchange);
-      for (const check of this.#checks) this.#take(check, answer2);
+      for (const entry of this.#entries) this.#take(entry, answer2);
     }
+    if (failure?.kind !== "unreachable") for (const entry of this.#entries) entry.mayHaveApplied ||= entry.answer?.status !== 503;
     const about = this.#about();
-    this.#checks = this.#checks.filter((check) => check.resolve !== void 0);
-    if (this.#checks.length === 0) {
+    this.#entries = this.#entries.filter((entry) => entry.resolve !== void 0);
+    if (this.#entries.length === 0) {
       this.#nodes.learn(about, exchange);
       this.#queue.onEnd(this);
     } else if (failure?.kind === "broken" && exchange.status === 0 && this.#reconnects++ < RECONNECTS_MAX) {
@@ -1188,54 +1199,54 @@ var Batch = class {
       this.#leave(exchange);
     }
   }
-  /** @returns {string | undefined} Only a lone check has a leader. */
+  /** @returns {string | undefined} Only a lone call has a leader. */
   #about() {
-    return this.#checks.length === 1 ? this.#checks[0].call.about : void 0;
+    return this.#entries.length === 1 ? this.#entries[0].call.about : void 0;
   }
   #askNext() {
     const node = this.#nodes.choose(this.#about(), this.#tried);
     this.#tried.push(node);
     this.#reconnects = 0;
-    const [{ terms }] = this.#checks;
+    const [{ terms }] = this.#entries;
     if (terms.asksAll && node.health.isKnownSilent(terms.timeoutMs)) void this.#goOn(`${node.url}: no answer in ${terms.timeoutMs} ms`);
     else this.#ask(node);
   }
   /** @param {Node} node */
   #ask(node) {
-    const [{ call: call2, terms }] = this.#checks;
-    for (const check of this.#checks) check.call.tries++;
+    const [{ call: call2, terms }] = this.#entries;
+    for (const entry of this.#entries) entry.call.tries++;
     this.#decoder = void 0;
     this.#partialLine = "";
-    new Exchange(node, this.#checks.length === 1 ? call2 : requestOf(this.#checks), terms.timeoutMs, this);
+    new Exchange(node, this.#entries.length === 1 ? call2 : requestOf(this.#queue.route, this.#entries), terms.timeoutMs, this);
   }
   /**
-   * @param {Check} check
+   * @param {Entry} entry
    * @param {Answer} answer
    */
-  #take(check, answer2) {
-    if (answer2.status < 500) this.#queue.settle(check, answer2);
-    else if (check.answer?.json.results === void 0) check.answer = answer2;
+  #take(entry, answer2) {
+    if (answer2.status < 500) this.#queue.settle(entry, answer2);
+    else if (entry.answer?.json.results === void 0) entry.answer = answer2;
   }
   /**
-   * Returns whether the checks have to be sent in another way, and arranges that.
+   * Returns whether the calls have to be sent in another way, and arranges that.
    * @param {Exchange} exchange
    * @returns {boolean}
    */
   #isRefusedAsBatch(exchange) {
     const { status, isFromNode } = exchange;
     if (hasLines(exchange) || status >= 500) return false;
-    if (status === 413) this.#queue.shrink(Math.floor(this.#checks.length / 2));
-    else if (status === 400) for (const check of this.#checks) check.isAlone = true;
+    if (status === 413) this.#queue.shrink(Math.floor(this.#entries.length / 2));
+    else if (status === 400) for (const entry of this.#entries) entry.isAlone = true;
     else if ([200, 404, 405].includes(status) || !isFromNode) this.#queue.shrink(1);
     else return false;
     return true;
   }
   /**
-   * Goes on without the node that has left checks undecided.
+   * Goes on without the node that has left calls undecided.
    * @param {Exchange} exchange
    */
   #leave({ node, failure, status, headers, isHeard }) {
-    const [{ terms, answer: answer2 }] = this.#checks;
+    const [{ terms, answer: answer2 }] = this.#entries;
     node.health.noteFailure();
     if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
@@ -1244,7 +1255,7 @@ var Batch = class {
   }
   /** @param {string} reason What went wrong at the last node. */
   async #goOn(reason) {
-    const [{ all }, { asksAll }] = [this.#nodes, this.#checks[0].terms];
+    const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
     this.#reasons.push(reason);
     if (asksAll && this.#tried.length < all.length) return this.#askNext();
     const isLost = asksAll && this.#isLost;
@@ -1253,82 +1264,86 @@ var Batch = class {
       this.#tried.length = this.#reasons.length = 0;
       return this.#askNext();
     }
-    for (const check of this.#checks) this.#queue.settle(check, { ...outcome, answer: check.answer });
+    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried, mayHaveApplied: entry.mayHaveApplied });
     this.#queue.onEnd(this);
   }
 };
 var hasLines = /* @__PURE__ */ __name(({ status, headers }) => status === 200 && Boolean(headers["content-type"]?.startsWith("application/x-ndjson")), "hasLines");
-var requestOf = /* @__PURE__ */ __name((checks) => ({
+var requestOf = /* @__PURE__ */ __name(({ path, bodyOf }, entries) => ({
   method: "POST",
-  path: "/v1/limits/batch",
-  body: `{"headers":true,"requests":[${checks.map(({ call: call2 }) => call2.body)}]}`,
-  trace: (checks.find(({ call: call2 }) => isSampled(call2.trace)) ?? checks[0]).call.trace
+  path,
+  body: bodyOf(entries.map(({ call: call2 }) => call2.body)),
+  trace: (entries.find(({ call: call2 }) => isSampled(call2.trace)) ?? entries[0]).call.trace
 }), "requestOf");
 
-// src/checks/queue.js
+// src/batches/queue.js
 var OPEN_MAX = 1e4;
-var IN_FLIGHT_MAX = 32;
-var BATCH_CHECKS_MAX = 1e3;
+var BATCH_CALLS_MAX = 1e3;
 var BATCH_BYTES_MAX = (1 << 20) - 100;
+var WRAPPING_BYTES_MAX = 16;
 var HOLD_MS = 3;
 var SHRUNK_MS = 6e4;
-var CheckQueue = class {
+var CallQueue = class {
   static {
-    __name(this, "CheckQueue");
+    __name(this, "CallQueue");
   }
   #nodes;
-  /** @type {Map<number, Check[]>} The waiting checks. Those of one lane have the same terms, and can share a batch. */
+  /** @type {Map<number, Entry[]>} The waiting calls. Those of one lane have the same terms, and can share a batch. */
   #lanes = /* @__PURE__ */ new Map();
   #open = 0;
   #inFlight = 0;
-  /** @type {Batch | undefined} The latest batch, while new checks wait for it. */
+  /** @type {Batch | undefined} The latest batch, while new calls wait for it. */
   #holding;
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #holdTimer;
-  #shrunk = { checksMax: BATCH_CHECKS_MAX, until: 0 };
-  /** @param {Nodes} nodes */
-  constructor(nodes) {
+  #shrunk = { callsMax: BATCH_CALLS_MAX, until: 0 };
+  /**
+   * @param {Nodes} nodes
+   * @param {BatchRoute} route
+   */
+  constructor(nodes, route) {
+    this.route = route;
     this.#nodes = nodes;
   }
   /**
-   * Each check has a promise of its own, so its caller goes on in its own asynchronous context.
+   * Each call has a promise of its own, so its caller goes on in its own asynchronous context.
    * @param {Call} call
    * @param {Terms} terms
    * @returns {Promise<Answer | Undecided>}
    */
   add(call2, terms) {
     return new Promise((resolve) => {
-      if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} checks are waiting already` });
+      if (this.#open >= OPEN_MAX) return resolve({ isOutage: false, reason: `${OPEN_MAX} calls are waiting already` });
       this.#open++;
       const now = import_node_perf_hooks.performance.now();
-      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, answer: void 0, resolve });
+      this.#laneOf(terms).push({ call: call2, terms, expiresAt: now + terms.queueMs, isAlone: false, mayHaveApplied: false, answer: void 0, resolve });
       if (this.#holding === void 0) this.#flush(now);
       else this.#holdTimer ??= setTimeout2(() => this.release(this.#holding), HOLD_MS * this.#inFlight);
     });
   }
   /**
-   * @param {Check} check
+   * @param {Entry} entry
    * @param {Answer | Undecided} outcome
    */
-  settle(check, outcome) {
-    if (check.resolve === void 0) return;
-    check.resolve(outcome);
-    check.resolve = void 0;
+  settle(entry, outcome) {
+    if (entry.resolve === void 0) return;
+    entry.resolve(outcome);
+    entry.resolve = void 0;
     this.#open--;
   }
   /**
-   * Puts checks of one lane back at its front.
-   * @param {Check[]} checks
+   * Puts calls of one lane back at its front.
+   * @param {Entry[]} entries
    */
-  putBack(checks) {
-    this.#laneOf(checks[0].terms).unshift(...checks);
+  putBack(entries) {
+    this.#laneOf(entries[0].terms).unshift(...entries);
     this.#flush();
   }
-  /** @param {number} checksMax */
-  shrink(checksMax) {
-    this.#shrunk = { checksMax: Math.min(checksMax, this.#checksMax()), until: import_node_perf_hooks.performance.now() + SHRUNK_MS };
+  /** @param {number} callsMax */
+  shrink(callsMax) {
+    this.#shrunk = { callsMax: Math.min(callsMax, this.#callsMax()), until: import_node_perf_hooks.performance.now() + SHRUNK_MS };
   }
-  /** @param {Batch | undefined} batch New checks wait for it no longer. */
+  /** @param {Batch | undefined} batch New calls wait for it no longer. */
   release(batch) {
     if (this.#holding !== void 0 && this.#holding !== batch) return;
     this.#flush();
@@ -1340,7 +1355,7 @@ var CheckQueue = class {
   }
   /**
    * @param {Terms} terms
-   * @returns {Check[]}
+   * @returns {Entry[]}
    */
   #laneOf({ timeoutMs, asksAll }) {
     const name = asksAll ? timeoutMs : -timeoutMs;
@@ -1349,47 +1364,47 @@ var CheckQueue = class {
     return lane;
   }
   /** @returns {number} */
-  #checksMax() {
-    return import_node_perf_hooks.performance.now() < this.#shrunk.until ? this.#shrunk.checksMax : BATCH_CHECKS_MAX;
+  #callsMax() {
+    return import_node_perf_hooks.performance.now() < this.#shrunk.until ? this.#shrunk.callsMax : BATCH_CALLS_MAX;
   }
-  /** @param {number} [now] Checks that have expired by then are not sent. */
+  /** @param {number} [now] Calls that have expired by then are not sent. */
   #flush(now = import_node_perf_hooks.performance.now()) {
     clearTimeout2(this.#holdTimer);
     this.#holding = this.#holdTimer = void 0;
     if (this.#lanes.size === 0) return;
-    const checksMax = this.#checksMax();
+    const callsMax = this.#callsMax();
     let latest;
     for (const [name, lane] of this.#lanes) {
-      if (this.#inFlight >= IN_FLIGHT_MAX) return;
-      const checks = this.#take(lane, checksMax, now);
+      if (this.#inFlight >= this.route.inFlightMax) return;
+      const entries = this.#take(lane, callsMax, now);
       this.#lanes.delete(name);
       if (lane.length > 0) this.#lanes.set(name, lane);
-      if (checks.length > 0) {
+      if (entries.length > 0) {
         this.#inFlight++;
-        latest = new Batch(this.#nodes, this, checks);
+        latest = new Batch(this.#nodes, this, entries);
       }
     }
-    if (checksMax > 1) this.#holding = latest;
+    if (callsMax > 1) this.#holding = latest;
   }
   /**
-   * Takes the checks of one batch from the front of a lane.
-   * @param {Check[]} lane
-   * @param {number} checksMax
+   * Takes the calls of one batch from the front of a lane.
+   * @param {Entry[]} lane
+   * @param {number} callsMax
    * @param {number} now
-   * @returns {Check[]}
+   * @returns {Entry[]}
    */
-  #take(lane, checksMax, now) {
-    const checks = [];
+  #take(lane, callsMax, now) {
+    const entries = [];
     let [taken, bytes2] = [0, 0];
-    for (const check of lane) {
-      bytes2 += 3 * check.call.body.length + 1;
-      if (checks.length > 0 && (checks.length >= checksMax || bytes2 > BATCH_BYTES_MAX || check.isAlone || checks[0].isAlone)) break;
+    for (const entry of lane) {
+      bytes2 += 3 * entry.call.body.length + WRAPPING_BYTES_MAX;
+      if (entries.length > 0 && (entries.length >= callsMax || bytes2 > BATCH_BYTES_MAX || entry.isAlone || entries[0].isAlone)) break;
       taken++;
-      if (check.expiresAt > now) checks.push(check);
-      else this.settle(check, { isOutage: false, reason: "the check has waited too long behind others" });
+      if (entry.expiresAt > now) entries.push(entry);
+      else this.settle(entry, { isOutage: false, reason: "the call has waited too long behind others" });
     }
     lane.splice(0, taken);
-    return checks;
+    return entries;
   }
 };
 
@@ -1504,6 +1519,8 @@ var Call = class {
   /** How often it was sent. */
   tries = 0;
   trace = currentTrace();
+  /** @type {BatchRoute | undefined} With it, the first try may travel in a batch. */
+  batchRoute;
   /**
    * @param {string} method
    * @param {string} path
@@ -1528,7 +1545,8 @@ var Nodes = class {
   /** How often `close` was called. */
   closings = 0;
   #leaders;
-  #queue;
+  /** @type {Map<BatchRoute, CallQueue>} */
+  #queues = /* @__PURE__ */ new Map();
   /**
    * @param {string | string[]} urls
    * @param {Options} options
@@ -1545,7 +1563,6 @@ var Nodes = class {
     if (this.all.length === 0) throw new RangeError("name at least one node");
     this.deadlineMs = deadlineMs;
     this.#leaders = leaders;
-    this.#queue = sharesIo ? new CheckQueue(this) : void 0;
   }
   /**
    * @param {Call} call
@@ -1555,7 +1572,11 @@ var Nodes = class {
    */
   async ask(call2, deadlineMs = this.deadlineMs, signal = void 0) {
     const tried = [];
-    const send3 = /* @__PURE__ */ __name(async (_, leftMs) => {
+    const send3 = /* @__PURE__ */ __name(async (tries, leftMs) => {
+      if (tries === 0 && call2.batchRoute) {
+        const answer3 = await this.#tryInQueue(call2, call2.batchRoute, deadlineMs, tried);
+        if (answer3.status !== 413 || answer3.json.index === void 0) return { answer: answer3, isFinal: answer3.status < 500 };
+      }
       if (tried.length === this.all.length) tried.length = 0;
       const node = this.choose(call2.about, tried);
       tried.push(node);
@@ -1586,7 +1607,7 @@ var Nodes = class {
    * @returns {Promise<Answer | Undecided>}
    */
   check(call2, terms) {
-    return (this.#queue ?? new CheckQueue(this)).add(call2, terms);
+    return this.#queueOf(CHECKS).add(call2, terms);
   }
   /**
    * Chooses among the nodes that were not tried: the leader, unless another node has a better rank.
@@ -1618,6 +1639,31 @@ var Nodes = class {
       health.endWatch();
       wire.close();
     }
+  }
+  /**
+   * @param {BatchRoute} route
+   * @returns {CallQueue}
+   */
+  #queueOf(route) {
+    const queue = this.#queues.get(route) ?? new CallQueue(this, route);
+    if (sharesIo) this.#queues.set(route, queue);
+    return queue;
+  }
+  /**
+   * @param {Call} call
+   * @param {BatchRoute} route
+   * @param {number} deadlineMs
+   * @param {Node[]} tried It gets the node that has failed.
+   * @returns {Promise<Answer>}
+   */
+  async #tryInQueue(call2, route, deadlineMs, tried) {
+    const ms = Math.max(deadlineMs, 1);
+    const outcome = await this.#queueOf(route).add(call2, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
+    if (outcome instanceof Answer) return outcome;
+    tried.push(...outcome.tried ?? []);
+    call2.unclear = outcome.mayHaveApplied === true;
+    if (outcome.answer === void 0) throw new Error(outcome.reason);
+    return outcome.answer;
   }
   /**
    * @param {Node} node
@@ -1760,6 +1806,7 @@ var WAIT_STEP_MS = 1e3;
 var POLL_MIN_MS = 20;
 var WAITERS_MAX = 64;
 var POLL_CROWDED_MS = 500;
+var BATCHED_CHARS_MAX = 16384;
 var waiters = /* @__PURE__ */ new Set();
 var NOT_KEPT = "onceward-answer-not-kept";
 var notKept = /* @__PURE__ */ __name((status) => ({ status: status >= 100 && status < 600 ? status : 500, headers: { [NOT_KEPT]: "true" } }), "notKept");
@@ -1773,6 +1820,7 @@ async function acquire(nodes, terms, waitMs, deadlineMs) {
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
     const call2 = beginCall(begin2, isCrowded ? 0 : stepMs);
     if (call2.waitMs > 0) waiters.add(call2);
+    else call2.batchRoute = BEGINS;
     const answer2 = await nodes.ask(call2, deadlineMs).finally(() => waiters.delete(call2)).catch((error) => {
       if (call2.unclear) freeUnclear(nodes, begin2).catch(logOpenKey);
       throw error;
@@ -1921,12 +1969,14 @@ var Held = class {
   }
   /**
    * @param {string} operation
-   * @param {object} body
+   * @param {{ messages?: unknown[], [field: string]: unknown }} body
    * @param {number} deadlineMs
    * @returns {Promise<Answer>}
    */
   #ask(operation, body, deadlineMs) {
     const call2 = new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
+    const needsTrace = Boolean(body.messages?.length) && isSampled(call2.trace);
+    if (operation === "complete" && call2.body.length <= BATCHED_CHARS_MAX && !needsTrace) call2.batchRoute = COMPLETIONS;
     return this.#nodes.ask(call2, deadlineMs);
   }
 };

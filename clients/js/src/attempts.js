@@ -5,10 +5,12 @@
 
 import { clearInterval, performance, setInterval } from "#clock";
 import { crypto } from "#crypto";
+import { BEGINS, COMPLETIONS } from "./batches/routes.js";
 import { Unavailable } from "./errors.js";
 import { Call, refusal } from "./nodes.js";
 import { checkDatabase } from "./receipts/pool.js";
 import { sleep } from "./retries.js";
+import { isSampled } from "./transport/tracing.js";
 
 /** @import { Answer } from "./answer.js" */
 /** @import { Nodes } from "./nodes.js" */
@@ -31,6 +33,8 @@ const POLL_MIN_MS = 20;
 /** This many calls of a process wait on their nodes, each with a connection. Further ones ask every `POLL_CROWDED_MS`. */
 const WAITERS_MAX = 64;
 const POLL_CROWDED_MS = 500;
+/** A longer completion travels alone. */
+const BATCHED_CHARS_MAX = 16_384;
 /** @type {Set<Call>} */
 const waiters = new Set();
 /** A stored response has this header if only the fact that there was one is kept. Gates use the same name. */
@@ -61,6 +65,7 @@ export async function acquire(nodes, terms, waitMs, deadlineMs) {
     if (isCrowded) await sleep(Math.min(stepMs, POLL_CROWDED_MS));
     const call = beginCall(begin, isCrowded ? 0 : stepMs);
     if (call.waitMs > 0) waiters.add(call);
+    else call.batchRoute = BEGINS;
     const answer = await nodes.ask(call, deadlineMs).finally(() => waiters.delete(call)).catch((error) => {
       if (call.unclear) freeUnclear(nodes, begin).catch(logOpenKey);
       throw error;
@@ -231,12 +236,15 @@ export class Held {
 
   /**
    * @param {string} operation
-   * @param {object} body
+   * @param {{ messages?: unknown[], [field: string]: unknown }} body
    * @param {number} deadlineMs
    * @returns {Promise<Answer>}
    */
   #ask(operation, body, deadlineMs) {
     const call = new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
+    // The deliveries of its messages belong to the trace of the call, and a batch has only one.
+    const needsTrace = Boolean(body.messages?.length) && isSampled(call.trace);
+    if (operation === "complete" && call.body.length <= BATCHED_CHARS_MAX && !needsTrace) call.batchRoute = COMPLETIONS;
     return this.#nodes.ask(call, deadlineMs);
   }
 }

@@ -12,7 +12,7 @@ import { refusal, TRY_MAX_MS } from "./nodes.js";
 import { sleep } from "./retries.js";
 
 /** @import { Cost, Limit, Reservation } from "../index.js" */
-/** @import { Undecided } from "./checks/queue.js" */
+/** @import { Undecided } from "./batches/queue.js" */
 /** @import { Call, Nodes } from "./nodes.js" */
 
 /** @typedef {{ policy: string, key: string, cost: number }} Item Limits on the same policy and key are one item. */

@@ -3,7 +3,8 @@
 import { performance } from "#clock";
 import { sharesIo } from "#runtime";
 import { Answer } from "./answer.js";
-import { CheckQueue } from "./checks/queue.js";
+import { CallQueue } from "./batches/queue.js";
+import { CHECKS } from "./batches/routes.js";
 import { shared } from "./copies.js";
 import { Refused } from "./errors.js";
 import { retry } from "./retries.js";
@@ -12,7 +13,8 @@ import { Node } from "./transport/node.js";
 import { currentTrace } from "./transport/tracing.js";
 
 /** @import { Options } from "../index.js" */
-/** @import { Terms, Undecided } from "./checks/queue.js" */
+/** @import { Terms, Undecided } from "./batches/queue.js" */
+/** @import { BatchRoute } from "./batches/routes.js" */
 
 /**
  * Which node leads what. Nodes are named by their index.
@@ -35,6 +37,8 @@ export class Call {
   /** How often it was sent. */
   tries = 0;
   trace = currentTrace();
+  /** @type {BatchRoute | undefined} With it, the first try may travel in a batch. */
+  batchRoute;
 
   /**
    * @param {string} method
@@ -59,7 +63,8 @@ export class Nodes {
   /** How often `close` was called. */
   closings = 0;
   #leaders;
-  #queue;
+  /** @type {Map<BatchRoute, CallQueue>} */
+  #queues = new Map();
 
   /**
    * @param {string | string[]} urls
@@ -77,7 +82,6 @@ export class Nodes {
     if (this.all.length === 0) throw new RangeError("name at least one node");
     this.deadlineMs = deadlineMs;
     this.#leaders = leaders;
-    this.#queue = sharesIo ? new CheckQueue(this) : undefined;
   }
 
   /**
@@ -90,7 +94,12 @@ export class Nodes {
     /** @type {Node[]} */
     const tried = [];
     /** @type {(tries: number, leftMs: number) => Promise<{ answer: Answer, isFinal: boolean }>} */
-    const send = async (_, leftMs) => {
+    const send = async (tries, leftMs) => {
+      if (tries === 0 && call.batchRoute) {
+        const answer = await this.#tryInQueue(call, call.batchRoute, deadlineMs, tried);
+        // A line has no room for a large replay.
+        if (answer.status !== 413 || answer.json.index === undefined) return { answer, isFinal: answer.status < 500 };
+      }
       if (tried.length === this.all.length) tried.length = 0;
       const node = this.choose(call.about, tried);
       tried.push(node);
@@ -125,7 +134,7 @@ export class Nodes {
    * @returns {Promise<Answer | Undecided>}
    */
   check(call, terms) {
-    return (this.#queue ?? new CheckQueue(this)).add(call, terms);
+    return this.#queueOf(CHECKS).add(call, terms);
   }
 
   /**
@@ -160,6 +169,33 @@ export class Nodes {
       health.endWatch();
       wire.close();
     }
+  }
+
+  /**
+   * @param {BatchRoute} route
+   * @returns {CallQueue}
+   */
+  #queueOf(route) {
+    const queue = this.#queues.get(route) ?? new CallQueue(this, route);
+    if (sharesIo) this.#queues.set(route, queue);
+    return queue;
+  }
+
+  /**
+   * @param {Call} call
+   * @param {BatchRoute} route
+   * @param {number} deadlineMs
+   * @param {Node[]} tried It gets the node that has failed.
+   * @returns {Promise<Answer>}
+   */
+  async #tryInQueue(call, route, deadlineMs, tried) {
+    const ms = Math.max(deadlineMs, 1);
+    const outcome = await this.#queueOf(route).add(call, { timeoutMs: Math.min(ms, TRY_MAX_MS), queueMs: ms, asksAll: false });
+    if (outcome instanceof Answer) return outcome;
+    tried.push(...(outcome.tried ?? []));
+    call.unclear = outcome.mayHaveApplied === true;
+    if (outcome.answer === undefined) throw new Error(outcome.reason);
+    return outcome.answer;
   }
 
   /**

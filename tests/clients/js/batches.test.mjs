@@ -167,3 +167,30 @@ test("a node may have no scheme and a path, and any path and token are sent as f
   assert.deepEqual([mock.calls[0].path, authorization], ["/behind/v1/%C3%A4%20b?c=d%20e", "Bearer secret"]);
   assert.deepEqual([response.status, response.headers.get("onceward-node"), [...new Uint8Array(await response.arrayBuffer())]], [200, new URL(mock.url).port, [255]]);
 });
+
+test("concurrent keys are begun and completed in batches, and a large response travels alone", async () => {
+  const paths = [];
+  const noting = (url, init) => paths.push(new URL(url).pathname) && fetch(url, init);
+  const [onceward, account] = [new Onceward(nodes, { fetch: noting, deadlineMs: 60_000 }), randomUUID()];
+  const results = Array.from({ length: 40 }, (_, index) => (index === 20 ? "x".repeat(20_000) : `result ${index}`));
+  assert.deepEqual(await Promise.all(results.map((result, key) => onceward.once(account, `${key}`, () => result))), results);
+  assert.deepEqual(await Promise.all(results.map((_, key) => onceward.once(account, `${key}`, assert.fail))), results);
+  assert.ok(paths.includes("/v1/idempotency-batch") && paths.length < 60, String(paths));
+});
+
+test("a key is freed if the batch that began it loses its response", async () => {
+  let isDown = true;
+  const losing = async (url, init) => {
+    const isBatch = String(url).endsWith("-batch");
+    if (isDown && !isBatch && init.body.includes('"lost')) return new Response("{}", { status: 503 });
+    const response = await fetch(url, init);
+    if (isDown && isBatch) throw new TypeError(`lost: ${await response.text()}`);
+    return response;
+  };
+  const [onceward, account] = [new Onceward(nodes, { fetch: losing, deadlineMs: 1_000 }), randomUUID()];
+  const outcomes = await Promise.allSettled(["alone", "lost 1", "lost 2"].map((key) => onceward.once(account, key, () => "first")));
+  assert.deepEqual(outcomes.slice(1).map(({ status }) => status), ["rejected", "rejected"]);
+  isDown = false;
+  const patient = new Onceward(nodes, { deadlineMs: 60_000 });
+  assert.equal(await patient.once(account, "lost 1", () => "second", { waitMs: 20_000 }), "second");
+});

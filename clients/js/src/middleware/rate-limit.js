@@ -16,7 +16,7 @@ import { nameOf, nodesOf } from "./options.js";
 import { tooMany, unavailable } from "./replies.js";
 
 /** @import { Limit, LimitOptions, Onceward } from "../../index.js" */
-/** @import { Undecided } from "../checks/queue.js" */
+/** @import { Undecided } from "../batches/queue.js" */
 /** @import { Reply } from "./replies.js" */
 
 /** The longest key of a bucket. A longer one is replaced by its hash. */

@@ -1,4 +1,4 @@
-// Checks that travel together, from one node to the next, until each has its outcome.
+// Calls that travel together, from one node to the next, until each has its outcome.
 
 import { Answer, objectOf } from "../answer.js";
 import { Exchange } from "../transport/exchange.js";
@@ -7,7 +7,8 @@ import { isSampled } from "../transport/tracing.js";
 
 /** @import { Nodes } from "../nodes.js" */
 /** @import { Node } from "../transport/node.js" */
-/** @import { Check, CheckQueue } from "./queue.js" */
+/** @import { Entry, CallQueue } from "./queue.js" */
+/** @import { BatchRoute } from "./routes.js" */
 
 /** How often a node is asked again after a connection broke. `fetch` doesn't tell whether that was a kept one. */
 const RECONNECTS_MAX = 2;
@@ -17,8 +18,8 @@ const ROUNDS_MAX = 3;
 export class Batch {
   #nodes;
   #queue;
-  /** The checks that the current node is asked about. */
-  #checks;
+  /** The calls that the current node is asked about. */
+  #entries;
   /** @type {Node[]} */
   #tried = [];
   /** @type {string[]} What went wrong at each of them. */
@@ -34,13 +35,13 @@ export class Batch {
 
   /**
    * @param {Nodes} nodes
-   * @param {CheckQueue} queue
-   * @param {Check[]} checks They have the same terms.
+   * @param {CallQueue} queue
+   * @param {Entry[]} entries They have the same terms.
    */
-  constructor(nodes, queue, checks) {
+  constructor(nodes, queue, entries) {
     this.#nodes = nodes;
     this.#queue = queue;
-    this.#checks = checks;
+    this.#entries = entries;
     this.#signs = signsOf(nodes.all);
     this.#askNext();
   }
@@ -52,7 +53,7 @@ export class Batch {
    * @returns {boolean}
    */
   onData(chunk, exchange) {
-    if (this.#checks.length === 1 || !hasLines(exchange)) return false;
+    if (this.#entries.length === 1 || !hasLines(exchange)) return false;
     // The next batch is on its way while the application handles these requests.
     if (this.#decoder === undefined) this.#queue.release(this);
     this.#decoder ??= new TextDecoder();
@@ -60,8 +61,8 @@ export class Batch {
     this.#partialLine = lines.pop() ?? "";
     for (const text of lines) {
       const line = objectOf(text);
-      const check = this.#checks[Number(line.index)];
-      if (check !== undefined) this.#take(check, new Answer(exchange, line));
+      const entry = this.#entries[Number(line.index)];
+      if (entry !== undefined) this.#take(entry, new Answer(exchange, line));
     }
     return true;
   }
@@ -69,18 +70,19 @@ export class Batch {
   /** @param {Exchange} exchange */
   onEnd(exchange) {
     const { failure, node } = exchange;
-    const isSingle = this.#checks.length === 1;
+    const isSingle = this.#entries.length === 1;
     if (!failure && !isSingle && this.#isRefusedAsBatch(exchange)) {
-      this.#queue.putBack(this.#checks);
+      this.#queue.putBack(this.#entries);
       return this.#queue.onEnd(this);
     }
     if (!failure && (isSingle || !hasLines(exchange))) {
       const answer = new Answer(exchange);
-      for (const check of this.#checks) this.#take(check, answer);
+      for (const entry of this.#entries) this.#take(entry, answer);
     }
+    if (failure?.kind !== "unreachable") for (const entry of this.#entries) entry.mayHaveApplied ||= entry.answer?.status !== 503;
     const about = this.#about();
-    this.#checks = this.#checks.filter((check) => check.resolve !== undefined);
-    if (this.#checks.length === 0) {
+    this.#entries = this.#entries.filter((entry) => entry.resolve !== undefined);
+    if (this.#entries.length === 0) {
       this.#nodes.learn(about, exchange);
       this.#queue.onEnd(this);
     } else if (failure?.kind === "broken" && exchange.status === 0 && this.#reconnects++ < RECONNECTS_MAX) {
@@ -90,50 +92,50 @@ export class Batch {
     }
   }
 
-  /** @returns {string | undefined} Only a lone check has a leader. */
+  /** @returns {string | undefined} Only a lone call has a leader. */
   #about() {
-    return this.#checks.length === 1 ? this.#checks[0].call.about : undefined;
+    return this.#entries.length === 1 ? this.#entries[0].call.about : undefined;
   }
 
   #askNext() {
     const node = this.#nodes.choose(this.#about(), this.#tried);
     this.#tried.push(node);
     this.#reconnects = 0;
-    const [{ terms }] = this.#checks;
+    const [{ terms }] = this.#entries;
     if (terms.asksAll && node.health.isKnownSilent(terms.timeoutMs)) void this.#goOn(`${node.url}: no answer in ${terms.timeoutMs} ms`);
     else this.#ask(node);
   }
 
   /** @param {Node} node */
   #ask(node) {
-    const [{ call, terms }] = this.#checks;
-    for (const check of this.#checks) check.call.tries++;
+    const [{ call, terms }] = this.#entries;
+    for (const entry of this.#entries) entry.call.tries++;
     this.#decoder = undefined;
     this.#partialLine = "";
-    new Exchange(node, this.#checks.length === 1 ? call : requestOf(this.#checks), terms.timeoutMs, this);
+    new Exchange(node, this.#entries.length === 1 ? call : requestOf(this.#queue.route, this.#entries), terms.timeoutMs, this);
   }
 
   /**
-   * @param {Check} check
+   * @param {Entry} entry
    * @param {Answer} answer
    */
-  #take(check, answer) {
-    if (answer.status < 500) this.#queue.settle(check, answer);
+  #take(entry, answer) {
+    if (answer.status < 500) this.#queue.settle(entry, answer);
     // With results, a policy denies without a quorum. Another node may still reach one.
-    else if (check.answer?.json.results === undefined) check.answer = answer;
+    else if (entry.answer?.json.results === undefined) entry.answer = answer;
   }
 
   /**
-   * Returns whether the checks have to be sent in another way, and arranges that.
+   * Returns whether the calls have to be sent in another way, and arranges that.
    * @param {Exchange} exchange
    * @returns {boolean}
    */
   #isRefusedAsBatch(exchange) {
     const { status, isFromNode } = exchange;
     if (hasLines(exchange) || status >= 500) return false;
-    if (status === 413) this.#queue.shrink(Math.floor(this.#checks.length / 2));
-    // One of the checks may be to blame, and must fail alone.
-    else if (status === 400) for (const check of this.#checks) check.isAlone = true;
+    if (status === 413) this.#queue.shrink(Math.floor(this.#entries.length / 2));
+    // One of the calls may be to blame, and must fail alone.
+    else if (status === 400) for (const entry of this.#entries) entry.isAlone = true;
     // An older node doesn't know the route, and a proxy or a mock may not know it either.
     else if ([200, 404, 405].includes(status) || !isFromNode) this.#queue.shrink(1);
     else return false;
@@ -141,11 +143,11 @@ export class Batch {
   }
 
   /**
-   * Goes on without the node that has left checks undecided.
+   * Goes on without the node that has left calls undecided.
    * @param {Exchange} exchange
    */
   #leave({ node, failure, status, headers, isHeard }) {
-    const [{ terms, answer }] = this.#checks;
+    const [{ terms, answer }] = this.#entries;
     node.health.noteFailure();
     if (terms.asksAll && failure?.kind === "silent") node.health.watch(node);
     if (Number(headers["retry-after"]) > 0) this.#roundsLeft = 0;
@@ -155,7 +157,7 @@ export class Batch {
 
   /** @param {string} reason What went wrong at the last node. */
   async #goOn(reason) {
-    const [{ all }, { asksAll }] = [this.#nodes, this.#checks[0].terms];
+    const [{ all }, { asksAll }] = [this.#nodes, this.#entries[0].terms];
     this.#reasons.push(reason);
     if (asksAll && this.#tried.length < all.length) return this.#askNext();
     const isLost = asksAll && this.#isLost;
@@ -164,7 +166,7 @@ export class Batch {
       this.#tried.length = this.#reasons.length = 0;
       return this.#askNext();
     }
-    for (const check of this.#checks) this.#queue.settle(check, { ...outcome, answer: check.answer });
+    for (const entry of this.#entries) this.#queue.settle(entry, { ...outcome, answer: entry.answer, tried: this.#tried, mayHaveApplied: entry.mayHaveApplied });
     this.#queue.onEnd(this);
   }
 }
@@ -172,10 +174,10 @@ export class Batch {
 /** @type {(exchange: Exchange) => boolean} */
 const hasLines = ({ status, headers }) => status === 200 && Boolean(headers["content-type"]?.startsWith("application/x-ndjson"));
 
-/** @type {(checks: Check[]) => import("../transport/exchange.js").Outgoing} */
-const requestOf = (checks) => ({
+/** @type {(route: BatchRoute, entries: Entry[]) => import("../transport/exchange.js").Outgoing} */
+const requestOf = ({ path, bodyOf }, entries) => ({
   method: "POST",
-  path: "/v1/limits/batch",
-  body: `{"headers":true,"requests":[${checks.map(({ call }) => call.body)}]}`,
-  trace: (checks.find(({ call }) => isSampled(call.trace)) ?? checks[0]).call.trace,
+  path,
+  body: bodyOf(entries.map(({ call }) => call.body)),
+  trace: (entries.find(({ call }) => isSampled(call.trace)) ?? entries[0]).call.trace,
 });
