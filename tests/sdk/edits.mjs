@@ -130,13 +130,14 @@ const endpoint = {
   ...{ eventTypes: ["archived", "listed", "paid", "unknown"], channels: ["eu"], metadata: { a: "b" }, headers: { "x-own": "1" } },
   ...{ secret: `whsec_${"A".repeat(32)}`, ordering: "fifo_by_key", retryScheduleSeconds: [1, 2] },
 };
-const oauth = { tokenUrl: "http://127.0.0.1:9/token", clientId: "id", clientSecret: "secret", scopes: ["a", "b"], audience: "hooks" };
+const oauth = { tokenUrl: "http://127.0.0.1:9/token", clientId: "id", clientSecret: "secret", scopes: ["a", "b"], audience: "hooks", resource: "urn:hooks" };
 const endpoints = [
   endpoint,
   { url: endpoint.url, uid: "archived", eventTypes: ["archived"] },
   { uid: "polled", polling: true },
   { url: "http://127.0.0.1:9/hooks", uid: "shaped", filter: { total: { $gte: 5 } }, template: { text: "paid" }, oauth },
   { url: "http://127.0.0.1:9/hooks", uid: "chat", preset: "slack" },
+  { url: "http://127.0.0.1:9/hooks", uid: "moved", secondSignature: { provider: "stripe", secret: "former" } },
 ];
 const pathOf = ({ uid }) => `/api/v1/app/shop/endpoint/${uid}`;
 
