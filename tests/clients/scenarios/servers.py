@@ -81,8 +81,10 @@ def decision(allowed):
 
 
 def node(call, *headers):
-    """All its buckets are empty, and all its keys are free."""
-    if "requests" in call.body:
+    """All its buckets are empty, and all its keys are free. Like an older node, it takes no batches of keys."""
+    if call.path.endswith("idempotency-batch"):
+        call.answer(404, {"code": "not_found"})
+    elif "requests" in call.body:
         lines = [json.dumps(decision(False) | {"index": index, "status": 429}) for index in range(len(call.body["requests"]))]
         call.send(200, "\n".join([*lines, ""]), "onceward-node: 1", "content-type: application/x-ndjson", *headers)
     elif "checks" in call.body:
