@@ -27,7 +27,10 @@ use utoipa::ToSchema;
 use super::{begin::BeginBody, complete::CompleteBody};
 use crate::{
     App,
-    batches::lines::{self, Writer, by_name},
+    batches::{
+        self,
+        lines::{self, Writer, by_name},
+    },
     bounds::{BATCH_KEY_LINE_BYTES_MAX, BATCH_PERMITS_OF_KEY, BATCH_REQUESTS_MAX},
 };
 
@@ -91,18 +94,10 @@ enum Item {
 
 /// Reads the list. A request that is wrong fails alone.
 fn parse(body: &[u8]) -> Result<Vec<Result<Item, Problem>>, Problem> {
-    const _: () = assert!(BATCH_REQUESTS_MAX == 1_000);
     const ALLOWED: &str = "a list of 1 to 1000 objects with begin or complete";
     let mut validator = Validator::default();
     let BatchBody { requests } = read_object(body, &mut validator)?;
-    let requests = validator.required(requests, || "requests".to_owned(), ALLOWED).and_then(|requests| {
-        let count = requests.count;
-        let requests = requests.all().filter(|requests| !requests.is_empty());
-        if requests.is_none() {
-            validator.refuse("requests", format!("must be {ALLOWED}, not of {count}"));
-        }
-        requests
-    });
+    let requests = batches::requests(&mut validator, requests, ALLOWED);
     Ok(validator.finish(requests)?.into_iter().enumerate().map(read_item).collect())
 }
 

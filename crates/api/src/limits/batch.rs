@@ -29,7 +29,10 @@ use super::{
 };
 use crate::{
     App,
-    batches::lines::{self, by_name},
+    batches::{
+        self,
+        lines::{self, by_name},
+    },
     bounds::BATCH_REQUESTS_MAX,
 };
 
@@ -105,17 +108,9 @@ fn read_requests<T: for<'de> FromJson<'de>>(
     headers: Field<bool>,
     read: impl Fn(T, Validator) -> Result<Check, Problem>,
 ) -> Result<Batch, Problem> {
-    const _: () = assert!(BATCH_REQUESTS_MAX == 1_000);
     const ALLOWED: &str = "a list of 1 to 1000 bodies of checks";
     let with_headers = validator.optional(headers, || "headers".to_owned(), "true or false").unwrap_or(false);
-    let requests = validator.required(requests, || "requests".to_owned(), ALLOWED).and_then(|requests| {
-        let count = requests.count;
-        let requests = requests.all().filter(|requests| !requests.is_empty());
-        if requests.is_none() {
-            validator.refuse("requests", format!("must be {ALLOWED}, not of {count}"));
-        }
-        requests
-    });
+    let requests = batches::requests(&mut validator, requests, ALLOWED);
     let read = |(at, request)| {
         let mut validator = Validator::default();
         match validator.required(request, || format!("requests[{at}]"), T::WHAT) {

@@ -429,6 +429,7 @@ async fn send_everywhere(api: &Api, body: &[u8], segment: &str) {
         ("PUT", format!("/v1/policies/{segment}")),
         ("DELETE", format!("/v1/limits/api/{segment}")),
         ("POST", format!("/v1/cluster/nodes/{segment}/replace")),
+        ("POST", "/v1/idempotency-batch".to_owned()),
         ("POST", "/v1/idempotency/begin".to_owned()),
         ("POST", "/v1/idempotency/complete".to_owned()),
         ("POST", "/v1/idempotency/abandon".to_owned()),
