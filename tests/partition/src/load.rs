@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     recorder::Recorder,
-    wire::{NodeAccess, Targets, batches},
+    wire::{NodeAccess, Targets, batches::Batch},
 };
 
 /// If a client is further behind than this, it skips the missed calls, so that an outage is not followed by a burst.
@@ -152,20 +152,20 @@ impl Client {
         self.call_at(at, call, false).await
     }
 
-    /// Sends checks as one batch through a random node. They run at the same time, so each is recorded as the call of a
+    /// Sends calls as one batch through a random node. They run at the same time, so each is recorded as the call of a
     /// process of its own.
-    pub async fn batch(&mut self, calls: Vec<Call>) {
+    pub async fn batch(&mut self, calls: Vec<Call>) -> Vec<Outcome> {
         let Load { recorder, targets, .. } = &*self.load;
         let (node, access) = self.load.node(self.draw.draw() >> 1);
         let invoked_us = recorder.now_us();
-        let received = access.send_batch(batches::body(targets, &calls), recorder).await;
+        let received = access.send_batch(Batch::of(targets, &calls), recorder).await;
         let ended_us = recorder.now_us();
         let may_be_old = recorder.with(|history| history.may_be_old(node, invoked_us, ended_us));
         let outcomes = match received {
             Ok(received) => received.outcomes(&calls, ended_us, may_be_old),
             Err(outcome) => vec![(ended_us, outcome); calls.len()],
         };
-        for (call, (returned_us, outcome)) in calls.into_iter().zip(outcomes) {
+        for (call, (returned_us, outcome)) in calls.into_iter().zip(outcomes.clone()) {
             let (process, last, batched) = (self.load.new_process(), false, true);
             let operation = Operation {
                 process,
@@ -180,6 +180,7 @@ impl Client {
             };
             recorder.record(Record::Operation(operation));
         }
+        outcomes.into_iter().map(|(_, outcome)| outcome).collect()
     }
 
     /// Makes a call as a final read.

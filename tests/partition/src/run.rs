@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use jiff::Timestamp;
 use onceward_checkers::{
     SHARES_USED_UP,
-    history::{History, Nemesis, Record, Run},
+    history::{Call, History, Nemesis, Record, Run},
     periods_seen,
     verdict::Verdict,
 };
@@ -249,7 +249,9 @@ fn no_period_began(history: &History) -> Option<String> {
 
 /// Batches that were only refused or lost show nothing about their lines.
 fn no_batch_decided(history: &History) -> Option<String> {
-    let is_decided = history.operations.iter().any(|operation| operation.batched && operation.reply().is_some());
+    let mut of_checks =
+        history.operations.iter().filter(|it| matches!(it.call, Call::Check { .. } | Call::Spend { .. }));
+    let is_decided = of_checks.any(|operation| operation.batched && operation.reply().is_some());
     (has_workload(history, Workload::Batches) && !is_decided).then(|| "no batch was decided".to_owned())
 }
 

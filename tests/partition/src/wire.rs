@@ -21,7 +21,7 @@ use onceward_tests::{
 };
 use serde_json::{Value, json};
 
-use self::batches::Received;
+use self::batches::{Batch, Received};
 pub use self::meters::notice;
 use crate::{
     message::{EVENT_TYPE, digest, payload},
@@ -61,8 +61,8 @@ pub trait NodeAccess: Send + Sync {
     /// Makes the call, and returns its outcome.
     fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome>;
 
-    /// Sends the body of a batch. If no answer begins, the error is the outcome of all its checks.
-    fn send_batch<'c>(&'c self, body: String, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>>;
+    /// Sends a batch. If no answer begins, the error is the outcome of all its calls.
+    fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>>;
 }
 
 /// Access by HTTP.
@@ -132,10 +132,10 @@ impl NodeAccess for HttpAccess {
         })
     }
 
-    fn send_batch<'c>(&'c self, body: String, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
+    fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
         Box::pin(async move {
-            let url = format!("{}{}", self.api.url, batches::PATH);
-            let mut request = self.batches.post(url).header("content-type", "application/json").body(body);
+            let url = format!("{}{}", self.api.url, batch.path);
+            let mut request = self.batches.post(url).header("content-type", "application/json").body(batch.body);
             if let Some(token) = self.token {
                 request = request.bearer_auth(token);
             }

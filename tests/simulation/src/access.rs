@@ -10,7 +10,7 @@ use onceward_partition::{
     recorder::Recorder,
     wire::{
         self, NodeAccess, Targets,
-        batches::{self, Received},
+        batches::{Batch, Received},
     },
 };
 use tokio::time::{sleep, timeout};
@@ -57,9 +57,9 @@ impl NodeAccess for SimulatedAccess {
         })
     }
 
-    fn send_batch<'c>(&'c self, body: String, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
+    fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
         Box::pin(async move {
-            let (status, body) = self.ask("POST", batches::PATH.to_owned(), body).await?;
+            let (status, body) = self.ask("POST", batch.path.to_owned(), batch.body).await?;
             Ok(Received::whole(status, body, recorder.now_us()))
         })
     }

@@ -219,7 +219,7 @@ async fn work(load: &Arc<Load>, only: Option<Workload>) -> JoinSet<()> {
         };
         match workload {
             Workload::Limits => limits::start(load, rate, &mut clients).await,
-            Workload::Idempotency => idempotency::start(load, rate, &mut clients),
+            Workload::Idempotency => idempotency::start(load, rate, &mut clients, true),
             Workload::Publishing => publishing::start(load, rate, &mut clients).await,
             Workload::Webhooks => drop(webhooks::start(load, rate, &mut clients).await),
             Workload::Registers => registers::start(load, rate, &mut clients).await,

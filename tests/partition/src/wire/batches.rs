@@ -1,12 +1,10 @@
-//! Turns checks into one call of `POST /v1/limits/batch`, and gives each of them the outcome that its line means.
+//! Turns checks, or begins and completions, into one batch, and gives each of them the outcome that its line means.
 
 use onceward_checkers::history::{Call, Outcome};
 use serde_json::{Value, json};
 
 use super::{Targets, outcome, request};
 use crate::recorder::Recorder;
-
-pub const PATH: &str = "/v1/limits/batch";
 
 /// What has arrived of the answer to a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,10 +77,23 @@ impl Received {
     }
 }
 
-/// Returns the body of a batch of checks.
-pub fn body(targets: &Targets, calls: &[Call]) -> String {
-    let requests: Vec<Value> = calls.iter().filter_map(|call| request(targets, call).2).collect();
-    json!({ "requests": requests }).to_string()
+pub struct Batch {
+    pub path: &'static str,
+    pub body: String,
+}
+
+impl Batch {
+    /// The calls are either all checks, or all begins and completions.
+    pub fn of(targets: &Targets, calls: &[Call]) -> Batch {
+        let item = |call| match (call, request(targets, call).2) {
+            (Call::Begin { .. }, body) => json!({ "begin": body }),
+            (Call::Complete { .. }, body) => json!({ "complete": body }),
+            (_, body) => json!(body),
+        };
+        let is_of_keys = matches!(calls, [Call::Begin { .. } | Call::Complete { .. }, ..]);
+        let path = if is_of_keys { "/v1/idempotency-batch" } else { "/v1/limits/batch" };
+        Batch { path, body: json!({ "requests": calls.iter().map(item).collect::<Vec<_>>() }).to_string() }
+    }
 }
 
 /// Returns the index of a line, and what it means for that call.
@@ -101,7 +112,7 @@ fn are_about(results: &[Value], call: &Call) -> bool {
     let asked: Vec<(&str, &str)> = match call {
         Call::Check { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
         Call::Spend { items, .. } => items.iter().map(|item| (&*item.policy, &*item.key)).collect(),
-        _ => unreachable!("a batch has only checks"),
+        _ => unreachable!("only a check has results"),
     };
     let named = results.iter().map(|result| result["policy"].as_str().zip(result["key"].as_str()));
     named.eq(asked.into_iter().map(Some))

@@ -39,7 +39,7 @@ async fn ask(mut client: Client) {
             items.push(Item { policy: BY_PERSON.to_owned(), key: client.unique("k"), cost: 1 });
         }
         match client.draw.chance(20) {
-            true => client.batch(vec![check(items)]).await,
+            true => drop(client.batch(vec![check(items)]).await),
             false => _ = client.call(check(items)).await,
         }
     }

@@ -71,7 +71,7 @@ async fn ask(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
         let known = drawn.filter(|call| has_format_3 || !needs_format_3(call));
         let mut calls: Vec<Call> = known.take(size.unwrap_or(1) as usize).collect();
         match size {
-            Some(_) => client.batch(calls).await,
+            Some(_) => drop(client.batch(calls).await),
             None => drop(client.call(calls.remove(0)).await),
         }
     }

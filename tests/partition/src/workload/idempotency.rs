@@ -1,16 +1,19 @@
 //! Keys that several clients want at once, with short leases. Clients complete, abandon, extend, die, repeat a call
 //! after a lost answer, and wake up late as zombies with a token that may have been overtaken. Now and then a key is
-//! deleted, as by an operator who settles it by hand.
+//! deleted, as by an operator who settles it by hand. Other clients compete for the same keys in batches.
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Message, Reply};
+use onceward_checkers::history::{Call, Message, Outcome, Reply};
 use tokio::task::JoinSet;
 
 use super::spawn;
 use crate::load::{Client, Load, Rotation};
 
 const CLIENTS: u32 = 16;
+const BATCHING_CLIENTS: u32 = 4;
+/// The most keys that one batch begins.
+const BATCH_KEYS_MAX: u64 = 5;
 /// The most calls of an attempt, without retries.
 const ATTEMPT_CALLS: u64 = 5;
 const KEY_USES: u64 = 45;
@@ -25,22 +28,46 @@ const TRIES: u64 = 3;
 pub(super) const TTL_MS: u64 = 86_400_000;
 const SHORT_TTL_MS: u64 = 1_500;
 
-pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
+/// `has_batches` says whether all nodes take batches of keys.
+pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_batches: bool) {
     let keys = Arc::new(Rotation::new("i", KEYS, KEY_USES));
     // An attempt makes about three calls.
     spawn(load, "idempotency", CLIENTS, rate / 3.0, clients, |client| use_keys(client, keys.clone()));
+    if has_batches {
+        // A turn makes about four calls, so these are a fifth of all.
+        let work = |client| use_keys_in_batches(client, keys.clone());
+        spawn(load, "batches of keys", BATCHING_CLIENTS, rate / 16.0, clients, work);
+    }
+}
+
+/// Each batch begins some keys, completes those that the one before has begun, and repeats its undecided calls once.
+async fn use_keys_in_batches(mut client: Client, keys: Arc<Rotation>) {
+    let mut due: Vec<(Attempt, Call, bool)> = Vec::new();
+    while client.turn().await {
+        for _ in 0..client.draw.between(1, BATCH_KEYS_MAX) {
+            let number = keys.number(&mut client.draw, ATTEMPT_CALLS);
+            let attempt = Attempt::at(number, &mut client);
+            let begin = attempt.begin_call(&mut client);
+            due.push((attempt, begin, false));
+        }
+        let outcomes = client.batch(due.iter().map(|(_, call, _)| call.clone()).collect()).await;
+        for ((attempt, call, is_repeated), outcome) in std::mem::take(&mut due).into_iter().zip(outcomes) {
+            match outcome {
+                Outcome::Answered { reply: Reply::Started { token } } => {
+                    let complete = attempt.complete_call(&mut client, token, Vec::new());
+                    due.push((attempt, complete, false));
+                }
+                Outcome::Refused | Outcome::Unknown if !is_repeated => due.push((attempt, call, true)),
+                _ => {}
+            }
+        }
+    }
 }
 
 async fn use_keys(mut client: Client, keys: Arc<Rotation>) {
     while client.turn().await {
         let number = keys.number(&mut client.draw, ATTEMPT_CALLS);
-        let attempt = Attempt {
-            account: format!("acct-{}", number % ACCOUNTS),
-            key: format!("i-{number}"),
-            lease_ms: *client.draw.pick(&[100, 300, 700, 1_500]),
-            ttl_ms: if number % 6 == 1 { SHORT_TTL_MS } else { TTL_MS },
-            hold: number.is_multiple_of(4),
-        };
+        let attempt = Attempt::at(number, &mut client);
         if number % 5 == 3 && client.draw.chance(15) {
             client.call(attempt.delete()).await;
             continue;
@@ -68,6 +95,17 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
+    /// An attempt at the key with this number.
+    fn at(number: u64, client: &mut Client) -> Attempt {
+        Attempt {
+            account: format!("acct-{}", number % ACCOUNTS),
+            key: format!("i-{number}"),
+            lease_ms: *client.draw.pick(&[100, 300, 700, 1_500]),
+            ttl_ms: if number % 6 == 1 { SHORT_TTL_MS } else { TTL_MS },
+            hold: number.is_multiple_of(4),
+        }
+    }
+
     async fn run(&self, client: &mut Client) -> Seen {
         if client.draw.chance(10) {
             client.call(self.read()).await;
@@ -116,8 +154,13 @@ impl Attempt {
 
     /// Begins the key. If the answer is lost, the call is repeated with the same attempt.
     pub async fn begin(&self, client: &mut Client) -> Option<Reply> {
+        let call = self.begin_call(client);
+        client.insist(call, TRIES).await
+    }
+
+    fn begin_call(&self, client: &mut Client) -> Call {
         let fingerprint = if client.draw.chance(1) { "another request" } else { "the request" };
-        let call = Call::Begin {
+        Call::Begin {
             account: self.account.clone(),
             key: self.key.clone(),
             fingerprint: fingerprint.to_owned(),
@@ -125,15 +168,18 @@ impl Attempt {
             lease_ms: self.lease_ms,
             ttl_ms: self.ttl_ms,
             hold: self.hold,
-        };
-        client.insist(call, TRIES).await
+        }
     }
 
     pub async fn complete(&self, client: &mut Client, token: u64, messages: Vec<Message>) -> Option<Reply> {
+        let call = self.complete_call(client, token, messages);
+        client.insist(call, TRIES).await
+    }
+
+    fn complete_call(&self, client: &mut Client, token: u64, messages: Vec<Message>) -> Call {
         // Some are large enough to be compressed.
         let body = client.unique("body").repeat(if token.is_multiple_of(16) { 80 } else { 1 });
-        let call = Call::Complete { account: self.account.clone(), key: self.key.clone(), token, body, messages };
-        client.insist(call, TRIES).await
+        Call::Complete { account: self.account.clone(), key: self.key.clone(), token, body, messages }
     }
 
     fn abandon(&self, token: u64) -> Call {

@@ -168,7 +168,7 @@ pub async fn start(
             Workload::Limits => limits::start(load, rate, &mut clients).await,
             Workload::Ahead => ahead::start(load, rate, &mut clients).await,
             Workload::Fresh => fresh::start(load, rate, &mut clients).await,
-            Workload::Idempotency => idempotency::start(load, rate, &mut clients),
+            Workload::Idempotency => idempotency::start(load, rate, &mut clients, format >= 8),
             Workload::Publishing => publishing::start(load, rate, &mut clients).await,
             Workload::Webhooks => {
                 let endpoints = webhooks::start(load, rate, &mut clients).await;
