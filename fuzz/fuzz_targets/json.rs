@@ -135,7 +135,7 @@ fn begin(body: &[u8]) {
 }
 
 fn complete(body: &[u8]) {
-    let Some((complete, _)) = accepted(complete::parse(body, &Caller::default(), RETENTION_US)) else { return };
+    let Some((complete, _)) = accepted(complete::parse(body, None, &Caller::default(), RETENTION_US)) else { return };
     assert_record(&complete.account, &complete.key);
     assert!((1..=TOKEN_MAX).contains(&complete.token));
     assert_response(&complete.response.clone().into_plain().expect("a plain response"));

@@ -144,22 +144,60 @@ impl<S: Send + Sync> FromRequest<S> for CountedBody {
 
     async fn from_request(request: Request, _: &S) -> Result<CountedBody, Problem> {
         let context = context(request.extensions());
-        let max = context.body_bytes_max();
-        if max == 0 {
+        if context.body_bytes_max() == 0 {
             // The operation has no body. SDKs differ in what they send then.
             return Ok(CountedBody { bytes: Bytes::new(), room: None });
         }
         require_json(request.headers())?;
-        require_plain(request.headers())?;
-        let (mut head, body) = request.into_parts();
-        let renaming = head.extensions.remove::<Renaming>().map(|renaming| (renaming, head));
-        let mut body = read(body, max, &context.frontend).await?;
-        refuse_mark(&body.bytes)?;
-        if let Some((renaming, head)) = renaming {
-            body.bytes = renaming.apply(head, body.bytes);
-        }
-        Ok(body)
+        read_json(request, &context, <[u8]>::len).await
     }
+}
+
+/// Like [`CountedBody`], but with the type `application/octet-stream`, only the first line is JSON.
+pub struct JsonAndRaw {
+    pub json: CountedBody,
+    /// The bytes after that line.
+    pub raw: Option<Bytes>,
+}
+
+impl<S: Send + Sync> FromRequest<S> for JsonAndRaw {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<JsonAndRaw, Problem> {
+        let media_type = request.headers().get(header::CONTENT_TYPE);
+        if !media_type.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(b"application/octet-stream")) {
+            return Ok(JsonAndRaw { json: CountedBody::from_request(request, state).await?, raw: None });
+        }
+        let first_line = |body: &[u8]| body.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        let context = context(request.extensions());
+        let mut json = read_json(request, &context, first_line).await?;
+        let raw = Some(json.bytes.split_off(first_line(&json.bytes)));
+        if !json.bytes.trim_ascii_end().ends_with(b"}") {
+            return Err(Problem::invalid(
+                "with Content-Type application/octet-stream, the body must begin with a JSON object in one line and a \
+                 line break; for JSON alone, send application/json",
+            ));
+        }
+        Ok(JsonAndRaw { json, raw })
+    }
+}
+
+/// Reads a body that begins with JSON. `json_bytes` says how long that is.
+async fn read_json(
+    request: Request,
+    context: &Context,
+    json_bytes: fn(&[u8]) -> usize,
+) -> Result<CountedBody, Problem> {
+    require_plain(request.headers())?;
+    let (mut head, body) = request.into_parts();
+    let renaming = head.extensions.remove::<Renaming>().map(|renaming| (renaming, head));
+    let mut body = read(body, context.body_bytes_max(), &context.frontend).await?;
+    refuse_mark(&body.bytes)?;
+    if let Some((renaming, head)) = renaming {
+        let json_bytes = json_bytes(&body.bytes);
+        body.bytes = renaming.apply(head, body.bytes, json_bytes);
+    }
+    Ok(body)
 }
 
 /// A text in UTF-8, of any media type.

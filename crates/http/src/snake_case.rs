@@ -98,9 +98,9 @@ fn names_in(description: &OpenApi) -> Names {
 }
 
 impl Renaming {
-    /// Changes no other byte of the body.
-    pub(crate) fn apply(self, head: Parts, body: Bytes) -> Bytes {
-        let Ok(text) = str::from_utf8(&body) else { return body };
+    /// Changes no other byte of the body, whose first `json_bytes` are JSON.
+    pub(crate) fn apply(self, head: Parts, body: Bytes, json_bytes: usize) -> Bytes {
+        let Ok(text) = str::from_utf8(&body[..json_bytes]) else { return body };
         let mut found = Vec::new();
         if self.may_apply_to(text) {
             let members = self.find("", text, &mut found);
@@ -116,13 +116,14 @@ impl Renaming {
             return body;
         }
         found.sort_by_key(|(_, name)| name.as_ptr());
-        let (mut written, mut from) = (String::with_capacity(text.len()), 0);
+        let (mut written, mut from) = (Vec::with_capacity(body.len()), 0);
         for (_, name) in &found {
             let at = name.as_ptr().addr() - text.as_ptr().addr();
-            written.extend([&text[from..at], &self.names[*name]]);
+            written.extend_from_slice(&body[from..at]);
+            written.extend_from_slice(self.names[*name].as_bytes());
             from = at + name.len();
         }
-        written.push_str(&text[from..]);
+        written.extend_from_slice(&body[from..]);
         let renamed = found.into_iter().map(|(within, name)| (within, name.to_owned())).collect();
         if let Ok(mut original) = self.original.lock() {
             *original = Some(Original { head, body, renamed });

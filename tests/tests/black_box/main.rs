@@ -59,6 +59,7 @@ mod plans;
 mod policies;
 mod proxies;
 mod rates;
+mod raw_completions;
 mod receiving;
 mod released;
 mod restores;

@@ -2,13 +2,14 @@
 //! in the same step: both or neither.
 
 use axum::{Json, extract::State};
+use bytes::Bytes;
 use onceward_core::{
     idempotency::{CompleteCommand, CompleteReply},
     webhooks::Refusal,
 };
 use onceward_http::{
     auth::Caller,
-    call::{CountedBody, Deadline},
+    call::{CountedBody, Deadline, JsonAndRaw},
     json::{Field, Object, Validator, object, read_object},
     openapi::{NotApplied, SafeToRepeat},
     problem::Problem,
@@ -45,16 +46,18 @@ pub struct CompleteBody {
 
 object!(CompleteBody { account, key, token, response, messages });
 
-/// Reads and checks the body. Messages are kept for `retention_us`.
+/// Reads and checks the body. `raw` is the response's body, if that came after the JSON. Messages are kept for
+/// `retention_us`.
 pub fn parse(
     body: &[u8],
+    raw: Option<Bytes>,
     caller: &Caller,
     retention_us: u64,
 ) -> Result<(CompleteCommand, Option<Application>), Problem> {
     let mut validator = Validator::default();
     let body: CompleteBody = read_object(body, &mut validator)?;
     let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
-    let response = response::read(&mut validator, body.response);
+    let response = response::read(&mut validator, body.response, raw);
     let (publishing, application) = messages::read(&mut validator, caller, body.messages, retention_us)?;
     let command = claim.zip(response).map(|(Claim { account, key, token }, response)| CompleteCommand {
         account,
@@ -84,6 +87,9 @@ pub struct CompleteAnswerBody {
 /// Stores the outcome of a key's work.
 ///
 /// Retrying with the same fencing token and content returns the same response.
+///
+/// A large response is cheaper with `Content-Type: application/octet-stream`. Then send this JSON in one line without
+/// `response.body`, a line break, and the body as it is. A body that is not UTF-8 is replayed in base64.
 #[utoipa::path(
     post, path = "/v1/idempotency/complete", tag = "idempotency", request_body = CompleteBody,
     responses(
@@ -108,9 +114,9 @@ pub async fn complete(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    CountedBody { bytes, room }: CountedBody,
+    JsonAndRaw { json: CountedBody { bytes, room }, raw }: JsonAndRaw,
 ) -> Result<Json<CompleteAnswerBody>, Problem> {
-    let (command, application) = parse(&bytes, &caller, app.webhooks.retention_us())?;
+    let (command, application) = parse(&bytes, raw, &caller, app.webhooks.retention_us())?;
     drop(bytes);
     check_schemas(&app, &command.publishing)?;
     let second_try = application.map(|application| (application, command.clone()));

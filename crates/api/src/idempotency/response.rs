@@ -84,13 +84,19 @@ impl<'de> FromJson<'de> for Value {
     }
 }
 
-/// Reads the field `response`.
-pub fn read(validator: &mut Validator, field: Field<Object<ResponseIn>>) -> Option<Response> {
+/// Reads the field `response`. `raw` is its body, if that came after the JSON.
+pub fn read(validator: &mut Validator, field: Field<Object<ResponseIn>>, raw: Option<Bytes>) -> Option<Response> {
     let given = validator.required(field, || "response".to_owned(), "an object with status, headers and body")?;
     let given = validator.object(given, "response.");
     let status = status(validator, given.status);
     let headers = headers(validator, given.headers);
-    let body = body(validator, given.body, given.body_encoding);
+    let body = match raw {
+        Some(raw) => raw_body(validator, raw, [("body", given.body), ("body_encoding", given.body_encoding)]),
+        None => body_in_json(validator, given.body, given.body_encoding),
+    };
+    let body = body.and_then(|body| {
+        Response::check_body(&body).map_err(|error| refuse(validator, "response.body", error)).ok().map(|()| body)
+    });
     Some(Response { status: status?, headers: headers?, body: body? })
 }
 
@@ -143,15 +149,24 @@ fn many(validator: &mut Validator, values: Vec<Field<String>>, at: impl Fn() -> 
     (texts.len() == count).then_some(HeaderValues::Many(texts))
 }
 
-fn body(validator: &mut Validator, body: Field<String>, encoding: Field<String>) -> Option<Body> {
+/// Bytes that are valid UTF-8 are stored as text.
+fn raw_body(validator: &mut Validator, raw: Bytes, excluded: [(&str, Field<String>); 2]) -> Option<Body> {
+    if let Some((name, _)) = excluded.iter().find(|(_, field)| !matches!(field, Field::Absent | Field::Null)) {
+        validator.refuse(format!("response.{name}"), "must be left out, because the body follows the first line");
+        return None;
+    }
+    Some(String::from_utf8(raw.into()).map_or_else(|error| Body::Binary(error.into_bytes().into()), Body::Text))
+}
+
+fn body_in_json(validator: &mut Validator, body: Field<String>, encoding: Field<String>) -> Option<Body> {
     const ENCODING: &str = "\"base64\", or left out for text";
     let path = "response.body";
     let text = match body {
         Field::Absent | Field::Null => Some(String::new()),
         given => validator.required(given, || path.to_owned(), "a string"),
     };
-    let body = match encoding {
-        Field::Absent | Field::Null => Body::Text(text?),
+    match encoding {
+        Field::Absent | Field::Null => Some(Body::Text(text?)),
         given => {
             let path = "response.body_encoding";
             let encoding = validator.required(given, || path.to_owned(), ENCODING)?;
@@ -159,11 +174,9 @@ fn body(validator: &mut Validator, body: Field<String>, encoding: Field<String>)
                 validator.refuse(path, format!("must be {ENCODING}, not {:?}", shown(&encoding)));
                 return None;
             }
-            decode(validator, &text?)?
+            decode(validator, &text?)
         }
-    };
-    Response::check_body(&body).map_err(|error| refuse(validator, path, error)).ok()?;
-    Some(body)
+    }
 }
 
 fn decode(validator: &mut Validator, text: &str) -> Option<Body> {

@@ -50,7 +50,7 @@ pub fn parse(
     let body: SettleBody = read_object(body, &mut validator)?;
     let account = account(&mut validator, caller, body.account)?;
     let key = key(&mut validator, body.key);
-    let response = response::read(&mut validator, body.response);
+    let response = response::read(&mut validator, body.response, None);
     let (publishing, application) = messages::read(&mut validator, caller, body.messages, retention_us)?;
     let command = account.zip(key).zip(response);
     let ((account, key), response) = validator.finish(command)?;
