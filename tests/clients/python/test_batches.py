@@ -1,10 +1,12 @@
-"""Checks travel together, and each of them has an outcome of its own."""
+"""Checks and the calls of keys travel together, and each of them has an outcome of its own."""
 
 import asyncio
+import json
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import httpx
 import pytest
 from mock_node import BATCH, CHECK, decision, wait_until
 
@@ -142,3 +144,54 @@ def test_calls_that_wait_on_their_node_leave_connections_for_checks(mock_node):
             assert not client.check("api", "ann").allowed
         finally:
             ended.set()
+
+
+def test_concurrent_keys_are_begun_and_completed_in_batches_and_a_large_response_travels_alone(nodes, account):
+    paths, results = [], ["x" * 20_000 if number == 20 else f"result {number}" for number in range(40)]
+
+    class Noting(httpx.AsyncHTTPTransport):
+        async def handle_async_request(self, request):
+            paths.append(request.url.path)
+            return await super().handle_async_request(request)
+
+    async def main():
+        async with AsyncOnceward(nodes, deadline=60, transport=Noting()) as client:
+            for work in (lambda result: lambda: result), (lambda _: pytest.fail):
+                assert await asyncio.gather(*(client.once(account, str(key), work(it)) for key, it in enumerate(results))) == results
+
+    asyncio.run(main())
+    assert "/v1/idempotency-batch" in paths and len(paths) < 60, paths
+
+
+def test_threads_that_share_batches_of_keys_get_their_own_results(onceward, account):
+    with ThreadPoolExecutor(40) as threads:
+        for run in "first", "second":
+            results = threads.map(lambda key, run=run: onceward.once(account, key, lambda: [key, run]), USERS)
+            assert list(results) == [[key, "first"] for key in USERS]
+
+
+def test_the_fake_answers_batches_of_keys(fake):
+    begin = {"account": "ann", "key": "k", "fingerprint": "f", "attempt_id": "a"}
+    complete = {"account": "ann", "key": "other", "token": 1, "response": {"status": 200}}
+    lines = fake.request("POST", "/v1/idempotency-batch", {"requests": [{"begin": begin}, {"complete": complete}]}).iter_lines()
+    assert [(line["index"], line["status"]) for line in map(json.loads, lines)] == [(0, 201), (1, 409)]
+
+
+@pytest.mark.parametrize("refusal", [None, (415, {"onceward-node": "1"}), (403, {})])
+def test_a_long_text_is_sent_raw_and_in_json_after_an_older_node_or_a_proxy_has_refused_that(nodes, account, refusal):
+    forms, result = [], '"€\n' * 10_000
+
+    class Noting(httpx.HTTPTransport):
+        def handle_request(self, request):
+            is_raw = request.headers["content-type"] != "application/json"
+            if request.url.path.endswith("/complete"):
+                forms.append("raw" if is_raw else "json")
+            return httpx.Response(refusal[0], headers=refusal[1]) if is_raw and refusal else super().handle_request(request)
+
+    with Onceward(nodes, deadline=60, transport=Noting()) as client:
+        assert {client.once(account, key, work) for key in "ab" for work in (lambda: result, pytest.fail)} == {result}
+    assert forms == (["raw", "json", "json"] if refusal else ["raw", "raw"])
+
+
+def test_the_fake_keeps_a_long_text(fake):
+    assert [fake.once("ann", "k", work) for work in (lambda: "x" * 20_000, pytest.fail)] == ["x" * 20_000] * 2

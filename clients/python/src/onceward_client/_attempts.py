@@ -20,6 +20,7 @@ from ._connections import log
 from ._errors import Fenced, Refused, refusal
 from ._nodes import Call, Nodes
 from ._transport.exchange import Answer
+from ._transport.routes import BEGINS, COMPLETIONS
 
 T = TypeVar("T")
 #: A response as the cluster stores it.
@@ -37,6 +38,10 @@ POLL_MIN = 0.02
 WAITERS_MAX = 64
 POLL_CROWDED = 0.5
 _waiters: set[Call] = set()
+# A longer completion travels alone, and a longer text is sent raw.
+BATCHED_BYTES_MAX = 16 << 10
+# After this time, nodes that have refused a raw body are offered one again.
+RETRY_RAW_AFTER = 60.0
 # The largest body that a cluster keeps.
 BODY_BYTES_MAX = 256 << 10
 # A stored response has this header if only the fact that there was one is kept. Gates use the same name.
@@ -85,7 +90,9 @@ def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -
 
 
 def _begin_call(begin: dict[str, Any], wait: float) -> Call:
-    return Call("POST", "/v1/idempotency/begin", begin | {"wait_ms": int(wait * 1000)}, (begin["account"],), wait)
+    call = Call("POST", "/v1/idempotency/begin", begin | {"wait_ms": int(wait * 1000)}, (begin["account"],), wait)
+    call.batch_route = None if wait else BEGINS
+    return call
 
 
 def _free_unclear(nodes: Nodes, begin: dict[str, Any]) -> Steps[None]:
@@ -181,13 +188,38 @@ class Held:
                 raise error
 
     def _send_completion(self, completion: dict[str, Any], deadline: float) -> Steps[Answer]:
-        answer = yield from self._ask("complete", completion, deadline)
+        answer = yield from self._ask_to_complete(completion, deadline)
         if answer.status_code != 404 or not completion["messages"]:
             return answer
         # This is the account's first message, so its application doesn't exist yet.
         created = yield from create_application(self.nodes, self.account, deadline)
-        return (yield from self._ask("complete", completion, deadline)) if created.status_code < 300 else created
+        return (yield from self._ask_to_complete(completion, deadline)) if created.status_code < 300 else created
+
+    def _ask_to_complete(self, completion: dict[str, Any], deadline: float) -> Steps[Answer]:
+        response = dict(completion["response"])
+        if monotonic() >= self.nodes.raw_refused_until and (raw := _take_raw_body(response)):
+            call = self._call("complete", completion | {"response": response})
+            call.append(raw)
+            answer = yield from self.nodes.ask(call, deadline)
+            if answer.status_code < 400 or (answer.is_from_node and answer.status_code != 415):
+                return answer
+            self.nodes.raw_refused_until = monotonic() + RETRY_RAW_AFTER
+        call = self._call("complete", completion)
+        call.batch_route = COMPLETIONS if len(call.content or b"") <= BATCHED_BYTES_MAX else None
+        return (yield from self.nodes.ask(call, deadline))
 
     def _ask(self, operation: str, body: dict[str, Any], deadline: float) -> Steps[Answer]:
+        return self.nodes.ask(self._call(operation, body), deadline)
+
+    def _call(self, operation: str, body: dict[str, Any]) -> Call:
         names = {"account": self.account, "key": self.key, "token": self.token}
-        return self.nodes.ask(Call("POST", f"/v1/idempotency/{operation}", names | body, (self.account,)), deadline)
+        return Call("POST", f"/v1/idempotency/{operation}", names | body, (self.account,))
+
+
+def _take_raw_body(response: Stored) -> bytes | None:
+    """Takes a long text out of a response, and returns its bytes. One with a lone surrogate is left for the node to refuse."""
+    if len(response.get("body", "")) > BATCHED_BYTES_MAX and "body_encoding" not in response:
+        with suppress(UnicodeEncodeError):
+            text: str = response.pop("body")
+            return text.encode()
+    return None

@@ -21,6 +21,7 @@ from ._clock import monotonic
 from ._transport.exchange import Exchange, Outcome
 from ._transport.lanes import TaskLanes, ThreadLanes
 from ._transport.node import HEADERS, Node
+from ._transport.routes import BATCH_ROUTES
 from ._transport.senders import TaskSender, ThreadSender
 from ._transport.sockets import SocketWire
 from ._transport.streams import StreamWire
@@ -70,14 +71,14 @@ class _Process:
         for parent in set(_of_processes) - {os.getpid()}:
             _of_processes.pop(parent, None)
         self._wire, self._lanes = _of_processes.setdefault(os.getpid(), (SocketWire(), ThreadLanes()))
-        self._sender = ThreadSender(self._carry)
+        self._senders = {kind: ThreadSender(kind, self._carry) for kind in BATCH_ROUTES}
         self._is_closed = False
         #: The threads that `close` waits for.
         self.threads: set[threading.Thread] = set()
 
     def send(self, exchange: Exchange) -> Outcome:
-        if exchange.is_check:
-            return self._sender.check(exchange)
+        if exchange.batch_route is not None:
+            return self._senders[exchange.batch_route].send(exchange)
         return self._carry(exchange) if exchange.is_probe else self._lanes.send(exchange, self._carry)
 
     def _carry(self, exchange: Exchange) -> Outcome:
@@ -168,14 +169,14 @@ class _Loop:
         self._http: httpx.AsyncClient | None = None
         _forget_closed(_of_loops)
         self._wire, self._lanes = _of_loops.setdefault((os.getpid(), loop), (StreamWire(), TaskLanes()))
-        self._sender = TaskSender(self._carry, loop)
+        self._senders = {kind: TaskSender(kind, self._carry, loop) for kind in BATCH_ROUTES}
         self._is_closed = False
         #: The tasks in the background, and whether each is a probe.
         self.tasks: dict[asyncio.Task[Any], bool] = {}
 
     def send(self, exchange: Exchange) -> Awaitable[Outcome]:
-        if exchange.is_check:
-            return self._sender.check(exchange)
+        if exchange.batch_route is not None:
+            return self._senders[exchange.batch_route].send(exchange)
         return self._carry(exchange) if exchange.is_probe else self._lanes.send(exchange, self._carry)
 
     def _carry(self, exchange: Exchange) -> Coroutine[Any, Any, Outcome]:

@@ -16,9 +16,10 @@ from ._clock import monotonic
 from ._connections import AsyncConnections, Connections
 from ._leaders import Leaders
 from ._probes import Start, note_failure, watch
-from ._transport.exchange import CHECK_PATH, Answer, Exchange, Outcome
+from ._transport.exchange import CHECK_PATH, JSON, RAW, Answer, Exchange, Outcome
 from ._transport.failures import Cause, NoAnswer
 from ._transport.node import Node, shared_node
+from ._transport.routes import BEGINS, CHECKS, BatchRoute
 from ._warnings import Warnings
 
 # How long to wait for one node, which may be frozen or cut off.
@@ -29,7 +30,7 @@ BACKOFF_MAX = 2.0
 DOUBTS_MAX = 100
 # For this long, other nodes are asked before one that has failed.
 AVOID = 1.0
-# The same holds for a node that has let a check wait for this long without a sign of life.
+# The same holds for a node that has let a call that can be batched wait for this long without a sign of life.
 SUSPECT_AFTER = 0.1
 # How often a call is sent again to a node because a kept connection broke.
 RESENDS_MAX = 3
@@ -44,6 +45,7 @@ class Call:
     tries = 0
     #: Whether the answer must have an `httpx.Response`.
     needs_httpx = False
+    content_type = JSON
 
     def __init__(self, method: str, path: str, body: Any = None, about: tuple[str, ...] = (), wait: float = 0.0) -> None:
         self.method, self.path = method, path
@@ -53,6 +55,12 @@ class Call:
         self.about = about
         #: The seconds that the node is asked to wait for another attempt. Each try may take that much longer.
         self.wait = wait
+        #: With it, the call may share a batch with others of its kind.
+        self.batch_route: BatchRoute | None = CHECKS if path == CHECK_PATH else None
+
+    def append(self, raw: bytes) -> None:
+        """These bytes follow the JSON as they are."""
+        self.content, self.content_type = b"%b\n%b" % (self.content, raw), RAW
 
 
 class Nodes:
@@ -82,6 +90,8 @@ class Nodes:
         self.is_async = is_async
         #: When a receipt last asked its database whether somebody sweeps.
         self.sweep_asked_at = -math.inf
+        #: Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one.
+        self.raw_refused_until = -math.inf
         self.doubts = threading.Semaphore(DOUBTS_MAX)
         self._leaders = Leaders(len(self.all))
         count = len(self.all)
@@ -105,8 +115,8 @@ class Nodes:
 
         def send(tries: int, left: float) -> Steps[Answer]:
             timeout = min(max(left - call.wait, 0.001), TRY_MAX)
-            if call.path == CHECK_PATH:
-                # Only checks with the same timeout share a batch.
+            if call.batch_route is not None:
+                # Only calls with the same timeout share a batch.
                 timeout = math.ceil(timeout * 10) / 10
             outcome = yield from self.try_node(order[tries % len(order)], call, timeout, monotonic() + max(left, timeout))
             if isinstance(outcome, NoAnswer):
@@ -122,9 +132,10 @@ class Nodes:
         while True:
             exchange = Exchange(node, call.method, call.path, call.content, timeout)
             exchange.wait, exchange.needs_httpx, exchange.is_resent = call.wait, call.needs_httpx, resends > 0
-            exchange.expires_at = expires_at
-            if call.path == CHECK_PATH and not call.needs_httpx:
-                exchange.is_check, self._last_checked = True, index
+            exchange.expires_at, exchange.content_type = expires_at, call.content_type
+            exchange.batch_route = None if call.needs_httpx else call.batch_route
+            if exchange.batch_route is CHECKS:
+                self._last_checked = index
             call.tries += 1
             was_unclear, call.unclear, heard_at = call.unclear, True, node.heard_at
             try:
@@ -135,6 +146,10 @@ class Nodes:
                 raise
             resends += 1
             if isinstance(outcome, Answer):
+                if outcome.status_code == 413 and call.batch_route is BEGINS:
+                    # A line of a batch has no room for a large replay.
+                    call.batch_route, call.unclear = None, was_unclear
+                    continue
                 if outcome.status_code not in (307, 308) or outcome.is_from_node or resends > RESENDS_MAX:
                     break
                 node.redirects_until, call.unclear = monotonic() + REDIRECTS_FOR, was_unclear

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 import httpx
 
 from ._fake.node import FakeNode
+from ._transport.exchange import RAW
 
 
 class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
@@ -36,20 +37,25 @@ class FakeCluster(httpx.BaseTransport, httpx.AsyncBaseTransport):
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         path = request.url.raw_path.decode().split("?")[0]
+        if request.headers.get("content-type") == RAW:
+            return httpx.Response(415)
         body = json.loads(request.content) if request.content else dict(request.url.params)
         with self._lock:
             self._node.messages = self.messages
             if path == "/v1/limits/batch":
-                return self._batch(body["requests"])
+                return self._batch("limits", [{"check": check} for check in body["requests"]])
+            if path == "/v1/idempotency-batch":
+                return self._batch("idempotency", body["requests"])
             status, answer, headers = self._node.answer([request.method, *map(unquote, path.split("/")[1:])], body)
         return httpx.Response(status, headers=headers, json=None if status == 204 else answer)
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
         return self.handle_request(request)
 
-    def _batch(self, bodies: list[dict[str, Any]]) -> httpx.Response:
+    def _batch(self, area: str, requests: list[dict[str, Any]]) -> httpx.Response:
         lines = []
-        for index, body in enumerate(bodies):
-            status, answer, headers = self._node.answer(["POST", "v1", "limits", "check"], body)
+        for index, request in enumerate(requests):
+            [(operation, body)] = request.items()
+            status, answer, headers = self._node.answer(["POST", "v1", area, operation], body)
             lines.append(json.dumps(answer | {"index": index, "status": status, "headers": headers}) + "\n")
         return httpx.Response(200, headers={"content-type": "application/x-ndjson"}, content="".join(lines))

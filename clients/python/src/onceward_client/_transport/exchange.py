@@ -11,8 +11,12 @@ import httpx
 from .._clock import monotonic
 from .failures import OUTAGES, Cause, NoAnswer, is_own_failure
 from .node import Node
+from .routes import BatchRoute
 
 CHECK_PATH = "/v1/limits/check"
+JSON = "application/json"
+#: The type of a completion whose first line is JSON, and whose rest is the body of the response.
+RAW = "application/octet-stream"
 
 
 class Answer:
@@ -39,12 +43,13 @@ Outcome = Answer | NoAnswer
 class Exchange:
     """As a step, it returns its `Outcome`. A wire reports the parts of the answer to it."""
 
+    content_type = JSON
     #: The seconds that the node is asked to wait for another attempt. They are added to the timeout.
     wait = 0.0
     #: It waits behind other calls until this time at most.
     expires_at = 0.0
-    #: Whether it may share a batch with other checks.
-    is_check = False
+    #: With it, the request may share a batch with others of its kind.
+    batch_route: BatchRoute | None = None
     #: A probe waits behind no other call, and gets a new connection.
     is_probe = False
     #: Whether it is sent again because a kept connection broke.

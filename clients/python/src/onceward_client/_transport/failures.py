@@ -16,7 +16,7 @@ class Cause(Enum):
     STALE = "a kept connection broke"
     BUSY = "it sends other answers, but not this one"
     GARBLED = "its answer can't be read"
-    QUEUE_FULL = "too many checks wait for it"
+    QUEUE_FULL = "too many calls wait for it"
     OWN = "this process can't ask it"
 
 

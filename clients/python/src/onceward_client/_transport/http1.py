@@ -37,7 +37,7 @@ class Conversation:
     def request(self, timeout_ms: int) -> bytes:
         exchange = self._exchange
         node, content = exchange.node, exchange.content or b""
-        kind = "content-type: application/json\r\n" if content else ""
+        kind = f"content-type: {exchange.content_type}\r\n" if content else ""
         return (
             f"{exchange.method} {node.prefix}{exchange.path} HTTP/1.1\r\n{node.head}{kind}"
             f"onceward-timeout-ms: {timeout_ms}\r\ncontent-length: {len(content)}\r\n\r\n"

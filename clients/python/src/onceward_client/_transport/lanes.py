@@ -1,4 +1,4 @@
-"""The bound on calls other than checks. Each waits only behind those of its kind, so new work delays no completion."""
+"""The bound on calls that share no batch. Each waits only behind those of its kind, so new work delays no completion."""
 
 from __future__ import annotations
 

@@ -43,7 +43,7 @@ class Node:
         self.timed_out_at = 0.0
         #: When this process was last to blame for the failure of a probe.
         self.own_failure_at = 0.0
-        #: Since when a check has waited for the node without hearing of it. It is 0 if none waits.
+        #: Since when a call that can be batched has waited for the node without hearing of it. It is 0 if none waits.
         self.waiting_since = 0.0
         #: Until then, other nodes are asked first.
         self.avoided_until = 0.0

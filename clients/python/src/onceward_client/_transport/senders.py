@@ -1,4 +1,4 @@
-"""Sends the checks of a queue. A lone check is sent by its caller.
+"""Sends the requests of a queue. A lone request is sent by its caller.
 
 Batches are sent by threads or tasks of their own, so a caller that is cancelled or has its answer holds up no other.
 """
@@ -12,8 +12,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
-from .batches import FLIGHTS_MAX, Flight, Queue
+from .batches import Flight, Queue
 from .exchange import Exchange, Outcome
+from .routes import BatchRoute
 
 # A thread that has had nothing to send for this long ends.
 THREAD_IDLE_MAX = 2.0
@@ -45,26 +46,26 @@ class _Waiter:
 
 
 class ThreadSender:
-    def __init__(self, send: Callable[[Exchange], Outcome]) -> None:
-        self._send, self._queue = send, Queue()
+    def __init__(self, route: BatchRoute, send: Callable[[Exchange], Outcome]) -> None:
+        self._send, self._queue = send, Queue(route)
         self._lock = threading.Lock()
         self._changed = threading.Condition(self._lock)
         self._threads = 0
         # The threads that have no call to make. One of them watches the queue.
         self._free = 0
 
-    def check(self, check: Exchange) -> Outcome:
+    def send(self, request: Exchange) -> Outcome:
         with self._lock:
-            flight = self._queue.alone(check, may_overtake=True)
+            flight = self._queue.alone(request, may_overtake=True)
             if flight is None:
                 waiter = _Waiter()
-                if self._queue.add(check, waiter):
+                if self._queue.add(request, waiter):
                     self._wake()
         if flight is None:
             return waiter.result()
         outcome = None
         try:
-            outcome = self._send(check)
+            outcome = self._send(request)
             return outcome
         finally:
             with self._lock:
@@ -77,7 +78,7 @@ class ThreadSender:
             return
         if self._free:
             self._changed.notify()
-        elif self._threads < FLIGHTS_MAX:
+        elif self._threads < self._queue.route.flights_max:
             self._threads, self._free = self._threads + 1, 1
             try:
                 threading.Thread(target=self._work, name="onceward", daemon=True).start()
@@ -116,22 +117,24 @@ class ThreadSender:
 
 
 class TaskSender:
-    def __init__(self, send: Callable[[Exchange], Coroutine[Any, Any, Outcome]], loop: asyncio.AbstractEventLoop) -> None:
-        self._send, self._loop, self._queue = send, loop, Queue()
+    def __init__(
+        self, route: BatchRoute, send: Callable[[Exchange], Coroutine[Any, Any, Outcome]], loop: asyncio.AbstractEventLoop
+    ) -> None:
+        self._send, self._loop, self._queue = send, loop, Queue(route)
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def check(self, check: Exchange) -> Outcome:
-        # In a long turn of the loop, a call only seems late. The checks of that turn share the next one.
-        flight = self._queue.alone(check, may_overtake=False)
+    async def send(self, request: Exchange) -> Outcome:
+        # In a long turn of the loop, a call only seems late. The requests of that turn share the next one.
+        flight = self._queue.alone(request, may_overtake=False)
         if flight is None:
             waiter: asyncio.Future[Outcome | BaseException] = self._loop.create_future()
-            if self._queue.add(check, waiter):
+            if self._queue.add(request, waiter):
                 self._loop.call_soon(self._send_due)
             return _raised(await waiter)
         outcome = None
         try:
-            outcome = await self._send(check)
+            outcome = await self._send(request)
             return outcome
         finally:
             self._land(flight, outcome)

@@ -88,7 +88,7 @@ async def exchange_async_with(http: httpx.AsyncClient, exchange: Exchange) -> Ou
 def _request(http: httpx.Client | httpx.AsyncClient, exchange: Exchange, timeout: httpx.Timeout, trace: object) -> httpx.Request:
     headers = {"onceward-timeout-ms": str(exchange.begin())}
     if exchange.content is not None:
-        headers["content-type"] = "application/json"
+        headers["content-type"] = exchange.content_type
     method, url, extensions = exchange.method, exchange.node.url + exchange.path, {"trace": trace}
     if (host := exchange.node.host).name != host.tls_name:
         extensions["sni_hostname"] = host.tls_name

@@ -1,0 +1,24 @@
+"""The kinds of calls that can travel in batches. Each kind has a queue of its own, so new work delays no completion."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class BatchRoute(NamedTuple):
+    path: str
+    #: The body of a batch, with `%b` for its items.
+    envelope: bytes
+    #: An item, with `%b` for the body of the single call.
+    item: bytes
+    #: How many calls may be in flight. Each has a connection.
+    flights_max: int
+
+    def body_of(self, bodies: list[bytes]) -> bytes:
+        return self.envelope % b",".join([self.item % body for body in bodies])
+
+
+CHECKS = BatchRoute("/v1/limits/batch", b'{"headers":true,"requests":[%b]}', b"%b", 32)
+BEGINS = BatchRoute("/v1/idempotency-batch", b'{"requests":[%b]}', b'{"begin":%b}', 64)
+COMPLETIONS = BEGINS._replace(item=b'{"complete":%b}')
+BATCH_ROUTES = CHECKS, BEGINS, COMPLETIONS
