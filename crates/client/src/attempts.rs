@@ -15,10 +15,7 @@ use tokio::{
 };
 use tracing::{error, warn};
 
-use crate::{
-    Answer, Begin, Ended, Error, Onceward,
-    calls::{BEGIN, Call},
-};
+use crate::{Answer, Begin, Ended, Error, Onceward, calls::Call, transport::BEGIN};
 
 /// How long a step is retried in the background. By then, a shard that can have a leader has one.
 pub(crate) const BACKGROUND_MAX: Duration = Duration::from_secs(60);

@@ -8,17 +8,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use reqwest::Method;
+use reqwest::{Method, header::CONTENT_TYPE};
 use serde_json::Value;
 
 use crate::{
     Answer, Error, Onceward,
     leaders::Leaders,
     lock,
-    transport::{CHECK, Check, Failed, Failure, Lane, Route, Terms},
+    transport::{BEGIN, CHECK, COMPLETE, Failed, Failure, Kind, Lane, Request, Route, Terms, Tried},
 };
 
-pub(crate) const BEGIN: &str = "/v1/idempotency/begin";
+/// The type of a completion whose first line is JSON, and whose rest is the body of the response.
+pub(crate) const RAW: &str = "application/octet-stream";
+/// A longer completion travels alone, and a longer text is sent raw.
+pub(crate) const BATCHED_BYTES_MAX: usize = 16 << 10;
 /// How long to wait for one node, which may be frozen or cut off.
 pub(crate) const TRY_MAX: Duration = Duration::from_millis(2_500);
 /// The backoff before a retry is random, up to a limit that starts here and doubles.
@@ -31,7 +34,8 @@ pub(crate) struct Call<'a> {
     about: &'a str,
     method: Method,
     path: &'a str,
-    body: Option<&'a Value>,
+    body: Option<String>,
+    content_type: &'static str,
     /// How long the node is asked to wait for another attempt. Each try may take that much longer.
     pub wait: Duration,
     /// It is true while a try may have taken effect without a final response.
@@ -43,12 +47,27 @@ pub(crate) struct Call<'a> {
 
 impl<'a> Call<'a> {
     pub(crate) fn new(about: &'a str, method: Method, path: &'a str, body: Option<&'a Value>) -> Call<'a> {
-        let tries = AtomicUsize::new(0);
-        Call { about, method, path, body, wait: Duration::ZERO, unclear: None, skips_silent: false, tries }
+        let (body, tries) = (body.map(Value::to_string), AtomicUsize::new(0));
+        Call {
+            about,
+            method,
+            path,
+            body,
+            content_type: "application/json",
+            wait: Duration::ZERO,
+            unclear: None,
+            skips_silent: false,
+            tries,
+        }
     }
 
     pub(crate) fn post(about: &'a str, path: &'a str, body: &'a Value) -> Call<'a> {
         Call::new(about, Method::POST, path, Some(body))
+    }
+
+    /// Lets this text follow the JSON as it is.
+    pub(crate) fn append(self, raw: &str) -> Call<'a> {
+        Call { body: self.body.map(|json| [&json, "\n", raw].concat()), content_type: RAW, ..self }
     }
 
     /// How often it may have reached a node.
@@ -56,9 +75,16 @@ impl<'a> Call<'a> {
         self.tries.load(Relaxed)
     }
 
-    /// What a user sends with [`Onceward::request`] is about nothing, and gets the node's answer as it is.
-    fn is_check(&self) -> bool {
-        self.path == CHECK && !self.about.is_empty()
+    /// `None` if it shares no batch.
+    fn kind(&self) -> Option<Kind> {
+        match self.path {
+            // What a user sends with `Onceward::request` is about nothing, and gets the node's answer as it is.
+            _ if self.about.is_empty() => None,
+            CHECK => Some(Kind::Check),
+            BEGIN if self.wait.is_zero() => Some(Kind::Begin),
+            COMPLETE if self.body.as_ref()?.len() <= BATCHED_BYTES_MAX => Some(Kind::Complete),
+            _ => None,
+        }
     }
 
     fn lane(&self) -> Lane {
@@ -66,7 +92,7 @@ impl<'a> Call<'a> {
             BEGIN if self.wait.is_zero() => Lane::Begin,
             BEGIN => Lane::WaitingBegin,
             "/v1/limits/extend" | "/v1/limits/settle" => Lane::Lease,
-            "/v1/idempotency/extend" | "/v1/idempotency/complete" | "/v1/idempotency/abandon" => Lane::Lease,
+            "/v1/idempotency/extend" | COMPLETE | "/v1/idempotency/abandon" => Lane::Lease,
             _ => Lane::Other,
         }
     }
@@ -88,8 +114,8 @@ impl Onceward {
         let mut last_node = None;
         loop {
             let was_unclear = call.set_unclear(true);
-            // Only checks with the same timeout share a call, so theirs doesn't shrink towards the deadline.
-            let left = if call.is_check() { self.deadline } else { tries.left().saturating_sub(call.wait) };
+            // Only requests with the same timeout share a call, so theirs doesn't shrink towards the deadline.
+            let left = if call.kind().is_some() { self.deadline } else { tries.left().saturating_sub(call.wait) };
             let tried = self.try_next(&mut last_node, call, left.min(TRY_MAX));
             let failed = match self.transport.within(tries.left(), tried).await {
                 Some(Ok(Ok(answer))) if answer.status < 500 => {
@@ -124,19 +150,18 @@ impl Onceward {
             Some(last) => Route::Exactly((last + 1) % nodes),
         };
         call.tries.fetch_add(1, Relaxed);
-        let tried = match call.body {
-            Some(body) if call.is_check() => {
-                let check = Check { body: body.to_string(), route, terms, skips_silent: call.skips_silent };
-                self.transport.check(check).await
-            }
-            body => {
-                let node = self.transport.node_of(route);
-                let mut request = self.transport.request(node, call.method.clone(), call.path, &terms);
-                if let Some(body) = body {
-                    request = request.json(body);
+        let tried = match (call.kind(), &call.body) {
+            (Some(kind), Some(body)) => {
+                let request = Request { kind, body: body.clone(), route, terms, skips_silent: call.skips_silent };
+                match self.transport.enqueue(request).await {
+                    // A line of a batch has no room for a large replay.
+                    Some((node, Ok(Answer { status: 413, .. }))) if kind == Kind::Begin => {
+                        Some(self.send_alone(node, call, timeout).await)
+                    }
+                    tried => tried,
                 }
-                Some((node, self.transport.call(node, request, timeout + call.wait, call.lane()).await))
             }
+            _ => Some(self.send_alone(self.transport.node_of(route), call, timeout).await),
         };
         if matches!(tried, None | Some((_, Err(Failure { may_have_arrived: false, .. })))) {
             call.tries.fetch_sub(1, Relaxed);
@@ -147,6 +172,14 @@ impl Onceward {
             self.leaders().learn(call.about, node, &answer.headers);
         }
         Ok(outcome)
+    }
+
+    async fn send_alone(&self, node: usize, call: &Call<'_>, timeout: Duration) -> Tried {
+        let mut request = self.transport.request(node, call.method.clone(), call.path, &self.terms(timeout));
+        if let Some(body) = call.body.clone() {
+            request = request.header(CONTENT_TYPE, call.content_type).body(body);
+        }
+        (node, self.transport.call(node, request, timeout + call.wait, call.lane()).await)
     }
 
     fn terms(&self, timeout: Duration) -> Terms {

@@ -1,6 +1,9 @@
 //! The steps of an idempotency key, for services that keep the fencing token in their own transaction.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -8,8 +11,13 @@ use serde_json::{Value, json};
 
 use crate::{
     Answer, Error, Onceward, Refusal,
-    calls::{BEGIN, Call},
+    calls::{BATCHED_BYTES_MAX, Call},
+    lock,
+    transport::{BEGIN, COMPLETE},
 };
+
+/// After this time, nodes that have refused a raw body are offered one again.
+const RETRY_RAW_AFTER: Duration = Duration::from_secs(60);
 
 /// A key, and the request that wants it.
 #[derive(Debug, Clone)]
@@ -131,14 +139,32 @@ impl Onceward {
 
     /// Sends the body of a completion. If it has the account's first message, the application is created first.
     pub(crate) async fn send_completion(&self, account: &str, body: &Value) -> Result<Answer, Error> {
-        let complete = Call::post(account, "/v1/idempotency/complete", body);
-        let answer = self.call(&complete).await?;
+        let answer = self.ask_to_complete(account, body).await?;
         if answer.status != 404 {
             return Ok(answer);
         }
         let app = json!({ "name": account, "uid": account });
         let created = self.request(Method::POST, "/api/v1/app?get_if_exists=true", Some(&app)).await?;
-        if matches!(created.status, 200 | 201) { self.call(&complete).await } else { Ok(created) }
+        if matches!(created.status, 200 | 201) { self.ask_to_complete(account, body).await } else { Ok(created) }
+    }
+
+    /// Sends a long text raw, unless an older node or a proxy refuses that.
+    async fn ask_to_complete(&self, account: &str, body: &Value) -> Result<Answer, Error> {
+        let response = &body["response"];
+        if let Some(text) = response["body"].as_str()
+            && text.len() > BATCHED_BYTES_MAX
+            && response["body_encoding"].is_null()
+            && lock(&self.raw_refused_at).is_none_or(|at| at.elapsed() >= RETRY_RAW_AFTER)
+        {
+            let mut head = without(body, "response");
+            head["response"] = without(response, "body");
+            let answer = self.call(&Call::post(account, COMPLETE, &head).append(text)).await?;
+            if answer.status < 400 || (answer.headers.contains_key("onceward-node") && answer.status != 415) {
+                return Ok(answer);
+            }
+            *lock(&self.raw_refused_at) = Some(Instant::now());
+        }
+        self.call(&Call::post(account, COMPLETE, body)).await
     }
 
     /// Frees the key, because the work was certainly not done.
@@ -146,6 +172,12 @@ impl Onceward {
         let body = json!({ "account": account, "key": key, "token": token });
         self.call(&Call::post(account, "/v1/idempotency/abandon", &body)).await?.ended()
     }
+}
+
+/// Copies an object without one of its members.
+fn without(object: &Value, name: &str) -> Value {
+    let members = object.as_object().into_iter().flatten().filter(|member| member.0 != name);
+    members.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 impl Answer {

@@ -23,7 +23,7 @@ mod webhooks;
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 pub use billing::{Billing, ChargedPeriod, Credits};
@@ -58,6 +58,8 @@ pub struct Onceward {
     token: Option<Arc<str>>,
     deadline: Duration,
     leaders: Arc<Mutex<Leaders>>,
+    /// When a node or a proxy last refused the raw body of a response.
+    raw_refused_at: Arc<Mutex<Option<Instant>>>,
     doubts: Arc<Semaphore>,
     tasks: tasks::Tasks,
 }
@@ -105,6 +107,7 @@ impl Onceward {
             token: None,
             deadline: Duration::from_secs(5),
             leaders: Arc::default(),
+            raw_refused_at: Arc::default(),
             doubts,
             tasks: Default::default(),
         })

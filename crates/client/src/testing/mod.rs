@@ -16,7 +16,7 @@ use axum::{
     Json, Router,
     body::Bytes,
     extract::{DefaultBodyLimit, Query, State},
-    http::{Method, StatusCode, Uri},
+    http::{HeaderMap, Method, StatusCode, Uri, header::CONTENT_TYPE},
     response::{IntoResponse, Response},
 };
 use percent_encoding::percent_decode_str;
@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use tokio::{net::TcpListener, task::AbortHandle};
 
 use self::{keys::Keys, limits::Limits, policies::Policies};
-use crate::lock;
+use crate::{calls::RAW, lock};
 
 /// Answers limits, idempotency keys and messages as a node does, but its buckets don't refill. If it accepts what a node
 /// refuses, it warns on standard error. It stops when it is dropped.
@@ -87,8 +87,12 @@ async fn answer(
     Query(query): Query<HashMap<String, String>>,
     method: Method,
     uri: Uri,
+    headers: HeaderMap,
     body: Bytes,
 ) -> Response {
+    if headers.get(CONTENT_TYPE).is_some_and(|it| it == RAW) {
+        return StatusCode::UNSUPPORTED_MEDIA_TYPE.into_response();
+    }
     let decoded: Vec<_> =
         uri.path().split('/').skip(1).map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
     let path: Vec<&str> = decoded.iter().map(AsRef::as_ref).collect();

@@ -1,4 +1,4 @@
-//! One call with one or more checks. Each caller gets its answer as soon as its line has arrived.
+//! One call with one or more requests. Each caller gets its answer as soon as its line has arrived.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -12,12 +12,46 @@ use super::{Cause, Failure, Transport, queue::Waiting};
 use crate::Answer;
 
 pub(crate) const CHECK: &str = "/v1/limits/check";
-const BATCH: &str = "/v1/limits/batch";
-const START: &str = r#"{"headers":true,"requests":["#;
-const END: &str = "]}";
-/// The bounds of a node for one batch.
-pub(super) const CHECKS_MAX: usize = 1_000;
-pub(super) const BODIES_BYTES_MAX: usize = (1 << 20) - START.len() - END.len();
+pub(crate) const BEGIN: &str = "/v1/idempotency/begin";
+pub(crate) const COMPLETE: &str = "/v1/idempotency/complete";
+/// The bounds of a node for one batch. Some bytes are left for the envelope.
+pub(super) const REQUESTS_MAX: usize = 1_000;
+pub(super) const ITEMS_BYTES_MAX: usize = (1 << 20) - 64;
+/// What a batch adds to the body of each request.
+pub(super) const WRAPPING_BYTES_MAX: usize = 16;
+
+/// The requests that can share a call. Each kind has its own queue, so new work delays no completion.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Check,
+    Begin,
+    Complete,
+}
+
+impl Kind {
+    /// How many calls are in flight at most. Each has a connection.
+    pub(super) fn in_flight_max(self) -> u32 {
+        if self == Kind::Check { 32 } else { 64 }
+    }
+
+    /// Returns the path and the body of the call for these requests.
+    fn call(self, bodies: &[&str]) -> (&'static str, String) {
+        let of_keys = |name: &str| {
+            let items = bodies.join(&format!(r#"}},{{"{name}":"#));
+            ("/v1/idempotency-batch", format!(r#"{{"requests":[{{"{name}":{items}}}]}}"#))
+        };
+        match (self, bodies) {
+            (Kind::Check, [body]) => (CHECK, (*body).to_owned()),
+            (Kind::Begin, [body]) => (BEGIN, (*body).to_owned()),
+            (Kind::Complete, [body]) => (COMPLETE, (*body).to_owned()),
+            (Kind::Check, _) => {
+                ("/v1/limits/batch", format!(r#"{{"headers":true,"requests":[{}]}}"#, bodies.join(",")))
+            }
+            (Kind::Begin, _) => of_keys("begin"),
+            (Kind::Complete, _) => of_keys("complete"),
+        }
+    }
+}
 
 /// A batch that a node refused as a whole. It took nothing.
 pub(super) struct Refusal {
@@ -35,11 +69,11 @@ struct Line {
     headers: HashMap<String, String>,
 }
 
-/// Sends checks that have the same terms, and answers their callers unless the batch is refused.
+/// Sends requests that have the same kind and terms, and answers their callers unless the batch is refused.
 pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Waiting>) -> Option<Refusal> {
-    let (terms, is_single) = (batch[0].check.terms.clone(), batch.len() == 1);
-    let bodies = batch.iter().map(|waiting| waiting.check.body.as_str()).collect::<Vec<_>>().join(",");
-    let (path, body) = if is_single { (CHECK, bodies) } else { (BATCH, [START, &bodies, END].concat()) };
+    let (terms, is_single) = (batch[0].request.terms.clone(), batch.len() == 1);
+    let bodies: Vec<_> = batch.iter().map(|waiting| waiting.request.body.as_str()).collect();
+    let (path, body) = batch[0].request.kind.call(&bodies);
     let request =
         transport.request(node, Method::POST, path, &terms).header(CONTENT_TYPE, "application/json").body(body);
     let mut open: Vec<_> = batch.into_iter().map(Some).collect();
@@ -61,7 +95,7 @@ pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Wait
     None
 }
 
-/// Takes each check out of `open` when its line arrives. Returns the answer for the others.
+/// Takes each request out of `open` when its line arrives. Returns the answer for the others.
 async fn hand_out(
     transport: &Transport,
     node: usize,

@@ -20,12 +20,12 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use batch::CHECK;
+pub(crate) use batch::{BEGIN, CHECK, COMPLETE, Kind};
 use failure::Cause;
 pub(crate) use failure::{Failed, Failure};
 pub(crate) use node::Lane;
 use node::Node;
-pub(crate) use queue::{Check, Route};
+pub(crate) use queue::{Request, Route, Tried};
 use reqwest::{Method, RequestBuilder};
 use tokio::{
     runtime::{Builder, Handle},
@@ -35,14 +35,14 @@ use tracing::Instrument;
 
 use crate::{Answer, Error};
 
-/// The nodes of a cluster, and the checks that wait for them.
+/// The nodes of a cluster, and the requests that wait for them.
 pub(crate) struct Transport {
     runtime: Handle,
     nodes: Vec<Arc<Node>>,
-    queue: OnceLock<queue::Queue>,
+    queues: [OnceLock<queue::Queue>; 3],
 }
 
-/// What all checks in one request to a node have in common.
+/// What all requests in one call to a node have in common.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub token: Option<Arc<str>>,
@@ -54,13 +54,13 @@ impl Transport {
         let runtime =
             runtime().map_err(|error| Error::Unavailable(format!("the client's thread can't start: {error}")))?;
         let nodes = nodes.iter().map(|node| Node::shared(node)).collect::<Result<_, _>>()?;
-        Ok(Arc::new(Transport { runtime, nodes, queue: OnceLock::new() }))
+        Ok(Arc::new(Transport { runtime, nodes, queues: Default::default() }))
     }
 
     /// The same nodes, over other connections.
     pub(crate) fn with_http(&self, http: &reqwest::Client) -> Arc<Transport> {
         let nodes = self.nodes.iter().map(|node| node.with_http(http.clone())).collect();
-        Arc::new(Transport { runtime: self.runtime.clone(), nodes, queue: OnceLock::new() })
+        Arc::new(Transport { runtime: self.runtime.clone(), nodes, queues: Default::default() })
     }
 
     pub(crate) fn close(&self) {
@@ -79,7 +79,7 @@ impl Transport {
         self.nodes[node].request(method, path, terms)
     }
 
-    /// Sends a request that is no check, and gives it up if the future is dropped.
+    /// Sends a request that shares no batch, and gives it up if the future is dropped.
     pub(crate) async fn call(
         &self,
         node: usize,

@@ -35,7 +35,7 @@ pub(super) struct Node {
     lanes: [Semaphore; 4],
 }
 
-/// Calls other than checks wait only behind those of their own kind. So a flood of new work delays no completion.
+/// Calls that share no batch wait only behind those of their own kind. So a flood of new work delays no completion.
 #[derive(Clone, Copy)]
 pub(crate) enum Lane {
     Begin,

@@ -1,8 +1,13 @@
-//! Work whose caller leaves, that fails, or that hangs.
+//! Work whose caller leaves, that fails or hangs, or whose result is large.
 
-use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use axum::{Router, body::Body, extract::Request};
+use axum::{Router, body::Body, extract::Request, http::StatusCode, routing::post};
 use futures::{FutureExt, future::BoxFuture};
 use onceward_client::{
     OnLeaseExpiry, OnceError, OnceOptions, Onceward, middleware::Idempotency, send_once_binary, testing::FakeCluster,
@@ -82,4 +87,29 @@ fn debug_shows_the_nodes_and_no_secret() {
     let shown =
         format!("{:?}", Onceward::new(["http://ann:secret@localhost:1"]).unwrap().with_token(Some("secret".into())));
     assert!(shown.contains("localhost:1") && !shown.contains("secret"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_long_text_is_sent_raw_and_in_json_after_an_older_node_has_refused_that() {
+    for (is_older, expected) in [(false, ["raw", "raw"].as_slice()), (true, &["raw", "json", "json"])] {
+        let (text, forms) = ("\"€\n".repeat(10_000), Arc::new(Mutex::new(Vec::new())));
+        let (seen, end) = (forms.clone(), format!("}}\n{}", json!(text)));
+        let complete = async move |body: String| {
+            let is_raw = body.ends_with(&end);
+            seen.lock().unwrap().push(if is_raw { "raw" } else { "json" });
+            (
+                if is_raw && is_older { StatusCode::UNSUPPORTED_MEDIA_TYPE } else { StatusCode::OK },
+                [("onceward-node", "1")],
+            )
+        };
+        let node = Router::new().route("/v1/idempotency/complete", post(complete));
+        let node = node.fallback(async || (StatusCode::CREATED, r#"{"token": 1}"#));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let onceward = client(&[&format!("http://{}", listener.local_addr().unwrap())]);
+        tokio::spawn(axum::serve(listener, node).into_future());
+        for key in ["a", "b"] {
+            onceward.once("ann", key, async || Ok::<_, ()>(text.clone())).await.unwrap();
+        }
+        assert_eq!(*forms.lock().unwrap(), expected);
+    }
 }

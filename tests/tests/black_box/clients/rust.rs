@@ -244,6 +244,19 @@ async fn a_crowd_of_checks_gets_exactly_the_limit(onceward: &Onceward) {
     assert_eq!([200, 429, 404, 400].map(count), [50, 150, 200, 200]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_that_share_batches_get_their_own_results_also_if_they_are_large() {
+    let cluster = Cluster::builder().start().await;
+    let onceward = Onceward::new(urls(&cluster)).unwrap().with_deadline(DEADLINE);
+    let result = |key: usize| format!("result {key}").repeat(if key.is_multiple_of(20) { 3_000 } else { 1 });
+    let expected: Vec<_> = (0..200).map(result).collect();
+    let first =
+        async |key: usize| onceward.once("ann", &key.to_string(), async || Ok::<_, &str>(result(key))).await.unwrap();
+    assert_eq!(join_all((0..200).map(first)).await, expected);
+    let replay = async |key: usize| onceward.once("ann", &key.to_string(), never::<String>).await.unwrap();
+    assert_eq!(join_all((0..200).map(replay)).await, expected);
+}
+
 #[tokio::test]
 async fn a_check_has_a_request_id_only_if_the_caller_gives_one() {
     let (url, requests) = api(vec![(200, &[], r#"{"results": [{"allowed": true}]}"#)]).await;
