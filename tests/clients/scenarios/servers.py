@@ -80,10 +80,27 @@ def decision(allowed):
     return {"allowed": allowed, "results": [result]}
 
 
+def is_batch_of_keys(call):
+    return call.path.endswith("idempotency-batch")
+
+
+def send_lines(call, count, *headers):
+    """Answers the first `count` requests of a batch of keys."""
+    statuses = [201 if "begin" in request else 200 for request in call.body["requests"][:count]]
+    lines = [json.dumps({"index": index, "status": status, "state": "started", "token": 1}) for index, status in enumerate(statuses)]
+    call.send(200, "\n".join([*lines, ""]), "onceward-node: 1", "content-type: application/x-ndjson", *headers)
+
+
+def requests_of(call, name):
+    """The bodies of the begins or the completions that a call carries."""
+    items = call.body["requests"] if is_batch_of_keys(call) else [{call.path.rpartition("/")[2]: call.body}]
+    return [item[name] for item in items if name in item]
+
+
 def node(call, *headers):
-    """All its buckets are empty, and all its keys are free. Like an older node, it takes no batches of keys."""
-    if call.path.endswith("idempotency-batch"):
-        call.answer(404, {"code": "not_found"})
+    """All its buckets are empty, and all its keys are free."""
+    if is_batch_of_keys(call):
+        send_lines(call, len(call.body["requests"]), *headers)
     elif "requests" in call.body:
         lines = [json.dumps(decision(False) | {"index": index, "status": 429}) for index in range(len(call.body["requests"]))]
         call.send(200, "\n".join([*lines, ""]), "onceward-node: 1", "content-type: application/x-ndjson", *headers)
@@ -91,6 +108,10 @@ def node(call, *headers):
         call.answer(429, decision(False), *headers)
     else:
         call.answer(201 if call.path.endswith("begin") else 200, {"state": "started", "token": 1}, *headers)
+
+
+def unknown(call):
+    call.answer(404, {"code": "not_found"})
 
 
 def overloaded(call):

@@ -6,7 +6,7 @@ import socket
 import time
 from functools import partial
 
-from servers import decision, frozen, node, overloaded, proxy, resetting, when
+from servers import decision, frozen, is_batch_of_keys, node, overloaded, proxy, requests_of, resetting, send_lines, unknown, when
 
 SCENARIOS = {}
 
@@ -130,6 +130,42 @@ async def a_caller_that_gives_up_early_leaves_a_frozen_node(is_named, world):
     await world.server(behave), await world.server(behave)
     world.urls = [world.named] if is_named else world.urls
     same(await world.in_turn(30, "hasty check"), {"gave up", "denied"})
+
+
+# Batches of keys
+
+
+@scenarios(
+    frozen=frozen,
+    overloaded=overloaded,
+    resetting=resetting,
+    half_of_the_lines=lambda call: send_lines(call, len(call.body["requests"]) // 2),
+    by_an_older_node=unknown,
+    by_a_proxy_that_allows_only_known_paths=proxy(403),
+)
+async def a_key_keeps_its_attempt_if_its_batch_fails(behave, world):
+    is_first = at_the_first_address()
+    behave = when(lambda call: is_first(call) and is_batch_of_keys(call), behave)
+    servers = await world.server(behave), await world.server(behave)
+    same(await world.at_once(100, "once"), {"done"})
+    calls = [call for server in servers for call in server.calls]
+    attempts = {(begin["key"], begin["attempt_id"]) for call in calls for begin in requests_of(call, "begin")}
+    completed = {completion["key"] for call in calls for completion in requests_of(call, "complete")}
+    same((any(map(is_batch_of_keys, calls)), len(attempts), len(completed)), (True, 100, 100))
+
+
+@scenario
+async def frozen_batches_of_begins_starve_no_completion(world):
+    server = await world.server(when(lambda call: requests_of(call, "begin"), frozen))
+    results = asyncio.create_task(world.at_once(600, "once"))
+    await until(lambda: any(map(is_batch_of_keys, server.calls)))
+    node(server.calls[0])
+    await until(lambda: any(requests_of(call, "complete") for call in server.calls))
+    server.behave = node
+    for call in server.calls[1:]:
+        if requests_of(call, "begin"):
+            node(call)
+    same((await results, server.most_open < 300), ({"done"}, True))
 
 
 # Outages
@@ -266,8 +302,9 @@ async def an_answer_with_two_lengths_admits_nothing(world):
 
 
 @scenario
-async def begins_share_few_connections_and_starve_no_completion(world):
-    server = await world.server(when(lambda call: call.path.endswith("begin"), frozen))
+async def single_begins_share_few_connections_and_starve_no_completion(world):
+    older = when(is_batch_of_keys, unknown)
+    server = await world.server(lambda call: (frozen if call.path.endswith("begin") else older)(call))
     results = asyncio.create_task(world.at_once(600, "once"))
 
     def calls(name):
@@ -280,7 +317,7 @@ async def begins_share_few_connections_and_starve_no_completion(world):
             answered.append(calls("begin")[-1])
             node(answered[-1])
         await asyncio.sleep(0.5)
-    begun, server.behave = {call.body["key"] for call in calls("begin")}, node
+    begun, server.behave = {call.body["key"] for call in calls("begin")}, older
     for call in set(calls("begin")) - set(answered):
         node(call)
     same((await results, len(begun) < 600, server.most_open < 300), ({"done"}, True, True))
