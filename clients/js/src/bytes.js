@@ -1,14 +1,15 @@
 // Bytes: reading, hashing and encoding them, with nothing but what every runtime has.
 
-import { crypto } from "#crypto";
+import { sha256 } from "#crypto";
 
 /** @typedef {Uint8Array<ArrayBuffer>} Bytes */
 
 /** How many bytes become characters in one call, whose arguments are limited. */
 const CHUNK = 8_192;
+const [encoder, strictDecoder] = [new TextEncoder(), new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })];
 
 /** @type {(text: string) => Bytes} */
-export const utf8 = (text) => new TextEncoder().encode(text);
+export const utf8 = (text) => encoder.encode(text);
 
 /**
  * The text of valid UTF-8, and otherwise `undefined`. A byte order mark is kept.
@@ -17,7 +18,7 @@ export const utf8 = (text) => new TextEncoder().encode(text);
  */
 export function textOf(bytes) {
   try {
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+    return strictDecoder.decode(bytes);
   } catch {
     return undefined;
   }
@@ -70,11 +71,13 @@ export function concat(parts) {
  * @returns {Promise<string>}
  */
 export async function digest(parts) {
-  const withLengths = parts.flatMap((part) => {
-    const length = new Uint8Array(8);
-    new DataView(length.buffer).setBigUint64(0, BigInt(part.length));
-    return [length, part];
-  });
-  const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", concat(withLengths)));
-  return Array.from(hash, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const all = new Uint8Array(parts.reduce((length, part) => length + 8 + part.length, 0));
+  const lengths = new DataView(all.buffer);
+  let at = 0;
+  for (const part of parts) {
+    lengths.setBigUint64(at, BigInt(part.length));
+    all.set(part, at + 8);
+    at += 8 + part.length;
+  }
+  return await sha256(all);
 }

@@ -140,3 +140,20 @@ test("Drizzle writes nothing outside of its transaction", async (t) => {
   await assert.rejects(once(single, (tx) => assert.rejects(once(single, String), /a Pool/).then(() => insert(tx, "shared"))));
   assert.equal((await run(single, "SELECT FROM payments")).rowCount, 0);
 });
+
+test("a receipt on a pool takes two round trips beside the work, whose texts have no response", async () => {
+  for (const [options, trips] of [[{}, 3], [{ pipeline: true }, 5]]) {
+    const [database, texts, key] = [new pool.constructor({ ...pool.options, ...options }), [], randomUUID()];
+    const pay = (work) => onceward.once("trips", key, work, { database });
+    await onceward.once("trips", randomUUID(), (tx) => tx.query("SELECT 1").then(() => 1), { database });
+    database.once("acquire", (client) => {
+      const { query } = client;
+      client.query = (...all) => (texts.push(all[0].text ?? all[0]), query.apply(client, all));
+    });
+    assert.equal(await pay((tx) => tx.query("SELECT 1").then(() => "it's $1 \\ private")), "it's $1 \\ private");
+    assert.deepEqual([texts.length, texts.join().includes("private")], [trips, false]);
+    await onceward.request("DELETE", `/v1/idempotency/trips/${key}`);
+    assert.equal(await pay(assert.fail), "it's $1 \\ private");
+    await database.end();
+  }
+});

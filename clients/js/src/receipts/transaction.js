@@ -72,8 +72,9 @@ export class OpenTransaction {
     if (!this.pooled) await this.rows(GUARD);
   }
 
+  /** With a pool, the statements that follow travel with the COMMIT. */
   async takeBack() {
-    if (this.pooled) this.pooled.isLent = false;
+    if (this.pooled) [this.pooled.isLent, this.pooled.holdsBack] = [false, true];
     else await this.rows("CLOSE onceward");
   }
 
