@@ -15,17 +15,20 @@ export class FakeCluster {
     this.#node.reset();
   }
 
-  fetch = async (url, { body, method = body ? "POST" : "GET" } = {}) => {
+  fetch = async (url, { body, headers, method = body ? "POST" : "GET" } = {}) => {
+    if (headers?.["content-type"] === "application/octet-stream") return new Response(null, { status: 415 });
     const { pathname, searchParams } = new URL(url);
     const asked = body ? JSON.parse(body) : Object.fromEntries(searchParams);
-    if (pathname === "/v1/limits/batch") return this.#batch(asked.requests);
+    if (pathname === "/v1/limits/batch") return this.#batch("limits", asked.requests.map((check) => ({ check })));
+    if (pathname === "/v1/idempotency-batch") return this.#batch("idempotency", asked.requests);
     const answer = this.#node.answer(`${method.toUpperCase()} ${pathname}`, asked);
     return new Response(answer.status === 204 ? null : JSON.stringify(answer.body), answer);
   };
 
-  #batch(requests) {
+  #batch(area, requests) {
     const lines = requests.map((request, index) => {
-      const { status, body, headers } = this.#node.answer("POST /v1/limits/check", request);
+      const [[operation, asked]] = Object.entries(request);
+      const { status, body, headers } = this.#node.answer(`POST /v1/${area}/${operation}`, asked);
       return `${JSON.stringify({ index, status, ...body, headers })}\n`;
     });
     return new Response(lines.join(""), { headers: { "content-type": "application/x-ndjson" } });

@@ -73,6 +73,8 @@ var [clearInterval2, clearTimeout2, setInterval2, setTimeout2] = [real("clearInt
 
 // src/crypto-node.js
 var import_node_crypto = require("node:crypto");
+var import_node_crypto2 = require("node:crypto");
+var sha256 = /* @__PURE__ */ __name(async (bytes2) => (0, import_node_crypto.createHash)("sha256").update(bytes2).digest("hex"), "sha256");
 
 // src/batches/routes.js
 var CHECKS = { path: "/v1/limits/batch", bodyOf: /* @__PURE__ */ __name((bodies) => `{"headers":true,"requests":[${bodies}]}`, "bodyOf"), inFlightMax: 32 };
@@ -328,7 +330,7 @@ var import_node_net2 = __toESM(require("node:net"), 1);
 var import_node_tls = __toESM(require("node:tls"), 1);
 
 // src/transport/addresses.js
-var import_node_crypto2 = require("node:crypto");
+var import_node_crypto3 = require("node:crypto");
 var import_node_dns = __toESM(require("node:dns"), 1);
 var import_node_net = require("node:net");
 var LOOKUP_WAIT_MAX_MS = 250;
@@ -380,7 +382,7 @@ var Addresses = class {
     if (import_node_perf_hooks.performance.now() - this.#leftAt >= STAY_MIN_MS) this.leave(address);
   }
   #lookUp() {
-    const begun = new Promise((resolve) => (0, import_node_crypto2.randomBytes)(1, resolve));
+    const begun = new Promise((resolve) => (0, import_node_crypto3.randomBytes)(1, resolve));
     const found = new Promise((resolve, reject) => import_node_dns.default.lookup(this.#name, { all: true }, (error, all) => error ? reject(error) : resolve(all)));
     const stored = found.finally(() => this.#lookup = void 0).then((all) => {
       const addresses = all.map(({ address }) => address);
@@ -735,10 +737,11 @@ __name(objectOf, "objectOf");
 
 // src/bytes.js
 var CHUNK2 = 8192;
-var utf8 = /* @__PURE__ */ __name((text) => new TextEncoder().encode(text), "utf8");
+var [encoder, strictDecoder] = [new TextEncoder(), new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })];
+var utf8 = /* @__PURE__ */ __name((text) => encoder.encode(text), "utf8");
 function textOf(bytes2) {
   try {
-    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes2);
+    return strictDecoder.decode(bytes2);
   } catch {
     return void 0;
   }
@@ -769,13 +772,15 @@ function concat(parts) {
 }
 __name(concat, "concat");
 async function digest(parts) {
-  const withLengths = parts.flatMap((part) => {
-    const length = new Uint8Array(8);
-    new DataView(length.buffer).setBigUint64(0, BigInt(part.length));
-    return [length, part];
-  });
-  const hash = new Uint8Array(await import_node_crypto.webcrypto.subtle.digest("SHA-256", concat(withLengths)));
-  return Array.from(hash, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const all = new Uint8Array(parts.reduce((length, part) => length + 8 + part.length, 0));
+  const lengths = new DataView(all.buffer);
+  let at = 0;
+  for (const part of parts) {
+    lengths.setBigUint64(at, BigInt(part.length));
+    all.set(part, at + 8);
+    at += 8 + part.length;
+  }
+  return await sha256(all);
 }
 __name(digest, "digest");
 
@@ -1487,9 +1492,9 @@ var Node = class {
    * @param {number} timeoutMs
    * @returns {Record<string, string>}
    */
-  headersFor({ body }, timeoutMs) {
+  headersFor({ body, contentType = "application/json" }, timeoutMs) {
     const headers = { "user-agent": "onceward-client", "accept-encoding": "identity", "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
-    if (body !== void 0) headers["content-type"] = "application/json";
+    if (body !== void 0) headers["content-type"] = contentType;
     if (this.#authorization) headers.authorization = this.#authorization;
     return headers;
   }
@@ -1521,6 +1526,8 @@ var Call = class {
   trace = currentTrace();
   /** @type {BatchRoute | undefined} With it, the first try may travel in a batch. */
   batchRoute;
+  /** @type {string | undefined} It is missing for JSON. */
+  contentType;
   /**
    * @param {string} method
    * @param {string} path
@@ -1535,6 +1542,13 @@ var Call = class {
     this.about = about;
     this.waitMs = waitMs;
   }
+  /** @param {string} raw It follows the JSON as it is. */
+  append(raw) {
+    this.body += `
+${raw}`;
+    this.contentType = "application/octet-stream";
+    return this;
+  }
 };
 var Nodes = class {
   static {
@@ -1544,6 +1558,8 @@ var Nodes = class {
   doubts = /* @__PURE__ */ new Set();
   /** How often `close` was called. */
   closings = 0;
+  /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
+  rawRefusedUntil = -Infinity;
   #leaders;
   /** @type {Map<BatchRoute, CallQueue>} */
   #queues = /* @__PURE__ */ new Map();
@@ -1732,9 +1748,56 @@ function withAdvice(error) {
 }
 __name(withAdvice, "withAdvice");
 
+// src/receipts/pipeline.js
+var ignore = /* @__PURE__ */ __name(() => {
+}, "ignore");
+async function pipeline(client, statements) {
+  if (statements.length > 1 && client.connection?.parse && !client.pipeline) {
+    return await new Promise((resolve, reject) => {
+      client.query(submittable(statements), (error, rows) => error ? reject(error) : resolve(rows));
+    });
+  }
+  let result;
+  for (const { text, values: values2 } of statements) result = await client.query(text, values2);
+  return result.rows;
+}
+__name(pipeline, "pipeline");
+function submittable(statements) {
+  const rows = [];
+  let columns = [];
+  return {
+    text: statements.map(({ text }) => text).join("; "),
+    /** @param {any} connection */
+    submit(connection) {
+      connection.stream.cork?.();
+      for (const { text, values: values2 } of statements) {
+        connection.parse({ text });
+        connection.bind({ values: values2 });
+        connection.describe({ type: "P" });
+        connection.execute({});
+      }
+      connection.sync();
+      connection.stream.uncork?.();
+    },
+    /** @param {{ fields: { name: string }[] }} description */
+    handleRowDescription: /* @__PURE__ */ __name(({ fields }) => columns = fields, "handleRowDescription"),
+    /** @param {{ fields: (string | null)[] }} row */
+    handleDataRow: /* @__PURE__ */ __name(({ fields }) => rows.push(Object.fromEntries(columns.map(({ name }, at) => [name, fields[at]]))), "handleDataRow"),
+    handleCommandComplete: ignore,
+    /** @param {unknown} error */
+    handleError(error) {
+      this.callback(error);
+    },
+    handleReadyForQuery() {
+      this.callback(null, rows);
+    }
+  };
+}
+__name(submittable, "submittable");
+
 // src/receipts/pool.js
 var OF_TRANSACTION = /^\s*(begin|start\s+transaction|commit|end|abort|rollback(?!\s+((work|transaction)\s+)?to\b))\b/i;
-var ignore = /* @__PURE__ */ __name(() => {
+var ignore2 = /* @__PURE__ */ __name(() => {
 }, "ignore");
 function checkDatabase(database) {
   if (typeof database?.connect === "function" && typeof database.totalCount === "number") return;
@@ -1758,6 +1821,8 @@ var Pooled = class {
   hasConflict = false;
   isUsed = false;
   isLent = true;
+  /** While it is true, a statement of the receipt is sent only together with the next one, and has no rows. */
+  holdsBack = false;
   #pool;
   /** @param {Database} pool */
   constructor(pool) {
@@ -1765,18 +1830,21 @@ var Pooled = class {
   }
   /** @param {Parameters<Transact<Transaction>>[0]} work */
   transact = /* @__PURE__ */ __name(async (work) => {
-    const client = (await this.#pool.connect()).on("error", ignore);
-    const sql = /* @__PURE__ */ __name(async (parts, ...values2) => (await client.query(parts.reduce((text, part, at) => `${text}$${at}${part}`), values2)).rows, "sql");
+    const client = (await this.#pool.connect()).on("error", ignore2);
+    const held = [{ text: "BEGIN" }];
+    const sql = /* @__PURE__ */ __name(async (parts, ...values2) => {
+      held.push({ text: parts.reduce((text, part, at) => `${text}$${at}${part}`), values: values2 });
+      return this.holdsBack ? [] : await pipeline(client, held.splice(0));
+    }, "sql");
     let isSound = true;
     try {
-      await client.query("BEGIN");
       await work(this.#lend(client), sql);
-      await client.query("COMMIT");
+      await pipeline(client, [...held, { text: "COMMIT" }]);
     } catch (error) {
       await client.query("ROLLBACK").catch(() => isSound = false);
       throw error;
     } finally {
-      if (isSound) client.off("error", ignore);
+      if (isSound) client.off("error", ignore2);
       client.release(!isSound);
     }
   }, "transact");
@@ -1807,13 +1875,14 @@ var POLL_MIN_MS = 20;
 var WAITERS_MAX = 64;
 var POLL_CROWDED_MS = 500;
 var BATCHED_CHARS_MAX = 16384;
+var RETRY_RAW_AFTER_MS = 6e4;
 var waiters = /* @__PURE__ */ new Set();
 var NOT_KEPT = "onceward-answer-not-kept";
 var notKept = /* @__PURE__ */ __name((status) => ({ status: status >= 100 && status < 600 ? status : 500, headers: { [NOT_KEPT]: "true" } }), "notKept");
 var logOpenKey = /* @__PURE__ */ __name((error) => console.error("onceward: an idempotency key may stay open:", String(error)), "logOpenKey");
 var beginCall = /* @__PURE__ */ __name((begin2, waitMs) => new Call("POST", "/v1/idempotency/begin", { ...begin2, wait_ms: waitMs }, begin2.account, waitMs), "beginCall");
 async function acquire(nodes, terms, waitMs, deadlineMs) {
-  const begin2 = { ...terms, attempt_id: import_node_crypto.webcrypto.randomUUID() };
+  const begin2 = { ...terms, attempt_id: import_node_crypto2.webcrypto.randomUUID() };
   const end = import_node_perf_hooks.performance.now() + waitMs;
   for (let stepMs = 0; ; ) {
     const isCrowded = stepMs > 0 && waiters.size >= WAITERS_MAX;
@@ -1900,11 +1969,11 @@ var Held = class {
   }
   /** @param {number} leaseMs */
   #extend(leaseMs) {
-    return this.#ask("extend", { lease_ms: leaseMs }, this.#deadlineMs);
+    return this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
   }
   /** @returns {Promise<void>} */
   async abandon() {
-    await this.#persist((deadlineMs) => this.#ask("abandon", {}, deadlineMs)).catch(() => {
+    await this.#persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", {}), deadlineMs)).catch(() => {
     });
   }
   /**
@@ -1962,22 +2031,36 @@ var Held = class {
    * @returns {Promise<Answer>}
    */
   async #sendCompletion(completion, deadlineMs) {
-    const answer2 = await this.#ask("complete", completion, deadlineMs);
+    const answer2 = await this.#askToComplete(completion, deadlineMs);
     if (answer2.status !== 404 || completion.messages.length === 0) return answer2;
     const created = await createApplication(this.#nodes, this.names.account, deadlineMs);
-    return created.ok ? await this.#ask("complete", completion, deadlineMs) : created;
+    return created.ok ? await this.#askToComplete(completion, deadlineMs) : created;
   }
   /**
-   * @param {string} operation
-   * @param {{ messages?: unknown[], [field: string]: unknown }} body
+   * @param {{ response: Stored, messages: unknown[] }} completion
    * @param {number} deadlineMs
    * @returns {Promise<Answer>}
    */
-  #ask(operation, body, deadlineMs) {
-    const call2 = new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
-    const needsTrace = Boolean(body.messages?.length) && isSampled(call2.trace);
-    if (operation === "complete" && call2.body.length <= BATCHED_CHARS_MAX && !needsTrace) call2.batchRoute = COMPLETIONS;
-    return this.#nodes.ask(call2, deadlineMs);
+  async #askToComplete(completion, deadlineMs) {
+    const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
+    const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && !new RegExp("\\p{Surrogate}", "u").test(body);
+    if (isLongText && import_node_perf_hooks.performance.now() >= nodes.rawRefusedUntil) {
+      const answer2 = await nodes.ask(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
+      if (answer2.status < 400 || answer2.isFromNode && answer2.status !== 415) return answer2;
+      nodes.rawRefusedUntil = import_node_perf_hooks.performance.now() + RETRY_RAW_AFTER_MS;
+    }
+    const call2 = this.#call("complete", completion);
+    const needsTrace = completion.messages.length > 0 && isSampled(call2.trace);
+    if (call2.body.length <= BATCHED_CHARS_MAX && !needsTrace) call2.batchRoute = COMPLETIONS;
+    return await nodes.ask(call2, deadlineMs);
+  }
+  /**
+   * @param {string} operation
+   * @param {object} body
+   * @returns {Call}
+   */
+  #call(operation, body) {
+    return new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
   }
 };
 var isFenced = /* @__PURE__ */ __name((error) => ["fenced", "already_completed"].includes(error?.code), "isFenced");
@@ -2120,8 +2203,9 @@ var OpenTransaction = class {
   async guard() {
     if (!this.pooled) await this.rows(GUARD);
   }
+  /** With a pool, the statements that follow travel with the COMMIT. */
   async takeBack() {
-    if (this.pooled) this.pooled.isLent = false;
+    if (this.pooled) [this.pooled.isLent, this.pooled.holdsBack] = [false, true];
     else await this.rows("CLOSE onceward");
   }
   async commit() {
@@ -2300,7 +2384,7 @@ var Receipt = class {
    * @returns {Promise<boolean>}
    */
   async commit(response, messages) {
-    const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: import_node_crypto.webcrypto.randomUUID() }))) : null;
+    const unsent = messages.length > 0 ? JSON.stringify(messages.map((message) => ({ ...message, eventId: import_node_crypto2.webcrypto.randomUUID() }))) : null;
     try {
       await this.transaction.takeBack();
       await this.transaction.rows(STORE, [...this.#row, JSON.stringify(response), unsent]);
@@ -2520,7 +2604,7 @@ var Lease = class {
   #closings = 0;
   #limits;
   #leaseMs;
-  #requestId = import_node_crypto.webcrypto.randomUUID();
+  #requestId = import_node_crypto2.webcrypto.randomUUID();
   /** @type {Item[]} */
   #held = [];
   /** @type {Item[]} No shard has confirmed these, but one may have taken them and answered too late. */
@@ -4235,7 +4319,7 @@ var SECRET_HEX = "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b367
 var secret = new DataView(Uint8Array.from(SECRET_HEX.match(/../g) ?? [], (byte) => Number.parseInt(byte, 16)).buffer);
 var bytes = new Uint8Array(2 * INPUT_BYTES_MAX);
 var input = new DataView(bytes.buffer);
-var encoder = new TextEncoder();
+var encoder2 = new TextEncoder();
 var lastCall = {};
 var lastPolicy = { hashed: [] };
 function groupOf(about) {
@@ -4252,7 +4336,7 @@ __name(groupOf, "groupOf");
 function hashOf(parts) {
   let length = 0;
   for (const part of parts) {
-    const { written } = encoder.encodeInto(part, bytes.subarray(length + 4));
+    const { written } = encoder2.encodeInto(part, bytes.subarray(length + 4));
     input.setUint32(length, written, true);
     length += 4 + written;
     if (length > INPUT_BYTES_MAX) return void 0;
@@ -4408,7 +4492,7 @@ __name(decoded, "decoded");
 function keyOf(secret2) {
   const key = decoded(typeof secret2 === "string" ? secret2.trim().replace(/^whsec_/, "") : "");
   if (key.length === 0) throw new TypeError("the secret must be base64, with or without whsec_ before it");
-  return import_node_crypto.webcrypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
+  return import_node_crypto2.webcrypto.subtle.importKey("raw", key, { name: "HMAC", hash: "SHA-256" }, false, ["verify"]);
 }
 __name(keyOf, "keyOf");
 async function verifiedId(keys, headers, body) {
@@ -4421,7 +4505,7 @@ async function verifiedId(keys, headers, body) {
   if (!id || !list || !/^\d+$/.test(timestamp)) throw new Unverified("the request lacks webhook-id, webhook-timestamp or webhook-signature");
   const signed = concat([utf8(`${id}.${timestamp}.`), body]);
   const signatures = list.split(" ").filter((entry) => entry.startsWith("v1,")).slice(0, 16);
-  const tries = keys.flatMap((key) => signatures.map((entry) => import_node_crypto.webcrypto.subtle.verify("HMAC", key, decoded(entry.slice(3)), signed)));
+  const tries = keys.flatMap((key) => signatures.map((entry) => import_node_crypto2.webcrypto.subtle.verify("HMAC", key, decoded(entry.slice(3)), signed)));
   if (!(await Promise.all(tries)).includes(true)) throw new Unverified("the signature doesn't fit the secret");
   if (Math.abs(Date.now() / 1e3 - Number(timestamp)) > TOLERANCE_S) {
     throw new Unverified("the signature is right, but its time is more than five minutes from this clock");
@@ -4438,7 +4522,7 @@ async function fetchOnce(url, init = {}, options = {}) {
   const request = url instanceof Request ? url : void 0;
   const signal = init.signal ?? request?.signal;
   const headers = new Headers(init.headers ?? request?.headers);
-  headers.set("idempotency-key", key || headers.get("idempotency-key") || import_node_crypto.webcrypto.randomUUID());
+  headers.set("idempotency-key", key || headers.get("idempotency-key") || import_node_crypto2.webcrypto.randomUUID());
   const body = await buffered(init.body ?? request?.clone().body, headers, init.body === void 0);
   let current = new AbortController();
   signal?.addEventListener("abort", () => current.abort(signal.reason), { once: true });
@@ -4566,7 +4650,7 @@ var Onceward = class {
   async handleWebhook(sender, webhook, handler) {
     return await handleWebhook(this.#nodes, sender, webhook, handler);
   }
-  async publish(app, eventType, payload, eventId = import_node_crypto.webcrypto.randomUUID()) {
+  async publish(app, eventType, payload, eventId = import_node_crypto2.webcrypto.randomUUID()) {
     const path = `/api/v1/app/${encodeURIComponent(app)}/msg`;
     const answer2 = await this.#nodes.ask(new Call("POST", path, { eventType, eventId: asName(eventId), payload }, app));
     if (answer2.status !== 202) throw refusal(answer2);
@@ -4970,16 +5054,19 @@ var FakeCluster = class {
   reset() {
     this.#node.reset();
   }
-  fetch = /* @__PURE__ */ __name(async (url, { body, method = body ? "POST" : "GET" } = {}) => {
+  fetch = /* @__PURE__ */ __name(async (url, { body, headers, method = body ? "POST" : "GET" } = {}) => {
+    if (headers?.["content-type"] === "application/octet-stream") return new Response(null, { status: 415 });
     const { pathname, searchParams } = new URL(url);
     const asked = body ? JSON.parse(body) : Object.fromEntries(searchParams);
-    if (pathname === "/v1/limits/batch") return this.#batch(asked.requests);
+    if (pathname === "/v1/limits/batch") return this.#batch("limits", asked.requests.map((check) => ({ check })));
+    if (pathname === "/v1/idempotency-batch") return this.#batch("idempotency", asked.requests);
     const answer2 = this.#node.answer(`${method.toUpperCase()} ${pathname}`, asked);
     return new Response(answer2.status === 204 ? null : JSON.stringify(answer2.body), answer2);
   }, "fetch");
-  #batch(requests) {
+  #batch(area, requests) {
     const lines = requests.map((request, index) => {
-      const { status, body, headers } = this.#node.answer("POST /v1/limits/check", request);
+      const [[operation, asked]] = Object.entries(request);
+      const { status, body, headers } = this.#node.answer(`POST /v1/${area}/${operation}`, asked);
       return `${JSON.stringify({ index, status, ...body, headers })}
 `;
     });

@@ -33,8 +33,10 @@ const POLL_MIN_MS = 20;
 /** This many calls of a process wait on their nodes, each with a connection. Further ones ask every `POLL_CROWDED_MS`. */
 const WAITERS_MAX = 64;
 const POLL_CROWDED_MS = 500;
-/** A longer completion travels alone. */
+/** A longer completion travels alone, and a longer text is sent raw. */
 const BATCHED_CHARS_MAX = 16_384;
+/** After this time, nodes that have refused a raw body are offered one again. */
+const RETRY_RAW_AFTER_MS = 60_000;
 /** @type {Set<Call>} */
 const waiters = new Set();
 /** A stored response has this header if only the fact that there was one is kept. Gates use the same name. */
@@ -160,13 +162,13 @@ export class Held {
 
   /** @param {number} leaseMs */
   #extend(leaseMs) {
-    return this.#ask("extend", { lease_ms: leaseMs }, this.#deadlineMs);
+    return this.#nodes.ask(this.#call("extend", { lease_ms: leaseMs }), this.#deadlineMs);
   }
 
   /** @returns {Promise<void>} */
   async abandon() {
     // A key that isn't freed follows `on_lease_expiry`, which is safe.
-    await this.#persist((deadlineMs) => this.#ask("abandon", {}, deadlineMs)).catch(() => {});
+    await this.#persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", {}), deadlineMs)).catch(() => {});
   }
 
   /**
@@ -227,25 +229,41 @@ export class Held {
    * @returns {Promise<Answer>}
    */
   async #sendCompletion(completion, deadlineMs) {
-    const answer = await this.#ask("complete", completion, deadlineMs);
+    const answer = await this.#askToComplete(completion, deadlineMs);
     if (answer.status !== 404 || completion.messages.length === 0) return answer;
     // This is the account's first message, so its application doesn't exist yet.
     const created = await createApplication(this.#nodes, this.names.account, deadlineMs);
-    return created.ok ? await this.#ask("complete", completion, deadlineMs) : created;
+    return created.ok ? await this.#askToComplete(completion, deadlineMs) : created;
+  }
+
+  /**
+   * @param {{ response: Stored, messages: unknown[] }} completion
+   * @param {number} deadlineMs
+   * @returns {Promise<Answer>}
+   */
+  async #askToComplete(completion, deadlineMs) {
+    const [nodes, { body = "", ...head }] = [this.#nodes, completion.response];
+    // Half of a surrogate pair is left for the node to refuse.
+    const isLongText = body.length > BATCHED_CHARS_MAX && !head.body_encoding && !/\p{Surrogate}/u.test(body);
+    if (isLongText && performance.now() >= nodes.rawRefusedUntil) {
+      const answer = await nodes.ask(this.#call("complete", { ...completion, response: head }).append(body), deadlineMs);
+      if (answer.status < 400 || (answer.isFromNode && answer.status !== 415)) return answer;
+      nodes.rawRefusedUntil = performance.now() + RETRY_RAW_AFTER_MS;
+    }
+    const call = this.#call("complete", completion);
+    // The deliveries of its messages belong to the trace of the call, and a batch has only one.
+    const needsTrace = completion.messages.length > 0 && isSampled(call.trace);
+    if (call.body.length <= BATCHED_CHARS_MAX && !needsTrace) call.batchRoute = COMPLETIONS;
+    return await nodes.ask(call, deadlineMs);
   }
 
   /**
    * @param {string} operation
-   * @param {{ messages?: unknown[], [field: string]: unknown }} body
-   * @param {number} deadlineMs
-   * @returns {Promise<Answer>}
+   * @param {object} body
+   * @returns {Call}
    */
-  #ask(operation, body, deadlineMs) {
-    const call = new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
-    // The deliveries of its messages belong to the trace of the call, and a batch has only one.
-    const needsTrace = Boolean(body.messages?.length) && isSampled(call.trace);
-    if (operation === "complete" && call.body.length <= BATCHED_CHARS_MAX && !needsTrace) call.batchRoute = COMPLETIONS;
-    return this.#nodes.ask(call, deadlineMs);
+  #call(operation, body) {
+    return new Call("POST", `/v1/idempotency/${operation}`, { ...this.names, ...body }, this.names.account);
   }
 }
 

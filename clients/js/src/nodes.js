@@ -39,6 +39,8 @@ export class Call {
   trace = currentTrace();
   /** @type {BatchRoute | undefined} With it, the first try may travel in a batch. */
   batchRoute;
+  /** @type {string | undefined} It is missing for JSON. */
+  contentType;
 
   /**
    * @param {string} method
@@ -55,6 +57,13 @@ export class Call {
     this.about = about;
     this.waitMs = waitMs;
   }
+
+  /** @param {string} raw It follows the JSON as it is. */
+  append(raw) {
+    this.body += `\n${raw}`;
+    this.contentType = "application/octet-stream";
+    return this;
+  }
 }
 
 export class Nodes {
@@ -62,6 +71,8 @@ export class Nodes {
   doubts = new Set();
   /** How often `close` was called. */
   closings = 0;
+  /** Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one. */
+  rawRefusedUntil = -Infinity;
   #leaders;
   /** @type {Map<BatchRoute, CallQueue>} */
   #queues = new Map();

@@ -194,3 +194,18 @@ test("a key is freed if the batch that began it loses its response", async () =>
   const patient = new Onceward(nodes, { deadlineMs: 60_000 });
   assert.equal(await patient.once(account, "lost 1", () => "second", { waitMs: 20_000 }), "second");
 });
+
+test("a long text is sent raw, and in JSON after an older node or a proxy has refused that", async (t) => {
+  const [result, account, cluster] = ['"€\n'.repeat(10_000), randomUUID(), new FakeCluster()];
+  const refusing = (status, headers) => (url, init) => (init.headers["content-type"] === "application/json" ? fetch(url, init) : new Response(null, { status, headers }));
+  for (const [send, expected] of [[fetch, "raw raw"], [refusing(415, { "onceward-node": "1" }), "raw json json"], [refusing(403), "raw json json"], [cluster.fetch, "raw json json"]]) {
+    const forms = [];
+    const noting = (url, init) => (url.endsWith("/complete") && forms.push(init.headers["content-type"].endsWith("json") ? "json" : "raw"), send(url, init));
+    const onceward = new Onceward(nodes, { fetch: noting, deadlineMs: 60_000 });
+    for (const key of [randomUUID(), randomUUID()]) for (const work of [() => result, assert.fail]) assert.ok((await onceward.once(account, key, work)) === result);
+    assert.equal(forms.join(" "), expected);
+  }
+  logged(t);
+  const serializer = { stringify: String, parse: String };
+  await assert.rejects(new Onceward(nodes).once(account, "half", () => `${result}\ud800`, { serializer }), { code: "answer_not_kept" });
+});

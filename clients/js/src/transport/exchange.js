@@ -11,7 +11,7 @@ import { failureOf } from "./failures.js";
 /** @import { Node } from "./node.js" */
 /** @import { Failure } from "./failures.js" */
 
-/** @typedef {{ method: string, path: string, body?: string, waitMs?: number, isProbe?: boolean, trace?: string }} Outgoing */
+/** @typedef {{ method: string, path: string, body?: string, contentType?: string, waitMs?: number, isProbe?: boolean, trace?: string }} Outgoing */
 
 /**
  * `send` tells the exchange what follows, and returns a function that aborts the request. `close` ends the idle connections.

@@ -41,11 +41,11 @@ export class Node {
    * @param {number} timeoutMs
    * @returns {Record<string, string>}
    */
-  headersFor({ body }, timeoutMs) {
+  headersFor({ body, contentType = "application/json" }, timeoutMs) {
     // The node should give up first, because its 503 or 504 tells more than no answer.
     /** @type {Record<string, string>} */
     const headers = { "user-agent": "onceward-client", "accept-encoding": "identity", "onceward-timeout-ms": String(Math.max(Math.floor(timeoutMs * 0.8), 1)) };
-    if (body !== undefined) headers["content-type"] = "application/json";
+    if (body !== undefined) headers["content-type"] = contentType;
     if (this.#authorization) headers.authorization = this.#authorization;
     return headers;
   }
