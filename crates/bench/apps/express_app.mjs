@@ -3,7 +3,7 @@
 
 import { createRequire } from "node:module";
 
-import { rateLimit } from "../../../clients/js/express.js";
+import { idempotency, rateLimit } from "../../../clients/js/express.js";
 import { Onceward } from "../../../clients/js/index.js";
 
 const [port, packages] = process.argv.slice(2);
@@ -16,9 +16,9 @@ const userOf = (request) => request.headers["x-user"];
 
 const app = require("express")();
 
-if (LIMITER === "onceward") {
+if (LIMITER === "onceward" || LIMITER === "keys") {
   const onceward = new Onceward(addresses.map((address) => `http://${address}`));
-  app.use(rateLimit(onceward, RATE, { key: userOf }));
+  app.use(LIMITER === "keys" ? idempotency(onceward, { account: userOf }) : rateLimit(onceward, RATE, { key: userOf }));
 } else if (LIMITER === "redis") {
   const { Redis } = require("ioredis");
   const { RedisStore } = require("rate-limit-redis");
@@ -35,5 +35,5 @@ if (LIMITER === "onceward") {
   );
 }
 
-app.get("/", (_request, response) => response.json({ ok: true }));
+app.all("/", (_request, response) => response.json({ ok: true }));
 app.listen(Number(port), "127.0.0.1");

@@ -13,6 +13,11 @@ if LIMITER == "onceward":
 
     onceward = AsyncOnceward([f"http://{address}" for address in ADDRESSES])
     app.add_middleware(asgi.RateLimit, onceward, RATE, key=lambda request: request.headers["x-user"])
+elif LIMITER == "keys":
+    from onceward_client import AsyncOnceward, asgi
+
+    onceward = AsyncOnceward([f"http://{address}" for address in ADDRESSES])
+    app.add_middleware(asgi.Idempotency, onceward, account=lambda request: request.headers["x-user"])
 elif LIMITER == "redis":
     from slowapi import Limiter
 
@@ -28,6 +33,6 @@ elif LIMITER == "redis":
     app.add_middleware(SlowAPIASGIMiddleware)
 
 
-@app.get("/")
+@app.api_route("/", methods=["GET", "POST"])
 async def index() -> dict[str, bool]:
     return {"ok": True}

@@ -3,7 +3,10 @@
 
 use crate::{
     plan::Rate,
-    rounds::results::{Results, Sample, markdown, median, thousands},
+    rounds::{
+        ratio::Ratio,
+        results::{Results, Sample, markdown, median, thousands},
+    },
     systems::System,
     workloads::Workload,
 };
@@ -42,25 +45,24 @@ impl Aim {
     }
 
     fn row(&self, connections: usize, results: &Results) -> (String, Vec<Option<String>>) {
-        let of = |system, figure: fn(&Sample) -> f64| {
-            let samples = match self.rate {
-                Some(rate) => results.latency.get(&rate)?.get(&system)?,
-                None => results.samples(self.workload, connections, system)?,
-            };
-            Some(median(samples, figure)).filter(|value| !value.is_nan())
+        let samples = |system| match self.rate {
+            Some(rate) => Some(&results.latency.get(&rate)?.get(&system)?[..]),
+            None => results.samples(self.workload, connections, system),
         };
-        let figure = |system| if self.rate.is_some() { of(system, |it| it.p99_ms) } else { of(system, |it| it.per_s) };
+        let of =
+            |system, figure: fn(&Sample) -> f64| Some(median(samples(system)?, figure)).filter(|value| !value.is_nan());
+        let figure: fn(&Sample) -> f64 = if self.rate.is_some() { |it| it.p99_ms } else { |it| it.per_s };
         let written = |system| {
             let per_s = thousands(of(system, |sample| sample.per_s)?);
-            Some(match figure(system)? {
+            Some(match of(system, figure)? {
                 _ if self.rate.is_none() => format!("{per_s}/s"),
                 ms if ms.is_finite() => format!("{ms:.1} ms at {per_s}/s"),
                 _ => format!("does not keep up with {per_s}/s"),
             })
         };
         let over = |system| {
-            let ratio = figure(System::Onceward)? / figure(system)?;
-            ratio.is_normal().then(|| format!("{ratio:.2}"))
+            let ratio = Ratio::of_figure(samples(System::Onceward)?, samples(system)?, figure);
+            ratio.median.is_normal().then(|| ratio.to_string())
         };
         let app_cpu = [System::Onceward, self.rival, System::Nothing]
             .map(|system| of(system, |sample| sample.app_cpu_us).map_or("–".to_owned(), |us| format!("{us:.0}")));

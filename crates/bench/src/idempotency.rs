@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     bodies,
-    connection::post,
+    connection::{post, post_as},
     generator::{Load, Requests},
     keys::Draw,
     options::Options,
@@ -20,6 +20,8 @@ pub const ACCOUNTS: u32 = 1_000;
 const FINGERPRINT_BYTES: usize = 64;
 /// The default length of a stored body.
 pub const BODY_BYTES: usize = 100;
+/// The clients send a longer body raw.
+const JSON_BODY_BYTES_MAX: usize = 16 << 10;
 /// How many records are created at once if their creation is not what is measured.
 const MAKERS: usize = 512;
 
@@ -34,11 +36,13 @@ pub struct Run {
     pub id: u64,
     pub body_bytes: usize,
     pub accounts: u32,
+    /// Whether the nodes take the body of a response raw.
+    pub takes_raw: bool,
 }
 
 impl Run {
     pub fn new(options: &Options) -> Run {
-        Run { id: run_id(), body_bytes: options.body_bytes, accounts: ACCOUNTS }
+        Run { id: run_id(), body_bytes: options.body_bytes, accounts: ACCOUNTS, takes_raw: false }
     }
 }
 
@@ -76,6 +80,13 @@ impl Record {
 
     pub fn complete_body(&self, token: u64) -> String {
         format!("{{{},\"token\":{token},\"response\":{}}}", self.names(), self.response())
+    }
+
+    pub fn raw_completion(&self, token: u64) -> Vec<u8> {
+        let response = r#"{"status":201,"headers":{"content-type":"application/json"}}"#;
+        let (names, body) = (self.names(), bodies::plain(self.number, self.body_bytes));
+        let body = format!("{{{names},\"token\":{token},\"response\":{response}}}\n{body}");
+        post_as("application/octet-stream", "/v1/idempotency/complete", &body)
     }
 }
 
@@ -121,6 +132,9 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> Pairs<F> {
 impl<F: FnMut() -> Option<(u32, String)> + 'static> Requests for Pairs<F> {
     fn next(&mut self) -> &[u8] {
         self.request = match self.token {
+            Some(token) if self.run.takes_raw && self.run.body_bytes > JSON_BODY_BYTES_MAX => {
+                Record::new(self.run, self.number).raw_completion(token)
+            }
             Some(token) => post("/v1/idempotency/complete", &Record::new(self.run, self.number).complete_body(token)),
             None => {
                 let more = match (self.next)() {
@@ -184,6 +198,16 @@ impl Pattern {
             }
         }
     }
+}
+
+/// Begins and completes new keys of the accounts that `fits` accepts.
+pub fn pairs_of(run: Run, numbers: Rc<Cell<u32>>, fits: impl Fn(&str) -> bool) -> Box<dyn Requests> {
+    let is_fit: Vec<bool> = (0..run.accounts).map(|number| fits(&Record::new(run, number).account)).collect();
+    let next = move || {
+        let number = std::iter::repeat_with(|| take(&numbers)).find(|number| is_fit[*number as usize % is_fit.len()]);
+        Some((number?, String::new()))
+    };
+    Box::new(Pairs::new(run, next))
 }
 
 /// Creates `count` completed records. `more` is what the `begin` of each has in addition.

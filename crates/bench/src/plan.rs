@@ -129,7 +129,9 @@ impl Group {
         let workloads = match (named.is_empty(), compare) {
             (false, _) => named,
             (true, false) => vec![Workload::ManyKeys, Workload::OneKey, Workload::TwoShards],
-            (true, true) => Workload::value_variants().iter().copied().filter(|it| *it <= Workload::Pairs).collect(),
+            (true, true) => {
+                Workload::value_variants().iter().copied().filter(|it| *it <= Workload::PairsToLeader).collect()
+            }
         };
         let systems = match (options.systems.is_empty(), compare) {
             (false, _) => options.systems.clone(),

@@ -6,7 +6,7 @@ use clap::ValueEnum;
 
 use crate::{
     generator::Requests,
-    idempotency::{Pattern, Run, take},
+    idempotency::{Pattern, Run, pairs_of, take},
     keys::{Draw, Zipf},
     measuring::Drawn,
     options::Options,
@@ -46,6 +46,8 @@ pub enum Workload {
     Batches,
     /// A new idempotency key begun and completed
     Pairs,
+    /// Pairs, each sent to the node that leads its shard
+    PairsToLeader,
     /// 32 new idempotency keys begun in one request and completed in another: batches, or statements of 32 rows
     PairBatches,
     /// Begins of completed idempotency keys, drawn evenly from 10 000 or from a tenth of --keys
@@ -58,6 +60,10 @@ pub enum Workload {
     Express,
     /// The same with Flask; with Redis, it uses Flask-Limiter
     Flask,
+    /// Requests with new idempotency keys to a FastAPI app that does nothing else
+    FastapiKeys,
+    /// The same with Express
+    ExpressKeys,
 }
 
 /// The keys of one measurement. No other measurement of the same system has them.
@@ -67,7 +73,7 @@ pub struct Keys {
     pub run: Run,
     /// Counts the operations of workloads that must know their number.
     pub numbers: Rc<Cell<u32>>,
-    /// The leader of each data shard if the checks are sent to them, and otherwise nothing. The connections go to these
+    /// The leader of each data shard if the requests are sent to them, and otherwise nothing. The connections go to these
     /// nodes in turn.
     pub leaders: Vec<usize>,
 }
@@ -84,6 +90,7 @@ impl Workload {
             Workload::OneKey => "one key",
             Workload::AllDenied => "all denied",
             Workload::Pairs => "idempotency pairs",
+            Workload::PairsToLeader => "pairs sent to the leader",
             Workload::PairBatches => "pairs in batches of 32",
             Workload::Batches => "checks in batches of 32",
             Workload::Replays => "replays",
@@ -91,15 +98,26 @@ impl Workload {
             Workload::Fastapi => "FastAPI",
             Workload::Express => "Express",
             Workload::Flask => "Flask",
+            Workload::FastapiKeys => "keys in FastAPI",
+            Workload::ExpressKeys => "keys in Express",
         }
     }
 
     /// The app that gets the requests. Other workloads go to the system itself.
     pub fn framework(self) -> Option<Framework> {
         match self {
-            Workload::Fastapi => Some(Framework::Fastapi),
-            Workload::Express => Some(Framework::Express),
+            Workload::Fastapi | Workload::FastapiKeys => Some(Framework::Fastapi),
+            Workload::Express | Workload::ExpressKeys => Some(Framework::Express),
             Workload::Flask => Some(Framework::Flask),
+            _ => None,
+        }
+    }
+
+    /// For a workload that is sent to the leaders, the same one at any node.
+    pub fn at_any_node(self) -> Option<Workload> {
+        match self {
+            Workload::SentToLeader => Some(Workload::ManyKeys),
+            Workload::PairsToLeader => Some(Workload::Pairs),
             _ => None,
         }
     }
@@ -122,7 +140,7 @@ impl Workload {
             Workload::TenMillionKeys | Workload::TwoLimits | Workload::TwoShards | Workload::Batches => {
                 system.is_build() || matches!(system, System::Redis | System::RedisReplicated)
             }
-            Workload::SentToLeader => system != System::OncewardLogged,
+            Workload::SentToLeader | Workload::PairsToLeader => system != System::OncewardLogged,
             _ => true,
         }
     }
@@ -131,7 +149,12 @@ impl Workload {
     pub fn expects(self, status: u16) -> bool {
         match self {
             Workload::AllDenied => status == 429,
-            Workload::OneKey | Workload::Pairs | Workload::PairBatches | Workload::Replays | Workload::HotKey => {
+            Workload::OneKey
+            | Workload::Pairs
+            | Workload::PairsToLeader
+            | Workload::PairBatches
+            | Workload::Replays
+            | Workload::HotKey => {
                 matches!(status, 200 | 201)
             }
             _ => matches!(status, 200 | 429),
@@ -153,9 +176,10 @@ impl Workload {
             let mut many = move || first + zipf.next();
             let both = || system.check_both([&USUAL, &SECOND]);
             let idempotency = |pattern| system.idempotency(pattern, keys.run, keys.numbers.clone());
+            // Whether the node of this connection leads each shard.
+            let led: Vec<bool> = leaders.iter().map(|node| *node == leaders[n % leaders.len()]).collect();
             Some(match self {
                 Workload::SentToLeader if !leaders.is_empty() => {
-                    let led: Vec<bool> = leaders.iter().map(|node| *node == leaders[n % leaders.len()]).collect();
                     checks(system, &USUAL, move || first_that(&mut many, |key| led[shards.of(&USUAL, key)]))
                 }
                 Workload::ManyKeys | Workload::SentToLeader => checks(system, &USUAL, many),
@@ -177,11 +201,18 @@ impl Workload {
                     let (protocol, request) = system.batch(&USUAL)?;
                     Box::new(Drawn::new(protocol, request, move |keys| keys.fill_with(&mut many)))
                 }
-                Workload::Pairs => idempotency(Pattern::New)?,
+                Workload::PairsToLeader if !leaders.is_empty() => {
+                    pairs_of(keys.run, keys.numbers.clone(), |account| led[shards.of_account(account)])
+                }
+                Workload::Pairs | Workload::PairsToLeader => idempotency(Pattern::New)?,
                 Workload::PairBatches => system.pair_batches(keys.run, keys.numbers.clone())?,
                 Workload::Replays => idempotency(Pattern::Completed { count, seed })?,
                 Workload::HotKey => idempotency(Pattern::Shared)?,
-                Workload::Fastapi | Workload::Express | Workload::Flask => return None,
+                Workload::Fastapi
+                | Workload::Express
+                | Workload::Flask
+                | Workload::FastapiKeys
+                | Workload::ExpressKeys => return None,
             })
         };
         (0..connections).map(connection).collect()
@@ -250,7 +281,7 @@ mod tests {
         let leaders = [1, 2, 3, 1, 2, 3, 1, 2];
         for placement in [Placement::Key, Placement::PolicyAndKey] {
             let sent = |workload: Workload| {
-                let run = Run { id: 0, body_bytes: 0, accounts: 1 };
+                let run = Run { id: 0, body_bytes: 0, accounts: 1, takes_raw: false };
                 let keys =
                     Keys { first: 1_000_000, count: 1_000_000, run, numbers: counter(), leaders: leaders.to_vec() };
                 let mut requests = workload.requests(&OnlyKeys(placement), &keys, 3).unwrap();
@@ -267,6 +298,22 @@ mod tests {
             for keys in sent(Workload::TwoLimits) {
                 let (first, second) = keys.split_once(' ').unwrap();
                 assert_eq!(first, second);
+            }
+        }
+    }
+
+    #[test]
+    fn pairs_are_new_and_go_to_the_leader_of_their_account() {
+        let (leaders, run) =
+            (vec![1, 2, 3, 1, 2, 3, 1, 2], Run { id: 0, body_bytes: 0, accounts: 100, takes_raw: false });
+        let keys = Keys { first: 0, count: 0, run, numbers: counter(), leaders: leaders.clone() };
+        let (system, mut seen) = (OnlyKeys(Placement::Key), std::collections::BTreeSet::new());
+        for (at, mut requests) in Workload::PairsToLeader.requests(&system, &keys, 8).unwrap().into_iter().enumerate() {
+            for _ in 0..100 {
+                let request = String::from_utf8(requests.next().to_vec()).unwrap();
+                let begin: serde_json::Value = serde_json::from_str(request.split_once("\r\n\r\n").unwrap().1).unwrap();
+                assert_eq!(leaders[system.shards().of_account(begin["account"].as_str().unwrap())], leaders[at]);
+                assert!(seen.insert(begin["key"].to_string()));
             }
         }
     }

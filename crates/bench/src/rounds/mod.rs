@@ -5,6 +5,7 @@
 
 mod killed_leader;
 mod plot;
+pub mod ratio;
 pub mod results;
 mod turn;
 
@@ -48,7 +49,7 @@ pub fn conditions(plan: &Plan, options: &Options) -> String {
     let (rounds, seconds) = (options.rounds(), options.seconds);
     let nodes = if options.url.is_empty() { options.nodes.into() } else { options.url.len() };
     format!(
-        "`scripts/bench {}`\n\nMedians; rounds: {rounds}, seconds a measurement: {seconds}, nodes of Onceward: {nodes}. {cores} cores \
+        "`scripts/bench {}`\n\nMedians, and ranges of ratios; one with `?` needs more --seconds. Rounds: {rounds}, seconds a measurement: {seconds}, nodes of Onceward: {nodes}. {cores} cores \
         ({model}), shared with the load generator; load average before: {load}{versions}.",
         arguments.join(" ")
     )

@@ -5,14 +5,18 @@ use std::{
     fmt,
 };
 
-use super::killed_leader::{self, Recovery};
+use super::{
+    killed_leader::{self, Recovery},
+    ratio::Ratio,
+};
 use crate::{generator::Measured, plan::Rate, systems::System, usage::Spent, workloads::Workload};
 
 /// The tables show the first workload of each pair over the second one, on the same system.
-const OWN_RATIOS: [(Workload, Workload); 6] = [
+const OWN_RATIOS: [(Workload, Workload); 7] = [
     (Workload::ManyKeys, Workload::OneKey),
     (Workload::ColdKeys, Workload::OneKey),
     (Workload::SentToLeader, Workload::ManyKeys),
+    (Workload::PairsToLeader, Workload::Pairs),
     (Workload::TwoLimits, Workload::ManyKeys),
     (Workload::TwoShards, Workload::ManyKeys),
     (Workload::TenMillionKeys, Workload::ColdKeys),
@@ -108,7 +112,7 @@ impl Results {
                 Some(thousands(median(self.samples(workload, connections, system)?, |sample| sample.per_s)))
             });
         let ratios = self.table("Onceward's operations/s over theirs", |workload, connections, system| {
-            Some(format!("{:.2}", self.ratio(workload, connections, system)?))
+            Some(self.ratio(workload, connections, system)?.to_string())
         });
         let medians = |what: &str, decimals: usize, of: fn(&Sample) -> f64| {
             self.table(what, |workload, connections, system| {
@@ -146,9 +150,9 @@ impl Results {
     }
 
     /// How many times as fast Onceward was as another one.
-    fn ratio(&self, workload: Workload, connections: usize, system: System) -> Option<f64> {
-        let per_s = |system| Some(median(self.samples(workload, connections, system)?, |sample| sample.per_s));
-        Some(per_s(System::Onceward).filter(|_| system != System::Onceward)? / per_s(system)?)
+    fn ratio(&self, workload: Workload, connections: usize, system: System) -> Option<Ratio> {
+        let samples = |system| self.samples(workload, connections, system);
+        Some(Ratio::of(samples(System::Onceward).filter(|_| system != System::Onceward)?, samples(system)?))
     }
 
     fn connections(&self) -> BTreeSet<usize> {
@@ -189,9 +193,8 @@ impl Results {
             .collect();
         let cell = |(over, under): (Workload, Workload), system| {
             self.cell(|connections| {
-                let per_s =
-                    |workload| Some(median(self.samples(workload, connections, system)?, |sample| sample.per_s));
-                Some(format!("{:.2}", per_s(over)? / per_s(under)?))
+                let samples = |workload| self.samples(workload, connections, system);
+                Some(Ratio::of(samples(over)?, samples(under)?).to_string())
             })
         };
         let rows = self

@@ -18,7 +18,7 @@ use crate::{
     plan::{Group, Rate, Trial},
     systems::{
         System,
-        apps::{App, Framework},
+        apps::{App, Framework, Limiter},
         running::Running,
     },
     usage::{Meter, resident_mib},
@@ -67,17 +67,17 @@ impl Turn<'_> {
 
     async fn run(&mut self, trial: Trial, results: &mut Results) -> anyhow::Result<()> {
         let system = self.system;
-        let many_keys = |connections| results.samples(Workload::ManyKeys, connections, system)?.last().copied();
+        let latest = |workload, connections| results.samples(workload, connections, system)?.last().copied();
         let half = |connections| {
-            let maximum = many_keys(connections).expect("the plan measures the maximum first");
+            let maximum = latest(Workload::ManyKeys, connections).expect("the plan measures the maximum first");
             ((maximum.per_s / 2.0) as u32).max(1)
         };
         match trial {
             Trial::Throughput(workload, connections) => {
-                // With one address, every check is sent to its leader.
-                let is_same = workload == Workload::SentToLeader && self.running.addresses().len() == 1;
-                let sample = match (many_keys(connections), workload.framework()) {
-                    (Some(sample), _) if is_same => Some(sample),
+                // With one address, every request is sent to its leader.
+                let same = workload.at_any_node().filter(|_| self.running.addresses().len() == 1);
+                let sample = match (same.and_then(|same| latest(same, connections)), workload.framework()) {
+                    (Some(sample), _) => Some(sample),
                     (_, Some(framework)) => self.through_app(workload, framework, connections).await?,
                     (_, None) => self.throughput(workload, connections).await?,
                 };
@@ -109,7 +109,8 @@ impl Turn<'_> {
     /// As many operations as the connections get done; none if the system has no such thing.
     async fn throughput(&mut self, workload: Workload, connections: usize) -> anyhow::Result<Option<Sample>> {
         self.app = None;
-        let keys = Keys { leaders: self.leaders(workload).await?, ..self.keys(workload) };
+        let mut keys = Keys { leaders: self.leaders(workload).await?, ..self.keys(workload) };
+        keys.run.takes_raw = self.running.onceward().is_some_and(|target| target.takes_raw);
         let Some(requests) = workload.requests(&*self.running, &keys, connections) else { return Ok(None) };
         let mut addresses = self.running.addresses();
         if workload == Workload::Replays {
@@ -126,7 +127,7 @@ impl Turn<'_> {
         let (measured, spent) = measure(load, &self.running.meter(), warm_up, wait(self.options.length())).await;
         check_answers(workload, &measured)?;
         if self.leaders(workload).await? != keys.leaders {
-            eprintln!("  {}: a leader changed, so some checks were forwarded", workload.name());
+            eprintln!("  {}: a leader changed, so some requests were forwarded", workload.name());
         }
         let resident = self.running.onceward().and_then(|target| resident_mib(target)?.into_iter().max());
         let resident_mib = resident.map_or(f64::NAN, |mib| mib as f64);
@@ -140,9 +141,13 @@ impl Turn<'_> {
         framework: Framework,
         connections: usize,
     ) -> anyhow::Result<Option<Sample>> {
-        let Some(limiter) = self.running.limiter() else { return Ok(None) };
+        let limiter = match (workload, self.running.limiter()) {
+            (Workload::FastapiKeys | Workload::ExpressKeys, Some(Limiter::Onceward)) => Limiter::Keys,
+            (Workload::FastapiKeys | Workload::ExpressKeys, Some(Limiter::Redis)) | (_, None) => return Ok(None),
+            (_, Some(limiter)) => limiter,
+        };
         let (keys, mut warm_up) = (self.keys(workload), self.options.warm_up());
-        let app = match self.app.take().filter(|app| app.framework == framework) {
+        let app = match self.app.take().filter(|app| (app.framework, app.limiter) == (framework, limiter)) {
             Some(app) => app,
             None => {
                 // A new process still compiles its code and opens its connections.
@@ -151,7 +156,11 @@ impl Turn<'_> {
             }
         };
         let app = self.app.insert(app);
-        let load = Load::start(std::slice::from_ref(&app.address), app.requests(&keys, connections));
+        let requests = match workload {
+            Workload::FastapiKeys | Workload::ExpressKeys => app.requests_with_keys(&keys, connections),
+            _ => app.requests(&keys, connections),
+        };
+        let load = Load::start(std::slice::from_ref(&app.address), requests);
         let meter = Meter { app: Some(app.pid()), ..self.running.meter() };
         let (measured, spent) = measure(load, &meter, warm_up, wait(self.options.length())).await;
         app.check_answers(&measured)?;
@@ -182,7 +191,7 @@ impl Turn<'_> {
     /// The leader of each data shard if the workload is sent to them, and otherwise nothing.
     async fn leaders(&mut self, workload: Workload) -> anyhow::Result<Vec<usize>> {
         match self.running.onceward() {
-            Some(target) if workload == Workload::SentToLeader => target.leaders().await,
+            Some(target) if workload.at_any_node().is_some() => target.leaders().await,
             _ => Ok(Vec::new()),
         }
     }

@@ -19,7 +19,10 @@ use crate::{
     measuring::{Drawn, WARM_UP, measure, wait},
     open_loop,
     options::Options,
-    rounds::results::{Sample, median},
+    rounds::{
+        ratio::Ratio,
+        results::{Sample, median},
+    },
     systems::{
         nothing,
         process::{Home, Process, find},
@@ -169,12 +172,12 @@ fn show(ways: &[Way]) {
     println!(
         "\n| behind | requests/s | p50 / p99 in ms | requests/s over the API alone | over nginx |\n|---|---|---|---|---|"
     );
-    let alone = ways[0].per_s();
-    let nginx = ways.iter().find(|way| way.name == NGINX).map(|way| way.per_s());
+    let nginx = ways.iter().find(|way| way.name == NGINX);
     for way in ways {
         let (per_s, p50, p99) = (way.per_s(), median(&way.rounds, |it| it.p50_ms), median(&way.rounds, |it| it.p99_ms));
-        let over_nginx = nginx.map_or("–".to_owned(), |nginx| format!("{:.2}", per_s / nginx));
-        println!("| {} | {per_s:.0} | {p50:.2} / {p99:.1} | {:.2} | {over_nginx} |", way.name, per_s / alone);
+        let over_nginx = nginx.map_or("–".to_owned(), |nginx| Ratio::of(&way.rounds, &nginx.rounds).to_string());
+        let over_alone = Ratio::of(&way.rounds, &ways[0].rounds);
+        println!("| {} | {per_s:.0} | {p50:.2} / {p99:.1} | {over_alone} | {over_nginx} |", way.name);
     }
 }
 

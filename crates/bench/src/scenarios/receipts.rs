@@ -13,7 +13,7 @@ use crate::{
     connection::Protocol,
     keys::KEY_SLOT,
     options::Options,
-    rounds::results::median,
+    rounds::{ratio::Ratio, results::median},
     systems::{
         apps::{APPS, installed},
         postgres,
@@ -32,9 +32,9 @@ pub async fn receipts(options: &Options, connections: usize) -> anyhow::Result<(
     app.wait_ready(&address, &Protocol::HTTP, b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await?;
     let kinds = [
         ("a table of keys", "table"),
+        ("a table with a fingerprint, a response and an outbox", "outbox"),
         ("a receipt", "receipt"),
         ("a receipt and an event", "event"),
-        ("a key, and no database", "key"),
     ];
     let mut ways = kinds.map(|(name, path)| {
         let request = format!("POST /{path} HTTP/1.1\r\nhost: localhost\r\nidempotency-key: {path}{KEY_SLOT}\r\n\r\n");
@@ -42,10 +42,13 @@ pub async fn receipts(options: &Options, connections: usize) -> anyhow::Result<(
     });
     report::heading("receipts", &format!("{connections} connections, medians of {} rounds", options.rounds()));
     take_turns(&mut ways, options, connections).await?;
-    println!("\n| with | payments/s | p50 in ms | payments/s over a table of keys |\n|---|---|---|---|");
+    println!(
+        "\n| with | payments/s | p50 in ms | payments/s over a table of keys | over one with an outbox |\n|---|---|---|---|---|"
+    );
     for way in &ways {
         let (per_s, p50) = (way.per_s(), median(&way.rounds, |round| round.p50_ms));
-        println!("| {} | {per_s:.0} | {p50:.1} | {:.2} |", way.name, per_s / ways[0].per_s());
+        let [plain, with_outbox] = [0, 1].map(|table| Ratio::of(&way.rounds, &ways[table].rounds));
+        println!("| {} | {per_s:.0} | {p50:.1} | {plain} | {with_outbox} |", way.name);
     }
     Ok(())
 }

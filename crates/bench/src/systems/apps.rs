@@ -1,7 +1,8 @@
-//! The apps of `crates/bench/apps` do nothing but limit each user, so they show what a limiter costs an application.
+//! The apps of `crates/bench/apps` do nothing but limit each user or store each response, so they show what such
+//! middleware costs an application.
 //!
-//! Each is one worker process. Its environment has `LIMITER` (`onceward`, `redis` or `none`), the limiter's `ADDRESSES`
-//! with commas between them, and the `RATE`.
+//! Each is one worker process. Its environment has `LIMITER` (`onceward`, `keys`, `redis` or `none`), the limiter's
+//! `ADDRESSES` with commas between them, and the `RATE`.
 
 use std::{cell::OnceCell, path::Path, process::Command, rc::Rc};
 
@@ -13,6 +14,7 @@ use super::process::{Home, Process};
 use crate::{
     connection::{Protocol, header},
     generator::{Measured, Requests},
+    idempotency::{ACCOUNTS, take},
     keys::{Draw, KEY_SLOT},
     measuring::Drawn,
     workloads::Keys,
@@ -34,6 +36,8 @@ pub enum Framework {
 pub enum Limiter {
     /// The middleware of this checkout, with its default options.
     Onceward,
+    /// Its middleware for idempotency keys instead.
+    Keys,
     /// The framework's [usual library](Framework::usual_library).
     Redis,
     None,
@@ -90,7 +94,7 @@ pub fn installed(language: &str) -> anyhow::Result<String> {
 pub struct App {
     pub framework: Framework,
     pub address: String,
-    limiter: Limiter,
+    pub limiter: Limiter,
     /// The first wrong answer, also if it came while the app warmed up.
     wrong: Rc<OnceCell<String>>,
     process: Process,
@@ -102,6 +106,7 @@ impl App {
         let (home, port) = (Home::new()?, free_port().to_string());
         let name = match limiter {
             Limiter::Onceward => "onceward",
+            Limiter::Keys => "keys",
             Limiter::Redis => "redis",
             Limiter::None => "none",
         };
@@ -124,6 +129,22 @@ impl App {
             Box::new(Judged { requests: users, limiter: self.limiter, wrong: self.wrong.clone() })
         };
         (1..=connections as u64).map(Draw::new).map(connection).collect()
+    }
+
+    /// What each connection sends instead: requests with new idempotency keys, of a thousand users in turn.
+    pub fn requests_with_keys(&self, keys: &Keys, connections: usize) -> Vec<Box<dyn Requests>> {
+        let key = format!("idempotency-key: {:x}-{KEY_SLOT}", keys.run.id);
+        let request =
+            format!("POST / HTTP/1.1\r\nhost: localhost\r\nx-user: {KEY_SLOT}\r\n{key}\r\ncontent-length: 0\r\n\r\n");
+        let connection = |_| -> Box<dyn Requests> {
+            let numbers = keys.numbers.clone();
+            let requests = Drawn::new(Protocol::HTTP, request.clone().into_bytes(), move |slots| {
+                let number = take(&numbers);
+                slots.copy_from_slice(&[number % ACCOUNTS, number]);
+            });
+            Box::new(Judged { requests, limiter: self.limiter, wrong: self.wrong.clone() })
+        };
+        (0..connections).map(connection).collect()
     }
 
     /// Fails unless the limiter has admitted every request. Otherwise an app that fails open would look fast.
@@ -158,7 +179,7 @@ impl<R: Requests> Requests for Judged<R> {
     fn answered(&mut self, status: u16, answer: &[u8]) -> bool {
         let is_checked =
             ["ratelimit-remaining", "x-ratelimit-remaining"].iter().any(|name| header(answer, name).is_some());
-        if status != 200 || !(is_checked || self.limiter == Limiter::None) {
+        if status != 200 || !(is_checked || matches!(self.limiter, Limiter::Keys | Limiter::None)) {
             self.wrong.get_or_init(|| String::from_utf8_lossy(answer).into_owned());
         }
         true

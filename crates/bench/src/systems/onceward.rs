@@ -46,6 +46,7 @@ pub struct Target {
     shards: Shards,
     has_batches: bool,
     has_key_batches: bool,
+    pub takes_raw: bool,
     is_logged: bool,
 }
 
@@ -89,6 +90,8 @@ impl Target {
         let placement = if is_other && count > 1 { observe_placement(&apis[0], count).await? } else { Placement::Key };
         let has_batches = Connection::open(&addresses[0]).await?.call(&batch(&AMPLE)).await? != 404;
         let has_key_batches = Connection::open(&addresses[0]).await?.call(&post(KEY_BATCH, "{}")).await? != 404;
+        let fenced = Record::new(Run::new(options), 0).raw_completion(1);
+        let takes_raw = Connection::open(&addresses[0]).await?.call(&fenced).await? != 415;
         let client = Onceward::new(apis.iter().map(|api| api.url.clone()))?;
         Ok(Target {
             client,
@@ -98,6 +101,7 @@ impl Target {
             shards: Shards { placement, count },
             has_batches,
             has_key_batches,
+            takes_raw,
             is_logged,
         })
     }

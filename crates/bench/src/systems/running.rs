@@ -59,6 +59,11 @@ impl Shards {
         let key = str::from_utf8(&key).expect("a letter and digits");
         usize::from(self.placement.shard(limit.name, key, self.count).0) - 1
     }
+
+    /// Returns the same for the idempotency keys of an account.
+    pub fn of_account(self, account: &str) -> usize {
+        usize::from(Placement::Key.shard("", account, self.count).0) - 1
+    }
 }
 
 /// A system that runs, until it is dropped.
