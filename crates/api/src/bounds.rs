@@ -14,11 +14,11 @@ pub const LIMITS_BODY_BYTES_MAX: usize = 64 * 1024;
 pub const BATCH_REQUESTS_MAX: usize = 1_000;
 /// The body of a batch. Its checks fit into one message to a leader.
 pub const BATCH_BODY_BYTES_MAX: usize = 1 << 20;
-/// The requests of all batches that a node has in flight: a fraction of a second's work. One caller alone may have half
+/// The checks of all batches that a node has in flight: a fraction of a second's work. One caller alone may have half
 /// of them.
 pub const BATCH_CHECKS_IN_FLIGHT_MAX: usize = 64_000;
-/// A begin or a completion in a batch counts as this many of them, because its line may be a replay.
-pub const BATCH_PERMITS_OF_KEY: usize = 8;
+/// The same for begins and completions. There are fewer of them, because each line may be a replay.
+pub const BATCH_KEYS_IN_FLIGHT_MAX: usize = 8_000;
 /// A larger replay is not sent in a batch, whose lines don't count against the budget for large bodies.
 pub const BATCH_KEY_LINE_BYTES_MAX: u64 = 16 << 10;
 /// The first lines of a batch wait this long for the others, because an answer in one piece costs both sides less.

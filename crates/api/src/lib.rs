@@ -58,7 +58,9 @@ pub struct ApiState {
     pub traffic: Traffic,
     /// The traffic has nothing from before this time.
     started_ms: u64,
-    batch_permits: BatchPermits,
+    /// Keys wait for the log, so they have permits of their own.
+    check_permits: BatchPermits,
+    key_permits: BatchPermits,
     shadow_tasks: Arc<Semaphore>,
     exemption_log: ExemptionLog,
     pub webhooks: WebhookSettings,
@@ -89,7 +91,8 @@ impl App {
             service,
             traffic: Traffic::default(),
             started_ms: now_ms(),
-            batch_permits: BatchPermits::default(),
+            check_permits: BatchPermits::new(bounds::BATCH_CHECKS_IN_FLIGHT_MAX),
+            key_permits: BatchPermits::new(bounds::BATCH_KEYS_IN_FLIGHT_MAX),
             shadow_tasks: Arc::new(Semaphore::new(SHADOW_TASKS_MAX)),
             exemption_log: ExemptionLog::default(),
             webhooks: settings.webhooks.clone(),

@@ -117,3 +117,45 @@ async fn a_token_has_no_more_rights_in_a_batch_of_keys() {
         [begin("bob", "k"), begin("ann", "k"), with(complete("ann", "k", &json!(1), ""), "messages", message)];
     assert_eq!(statuses(&batch(&ann, &requests).await), [403, 201, 403]);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lines_that_wait_leave_room_for_checks_and_sent_ones_for_keys() {
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let api = cluster.api(1);
+    batch(&api, &[begin("ann", "k")]).await;
+    let (http, mut open) = (reqwest::Client::builder().no_proxy().build().unwrap(), Vec::new());
+    // Twice as many requests as one caller may have in flight. In each batch, all but one are decided at once.
+    for _ in 0..8 {
+        let mut requests = vec![json!({}); 999];
+        requests.push(with(begin("ann", "k"), "wait_ms", json!(30_000)));
+        let call = http.post(format!("{}{PATH}", api.url)).json(&json!({ "requests": requests }));
+        let (mut response, mut lines) = (call.send().await.unwrap().error_for_status().unwrap(), 0);
+        while lines < 999 {
+            lines += response.chunk().await.unwrap().unwrap().iter().filter(|byte| **byte == b'\n').count();
+        }
+        open.push(response);
+    }
+    let waiting = json!({ "requests": vec![with(begin("ann", "k"), "wait_ms", json!(30_000)); 998] });
+    for _ in 0..4 {
+        let call = http.post(format!("{}{PATH}", api.url)).json(&waiting);
+        open.push(call.send().await.unwrap().error_for_status().unwrap());
+    }
+    let checks = json!({ "requests": vec![json!({ "checks": [{ "rate": "1/hour", "key": "ann" }] }); 2] });
+    api.try_json("POST", "/v1/limits/batch", &checks).await.unwrap().expect_status(200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_lines_count_as_failed_requests_of_their_single_calls() {
+    let mut cluster = Cluster::builder().start().await;
+    let api = cluster.api(1);
+    let policy = json!({ "rate": "1/hour", "on_unavailable": "deny", "escrow": "off" });
+    api.settle("/v1/policies/strict", &policy).await;
+    cluster.kill_together(&[2, 3]);
+    batch(&api, &[begin("ann", "a"), begin("ann", "b"), complete("ann", "c", &json!(1), "")]).await;
+    let checks = json!({ "requests": vec![json!({ "checks": [{ "policy": "strict", "key": "ann" }] }); 3] });
+    api.try_json("POST", "/v1/limits/batch", &checks).await.unwrap().expect_status(200);
+    for (path, count) in [("idempotency/begin", 2.0), ("idempotency/complete", 1.0), ("limits/check", 3.0)] {
+        let name = format!(r#"onceward_http_requests_total{{method="POST",path="/v1/{path}",class="5xx"}}"#);
+        assert_eq!(api.metric(&name).await, count, "{path}");
+    }
+}

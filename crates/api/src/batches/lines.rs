@@ -21,16 +21,22 @@ use crate::bounds::BATCH_FIRST_LINES_WITHIN;
 
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
-/// The batch counts against the node's bounds until it is decided and its client has taken the last line.
+/// A request counts against the node's bounds until its line is sent, and a large body until the last line is.
 type Permits = (Permit, Option<OwnedSemaphorePermit>);
 
 /// Returns a response with the lines that `decide` writes. They are expected to have about `bytes` in all.
-pub(crate) async fn respond<F>(bytes: usize, permits: Permits, decide: impl FnOnce(Writer) -> F) -> Response
+pub(crate) async fn respond<F>(bytes: usize, (permit, room): Permits, decide: impl FnOnce(Writer) -> F) -> Response
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let written = Mutex::new(Written { bytes: Vec::with_capacity(bytes), ..Written::default() });
-    let lines = Arc::new(Lines { written, changed: Notify::new(), _permits: permits });
+    let written = Mutex::new(Written {
+        bytes: Vec::with_capacity(bytes),
+        count: 0,
+        permit,
+        is_over: false,
+        headers: HeaderMap::new(),
+    });
+    let lines = Arc::new(Lines { written, changed: Notify::new(), _room: room });
     let mut deciding = Box::pin(decide(Writer(lines.clone())));
     let body = match timeout(BATCH_FIRST_LINES_WITHIN, &mut deciding).await {
         Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
@@ -59,12 +65,14 @@ pub(crate) fn by_name<S: Serializer>(headers: &Option<&HeaderMap>, serializer: S
 struct Lines {
     written: Mutex<Written>,
     changed: Notify,
-    _permits: Permits,
+    _room: Option<OwnedSemaphorePermit>,
 }
 
-#[derive(Default)]
 struct Written {
     bytes: Vec<u8>,
+    /// The number of lines in `bytes`.
+    count: usize,
+    permit: Permit,
     is_over: bool,
     /// It is kept so that a line needs no memory of its own for its headers.
     headers: HeaderMap,
@@ -75,7 +83,10 @@ impl Lines {
     async fn next(&self) -> Option<Vec<u8>> {
         loop {
             match &mut *self.written.lock() {
-                Written { bytes, .. } if !bytes.is_empty() => return Some(std::mem::take(bytes)),
+                Written { bytes, count: count @ 1.., permit, .. } => {
+                    permit.give_back(std::mem::take(count));
+                    return Some(std::mem::take(bytes));
+                }
                 Written { is_over: true, .. } => return None,
                 _ => {}
             }
@@ -91,11 +102,11 @@ impl Writer {
     /// `write` appends a line without its end. It may use the map for that line's headers.
     pub(crate) fn line(&self, write: impl FnOnce(&mut Vec<u8>, &mut HeaderMap)) {
         let mut written = self.0.written.lock();
-        let Written { bytes, headers, .. } = &mut *written;
-        let is_first = bytes.is_empty();
+        let Written { bytes, count, headers, .. } = &mut *written;
         write(bytes, headers);
         bytes.push(b'\n');
-        if is_first {
+        *count += 1;
+        if *count == 1 {
             self.0.changed.notify_one();
         }
     }

@@ -12,30 +12,25 @@ use onceward_core::fair::Shares;
 use onceward_http::{auth::Caller, client::network, problem::Problem};
 use parking_lot::Mutex;
 
-use crate::{App, bounds::BATCH_CHECKS_IN_FLIGHT_MAX};
+use crate::App;
 
 pub(crate) struct BatchPermits {
     shares: Arc<Mutex<Shares<u64>>>,
     hasher: RandomState,
 }
 
-/// The permits of one batch. They are given back when this is dropped.
+/// The permits of one batch. Those that are left are given back when this is dropped.
 pub(crate) struct Permit {
     shares: Arc<Mutex<Shares<u64>>>,
     caller: u64,
     count: usize,
 }
 
-impl Default for BatchPermits {
-    fn default() -> BatchPermits {
-        BatchPermits {
-            shares: Arc::new(Mutex::new(Shares::new(BATCH_CHECKS_IN_FLIGHT_MAX))),
-            hasher: RandomState::new(),
-        }
-    }
-}
-
 impl BatchPermits {
+    pub(crate) fn new(count: usize) -> BatchPermits {
+        BatchPermits { shares: Arc::new(Mutex::new(Shares::new(count))), hasher: RandomState::new() }
+    }
+
     pub(crate) fn take(&self, app: &App, caller: &Caller, client: IpAddr, count: usize) -> Result<Permit, Problem> {
         self.try_take(caller, client, count).ok_or_else(|| {
             app.frontend.metrics.refused_in_flight.inc();
@@ -54,9 +49,18 @@ impl BatchPermits {
     }
 }
 
+impl Permit {
+    pub(super) fn give_back(&mut self, count: usize) {
+        if count > 0 {
+            self.count -= count;
+            self.shares.lock().give_back(self.caller, count);
+        }
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.shares.lock().give_back(self.caller, self.count);
+        self.give_back(self.count);
     }
 }
 
@@ -66,10 +70,10 @@ mod tests {
 
     #[test]
     fn one_caller_gets_half_of_the_permits_and_another_one_still_gets_some() {
-        let permits = BatchPermits::default();
+        let permits = BatchPermits::new(8_000);
         let take = |client: &str| permits.try_take(&Caller::default(), client.parse().unwrap(), 1_000);
         let flood: Vec<Permit> = (0..1_000).map_while(|_| take("192.0.2.1")).collect();
-        assert_eq!(flood.len(), BATCH_CHECKS_IN_FLIGHT_MAX / 2_000);
+        assert_eq!(flood.len(), 4);
         assert!(take("192.0.2.2").is_some());
         drop(flood);
         assert!(take("192.0.2.1").is_some());

@@ -31,9 +31,11 @@ use crate::{
         self,
         lines::{self, Writer, by_name},
     },
-    bounds::{BATCH_KEY_LINE_BYTES_MAX, BATCH_PERMITS_OF_KEY, BATCH_REQUESTS_MAX},
+    bounds::{BATCH_KEY_LINE_BYTES_MAX, BATCH_REQUESTS_MAX},
 };
 
+const BEGIN: &str = "/v1/idempotency/begin";
+const COMPLETE: &str = "/v1/idempotency/complete";
 /// The line of a new key or of a completion has about this many bytes.
 const LINE_BYTES: usize = 160;
 
@@ -42,7 +44,7 @@ pub struct Handlers(Arc<(App, InnerCall, InnerCall)>);
 
 impl Handlers {
     pub fn new(app: &App, routes: &Routes) -> Handlers {
-        let [begin, complete] = ["/v1/idempotency/begin", "/v1/idempotency/complete"].map(|path| routes.inner(path));
+        let [begin, complete] = [BEGIN, COMPLETE].map(|path| routes.inner(path));
         Handlers(Arc::new((app.clone(), begin, complete)))
     }
 }
@@ -145,19 +147,21 @@ pub async fn batch(
     CountedBody { bytes, room }: CountedBody,
 ) -> Result<Response, Problem> {
     let (app, items) = (&handlers.0.0, parse(&bytes)?);
-    let permit = app.batch_permits.take(app, &caller, context.client, items.len() * BATCH_PERMITS_OF_KEY)?;
+    let permit = app.key_permits.take(app, &caller, context.client, items.len())?;
     let bytes = items.len() * LINE_BYTES;
     Ok(lines::respond(bytes, (permit, room), |writer| decide(handlers, context, items, writer)).await)
 }
 
 async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Item, Problem>>, writer: Writer) {
-    let (_, begin, complete) = &*handlers.0;
+    let (app, begin, complete) = &*handlers.0;
     let decide = async |(index, item)| {
-        let response = match item {
-            Ok(Item::Begin(body)) => begin.call(context.clone(), body).await,
-            Ok(Item::Complete(body)) => complete.call(context.clone(), body).await,
-            Err(problem) => Problem::into_response(problem),
+        let (path, call, body) = match item {
+            Ok(Item::Begin(body)) => (BEGIN, begin, body),
+            Ok(Item::Complete(body)) => (COMPLETE, complete, body),
+            Err(problem) => return write(&writer, index, Problem::into_response(problem)).await,
         };
+        let response = call.call(context.clone(), body).await;
+        app.frontend.metrics.answered_line(path, response.status());
         write(&writer, index, within_bound(response)).await;
     };
     let mut all = FuturesUnordered::new();

@@ -148,9 +148,9 @@ pub async fn batch(
     CountedBody { bytes, room }: CountedBody,
 ) -> Result<Response, Problem> {
     let Batch { requests, with_headers } = parse(&bytes)?;
-    let permit = app.batch_permits.take(&app, &caller, context.client, requests.len())?;
+    let permit = app.check_permits.take(&app, &caller, context.client, requests.len())?;
     let bytes = requests.len() * LINE_BYTES * (1 + usize::from(with_headers));
-    let decide = |lines| decide(app, caller, requests, deadline, Writer { lines, with_headers });
+    let decide = |lines| decide(app.clone(), caller, requests, deadline, Writer { app, lines, with_headers });
     Ok(lines::respond(bytes, (permit, room), decide).await)
 }
 
@@ -189,6 +189,7 @@ async fn decide_each(app: &App, checks: &[(usize, Check)], deadline: Instant, wr
 }
 
 struct Writer {
+    app: App,
     lines: lines::Writer,
     with_headers: bool,
 }
@@ -199,6 +200,8 @@ impl Writer {
             Ok(verdict) => (Some(verdict), verdict.refusal.as_ref()),
             Err(problem) => (None, Some(problem)),
         };
+        let status = problem.map_or(StatusCode::OK, |problem| problem.status);
+        self.app.frontend.metrics.answered_line("/v1/limits/check", status);
         self.lines.line(|bytes, headers| {
             if self.with_headers {
                 headers.clear();

@@ -107,7 +107,11 @@ impl Default for Metrics {
     fn default() -> Metrics {
         let mut registry = Registry::with_prefix("onceward");
         let requests = Family::<RequestLabels, Counter>::default();
-        registry.register("http_requests", "Requests served, by operation and status class", requests.clone());
+        registry.register(
+            "http_requests",
+            "Requests served, by operation and status class. Each line of a batch also counts as its single call",
+            requests.clone(),
+        );
         let durations = Family::<OperationLabels, Histogram>::new_with_constructor(|| Histogram::new(LATENCY_BOUNDS_S));
         registry.register(
             "http_request_duration_seconds",
@@ -243,6 +247,11 @@ impl Metrics {
             operation.map_or((NO_OPERATION, NO_OPERATION), |operation| (operation.method, operation.path));
         self.requests.get_or_create(&RequestLabels { method, path, class: Class(status.as_u16() / 100) }).inc();
         self.durations.get_or_create(&OperationLabels { method, path }).observe(took.as_secs_f64());
+    }
+
+    /// Counts a line of a batch as a request of its single call, because the batch gets 200 even if all lines fail.
+    pub fn answered_line(&self, path: &'static str, status: StatusCode) {
+        self.requests.get_or_create(&RequestLabels { method: "POST", path, class: Class(status.as_u16() / 100) }).inc();
     }
 
     /// Counts a decision.
