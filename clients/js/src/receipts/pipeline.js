@@ -8,14 +8,20 @@
 const ignore = () => {};
 
 /**
+ * pg-native has no such connection, and the option `pipeline` forbids them. Before pg 8.2, all messages of a connection
+ * share the buffer of its `writer`.
+ * @type {(client: any) => boolean}
+ */
+const takesCustomQueries = ({ connection, pipeline }) => Boolean(connection?.parse) && !connection.writer && !pipeline;
+
+/**
  * Only the last statement may have rows, which this returns. After an error, the other statements are skipped.
  * @param {any} client
  * @param {Statement[]} statements
  * @returns {Promise<any[]>}
  */
 export async function pipeline(client, statements) {
-  // pg-native has no such connection, and a client with the option `pipeline` takes no custom queries.
-  if (statements.length > 1 && client.connection?.parse && !client.pipeline) {
+  if (statements.length > 1 && takesCustomQueries(client)) {
     return await new Promise((resolve, reject) => {
       client.query(submittable(statements), (/** @type {unknown} */ error, /** @type {any[]} */ rows) => (error ? reject(error) : resolve(rows)));
     });
