@@ -1751,8 +1751,9 @@ __name(withAdvice, "withAdvice");
 // src/receipts/pipeline.js
 var ignore = /* @__PURE__ */ __name(() => {
 }, "ignore");
+var takesCustomQueries = /* @__PURE__ */ __name(({ connection, pipeline: pipeline2 }) => Boolean(connection?.parse) && !connection.writer && !pipeline2, "takesCustomQueries");
 async function pipeline(client, statements) {
-  if (statements.length > 1 && client.connection?.parse && !client.pipeline) {
+  if (statements.length > 1 && takesCustomQueries(client)) {
     return await new Promise((resolve, reject) => {
       client.query(submittable(statements), (error, rows) => error ? reject(error) : resolve(rows));
     });
@@ -2050,8 +2051,7 @@ var Held = class {
       nodes.rawRefusedUntil = import_node_perf_hooks.performance.now() + RETRY_RAW_AFTER_MS;
     }
     const call2 = this.#call("complete", completion);
-    const needsTrace = completion.messages.length > 0 && isSampled(call2.trace);
-    if (call2.body.length <= BATCHED_CHARS_MAX && !needsTrace) call2.batchRoute = COMPLETIONS;
+    if (call2.body.length <= BATCHED_CHARS_MAX && completion.messages.length === 0) call2.batchRoute = COMPLETIONS;
     return await nodes.ask(call2, deadlineMs);
   }
   /**

@@ -10,7 +10,6 @@ import { Unavailable } from "./errors.js";
 import { Call, refusal } from "./nodes.js";
 import { checkDatabase } from "./receipts/pool.js";
 import { sleep } from "./retries.js";
-import { isSampled } from "./transport/tracing.js";
 
 /** @import { Answer } from "./answer.js" */
 /** @import { Nodes } from "./nodes.js" */
@@ -252,8 +251,7 @@ export class Held {
     }
     const call = this.#call("complete", completion);
     // The deliveries of its messages belong to the trace of the call, and a batch has only one.
-    const needsTrace = completion.messages.length > 0 && isSampled(call.trace);
-    if (call.body.length <= BATCHED_CHARS_MAX && !needsTrace) call.batchRoute = COMPLETIONS;
+    if (call.body.length <= BATCHED_CHARS_MAX && completion.messages.length === 0) call.batchRoute = COMPLETIONS;
     return await nodes.ask(call, deadlineMs);
   }
 

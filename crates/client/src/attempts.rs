@@ -3,10 +3,7 @@
 //! A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in
 //! the background if the caller is cancelled, its deadline passes or its runtime ends.
 
-use std::{
-    sync::atomic::AtomicBool,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tokio::{
@@ -15,7 +12,11 @@ use tokio::{
 };
 use tracing::{error, warn};
 
-use crate::{Answer, Begin, Ended, Error, Onceward, calls::Call, transport::BEGIN};
+use crate::{
+    Answer, Begin, Ended, Error, Onceward,
+    calls::{Call, Doubt},
+    transport::BEGIN,
+};
 
 /// How long a step is retried in the background. By then, a shard that can have a leader has one.
 pub(crate) const BACKGROUND_MAX: Duration = Duration::from_secs(60);
@@ -57,17 +58,20 @@ pub(crate) enum Completed {
 struct Pending<'a> {
     onceward: &'a Onceward,
     begin: &'a Begin<'a>,
-    unclear: AtomicBool,
+    doubt: Doubt,
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        if !*self.unclear.get_mut() {
+        if !*self.doubt.is_unclear.get_mut() {
             return;
         }
         let onceward = self.onceward.clone().with_deadline(BACKGROUND_MAX);
         let (account, key, body) = (self.begin.account.to_owned(), self.begin.key.to_owned(), self.begin.body());
+        let in_flight = self.doubt.in_flight.clone();
         self.onceward.give_back(async move {
+            // A try that arrived after the key was freed would take it again.
+            in_flight.closed().await;
             // The same attempt id gets the same token again.
             let begun = onceward.call(&Call::post(&account, BEGIN, &body)).await;
             if let Ok(token) = begun.and_then(|answer| answer.token()) {
@@ -80,7 +84,7 @@ impl Drop for Pending<'_> {
 impl Onceward {
     /// Begins a key, and waits up to `wait` for another attempt to end. Each call to the nodes has its own deadline.
     pub(crate) async fn acquire(&self, begin: &Begin<'_>, wait: Duration) -> Result<Answer, Error> {
-        let pending = Pending { onceward: self, begin, unclear: AtomicBool::new(false) };
+        let pending = Pending { onceward: self, begin, doubt: Doubt::default() };
         let (started, mut body, mut step) = (Instant::now(), begin.body(), Duration::ZERO);
         loop {
             let waiter = (!step.is_zero()).then(|| WAITERS.try_acquire());
@@ -89,7 +93,7 @@ impl Onceward {
             }
             body["wait_ms"] = json!(step.as_millis() as u64);
             let mut call = Call::post(begin.account, BEGIN, &body);
-            (call.wait, call.unclear) = (step, Some(&pending.unclear));
+            (call.wait, call.doubt) = (step, Some(&pending.doubt));
             let answer = self.call(&call).await?;
             step = wait.saturating_sub(started.elapsed()).min(WAIT_STEP);
             if answer.status != 409 || answer.refusal().code != "in_progress" || step.is_zero() {

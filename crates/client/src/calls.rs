@@ -10,6 +10,7 @@ use std::{
 
 use reqwest::{Method, header::CONTENT_TYPE};
 use serde_json::Value;
+use tokio::sync::watch;
 
 use crate::{
     Answer, Error, Onceward,
@@ -38,11 +39,21 @@ pub(crate) struct Call<'a> {
     content_type: &'static str,
     /// How long the node is asked to wait for another attempt. Each try may take that much longer.
     pub wait: Duration,
-    /// It is true while a try may have taken effect without a final response.
-    pub unclear: Option<&'a AtomicBool>,
+    pub doubt: Option<&'a Doubt>,
+    /// Whether it shares no batch, although its kind may.
+    pub goes_alone: bool,
     /// Whether a check fails at once at a node that has been silent for its timeout, instead of waiting for it again.
     pub skips_silent: bool,
     tries: AtomicUsize,
+}
+
+/// What a caller that has gone must know about the tries of its call.
+#[derive(Default)]
+pub(crate) struct Doubt {
+    /// It is true while a try may have taken effect without a final response.
+    pub is_unclear: AtomicBool,
+    /// It has a receiver for each try that is queued or on its way.
+    pub in_flight: watch::Sender<()>,
 }
 
 impl<'a> Call<'a> {
@@ -55,7 +66,8 @@ impl<'a> Call<'a> {
             body,
             content_type: "application/json",
             wait: Duration::ZERO,
-            unclear: None,
+            doubt: None,
+            goes_alone: false,
             skips_silent: false,
             tries,
         }
@@ -80,6 +92,7 @@ impl<'a> Call<'a> {
         match self.path {
             // What a user sends with `Onceward::request` is about nothing, and gets the node's answer as it is.
             _ if self.about.is_empty() => None,
+            _ if self.goes_alone => None,
             CHECK => Some(Kind::Check),
             BEGIN if self.wait.is_zero() => Some(Kind::Begin),
             COMPLETE if self.body.as_ref()?.len() <= BATCHED_BYTES_MAX => Some(Kind::Complete),
@@ -98,7 +111,7 @@ impl<'a> Call<'a> {
     }
 
     fn set_unclear(&self, is_unclear: bool) -> bool {
-        self.unclear.is_some_and(|unclear| unclear.swap(is_unclear, Relaxed))
+        self.doubt.is_some_and(|doubt| doubt.is_unclear.swap(is_unclear, Relaxed))
     }
 }
 
@@ -152,7 +165,9 @@ impl Onceward {
         call.tries.fetch_add(1, Relaxed);
         let tried = match (call.kind(), &call.body) {
             (Some(kind), Some(body)) => {
-                let request = Request { kind, body: body.clone(), route, terms, skips_silent: call.skips_silent };
+                let _in_flight = call.doubt.map(|doubt| doubt.in_flight.subscribe());
+                let request =
+                    Request { kind, body: body.clone(), route, terms, skips_silent: call.skips_silent, _in_flight };
                 match self.transport.enqueue(request).await {
                     // A line of a batch has no room for a large replay.
                     Some((node, Ok(Answer { status: 413, .. }))) if kind == Kind::Begin => {

@@ -10,7 +10,7 @@ import httpx
 import pytest
 from mock_node import BATCH, CHECK, decision, wait_until
 
-from onceward_client import AsyncOnceward, Onceward, Refused
+from onceward_client import AsyncOnceward, Onceward, Refused, asgi
 
 USERS = [f"user-{number}" for number in range(300)]
 in_tasks = pytest.mark.parametrize("limited", ["tasks", "tasks with a transport"], indirect=True)
@@ -195,3 +195,52 @@ def test_a_long_text_is_sent_raw_and_in_json_after_an_older_node_or_a_proxy_has_
 
 def test_the_fake_keeps_a_long_text(fake):
     assert [fake.once("ann", "k", work) for work in (lambda: "x" * 20_000, pytest.fail)] == ["x" * 20_000] * 2
+
+
+def test_a_key_whose_caller_is_cancelled_is_freed_only_after_its_batch_has_arrived(cluster):
+    class Late(httpx.AsyncBaseTransport):
+        async def handle_async_request(self, request):
+            await asyncio.sleep(0)
+            if request.url.path.endswith("-batch") and not is_sent.is_set():
+                is_sent.set()
+                await asyncio.sleep(0.5)
+                has_arrived.set()
+            return cluster.handle_request(request)
+
+    async def main():
+        async with AsyncOnceward("http://fake", transport=Late(), deadline=60) as client:
+            _, cancelled, *_ = calls = [asyncio.create_task(client.once("ann", key, lambda: 1)) for key in "abc"]
+            await is_sent.wait()
+            cancelled.cancel()
+            await asyncio.gather(*calls, return_exceptions=True)
+        assert has_arrived.is_set()
+
+    is_sent, has_arrived = asyncio.Event(), asyncio.Event()
+    asyncio.run(main())
+    with Onceward("http://fake", transport=cluster) as client:
+        begin = {"account": "ann", "key": "b", "fingerprint": "other", "attempt_id": "retry"}
+        assert client.request("POST", "/v1/idempotency/begin", begin).status_code == 201
+
+
+def test_a_completion_with_events_travels_alone_because_they_belong_to_its_trace(cluster):
+    batches = []
+
+    class Noting(httpx.AsyncBaseTransport):
+        async def handle_async_request(self, request):
+            await asyncio.sleep(0)
+            batches.extend([request.content] * request.url.path.endswith("-batch"))
+            return cluster.handle_request(request)
+
+    async def app(scope, _, send):
+        scope["state"]["onceward"].publish("paid", {})
+        await send({"type": "http.response.start", "status": 200})
+        await send({"type": "http.response.body"})
+
+    async def main():
+        keyed = asgi.Idempotency(app, AsyncOnceward("http://fake", transport=Noting()), account=lambda _: "ann")
+        transport = httpx.ASGITransport(keyed)
+        async with httpx.AsyncClient(transport=transport) as http:
+            await asyncio.gather(*(http.post("http://app", headers={"idempotency-key": key}) for key in USERS[:20]))
+
+    asyncio.run(main())
+    assert (len(cluster.messages["ann"]), bool(batches), any(b'"complete"' in batch for batch in batches)) == (20, True, False)

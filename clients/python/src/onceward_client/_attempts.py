@@ -79,7 +79,7 @@ def acquire(nodes: Nodes, begin: dict[str, Any], wait: float, deadline: float) -
             answer = yield from nodes.ask(call, deadline)
         except BaseException as error:
             if call.unclear and not isinstance(error, GeneratorExit):
-                nodes.start(_free_unclear(nodes, begin))
+                nodes.start(_free_unclear(nodes, begin, call))
             raise
         finally:
             _waiters.discard(call)
@@ -95,7 +95,10 @@ def _begin_call(begin: dict[str, Any], wait: float) -> Call:
     return call
 
 
-def _free_unclear(nodes: Nodes, begin: dict[str, Any]) -> Steps[None]:
+def _free_unclear(nodes: Nodes, begin: dict[str, Any], unclear: Call) -> Steps[None]:
+    # A batch that arrived after the key was freed would take it again.
+    while unclear.exchange is not None and unclear.exchange.is_in_flight:
+        yield Pause(POLL_MIN)
     # The same attempt id gets the same token again.
     answer = yield from nodes.ask(_begin_call(begin, 0), BACKGROUND_MAX)
     if answer.status_code == 201:
@@ -205,7 +208,9 @@ class Held:
                 return answer
             self.nodes.raw_refused_until = monotonic() + RETRY_RAW_AFTER
         call = self._call("complete", completion)
-        call.batch_route = COMPLETIONS if len(call.content or b"") <= BATCHED_BYTES_MAX else None
+        # The deliveries of its messages belong to the trace of the call, and a batch has only one.
+        if len(call.content or b"") <= BATCHED_BYTES_MAX and not completion["messages"]:
+            call.batch_route = COMPLETIONS
         return (yield from self.nodes.ask(call, deadline))
 
     def _ask(self, operation: str, body: dict[str, Any], deadline: float) -> Steps[Answer]:

@@ -46,6 +46,8 @@ class Call:
     #: Whether the answer must have an `httpx.Response`.
     needs_httpx = False
     content_type = JSON
+    #: Its latest try.
+    exchange: Exchange | None = None
 
     def __init__(self, method: str, path: str, body: Any = None, about: tuple[str, ...] = (), wait: float = 0.0) -> None:
         self.method, self.path = method, path
@@ -130,7 +132,7 @@ class Nodes:
         """Asks one node. A call that still waits behind others at `expires_at` is not sent."""
         node, resends = self.all[index], 0
         while True:
-            exchange = Exchange(node, call.method, call.path, call.content, timeout)
+            exchange = call.exchange = Exchange(node, call.method, call.path, call.content, timeout)
             exchange.wait, exchange.needs_httpx, exchange.is_resent = call.wait, call.needs_httpx, resends > 0
             exchange.expires_at, exchange.content_type = expires_at, call.content_type
             exchange.batch_route = None if call.needs_httpx else call.batch_route

@@ -8,7 +8,7 @@ use std::{
 };
 
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
     task::{Id, JoinSet},
     time::{Instant, sleep_until},
 };
@@ -36,6 +36,8 @@ pub(crate) struct Request {
     pub terms: Terms,
     /// Whether it fails at once at a node that has been silent for its timeout.
     pub skips_silent: bool,
+    /// Its call goes on if the caller is gone. This is dropped when the node has answered it, or the call has failed.
+    pub _in_flight: Option<watch::Receiver<()>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,11 +3,20 @@
 use std::{
     future::pending,
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
-use axum::{Router, body::Body, extract::Request, http::StatusCode, routing::post};
+use axum::{
+    Router,
+    body::Body,
+    extract::Request,
+    http::{StatusCode, Uri},
+    routing::post,
+};
 use futures::{FutureExt, future::BoxFuture};
 use onceward_client::{
     OnLeaseExpiry, OnceError, OnceOptions, Onceward, middleware::Idempotency, send_once_binary, testing::FakeCluster,
@@ -112,4 +121,24 @@ async fn a_long_text_is_sent_raw_and_in_json_after_an_older_node_has_refused_tha
         }
         assert_eq!(*forms.lock().unwrap(), expected);
     }
+}
+
+#[tokio::test]
+async fn a_key_whose_caller_is_gone_is_freed_only_after_its_begin_has_arrived() {
+    let (gate, calls) = (Arc::new(Barrier::new(2)), Arc::new(Mutex::new(Vec::new())));
+    let (inside, seen, is_first) = (gate.clone(), calls.clone(), Arc::new(AtomicBool::new(true)));
+    let node = async move |uri: Uri| {
+        if is_first.swap(false, Relaxed) {
+            inside.wait().await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        seen.lock().unwrap().extend(uri.path().strip_prefix("/v1/idempotency/").map(str::to_owned));
+        (StatusCode::CREATED, r#"{"token": 1}"#)
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let onceward = client(&[&format!("http://{}", listener.local_addr().unwrap())]);
+    tokio::spawn(axum::serve(listener, Router::new().fallback(node)).into_future());
+    tokio::select! { _ = onceward.once("ann", "k", pending::<Result<(), ()>>) => panic!("it ends"), _ = gate.wait() => {} }
+    timeout(WAIT_MAX, onceward.shutdown()).await.unwrap();
+    assert_eq!(*calls.lock().unwrap(), ["begin", "begin", "abandon"]);
 }

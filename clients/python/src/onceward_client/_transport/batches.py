@@ -138,6 +138,8 @@ class Queue:
         lane.node.waiting_since = 0.0
         # The callbacks refer to the flight, and only the garbage collector would free such a cycle.
         exchange.on_begun = exchange.on_lines = None
+        for request, _ in flight.entries:
+            request.is_in_flight = False
         entries = [entry for entry in flight.entries if not entry[1].done()]
         if entries and outcome is None:
             outcome = NoAnswer(Cause.OWN, f"{lane.node.name}: the call was cancelled", was_sent=True)
@@ -204,6 +206,8 @@ class Queue:
         lane.flights += 1
         lane.unanswered += 1
         lane.sent_at = now
+        for request, _ in entries:
+            request.is_in_flight = True
         lane.node.waiting_since = lane.node.waiting_since or now
         return Flight(lane, exchange, entries)
 

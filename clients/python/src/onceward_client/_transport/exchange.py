@@ -61,6 +61,8 @@ class Exchange:
     #: Is called when the answer has begun, and more of it is to come.
     on_begun: Callable[[], None] | None = None
 
+    #: It is true while a call carries it that goes on even if its caller is cancelled.
+    is_in_flight = False
     status = 0
     headers: dict[str, str]
     is_in_lines = False
