@@ -58,8 +58,8 @@ pub struct ApiState {
     pub traffic: Traffic,
     /// The traffic has nothing from before this time.
     started_ms: u64,
-    /// Keys wait for the log, so they have permits of their own.
     check_permits: BatchPermits,
+    /// Keys wait for the log, so they have permits of their own.
     key_permits: BatchPermits,
     shadow_tasks: Arc<Semaphore>,
     exemption_log: ExemptionLog,

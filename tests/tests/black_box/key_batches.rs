@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use onceward_tests::{client::Api, cluster::Cluster};
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 
 use crate::batches::{in_order, parse, statuses};
 
@@ -158,4 +162,26 @@ async fn failed_lines_count_as_failed_requests_of_their_single_calls() {
         let name = format!(r#"onceward_http_requests_total{{method="POST",path="/v1/{path}",class="5xx"}}"#);
         assert_eq!(api.metric(&name).await, count, "{path}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_begin_that_waits_in_a_batch_ends_when_its_caller_hangs_up() {
+    let cluster = Cluster::builder().nodes(1).start().await;
+    let api = cluster.api(1);
+    let token = batch(&api, &[begin("ann", "k")]).await[0]["token"].clone();
+    let requests = json!({ "requests": [with(begin("ann", "k"), "wait_ms", json!(30_000))] });
+    let mut stream = TcpStream::connect(api.url.trim_start_matches("http://")).await.unwrap();
+    let head = format!("POST {PATH} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\n");
+    let request = format!("{head}content-length: {}\r\n\r\n{requests}", requests.to_string().len());
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.read_u8().await.unwrap();
+    stream.shutdown().await.unwrap();
+    drop(stream.read_to_end(&mut Vec::new()).await);
+    let abandon = json!({ "account": "ann", "key": "k", "token": token });
+    api.try_json("POST", "/v1/idempotency/abandon", &abandon).await.unwrap().expect_status(200);
+    // A waiter would be woken before the second of these is logged.
+    for other in ["a", "b"] {
+        batch(&api, &[begin("ann", other)]).await;
+    }
+    api.get("/v1/idempotency/ann/k").await.expect_status(404);
 }

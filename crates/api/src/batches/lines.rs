@@ -14,6 +14,7 @@ use tokio::{
     sync::{Notify, OwnedSemaphorePermit},
     time::timeout,
 };
+use tokio_util::task::AbortOnDropHandle;
 use tracing::Instrument;
 
 use super::permits::Permit;
@@ -42,9 +43,10 @@ where
         Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
         Err(_) => {
             // In a task of its own, so that a client that reads slowly delays no decision.
-            tokio::spawn(deciding.in_current_span());
-            Body::from_stream(stream::unfold(lines, async |lines| {
-                Some((Ok::<_, Infallible>(lines.next().await?), lines))
+            // A hang-up ends it, as it ends a single call.
+            let task = AbortOnDropHandle::new(tokio::spawn(deciding.in_current_span()));
+            Body::from_stream(stream::unfold((lines, task), async |(lines, task)| {
+                Some((Ok::<_, Infallible>(lines.next().await?), (lines, task)))
             }))
         }
     };

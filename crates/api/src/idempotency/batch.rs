@@ -160,9 +160,9 @@ async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Ite
             Ok(Item::Complete(body)) => (COMPLETE, complete, body),
             Err(problem) => return write(&writer, index, Problem::into_response(problem)).await,
         };
-        let response = call.call(context.clone(), body).await;
+        let response = within_bound(call.call(context.clone(), body).await);
         app.frontend.metrics.answered_line(path, response.status());
-        write(&writer, index, within_bound(response)).await;
+        write(&writer, index, response).await;
     };
     let mut all = FuturesUnordered::new();
     for item in items.into_iter().enumerate() {
