@@ -1109,6 +1109,10 @@ __name(isOutage, "isOutage");
 
 // src/transport/tracing.js
 var API = /* @__PURE__ */ Symbol.for("opentelemetry.js.api.1");
+var hasTracing = /* @__PURE__ */ __name(() => Boolean(
+  /** @type {any} */
+  globalThis[API]?.propagation
+), "hasTracing");
 function currentTrace() {
   const { context, propagation } = (
     /** @type {any} */
@@ -1578,6 +1582,7 @@ var Nodes = class {
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
     this.deadlineMs = deadlineMs;
+    this.hasOwnFetch = fetch !== void 0;
     this.#leaders = leaders;
   }
   /**
@@ -2051,7 +2056,8 @@ var Held = class {
       nodes.rawRefusedUntil = import_node_perf_hooks.performance.now() + RETRY_RAW_AFTER_MS;
     }
     const call2 = this.#call("complete", completion);
-    if (call2.body.length <= BATCHED_CHARS_MAX && completion.messages.length === 0) call2.batchRoute = COMPLETIONS;
+    const needsTrace = completion.messages.length > 0 && (hasTracing() || nodes.hasOwnFetch);
+    if (call2.body.length <= BATCHED_CHARS_MAX && !needsTrace) call2.batchRoute = COMPLETIONS;
     return await nodes.ask(call2, deadlineMs);
   }
   /**

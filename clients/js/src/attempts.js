@@ -10,6 +10,7 @@ import { Unavailable } from "./errors.js";
 import { Call, refusal } from "./nodes.js";
 import { checkDatabase } from "./receipts/pool.js";
 import { sleep } from "./retries.js";
+import { hasTracing } from "./transport/tracing.js";
 
 /** @import { Answer } from "./answer.js" */
 /** @import { Nodes } from "./nodes.js" */
@@ -251,7 +252,8 @@ export class Held {
     }
     const call = this.#call("complete", completion);
     // The deliveries of its messages belong to the trace of the call, and a batch has only one.
-    if (call.body.length <= BATCHED_CHARS_MAX && completion.messages.length === 0) call.batchRoute = COMPLETIONS;
+    const needsTrace = completion.messages.length > 0 && (hasTracing() || nodes.hasOwnFetch);
+    if (call.body.length <= BATCHED_CHARS_MAX && !needsTrace) call.batchRoute = COMPLETIONS;
     return await nodes.ask(call, deadlineMs);
   }
 

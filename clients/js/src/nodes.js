@@ -92,6 +92,8 @@ export class Nodes {
     this.all = [urls].flat().map((url, index) => new Node(url, index, options));
     if (this.all.length === 0) throw new RangeError("name at least one node");
     this.deadlineMs = deadlineMs;
+    /** The caller's `fetch` may add traces that the client can't see. */
+    this.hasOwnFetch = fetch !== undefined;
     this.#leaders = leaders;
   }
 

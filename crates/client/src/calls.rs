@@ -40,8 +40,6 @@ pub(crate) struct Call<'a> {
     /// How long the node is asked to wait for another attempt. Each try may take that much longer.
     pub wait: Duration,
     pub doubt: Option<&'a Doubt>,
-    /// Whether it shares no batch, although its kind may.
-    pub goes_alone: bool,
     /// Whether a check fails at once at a node that has been silent for its timeout, instead of waiting for it again.
     pub skips_silent: bool,
     tries: AtomicUsize,
@@ -67,7 +65,6 @@ impl<'a> Call<'a> {
             content_type: "application/json",
             wait: Duration::ZERO,
             doubt: None,
-            goes_alone: false,
             skips_silent: false,
             tries,
         }
@@ -92,7 +89,6 @@ impl<'a> Call<'a> {
         match self.path {
             // What a user sends with `Onceward::request` is about nothing, and gets the node's answer as it is.
             _ if self.about.is_empty() => None,
-            _ if self.goes_alone => None,
             CHECK => Some(Kind::Check),
             BEGIN if self.wait.is_zero() => Some(Kind::Begin),
             COMPLETE if self.body.as_ref()?.len() <= BATCHED_BYTES_MAX => Some(Kind::Complete),

@@ -164,10 +164,7 @@ impl Onceward {
             }
             *lock(&self.raw_refused_at) = Some(Instant::now());
         }
-        let mut call = Call::post(account, COMPLETE, body);
-        // The deliveries of its messages belong to the trace of the call, and a batch has only one.
-        call.goes_alone = !body["messages"][0].is_null();
-        self.call(&call).await
+        self.call(&Call::post(account, COMPLETE, body)).await
     }
 
     /// Frees the key, because the work was certainly not done.

@@ -8,6 +8,7 @@ import { test } from "node:test";
 import express from "express";
 import { Onceward, Refused } from "onceward-client";
 import { rateLimit } from "onceward-client/express";
+import { attemptOf, idempotency } from "onceward-client/fetch";
 import { FakeCluster } from "onceward-client/testing";
 import { ADMITTED, BUSY, limited, listen, logged, mockNode, NEVER, nodes, PATIENT, refused, tally } from "./kit.mjs";
 
@@ -208,4 +209,13 @@ test("a long text is sent raw, and in JSON after an older node or a proxy has re
   logged(t);
   const serializer = { stringify: String, parse: String };
   await assert.rejects(new Onceward(nodes).once(account, "half", () => `${result}\ud800`, { serializer }), { code: "answer_not_kept" });
+});
+
+test("a completion with events travels alone through a fetch that may trace it", async () => {
+  const [cluster, batches] = [new FakeCluster(), []];
+  const noting = (url, init) => (url.endsWith("-batch") && batches.push(init.body), cluster.fetch(url, init));
+  const keyed = idempotency(new Onceward("http://fake", { fetch: noting }), { account: () => "ann" });
+  const handler = keyed((request) => (attemptOf(request).publish("paid", {}), new Response()));
+  await Promise.all(Array.from({ length: 20 }, (_, key) => handler(new Request("http://app", { method: "POST", headers: { "idempotency-key": `${key}` } }))));
+  assert.deepEqual([cluster.messages.get("ann").length, batches.length > 0, batches.join().includes('"complete"')], [20, true, false]);
 });

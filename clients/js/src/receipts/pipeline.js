@@ -8,8 +8,8 @@
 const ignore = () => {};
 
 /**
- * pg-native has no such connection, and the option `pipeline` forbids them. Before pg 8.2, all messages of a connection
- * share the buffer of its `writer`.
+ * pg-native has no such connection, and the option `pipeline` forbids custom queries. Before pg 8.2, all messages of a
+ * connection share the buffer of its `writer`.
  * @type {(client: any) => boolean}
  */
 const takesCustomQueries = ({ connection, pipeline }) => Boolean(connection?.parse) && !connection.writer && !pipeline;

@@ -3,6 +3,8 @@
 /** All copies of @opentelemetry/api share their state under this name. */
 const API = Symbol.for("opentelemetry.js.api.1");
 
+export const hasTracing = () => Boolean(/** @type {any} */ (globalThis)[API]?.propagation);
+
 /** @returns {string} The lines for the head of a request. */
 export function currentTrace() {
   const { context, propagation } = /** @type {any} */ (globalThis)[API] ?? {};

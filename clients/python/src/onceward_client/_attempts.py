@@ -209,7 +209,8 @@ class Held:
             self.nodes.raw_refused_until = monotonic() + RETRY_RAW_AFTER
         call = self._call("complete", completion)
         # The deliveries of its messages belong to the trace of the call, and a batch has only one.
-        if len(call.content or b"") <= BATCHED_BYTES_MAX and not completion["messages"]:
+        needs_trace = completion["messages"] and not self.nodes.is_direct
+        if len(call.content or b"") <= BATCHED_BYTES_MAX and not needs_trace:
             call.batch_route = COMPLETIONS
         return (yield from self.nodes.ask(call, deadline))
 

@@ -90,6 +90,8 @@ class Nodes:
         self.run: Callable[[Steps[Any]], Any] = connections.run
         self.warnings = Warnings()
         self.is_async = is_async
+        #: Otherwise calls go through httpx, whose instrumentation may add the caller's trace.
+        self.is_direct = is_direct
         #: When a receipt last asked its database whether somebody sweeps.
         self.sweep_asked_at = -math.inf
         #: Until then, the bodies of responses are sent in JSON, because a node or a proxy has refused a raw one.
