@@ -694,7 +694,7 @@ var Answer = class {
   #exchange;
   /**
    * @param {Exchange} exchange
-   * @param {Problem} [line] What a batch says about one of its checks.
+   * @param {Problem} [line] What a batch says about one of its requests.
    */
   constructor(exchange, line) {
     this.#exchange = exchange;

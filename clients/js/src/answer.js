@@ -12,7 +12,7 @@ export class Answer {
 
   /**
    * @param {Exchange} exchange
-   * @param {Problem} [line] What a batch says about one of its checks.
+   * @param {Problem} [line] What a batch says about one of its requests.
    */
   constructor(exchange, line) {
     this.#exchange = exchange;
