@@ -157,7 +157,8 @@ def test_concurrent_keys_are_begun_and_completed_in_batches_and_a_large_response
     async def main():
         async with AsyncOnceward(nodes, deadline=60, transport=Noting()) as client:
             for work in (lambda result: lambda: result), (lambda _: pytest.fail):
-                assert await asyncio.gather(*(client.once(account, str(key), work(it)) for key, it in enumerate(results))) == results
+                calls = (client.once(account, str(key), work(result)) for key, result in enumerate(results))
+                assert await asyncio.gather(*calls) == results
 
     asyncio.run(main())
     assert "/v1/idempotency-batch" in paths and len(paths) < 60, paths

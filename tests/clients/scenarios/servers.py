@@ -87,7 +87,9 @@ def is_batch_of_keys(call):
 def send_lines(call, count, *headers):
     """Answers the first `count` requests of a batch of keys."""
     statuses = [201 if "begin" in request else 200 for request in call.body["requests"][:count]]
-    lines = [json.dumps({"index": index, "status": status, "state": "started", "token": 1}) for index, status in enumerate(statuses)]
+    lines = [
+        json.dumps({"index": index, "status": status, "state": "started", "token": 1}) for index, status in enumerate(statuses)
+    ]
     call.send(200, "\n".join([*lines, ""]), "onceward-node: 1", "content-type: application/x-ndjson", *headers)
 
 
