@@ -576,6 +576,22 @@ impl Validator {
         fits.then_some(text)
     }
 
+    /// A list of 1 to `MAX` elements. `allowed` says that in words.
+    pub fn list<'de, T: FromJson<'de>, const MAX: usize>(
+        &mut self,
+        field: Field<Elements<T, MAX>>,
+        path: &str,
+        allowed: &str,
+    ) -> Option<Vec<Field<T>>> {
+        let list = self.required(field, || path.to_owned(), allowed)?;
+        let count = list.count;
+        let elements = list.all().filter(|elements| !elements.is_empty());
+        if elements.is_none() {
+            self.refuse(path, format!("must be {allowed}, not of {count}"));
+        }
+        elements
+    }
+
     /// A whole number within `range`. `allowed` says that in words.
     pub fn number(
         &mut self,

@@ -27,10 +27,7 @@ use utoipa::ToSchema;
 use super::{begin::BeginBody, complete::CompleteBody};
 use crate::{
     App,
-    batches::{
-        self,
-        lines::{self, Writer, by_name},
-    },
+    batches::lines::{self, Writer, by_name},
     bounds::{BATCH_KEY_LINE_BYTES_MAX, BATCH_REQUESTS_MAX},
 };
 
@@ -99,7 +96,7 @@ fn parse(body: &[u8]) -> Result<Vec<Result<Item, Problem>>, Problem> {
     const ALLOWED: &str = "a list of 1 to 1000 objects with begin or complete";
     let mut validator = Validator::default();
     let BatchBody { requests } = read_object(body, &mut validator)?;
-    let requests = batches::requests(&mut validator, requests, ALLOWED);
+    let requests = validator.list(requests, "requests", ALLOWED);
     Ok(validator.finish(requests)?.into_iter().enumerate().map(read_item).collect())
 }
 

@@ -29,10 +29,7 @@ use super::{
 };
 use crate::{
     App,
-    batches::{
-        self,
-        lines::{self, by_name},
-    },
+    batches::lines::{self, by_name},
     bounds::BATCH_REQUESTS_MAX,
 };
 
@@ -110,7 +107,7 @@ fn read_requests<T: for<'de> FromJson<'de>>(
 ) -> Result<Batch, Problem> {
     const ALLOWED: &str = "a list of 1 to 1000 bodies of checks";
     let with_headers = validator.optional(headers, || "headers".to_owned(), "true or false").unwrap_or(false);
-    let requests = batches::requests(&mut validator, requests, ALLOWED);
+    let requests = validator.list(requests, "requests", ALLOWED);
     let read = |(at, request)| {
         let mut validator = Validator::default();
         match validator.required(request, || format!("requests[{at}]"), T::WHAT) {

@@ -56,14 +56,7 @@ where
     T: for<'de> FromJson<'de>,
 {
     const _: () = assert!(CHECKS_MAX == 16);
-    const ALLOWED: &str = "a list of 1 to 16 checks";
-    let checks = validator.required(field, || "checks".to_owned(), ALLOWED)?;
-    let count = checks.count;
-    let checks = checks.all().filter(|checks| !checks.is_empty());
-    if checks.is_none() {
-        validator.refuse("checks", format!("must be {ALLOWED}, not of {count}"));
-    }
-    checks
+    validator.list(field, "checks", "a list of 1 to 16 checks")
 }
 
 /// Reads `lease_ms`, and returns it in microseconds.

@@ -150,13 +150,8 @@ fn set<T: Ord, const MAX: usize>(
     parse: impl Fn(&str) -> Result<T, String>,
 ) -> Option<BTreeSet<T>> {
     let allowed = format!("a list of 1 to {MAX} strings, or null");
-    let list = validator.required(field, || path.to_owned(), &allowed)?;
-    let count = list.count;
-    let Some(list) = list.all().filter(|list| !list.is_empty()) else {
-        validator.refuse(path, format!("must be {allowed}, not of {count}"));
-        return None;
-    };
-    let (mut read, mut set) = (0, BTreeSet::new());
+    let list = validator.list(field, path, &allowed)?;
+    let (count, mut read, mut set) = (list.len(), 0, BTreeSet::new());
     for (at, element) in list.into_iter().enumerate() {
         let at = format!("{path}[{at}]");
         let Some(text) = validator.required(element, || at.clone(), "a string") else { continue };
