@@ -23,7 +23,11 @@ impl Ratio {
 
     /// Both must have a round.
     pub fn of_figure(over: &[Sample], under: &[Sample], figure: fn(&Sample) -> f64) -> Ratio {
-        let mut ratios: Vec<f64> = over.iter().zip(under).map(|(over, under)| figure(over) / figure(under)).collect();
+        Ratio::of_rounds(over.iter().zip(under).map(|(over, under)| figure(over) / figure(under)).collect())
+    }
+
+    /// `ratios` has that of each round, and at least one.
+    pub fn of_rounds(mut ratios: Vec<f64>) -> Ratio {
         ratios.sort_by(f64::total_cmp);
         let range = if let [lowest, .., highest] = ratios[..] { Some((lowest, highest)) } else { None };
         Ratio { median: median(&ratios, |ratio| *ratio), range }

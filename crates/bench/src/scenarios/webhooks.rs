@@ -26,7 +26,7 @@ use crate::{
     connection::{Connection, post},
     measuring::{SETTLE, WARM_UP, wait},
     options::Options,
-    rounds::results::median,
+    rounds::{ratio::Ratio, results::median},
     systems::{onceward::Target, running::Running},
     usage::resident_mib,
 };
@@ -82,9 +82,12 @@ pub async fn received(target: &Target, options: &Options, connections: usize) ->
                 rates.push(sustained(target, options, connections, &apps, &board, *through).await);
             }
         }
-        let [published, received] = ways.map(|(.., rates)| median(&rates, |per_s| *per_s));
+        let [published, received] = ways.map(|(.., rates)| rates);
+        let ratios = received.iter().zip(&published).map(|(received, published)| received / published.max(1.0));
+        let ratio = Ratio::of_rounds(ratios.collect());
+        let [published, received] = [published, received].map(|rates| median(&rates, |per_s| *per_s));
         report::line("medians: published/s, received/s", format!("{published:.0}, {received:.0}"));
-        report::line("received over published", format!("{:.2}", received / published.max(1.0)));
+        report::line("received over published", ratio);
         Ok(())
     };
     LocalSet::new().run_until(measuring).await
