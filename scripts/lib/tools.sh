@@ -2,6 +2,7 @@
 # Finds the tools that scripts/setup has installed, and installs those that scripts/run and scripts/test can't do without.
 
 RUST_MIN=1.90
+GO_VERSION=1.26.3
 # Downloads, which all checkouts share.
 CACHE="${XDG_CACHE_HOME:-$HOME/.cache}/onceward"
 
@@ -16,6 +17,7 @@ find_tools() {
   for dir in ~/.cargo/bin /usr/sbin /usr/lib/postgresql/*/bin "$CACHE"/programs/*/bin "$(pinned tests/sdk/envoy.txt)/envoy/_bin"; do
     [[ ! -d $dir || :$PATH: == *":$dir:"* ]] || PATH+=":$dir"
   done
+  [[ -n ${ONCEWARD_GO:-} || ! -e $CACHE/go-$GO_VERSION/installed ]] || export ONCEWARD_GO="$CACHE/go-$GO_VERSION/bin/go"
   export_pinned ONCEWARD_SDK_PYTHON tests/sdk/requirements.txt /bin/python
   export_pinned ONCEWARD_SDK_JAVASCRIPT tests/sdk/package-lock.json
   export_pinned ONCEWARD_GENERATOR tests/languages/requirements.txt /openapi_generator_cli/openapi-generator.jar

@@ -60,6 +60,8 @@ pub enum Workload {
     Express,
     /// The same with Flask; with Redis, it uses Flask-Limiter
     Flask,
+    /// The same with Go's net/http, which has no library for Redis here
+    Go,
     /// Requests with new idempotency keys to a FastAPI app that does nothing else
     FastapiKeys,
     /// The same with Express
@@ -98,6 +100,7 @@ impl Workload {
             Workload::Fastapi => "FastAPI",
             Workload::Express => "Express",
             Workload::Flask => "Flask",
+            Workload::Go => "Go",
             Workload::FastapiKeys => "keys in FastAPI",
             Workload::ExpressKeys => "keys in Express",
         }
@@ -109,6 +112,7 @@ impl Workload {
             Workload::Fastapi | Workload::FastapiKeys => Some(Framework::Fastapi),
             Workload::Express | Workload::ExpressKeys => Some(Framework::Express),
             Workload::Flask => Some(Framework::Flask),
+            Workload::Go => Some(Framework::Go),
             _ => None,
         }
     }
@@ -128,7 +132,7 @@ impl Workload {
             Workload::TenMillionKeys => 10_000_000,
             Workload::AllDenied => DENIED_KEYS,
             Workload::Replays => options.keys.map_or(10_000, |keys| (keys / 10).max(1)),
-            Workload::Fastapi | Workload::Express | Workload::Flask => options.keys.unwrap_or(10_000),
+            Workload::Fastapi | Workload::Express | Workload::Flask | Workload::Go => options.keys.unwrap_or(10_000),
             _ => options.keys.unwrap_or(1_000_000),
         }
     }
@@ -211,6 +215,7 @@ impl Workload {
                 Workload::Fastapi
                 | Workload::Express
                 | Workload::Flask
+                | Workload::Go
                 | Workload::FastapiKeys
                 | Workload::ExpressKeys => return None,
             })

@@ -22,6 +22,7 @@ HERE, JAVASCRIPT = Path(__file__).parent, os.environ["JAVASCRIPT_PROJECT"]
 HEADINGS = ["Prisma", "Drizzle", "Kysely", "Knex", "TypeORM"]
 ORMS = [heading.lower() for heading in HEADINGS]
 IN_NODE = {"express": "apps/till.mjs"} | dict.fromkeys(ORMS, "apps/till-orm.mjs")
+PROGRAMS = {kind: ["node", script] for kind, script in IN_NODE.items()} | {"golang": [os.environ.get("GO_TILL")]}
 onceward = Onceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
 http = httpx.Client(timeout=100, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
 
@@ -128,7 +129,7 @@ class Database:
 
     def manage(self, kind, *arguments):
         program = [sys.executable, "-m", "till_django" if "django" in kind else "till_sqlalchemy"]
-        command = [*(["node", IN_NODE[kind]] if kind in IN_NODE else program), *arguments]
+        command = [*PROGRAMS.get(kind, program), *arguments]
         return subprocess.check_output(command, text=True, **self.options(kind))
 
 
@@ -142,7 +143,7 @@ class App(Process):
         if "async" in kind or "fastapi" in kind:
             server = f"uvicorn --no-access-log --lifespan off --fd {fd}"
         command = [sys.executable, "-m", *server.split(), f"till_{kind.split('-')[0]}:app"]
-        command = ["node", IN_NODE[kind], str(fd)] if kind in IN_NODE else command
+        command = [*PROGRAMS[kind], str(fd)] if kind in PROGRAMS else command
         super().__init__(command, pass_fds=[fd], stderr=log, **database.options(kind, **variables))
 
     def pay(self, ref, path="pay", user=None, key=None, timeout=100, **orders):

@@ -16,7 +16,7 @@ import pytest
 from kit import App, at_commit, is_open, messages, name, onceward, until
 
 LEVELS = ["read committed", "repeatable read", "serializable"]
-KINDS = ["django-async", "django-atomic", "django", "flask", "fastapi", "fastapi-async", *["express"] * 3]
+KINDS = ["django-async", "django-atomic", "django", "flask", "fastapi", "fastapi-async", *["express"] * 3, *["golang"] * 3]
 # A fault comes after a number of payments, so a slow machine gets as many as a fast one.
 PAYMENTS, FAULT_EVERY = (1_000, 100) if os.environ.get("ONCEWARD_LONG") == "1" else (300, 50)
 # Most faults then meet some payments just before their commits, and some in them.
@@ -45,7 +45,7 @@ def sweep(app):
         return app.sweep()
 
 
-@pytest.mark.parametrize(("kind", "isolation"), [*zip(KINDS, LEVELS * 3, strict=True), ("prisma", LEVELS[0])])
+@pytest.mark.parametrize(("kind", "isolation"), [*zip(KINDS, LEVELS * 4, strict=True), ("prisma", LEVELS[0])])
 def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, started, receiver, tmp_path):
     database, accounts = postgres(kind, isolation), [name() for _ in range(7)]
     apps = [started(App(kind, database, (tmp_path / "log").open("a"))) for _ in range(2)]
@@ -91,6 +91,7 @@ def test_each_payment_exists_once_or_not_at_all(kind, isolation, postgres, start
     rows = sorted(database.rows("SELECT ref, id FROM payments"))
     paid, statuses = dict(rows), Counter(answer and answer.status_code for all_ in answers.values() for answer in all_)
     print(f"{kind}, {isolation}: {len(rows)} payments, and the answers {dict(statuses)}")
+    assert "DATA RACE" not in (tmp_path / "log").read_text()
     assert len(paid) == len(rows) and statuses[None] > 0
     for ref, own in answers.items():
         assert ref in paid or int(ref) % 3 == 2

@@ -7,7 +7,7 @@ import pytest
 from kit import App, Database, at_commit, messages, name, onceward, record, until
 
 IN_PYTHON = ["django", "django-atomic", "django-async", "flask", "fastapi", "fastapi-async"]
-ON_POSTGRES = [*IN_PYTHON, "express"]
+ON_POSTGRES = [*IN_PYTHON, "express", "golang"]
 ALL = ON_POSTGRES + [f"{kind} on SQLite" for kind in ("django", "flask", "fastapi", "fastapi-async")]
 DROP = "SELECT pg_terminate_backend(pg_backend_pid())"
 WAIT = "SELECT pg_advisory_xact_lock(1)"
@@ -81,7 +81,7 @@ def test_a_flood_of_copies_pays_once_for_each_key(app):
 @among(ALL)
 def test_after_a_failure_the_retry_pays(app):
     failures = [({"then": "raise"}, 500), ({"then": "refuse"}, 404), ({"status": 402}, 402), ({"status": 502}, 502)]
-    failures += [({"then": "break off"}, None) if app.kind == "express" else ({"then": "redirect"}, 303)]
+    failures += [({"then": "break off"}, None) if app.kind in ("express", "golang") else ({"then": "redirect"}, 303)]
     failures += [({"then": "raise", "path": "wide"} if "django" in app.kind else {"then": "commit"}, 500)]
     failures += [({"path": "two-sessions"}, 500)] if "fastapi" in app.kind else []
     if app.database.is_postgres:
@@ -125,7 +125,7 @@ def test_after_a_kill_behind_the_commit_the_event_comes_with_a_retry_or_without(
     assert_paid_once(app, left)
 
 
-@among(["django", "fastapi-async", "express"])
+@among(["django", "fastapi-async", "express", "golang"])
 def test_a_frozen_transaction_keeps_its_retries_out(app, ref, started):
     other = started(App(app.kind, app.database))
     with app.database.connect() as holder:
@@ -140,7 +140,7 @@ def test_a_frozen_transaction_keeps_its_retries_out(app, ref, started):
     assert_paid_once(app, ref)
 
 
-@among(["django", "express"])
+@among(["django", "express", "golang"])
 def test_an_attempt_that_has_lost_its_key_before_its_receipt_does_nothing(app, ref):
     # It can't tell that from a sleep during which another attempt has paid and was swept.
     with app.database.connect() as holder, holder.transaction():
@@ -200,10 +200,11 @@ def test_a_testcase_of_django_gets_replays_although_it_never_commits(app, ref, p
     assert (app.database.manage(app.kind, "shell", "--no-imports", "-c", code), app.database.payments(ref)) == ("201 true\n", [])
 
 
-@among(["django", "flask", "express"])
+@among(["django", "flask", "express", "golang"])
 def test_without_the_table_nothing_runs(app, ref):
     app.database.rows("ALTER TABLE onceward_receipts RENAME TO away")
     answer = app.pay(ref)
     app.database.rows("ALTER TABLE away RENAME TO onceward_receipts")
-    assert answer.status_code == 503 and '"onceward_receipts" does not exist' in app.log.read_text()
+    # Go's log escapes quotes.
+    assert answer.status_code == 503 and '"onceward_receipts" does not exist' in app.log.read_text().replace("\\", "")
     assert_paid_once(app, ref)

@@ -13,6 +13,8 @@ pub const SCRIPT_MAX: Duration = Duration::from_secs(15 * 60);
 pub const PYTHON: &str = "ONCEWARD_SDK_PYTHON";
 /// The variable that names the directory with the `node_modules` of `tests/sdk`.
 pub const JAVASCRIPT: &str = "ONCEWARD_SDK_JAVASCRIPT";
+/// The variable that names the go command of Go 1.22 or newer.
+pub const GO: &str = "ONCEWARD_GO";
 
 /// Skips the rest of a test unless the machine has these tools.
 macro_rules! require {

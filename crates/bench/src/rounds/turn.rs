@@ -143,7 +143,9 @@ impl Turn<'_> {
     ) -> anyhow::Result<Option<Sample>> {
         let limiter = match (workload, self.running.limiter()) {
             (Workload::FastapiKeys | Workload::ExpressKeys, Some(Limiter::Onceward)) => Limiter::Keys,
-            (Workload::FastapiKeys | Workload::ExpressKeys, Some(Limiter::Redis)) | (_, None) => return Ok(None),
+            (Workload::FastapiKeys | Workload::ExpressKeys | Workload::Go, Some(Limiter::Redis)) | (_, None) => {
+                return Ok(None);
+            }
             (_, Some(limiter)) => limiter,
         };
         let (keys, mut warm_up) = (self.keys(workload), self.options.warm_up());

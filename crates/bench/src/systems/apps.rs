@@ -6,7 +6,7 @@
 
 use std::{cell::OnceCell, path::Path, process::Command, rc::Rc};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use onceward_tests::ports::free_port;
 use rustix::process::Signal;
 
@@ -30,6 +30,7 @@ pub enum Framework {
     Fastapi,
     Express,
     Flask,
+    Go,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -49,6 +50,7 @@ impl Framework {
             Framework::Fastapi => "slowapi on Redis",
             Framework::Express => "express-rate-limit on Redis",
             Framework::Flask => "Flask-Limiter on Redis",
+            Framework::Go => "no limit",
         }
     }
 
@@ -76,6 +78,17 @@ impl Framework {
                 server = home.command(Path::new("node"));
                 server.env("NODE_ENV", "production");
                 server.args([&format!("{APPS}/express_app.mjs"), port, &installed("javascript")?]);
+            }
+            Framework::Go => {
+                let go = std::env::var_os("ONCEWARD_GO").context("the app needs Go: run `scripts/setup bench`")?;
+                let mut build = Command::new(go);
+                build
+                    .args(["build", "-buildvcs=false", "-o"])
+                    .arg(home.path("server"))
+                    .current_dir(format!("{APPS}/go"));
+                ensure!(build.status()?.success(), "the app in Go can't be built");
+                server = home.command(&home.path("server"));
+                server.arg(port);
             }
         }
         Ok(server)

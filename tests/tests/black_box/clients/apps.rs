@@ -12,9 +12,12 @@ use onceward_tests::{client::Api, cluster::Cluster, ports::free_port};
 use reqwest::{Client, Method, RequestBuilder, header::HeaderMap, redirect::Policy};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
-use tokio::{process::Child, sync::oneshot};
+use tokio::{
+    process::{Child, Command},
+    sync::oneshot,
+};
 
-use super::{WAIT_MAX, axum_app, bank::Bank, eventually, node, python, succeeds, urls};
+use super::{WAIT_MAX, axum_app, bank::Bank, eventually, go, node, python, succeeds, urls};
 
 /// With its default backlog, up to a sixth of a flood is dropped before it reaches the middleware.
 const GUNICORN: &str =
@@ -29,7 +32,7 @@ const PYTHON: [(&str, &str, &str); 5] = [
     ("django", GUNICORN, "django_app:app"),
     ("django-asgi", UVICORN, "django_app:app"),
 ];
-const OTHERS: [&str; 5] = ["express", "fastify", "hono", "next", "axum"];
+const OTHERS: [&str; 6] = ["express", "fastify", "hono", "next", "axum", "go"];
 
 pub struct App {
     pub name: &'static str,
@@ -79,11 +82,12 @@ impl App {
                 succeeds(node(cluster, javascript, [NEXT, "build", "apps/next"]).envs(variables)).await;
                 node(cluster, javascript, [NEXT, "start", "apps/next", "--hostname", "127.0.0.1"])
             }
+            None if name == "go" => Command::new(go::build("shop", cluster.dir()).await),
             None => node(cluster, javascript, [format!("apps/{name}.mjs")]),
         };
         let log = cluster.dir().join(format!("{name}.log"));
         let file = File::create(&log).unwrap();
-        command.env("ONCEWARD_NODES", nodes.join(" "));
+        command.env("ONCEWARD_NODES", nodes.join(" ")).envs([go::HALT_ON_RACE]);
         command.envs(variables).stdin(Stdio::null()).stdout(file.try_clone().unwrap()).stderr(file).process_group(0);
         app.server = Some((command.spawn().unwrap(), log));
         let api = Api::new(format!("http://127.0.0.1:{port}"));

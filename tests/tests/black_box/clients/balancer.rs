@@ -16,7 +16,7 @@ use super::{
     apps::{App, send},
     eventually, javascript_project, urls,
 };
-use crate::scripts::{JAVASCRIPT, PYTHON};
+use crate::scripts::{GO, JAVASCRIPT, PYTHON};
 
 /// Each key gets too few requests for the middleware to refuse it by itself.
 const KEYS: usize = 50;
@@ -60,7 +60,7 @@ impl HaProxy {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn behind_haproxy_a_flood_passes_only_if_all_nodes_are_down() {
-    require!(PYTHON, JAVASCRIPT, "haproxy");
+    require!(PYTHON, JAVASCRIPT, GO, "haproxy");
     let mut cluster = Cluster::builder().start().await;
     let proxy = HaProxy::start(&cluster).await;
     // No node admits a local share under this policy, so only the middleware can let a request pass.
@@ -72,7 +72,7 @@ async fn behind_haproxy_a_flood_passes_only_if_all_nodes_are_down() {
     }
     let javascript = javascript_project(ROOT.as_ref()).await;
     let start = |name| App::start(name, &cluster, vec![proxy.url.clone()], javascript.path());
-    let apps = join_all(["flask", "fastapi", "express", "axum"].map(start)).await;
+    let apps = join_all(["flask", "fastapi", "express", "axum", "go"].map(start)).await;
     let floods_get = async |what: &str, allowed: &[&[u16]]| {
         let got = join_all(apps.iter().map(async |app| (app.name, flood(app).await))).await;
         assert!(got.iter().all(|(_, statuses)| allowed.contains(&statuses.as_slice())), "{what}: {got:?}");

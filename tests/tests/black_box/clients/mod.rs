@@ -7,6 +7,7 @@ mod balancer;
 mod bank;
 mod cases;
 mod floods;
+mod go;
 mod kills;
 mod leases;
 mod outages;
@@ -34,7 +35,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::scripts::{JAVASCRIPT, PYTHON, SCRIPT_MAX, installed, works};
+use crate::scripts::{GO, JAVASCRIPT, PYTHON, SCRIPT_MAX, installed, works};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// How long a test waits for what must happen.
@@ -42,7 +43,7 @@ const WAIT_MAX: Duration = Duration::from_secs(300);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_middleware_of_every_framework_answers_as_a_gate_does() {
-    require!(PYTHON, JAVASCRIPT);
+    require!(PYTHON, JAVASCRIPT, GO);
     let mut cluster = Cluster::builder().start().await;
     let strict = json!({ "rate": "1000/s", "on_unavailable": "deny" });
     cluster.api(1).put_policy("strict", strict).await.expect_status(201);

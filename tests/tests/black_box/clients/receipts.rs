@@ -6,8 +6,8 @@ use onceward_tests::cluster::Cluster;
 use tempfile::TempDir;
 use tokio::{process::Command, time::sleep};
 
-use super::{ROOT, javascript_project, python, succeeds};
-use crate::scripts::{JAVASCRIPT, PYTHON};
+use super::{ROOT, go, javascript_project, python, succeeds};
+use crate::scripts::{GO, JAVASCRIPT, PYTHON};
 
 async fn start(file: &str) -> (Cluster, Command, TempDir) {
     let cluster = Cluster::builder().with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8"]).start().await;
@@ -16,12 +16,15 @@ async fn start(file: &str) -> (Cluster, Command, TempDir) {
     pytest.env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1").arg("--basetemp").arg(cluster.dir().join("pytest"));
     pytest.env("JAVASCRIPT_PROJECT", project.path()).env("ONCEWARD_GATE", &cluster.gates()[0].url);
     pytest.env("ONCEWARD_BIN", onceward_tests::node::binary());
+    if std::env::var_os(GO).is_some() {
+        pytest.env("GO_TILL", go::build("till", cluster.dir()).await).envs([go::HALT_ON_RACE]);
+    }
     (cluster, pytest, project)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_way_out_of_a_request_commits_all_or_nothing() {
-    require!(PYTHON, JAVASCRIPT, "initdb");
+    require!(PYTHON, JAVASCRIPT, GO, "initdb");
     let (_cluster, mut pytest, _project) = start("test_requests.py").await;
     succeeds(&mut pytest).await;
 }
@@ -30,6 +33,13 @@ async fn every_way_out_of_a_request_commits_all_or_nothing() {
 async fn a_receipt_in_python_takes_effect_or_warns() {
     require!(PYTHON, JAVASCRIPT, "initdb");
     let (_cluster, mut pytest, _project) = start("test_layers.py").await;
+    succeeds(&mut pytest).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receipt_in_go_shares_its_table_with_javascript() {
+    require!(PYTHON, JAVASCRIPT, GO, "initdb");
+    let (_cluster, mut pytest, _project) = start("test_go.py").await;
     succeeds(&mut pytest).await;
 }
 
@@ -64,6 +74,13 @@ async fn payments_in_sqlalchemy_outlast_kills_and_freezes() {
 async fn payments_in_node_outlast_kills_and_freezes() {
     require!(PYTHON, JAVASCRIPT, "initdb");
     payments_outlast_faults("express or prisma").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn payments_in_go_outlast_kills_and_freezes() {
+    require!(PYTHON, JAVASCRIPT, GO, "initdb");
+    // Each test of Django also has "go" in its name.
+    payments_outlast_faults("golang").await;
 }
 
 /// The script disturbs the applications, and this function the nodes.

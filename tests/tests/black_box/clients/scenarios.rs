@@ -4,8 +4,8 @@ use std::{ffi::OsStr, path::Path};
 
 use tokio::process::Command;
 
-use super::{ROOT, javascript_project, succeeds};
-use crate::scripts::{JAVASCRIPT, PYTHON, installed};
+use super::{ROOT, go, javascript_project, succeeds};
+use crate::scripts::{GO, JAVASCRIPT, PYTHON, installed};
 
 const RUST_TARGET: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/driver");
 
@@ -47,6 +47,17 @@ async fn in_rust(scheme: &str) {
     succeeds(&mut scenarios(scheme, format!("{RUST_TARGET}/debug/driver"))).await;
 }
 
+async fn in_go(scheme: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    succeeds(scenarios(scheme, go::build("driver", directory.path()).await).envs([go::HALT_ON_RACE])).await;
+}
+
+#[tokio::test]
+async fn the_scenarios_hold_in_go() {
+    require!(PYTHON, GO);
+    in_go("http").await;
+}
+
 #[tokio::test]
 async fn the_scenarios_hold_in_python() {
     require!(PYTHON);
@@ -70,8 +81,9 @@ async fn the_scenarios_hold_in_rust_and_its_layers_change_no_response() {
 
 #[tokio::test]
 async fn the_scenarios_hold_over_tls() {
-    require!(PYTHON, JAVASCRIPT);
+    require!(PYTHON, JAVASCRIPT, GO);
     in_python("https").await;
     in_javascript("https").await;
     in_rust("https").await;
+    in_go("https").await;
 }

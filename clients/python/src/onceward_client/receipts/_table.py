@@ -1,4 +1,4 @@
-"""The table of receipts and its statements. The client for JavaScript has the same table.
+"""The table of receipts and its statements. docs/internals/receipts.md describes them for all clients.
 
 `response` is a stored response, and `unsent` a list of messages, both in JSON. `expires_at` is in seconds, by the clock of the
 database. No account is empty, so the row with empty names can say that somebody sweeps.

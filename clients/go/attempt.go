@@ -1,0 +1,221 @@
+package onceward
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+)
+
+// An Attempt holds the idempotency key of a request while its handler runs. It is safe for concurrent use.
+type Attempt struct {
+	layer        *keyLayer
+	held         *heldKey
+	loan         *loan
+	stopRenewing func()
+	// body is that of the request, for an inner layer.
+	body []byte
+
+	mu sync.Mutex
+	orders
+	hasEnded bool
+	// isAbandoned is true once an inner layer has freed the key. If that layer gets it, its attempt is the successor.
+	isAbandoned bool
+	successor   *Attempt
+}
+
+// orders are what the handler has told its attempt.
+type orders struct {
+	events             []Event
+	isReleased, isKept bool
+	failure            error
+}
+
+type attemptKey struct{}
+
+// AttemptOf returns the attempt of a request, or nil if it has no idempotency key.
+func AttemptOf(ctx context.Context) *Attempt {
+	attempt, _ := ctx.Value(attemptKey{}).(*Attempt)
+	return attempt
+}
+
+// Account returns the account of the key.
+func (a *Attempt) Account() string {
+	return a.held.account
+}
+
+// Key returns the idempotency key, as the client has sent it.
+func (a *Attempt) Key() string {
+	return a.held.key
+}
+
+// Token returns the fencing token, which grows with each attempt.
+func (a *Attempt) Token() int64 {
+	return a.held.token
+}
+
+// Publish stores a webhook together with the response, unless its status is 5xx or frees the key. It goes to the
+// application whose uid is the account, which is created if need be. The payload must give an object in JSON.
+func (a *Attempt) Publish(eventType string, payload any) error {
+	encoded, err := marshal(payload)
+	if err != nil {
+		return fmt.Errorf("onceward: the payload of %q: %w", eventType, err)
+	}
+	if !a.order(func(o *orders) {
+		o.events = append(o.events, Event{Type: eventType, Payload: json.RawMessage(encoded)})
+	}) {
+		return errors.New("onceward: the response of this attempt is already stored; publish events before you respond")
+	}
+	return nil
+}
+
+// Release frees the key whatever the status is, so that a retry runs the handler again. A receipt is rolled back.
+func (a *Attempt) Release() {
+	a.order(func(o *orders) { o.isReleased = true })
+}
+
+// Keep commits the receipt although the status is 4xx, as after a wrong PIN that must be counted.
+func (a *Attempt) Keep() {
+	a.order(func(o *orders) { o.isKept = true })
+}
+
+// Fail logs err, and replaces the response by 500 "handler_failed". A receipt is rolled back. If err is the database's
+// serialization failure, deadlock or lock timeout, the client instead gets 409 "in_progress", which it retries.
+func (a *Attempt) Fail(err error) {
+	a.order(func(o *orders) { o.failure = errors.Join(errors.New("the handler has failed"), err) })
+	if !isConflict(err) {
+		a.layer.client.log().ErrorContext(a.held.ctx, "onceward: a handler has failed", "account", a.Account(), "key", a.Key(), "error", err)
+	}
+}
+
+// order returns false if it is too late.
+func (a *Attempt) order(change func(*orders)) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.successor != nil {
+		return a.successor.order(change)
+	} else if !a.hasEnded {
+		change(&a.orders)
+	}
+	return !a.hasEnded
+}
+
+// abandon frees the key for an inner layer. From now on, finish lets every response pass.
+func (a *Attempt) abandon() {
+	a.mu.Lock()
+	a.isAbandoned = true
+	a.mu.Unlock()
+	if a.loan != nil && !a.loan.isUnused() {
+		a.held.warn("onceward: an inner layer of Idempotency has rolled back the outer transaction. Give both layers the same Database")
+	}
+	a.stopRenewing()
+	a.held.abandon()
+}
+
+// passTo hands over what middleware between two layers has ordered, and may still order.
+func (a *Attempt) passTo(successor *Attempt) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.successor, successor.orders = successor, a.orders
+}
+
+// hasOpenReceipt returns whether the handler's writes are still to be committed.
+func (a *Attempt) hasOpenReceipt() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.held.tx != nil && !a.hasEnded && !a.isAbandoned
+}
+
+// finish ends the attempt. If it returns nil, the client gets the handler's response, and no retry can get another
+// one. Otherwise the client gets the problem.
+func (a *Attempt) finish(response storedResponse) *problem {
+	a.mu.Lock()
+	orders, isOver := a.orders, a.hasEnded || a.isAbandoned
+	a.hasEnded = true
+	a.mu.Unlock()
+	if isOver {
+		return nil
+	}
+	defer a.stopRenewing()
+
+	var instead *problem
+	if orders.failure != nil {
+		instead, response = a.problemAfter(orders.failure), toStored(handlerFailed.reply())
+	}
+	frees := a.frees(orders, response.Status)
+	if len(orders.events) > 0 && (frees || response.Status >= 500) {
+		a.held.warn("onceward: the events of a failed request are not published", "status", response.Status)
+		orders.events = nil
+	}
+	if frees {
+		a.held.abandon()
+	} else if _, err := a.held.finish(outcome{response, a.encode(orders.events)}); err != nil {
+		return a.problemOfCompletion(err)
+	}
+	return instead
+}
+
+// frees returns whether a retry must run the handler again.
+func (a *Attempt) frees(orders orders, status int) bool {
+	isListed := slices.Contains(a.layer.Frees, status)
+	if isListed && orders.isKept && !orders.isReleased && a.layer.logged.keepIgnored.isDue(logEvery) {
+		a.held.warn("onceward: Keep has no effect on this status; take it out of the option Frees", "status", status)
+	}
+	// These redirects tell the client to send the same request, with the same key, to another URL.
+	if orders.isReleased || isListed || status == http.StatusTemporaryRedirect || status == http.StatusPermanentRedirect {
+		return true
+	}
+	// Most handlers that respond with 4xx have refused the request before their first query.
+	if a.loan.isUnused() && status/100 != 4 && a.layer.logged.txUnused.isDue(logEvery) {
+		a.held.warn(txUnused)
+	}
+	return a.held.tx != nil && (status >= 500 || (status >= 400 && !orders.isKept))
+}
+
+func (a *Attempt) encode(events []Event) (encoded []json.RawMessage) {
+	for _, event := range events {
+		// A sweep may publish the events of a receipt again. The ids are random, because a key may be reused after its expiry.
+		if a.held.tx != nil {
+			event.ID = newID()
+		}
+		// Publish has encoded the payload.
+		message, _ := event.encode()
+		encoded = append(encoded, message)
+	}
+	return encoded
+}
+
+// problemAfter returns what a client gets after a failure of its handler or its commit.
+func (a *Attempt) problemAfter(err error) *problem {
+	const sendAgain = ": send it again with the same %s"
+	instead := handlerFailed
+	if a.held.tx != nil && isConflict(err) {
+		const detail = "the request met another one, and was rolled back" + sendAgain
+		instead = problemOf(http.StatusConflict, "in_progress", detail, a.layer.KeyHeader).retryAfter(time.Second)
+	} else if errors.Is(err, errCommitUnknown) {
+		const detail = "the request may or may not have been committed" + sendAgain
+		instead = problemOf(http.StatusGatewayTimeout, "outcome_unknown", detail, a.layer.KeyHeader)
+	}
+	return &instead
+}
+
+func (a *Attempt) problemOfCompletion(err error) *problem {
+	if a.held.tx != nil {
+		if !isConflict(err) {
+			a.layer.client.log().ErrorContext(a.held.ctx, "onceward: a receipt was not committed", "account", a.Account(), "key", a.Key(), "error", err)
+		}
+		return a.problemAfter(err)
+	}
+	// The response of the other attempt, or of the person who has settled the key, is the one that counts.
+	instead := inProgress(a.layer.KeyHeader)
+	if !isFenced(err) {
+		a.held.warn("onceward: the response of an idempotency key is not stored yet", "error", err)
+		const detail = "the request was handled, but its answer is not stored yet: send it again with the same %s"
+		instead = problemOf(http.StatusGatewayTimeout, "outcome_unknown", detail, a.layer.KeyHeader)
+	}
+	return &instead
+}

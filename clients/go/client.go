@@ -1,0 +1,167 @@
+// Package onceward calls a cluster of Onceward, which keeps an API correct under spikes and retries.
+//
+// [Client.RateLimit] and [Client.Idempotency] return middleware for net/http. Without HTTP, [Client.Check] asks about a
+// limit, [Once] runs work once for a key, and [Client.Publish] sends a webhook.
+package onceward
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+
+	"onceward/internal/transport"
+)
+
+// Config says how to reach a cluster. Only Nodes is required.
+type Config struct {
+	// Nodes are URLs like "http://localhost:4001", or that of a load balancer. The default scheme is http.
+	Nodes []string
+	// Token is the API token, if the cluster has any.
+	Token string
+	// Deadline is how long a call is retried, unless its context ends first. The default is 5 s.
+	Deadline time.Duration
+	// Logger gets warnings and the errors that no caller sees. The default is [slog.Default].
+	Logger *slog.Logger
+	// TLSConfig is for a private CA or a client certificate.
+	TLSConfig *tls.Config
+	// HTTPClient replaces the client's own connections, for a proxy or for tracing. It excludes TLSConfig, and must
+	// have no Timeout.
+	HTTPClient *http.Client
+}
+
+// A Client is safe for concurrent use. Create one for the whole program.
+type Client struct {
+	transport *transport.Transport
+	deadline  time.Duration
+	logger    *slog.Logger
+	// mayTrace is true if the HTTP client may add the trace of a call's context.
+	mayTrace   bool
+	background tasks
+	// doubts has an element for each lease that may not exist, while it is being given back.
+	doubts chan struct{}
+	// rawRefused says whether a node or a proxy has recently refused the raw body of a response.
+	rawRefused recently
+	// sweepChecks has a *recently for each *sql.DB that receipts have used.
+	sweepChecks sync.Map
+}
+
+// New checks the configuration, and makes no call.
+func New(config Config) (*Client, error) {
+	token := strings.TrimSpace(config.Token)
+	switch {
+	case len(config.Nodes) == 0:
+		return nil, errors.New("onceward: Nodes must have at least one URL, like http://localhost:4001")
+	case config.Deadline < 0 || (config.Deadline > 0 && config.Deadline < time.Millisecond):
+		return nil, errors.New("onceward: Deadline must be at least a millisecond, like 5 * time.Second")
+	case strings.ContainsFunc(token, unicode.IsControl):
+		return nil, errors.New("onceward: Token must be one line without control characters")
+	case config.HTTPClient != nil && config.TLSConfig != nil:
+		return nil, errors.New("onceward: with HTTPClient, set TLSConfig in its Transport")
+	case config.HTTPClient != nil && config.HTTPClient.Timeout != 0:
+		return nil, errors.New("onceward: HTTPClient must have no Timeout; set Deadline instead")
+	}
+	nodes, err := transport.New(config.Nodes, token, config.HTTPClient, config.TLSConfig)
+	if err != nil {
+		return nil, err
+	}
+	return &Client{
+		transport: nodes,
+		deadline:  cmp.Or(config.Deadline, 5*time.Second),
+		logger:    config.Logger,
+		mayTrace:  config.HTTPClient != nil,
+		doubts:    make(chan struct{}, doubtsMax),
+	}, nil
+}
+
+// Shutdown waits for the completions and settlements that are still being retried, and closes the idle connections.
+// Call it after your server's Shutdown. The client stays usable.
+func (c *Client) Shutdown(ctx context.Context) error {
+	defer c.transport.CloseIdle()
+	return c.background.wait(ctx)
+}
+
+// PutPolicy creates or replaces a policy, like map[string]any{"rate": "10/min", "burst": 2}.
+func (c *Client) PutPolicy(ctx context.Context, name string, policy any) error {
+	return c.Call(ctx, http.MethodPut, "/v1/policies/"+url.PathEscape(name), policy, nil)
+}
+
+// Call reaches the rest of the API, which each node describes at /openapi.json. It sends body as JSON and decodes the
+// response into result; either may be nil. A status from 300 to 499 is an [*Error].
+//
+// The call is retried, so it can take effect twice unless its body has an id.
+func (c *Client) Call(ctx context.Context, method, path string, body, result any) error {
+	if _, err := http.NewRequest(method, path, nil); err != nil || !strings.HasPrefix(path, "/") {
+		return fmt.Errorf("onceward: %q and %q are no method and path like GET /v1/cluster", method, path)
+	}
+	call := &transport.Call{Method: method, Path: path}
+	if body != nil {
+		var err error
+		if call.Body, err = marshal(body); err != nil {
+			return fmt.Errorf("onceward: %w", err)
+		}
+	}
+	return c.expect(ctx, call, c.deadline, result)
+}
+
+// expect makes a call that must succeed, and decodes its response into result unless that is nil.
+func (c *Client) expect(ctx context.Context, call *transport.Call, deadline time.Duration, result any) error {
+	response, err := c.transport.Do(ctx, call, deadline)
+	if err != nil {
+		return err
+	} else if response.Status >= 300 {
+		return errorOf(response)
+	} else if result == nil {
+		return nil
+	}
+	return unmarshal(response, result)
+}
+
+func (c *Client) log() *slog.Logger {
+	return cmp.Or(c.logger, slog.Default())
+}
+
+// post returns a call whose body always has a form in JSON.
+func post(kind transport.Kind, path, topic string, body any) *transport.Call {
+	encoded, err := marshal(body)
+	if err != nil {
+		panic(err)
+	}
+	return &transport.Call{Kind: kind, Method: http.MethodPost, Path: path, Topic: topic, Body: encoded}
+}
+
+// marshal writes one line of JSON. Unlike [json.Marshal], it leaves <, > and & as they are.
+func marshal(value any) ([]byte, error) {
+	var buffer bytes.Buffer
+	encoder := json.NewEncoder(&buffer)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(value)
+	return bytes.TrimSuffix(buffer.Bytes(), []byte("\n")), err
+}
+
+func unmarshal(response *transport.Response, result any) error {
+	if err := json.Unmarshal(response.Body, result); err != nil {
+		return fmt.Errorf("onceward: a response with status %d can't be read: %w", response.Status, err)
+	}
+	return nil
+}
+
+func newID() string {
+	var id [16]byte
+	if _, err := rand.Read(id[:]); err != nil {
+		panic(err)
+	}
+	return hex.EncodeToString(id[:])
+}

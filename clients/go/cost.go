@@ -1,0 +1,94 @@
+package onceward
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+)
+
+const costMax = 1_000_000_000_000
+
+// SetCost replaces the estimates of [RateLimitOptions.Reserve] by the real cost of the request. Call it before the
+// handler returns. If it names policies, it sets only theirs.
+func SetCost(ctx context.Context, cost int64, policies ...string) error {
+	costs, _ := ctx.Value(costsKey{}).(*costs)
+	if costs == nil {
+		return errors.New("onceward: this request has passed no RateLimit with the option Reserve")
+	} else if cost < 0 || cost > costMax {
+		return fmt.Errorf("onceward: a cost must be from 0 to %d, not %d", int64(costMax), cost)
+	}
+	costs.mu.Lock()
+	defer costs.mu.Unlock()
+	if costs.isSettled {
+		return errors.New("onceward: the cost comes too late, because its reservation is settled")
+	}
+	for _, policy := range policies {
+		if !slices.Contains(costs.policies, policy) {
+			return fmt.Errorf("onceward: nothing is reserved under the policy %q", policy)
+		}
+	}
+	if len(policies) == 0 {
+		policies = []string{anyPolicy}
+	}
+	for _, policy := range policies {
+		costs.amounts[policy] = cost
+	}
+	return nil
+}
+
+type costsKey struct{}
+
+// anyPolicy has the cost of all policies without one of their own.
+const anyPolicy = ""
+
+// costs is what a request really costs. All its limits share one.
+type costs struct {
+	mu sync.Mutex
+	// policies are those with an estimate.
+	policies []string
+	amounts  map[string]int64
+	// isWaived is true if later middleware has kept the request from its handler.
+	isWaived  bool
+	isSettled bool
+}
+
+// contextWithCosts lets the handler set the costs of these policies.
+func contextWithCosts(ctx context.Context, policies []string) (context.Context, *costs) {
+	known, _ := ctx.Value(costsKey{}).(*costs)
+	if known == nil {
+		known = &costs{amounts: map[string]int64{}}
+		ctx = context.WithValue(ctx, costsKey{}, known)
+	}
+	known.mu.Lock()
+	defer known.mu.Unlock()
+	known.policies = append(known.policies, policies...)
+	return ctx, known
+}
+
+// waive notes that the request never reaches its handler, so that its estimates come back.
+func waive(ctx context.Context) {
+	if known, _ := ctx.Value(costsKey{}).(*costs); known != nil {
+		known.mu.Lock()
+		defer known.mu.Unlock()
+		known.isWaived = true
+	}
+}
+
+// settle returns what the request pays for an estimate. A response that breaks off costs at least that.
+func (c *costs) settle(estimate item, isWhole bool) int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.isSettled = true
+	cost, isSet := c.amounts[estimate.name()]
+	if !isSet {
+		cost, isSet = c.amounts[anyPolicy]
+	}
+	if c.isWaived {
+		return 0
+	} else if !isSet || (!isWhole && cost < *estimate.Cost) {
+		return *estimate.Cost
+	}
+	return cost
+}

@@ -1,0 +1,136 @@
+package onceward
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"net"
+	"net/http"
+	"strconv"
+)
+
+// An endingWriter passes a response on, but calls beforeEnd before the client can have all of it. Such a client may
+// send its next request at once, and must find its slot free and its response stored.
+//
+// net/http ends most responses only after the handler has returned. For one with a Content-Length, this holds the last
+// byte back until a Flush or end.
+type endingWriter struct {
+	http.ResponseWriter
+	request *http.Request
+	// beforeEnd is called once.
+	beforeEnd func()
+
+	status int
+	// remaining is the number of bytes after which the client has the whole response, or negative if only its end tells.
+	remaining int64
+	lastByte  []byte
+	hasEnded  bool
+	// hasLeftEarly says that the client had left before the status, and isBroken that a write has failed.
+	hasLeftEarly, isBroken bool
+}
+
+// serveAndSettle runs a handler, and calls settle even if it panics.
+func serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, isWhole bool)) {
+	ending, isCut := &endingWriter{ResponseWriter: w, request: r}, false
+	ending.beforeEnd = func() {
+		status := ending.status
+		if ending.hasLeftEarly {
+			status = 0
+		}
+		settle(status, !isCut && !ending.isBroken && r.Context().Err() == nil)
+	}
+	// The server, or middleware further outside, makes a 500 of a panic.
+	implicit := http.StatusInternalServerError
+	defer func() {
+		isCut = implicit != http.StatusOK && ending.status != 0
+		ending.noteStatus(implicit)
+		ending.end()
+	}()
+	next.ServeHTTP(ending, r)
+	implicit = http.StatusOK
+}
+
+// isInterim returns whether the final status is still to come.
+func isInterim(status int) bool {
+	return status < 200 && status != http.StatusSwitchingProtocols
+}
+
+func (w *endingWriter) noteStatus(status int) {
+	if w.status != 0 {
+		return
+	}
+	w.status, w.hasLeftEarly = status, w.request.Context().Err() != nil
+	length, err := strconv.ParseInt(cmp.Or(w.Header().Get("Content-Length"), "-1"), 10, 64)
+	if w.request.Method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified {
+		w.remaining = 0
+	} else if w.remaining = length; err != nil {
+		w.remaining = -1
+	}
+}
+
+func (w *endingWriter) WriteHeader(status int) {
+	if !isInterim(status) {
+		w.noteStatus(status)
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *endingWriter) Write(data []byte) (int, error) {
+	w.noteStatus(http.StatusOK)
+	if len(w.lastByte) > 0 && len(data) > 0 {
+		return 0, http.ErrContentLength
+	}
+	passed := data
+	if !w.hasEnded && len(data) > 0 && int64(len(data)) == w.remaining {
+		passed, w.lastByte = data[:len(data)-1], []byte{data[len(data)-1]}
+	}
+	if w.remaining > 0 {
+		w.remaining -= int64(len(data))
+	}
+	written, err := w.ResponseWriter.Write(passed)
+	if err != nil {
+		w.isBroken = w.isBroken || err != http.ErrBodyNotAllowed
+		return written, err
+	}
+	return len(data), nil
+}
+
+// end lets the rest of the response pass.
+func (w *endingWriter) end() {
+	if w.hasEnded {
+		return
+	}
+	w.hasEnded = true
+	w.beforeEnd()
+	if len(w.lastByte) > 0 {
+		// If this fails, the client has left.
+		_, _ = w.ResponseWriter.Write(w.lastByte)
+	}
+}
+
+// FlushError is the method that [http.ResponseController] prefers.
+func (w *endingWriter) FlushError() error {
+	if w.noteStatus(http.StatusOK); w.remaining == 0 {
+		w.end()
+	}
+	err := http.NewResponseController(w.ResponseWriter).Flush()
+	w.isBroken = w.isBroken || (err != nil && !errors.Is(err, http.ErrNotSupported))
+	return err
+}
+
+func (w *endingWriter) Flush() {
+	_ = w.FlushError()
+}
+
+func (w *endingWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffers, err := http.NewResponseController(w.ResponseWriter).Hijack()
+	if err == nil {
+		w.noteStatus(http.StatusSwitchingProtocols)
+	}
+	return conn, buffers, err
+}
+
+// Unwrap lets [http.ResponseController] set deadlines.
+func (w *endingWriter) Unwrap() http.ResponseWriter {
+	return w.ResponseWriter
+}

@@ -1,0 +1,100 @@
+package onceward_test
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+
+	"onceward"
+)
+
+func ExampleClient_Check() {
+	ctx, client, user := context.Background(), newClient(), newName()
+	if err := client.PutPolicy(ctx, "go-example", map[string]any{"rate": "1/day", "burst": 2, "timeout_ms": 2000}); err != nil {
+		panic(err)
+	}
+	for range 3 {
+		decision, err := client.Check(ctx, "go-example", user)
+		fmt.Println(decision.Allowed, decision.Remaining, err)
+	}
+	// Output:
+	// true 1 <nil>
+	// true 0 <nil>
+	// false 0 <nil>
+}
+
+func ExampleClient_CheckAll() {
+	user := newName()
+	decision, err := newClient().CheckAll(context.Background(), "request-1",
+		onceward.Limit{Policy: "100 per day", Key: user},
+		onceward.Limit{Policy: "5/hour", Key: user, Cost: 3},
+	)
+	fmt.Println(decision.Limit, decision.Remaining, decision.Header.Get("RateLimit-Remaining"), err)
+	// Output: 5 2 2 <nil>
+}
+
+func ExampleOnce() {
+	client, account := newClient(), newName()
+	for range 2 {
+		fmt.Println(onceward.Once(context.Background(), client, account, "order-17", func(context.Context) (string, error) {
+			fmt.Println("paying")
+			return "paid", nil
+		}))
+	}
+	// Output:
+	// paying
+	// paid <nil>
+	// paid <nil>
+}
+
+func ExampleClient_Publish() {
+	ctx, client, app := context.Background(), newClient(), newName()
+	if err := client.Call(ctx, http.MethodPost, "/api/v1/app?get_if_exists=true", map[string]string{"name": "Ann", "uid": app}, nil); err != nil {
+		panic(err)
+	}
+	event := onceward.Event{Type: "order.paid", ID: "order-17", Payload: map[string]int{"amount": 10}}
+	first, err := client.Publish(ctx, app, event)
+	again, _ := client.Publish(ctx, app, event)
+	fmt.Println(strings.HasPrefix(first, "msg_"), again == first, err)
+	// Output: true true <nil>
+}
+
+func ExampleClient_RateLimit() {
+	limited := newClient().RateLimit(onceward.RateLimitOptions{
+		Limits: []string{"1/hour"},
+		Scope:  newName(),
+		Refusal: func(w http.ResponseWriter, _ *http.Request, decision onceward.Decision) {
+			fmt.Fprintf(w, "only %d an hour", decision.Limit)
+		},
+	})
+	app := limited(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "welcome") }))
+	for range 2 {
+		response := httptest.NewRecorder()
+		app.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/", nil))
+		fmt.Println(response.Code, response.Body)
+	}
+	// Output:
+	// 200 welcome
+	// 429 only 1 an hour
+}
+
+func ExampleClient_Idempotency() {
+	account, payments := newName(), 0
+	keyed := newClient().Idempotency(onceward.IdempotencyOptions{Account: func(*http.Request) string { return account }})
+	app := keyed(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		payments++
+		fmt.Fprint(w, "payment ", payments)
+	}))
+	for _, key := range []string{"a", "a", "b"} {
+		request, response := httptest.NewRequest(http.MethodPost, "/payments", nil), httptest.NewRecorder()
+		request.Header.Set("Idempotency-Key", key)
+		app.ServeHTTP(response, request)
+		fmt.Println(response.Body)
+	}
+	// Output:
+	// payment 1
+	// payment 1
+	// payment 2
+}

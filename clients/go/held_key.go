@@ -1,0 +1,170 @@
+package onceward
+
+import (
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"slices"
+	"time"
+
+	"onceward/internal/transport"
+)
+
+const (
+	// renewMax is how long the lease of a handler is renewed. After that, the key of one that hangs follows OnLeaseExpiry.
+	renewMax = 10 * time.Minute
+	// A completion of more than batchedBytesMax travels alone, and a longer text is sent raw.
+	batchedBytesMax = 16 << 10
+	// After retryRawAfter, nodes that have refused a raw body are offered one again.
+	retryRawAfter = time.Minute
+
+	keyMayStayOpen = "onceward: an idempotency key may stay open"
+)
+
+// A heldKey is an idempotency key that an attempt holds.
+//
+// A key must not stay held for work that never began, and work that is done must be recorded. So its steps ignore the
+// cancellation of their caller, and go on in the background if their deadline passes.
+type heldKey struct {
+	claim
+	client *Client
+	// ctx has the values of the caller's context, and never ends.
+	ctx   context.Context
+	token int64
+	// tx is the open transaction of the receipt, if the claim has a database.
+	tx *sql.Tx
+}
+
+// An outcome is what an attempt completes its key with.
+type outcome struct {
+	response storedResponse
+	events   []json.RawMessage
+}
+
+// renew keeps the lease until the returned function is called. After limit, it lets the lease end and rolls the receipt
+// back. Without a limit, long work only causes a warning.
+func (h *heldKey) renew(limit time.Duration) (stop func()) {
+	began, hasWarned := time.Now(), false
+	return keepRenewing(h.ctx, h.lease, func(ctx context.Context) bool {
+		if limit > 0 && time.Since(began) > limit {
+			h.warn("onceward: the work of an idempotency key has run too long, so its lease will end", "limit", limit)
+			h.rollBack()
+			return false
+		} else if limit == 0 && !hasWarned && time.Since(began) > renewMax {
+			h.warn("onceward: the work of an idempotency key has run for ten minutes; RenewFor can bound that")
+			hasWarned = true
+		}
+		err := h.extend(ctx)
+		if refusalIn(err).Status == http.StatusConflict || ctx.Err() != nil {
+			return false
+		} else if err != nil {
+			h.warn("onceward: the lease of an idempotency key was not renewed", "error", err)
+		}
+		return true
+	})
+}
+
+func (h *heldKey) extend(ctx context.Context) error {
+	return h.client.expect(ctx, h.call("extend", map[string]any{"lease_ms": h.lease.Milliseconds()}), h.client.deadline, nil)
+}
+
+// abandon rolls the receipt back, and frees the key. A key that isn't freed follows OnLeaseExpiry, which is safe.
+func (h *heldKey) abandon() {
+	h.rollBack()
+	_, _ = persist(h, func(deadline time.Duration) (any, error) {
+		return nil, h.client.expect(h.ctx, h.call("abandon", map[string]any{}), deadline, nil)
+	})
+}
+
+// finish commits the receipt if there is one, and completes the key. isKept is false if the cluster has refused the
+// response.
+func (h *heldKey) finish(result outcome) (isKept bool, err error) {
+	if h.tx != nil {
+		return h.commitReceipt(result)
+	}
+	stored, err := h.complete(result)
+	return !stored.response.isNotKept(), err
+}
+
+// complete returns what is stored. It leaves out what the node refuses, the response or the events, so that the key is
+// completed in any case.
+func (h *heldKey) complete(result outcome) (outcome, error) {
+	return persist(h, func(deadline time.Duration) (outcome, error) {
+		for {
+			send := func() error { return h.sendCompletion(result, deadline) }
+			var err error
+			if len(result.events) > 0 {
+				err = h.client.withApplication(h.ctx, h.account, send)
+			} else {
+				err = send()
+			}
+			refusal, isKept := refusalIn(err), !result.response.isNotKept()
+			switch {
+			case refusal.Status == 0 || isFenced(err):
+				return result, err
+			case len(result.events) > 0 && !(isKept && refusal.blames("response")):
+				h.client.log().ErrorContext(h.ctx, "onceward: the events of an idempotency key are not published", "account", h.account, "key", h.key, "error", err)
+				result.events = nil
+			case isKept && (refusal.Status == http.StatusBadRequest || refusal.Status == http.StatusRequestEntityTooLarge):
+				h.warn("onceward: the response of an idempotency key is not kept", "error", err)
+				result.response = notKept(result.response.Status)
+			default:
+				return result, err
+			}
+		}
+	})
+}
+
+// persist runs a step with the client's deadline. If that passes, the step runs again in the background.
+func persist[T any](h *heldKey, step func(deadline time.Duration) (T, error)) (T, error) {
+	value, err := step(h.client.deadline)
+	if errors.Is(err, ErrUnavailable) {
+		h.client.background.start(func() {
+			if _, err := step(backgroundMax); errors.Is(err, ErrUnavailable) {
+				h.client.log().ErrorContext(h.ctx, keyMayStayOpen, "account", h.account, "key", h.key, "error", err)
+			}
+		})
+	}
+	return value, err
+}
+
+func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
+	client, response := h.client, result.response
+	completion := func(response storedResponse) *transport.Call {
+		return h.call("complete", map[string]any{"response": response, "messages": append([]json.RawMessage{}, result.events...)})
+	}
+	if len(response.Body) > batchedBytesMax && response.BodyEncoding == "" && !client.rawRefused.within(retryRawAfter) {
+		call := completion(storedResponse{Status: response.Status, Headers: response.Headers})
+		call.Body, call.ContentType = slices.Concat(call.Body, []byte("\n"), []byte(response.Body)), "application/octet-stream"
+		reply, err := client.transport.Do(h.ctx, call, deadline)
+		if err != nil || reply.Status < 300 {
+			return err
+		} else if reply.IsFromNode && reply.Status != http.StatusUnsupportedMediaType {
+			return errorOf(reply)
+		}
+		client.rawRefused.isDue(retryRawAfter)
+	}
+	call := completion(response)
+	// The deliveries of its events belong to the trace of the call, and a batch has only one.
+	if len(call.Body) <= batchedBytesMax && !(client.mayTrace && len(result.events) > 0) {
+		call.Kind = transport.Complete
+	}
+	return client.expect(h.ctx, call, deadline, nil)
+}
+
+func (h *heldKey) call(operation string, body map[string]any) *transport.Call {
+	body["account"], body["key"], body["token"] = h.account, h.key, h.token
+	return post(transport.Lease, "/v1/idempotency/"+operation, h.account, body)
+}
+
+func (h *heldKey) warn(message string, attributes ...any) {
+	h.client.log().WarnContext(h.ctx, message, append([]any{"account", h.account, "key", h.key}, attributes...)...)
+}
+
+// isFenced returns whether another attempt has taken the key over, or a person has settled it.
+func isFenced(err error) bool {
+	code := refusalIn(err).Code
+	return code == "fenced" || code == "already_completed"
+}

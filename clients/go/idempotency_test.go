@@ -1,0 +1,176 @@
+package onceward_test
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"onceward"
+)
+
+// counting responds with the number of its run.
+func counting() http.Handler {
+	var runs atomic.Int64
+	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, runs.Add(1)) })
+}
+
+// keyed serves a handler behind the middleware, and also returns the account of all requests.
+func keyed(t *testing.T, options onceward.IdempotencyOptions, handler http.HandlerFunc) (url, account string) {
+	options.Account = newUser()
+	return serve(t, newClient().Idempotency(options)(handler)), options.Account(nil)
+}
+
+func TestTheKeyMayBeInAnotherHeader(t *testing.T) {
+	url, _ := keyed(t, onceward.IdempotencyOptions{KeyHeader: "x-idempotency-key", Required: true}, counting().ServeHTTP)
+	own := func() string { return told(post(url, "", "X-Idempotency-Key", "k")) }
+	same(t, []any{"200 1", "200 1"}, own(), own())
+	same(t, []any{"400 invalid_request"}, told(post(url, "", "X-Idempotency-Key", "a", "X-Idempotency-Key", "b")))
+	if refusal := must(io.ReadAll(open(post(url, "")).Body)); !strings.Contains(string(refusal), "x-idempotency-key is missing") {
+		t.Errorf("a request with the usual header got %s", refusal)
+	}
+}
+
+func TestAFingerprintOfYourOwnReplacesOnlyTheQueryAndTheBody(t *testing.T) {
+	amount := func(_ *http.Request, body []byte) []byte {
+		var payment struct{ Amount json.RawMessage }
+		_ = json.Unmarshal(body, &payment)
+		return payment.Amount
+	}
+	url, _ := keyed(t, onceward.IdempotencyOptions{Fingerprint: amount}, counting().ServeHTTP)
+	same(t, []any{"200 1", "200 1"}, told(post(url+"?t=1", `{"amount": 1, "trace": 1}`)), told(post(url+"?t=2", `{"amount": 1, "trace": 2}`)))
+	put := post(url, `{"amount": 1}`)
+	put.Method = http.MethodPut
+	for _, other := range []*http.Request{post(url, `{"amount": 2}`), post(url+"/refunds", `{"amount": 1}`), put} {
+		same(t, []any{"422 fingerprint_mismatch"}, told(other))
+	}
+	unparsed := func(body string) string { return told(post(url, body, "Idempotency-Key", "other")) }
+	same(t, []any{"200 2", "200 2", "422 fingerprint_mismatch"}, unparsed("a"), unparsed("a"), unparsed("b"))
+}
+
+func TestABodyThatEarlierMiddlewareHasReadStillCounts(t *testing.T) {
+	client, log := loggingClient()
+	app := client.Idempotency(onceward.IdempotencyOptions{Account: newUser()})(counting())
+	url := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		must(0, r.ParseForm())
+		must(io.Copy(io.Discard, r.Body))
+		app.ServeHTTP(w, r)
+	}))
+	form := func(body string) string {
+		return told(post(url, body, "Idempotency-Key", "form", "Content-Type", "application/x-www-form-urlencoded"))
+	}
+	same(t, []any{"200 1", "200 1", "422 fingerprint_mismatch"}, form("a=1"), form("a=1"), form("a=2"))
+	same(t, []any{"503 unavailable", 1}, told(post(url, "{}")), log.count("the body of the request is gone"))
+}
+
+func TestAFlushReachesTheClientAndTheWholeStreamIsReplayed(t *testing.T) {
+	seen := make(chan struct{})
+	url, account := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, _ *http.Request) {
+		controller := http.NewResponseController(w)
+		fmt.Fprintln(w, "first")
+		same(t, []any{nil, nil}, controller.SetWriteDeadline(time.Now().Add(time.Hour)), controller.Flush())
+		<-seen
+		fmt.Fprint(w, "last")
+	})
+	body := bufio.NewReader(open(post(url, "")).Body)
+	same(t, []any{"first\n"}, must(body.ReadString('\n')))
+	close(seen)
+	same(t, []any{"last", "completed", "200 first\nlast"}, string(must(io.ReadAll(body))), stateOf(account, "k"), told(post(url, "")))
+}
+
+func TestNoResponseIsWholeUnlessItIsStored(t *testing.T) {
+	for _, way := range []string{"buffered", "chunked", "with a length"} {
+		url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, r *http.Request) {
+			must(0, newClient().Call(ctx, http.MethodDelete, "/v1/idempotency/"+onceward.AttemptOf(r.Context()).Account()+"/k", nil, nil))
+			if way == "with a length" {
+				w.Header().Set("Content-Length", "4")
+			}
+			for _, part := range []string{"pa", "id"} {
+				if fmt.Fprint(w, part); way != "buffered" {
+					w.(http.Flusher).Flush()
+				}
+			}
+		})
+		if way == "buffered" {
+			same(t, []any{"409 in_progress"}, told(post(url, "")))
+		} else if body, err := io.ReadAll(open(post(url, "")).Body); err == nil {
+			t.Errorf("%s: the client got %q, although another attempt may have the key", way, body)
+		}
+	}
+}
+
+func TestAHijackedConnectionWorksAndIsNotRunAgain(t *testing.T) {
+	url, account := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, _ *http.Request) {
+		conn, _, err := http.NewResponseController(w).Hijack()
+		defer must(conn, err).Close()
+		fmt.Fprint(conn, "HTTP/1.1 202 x\r\ncontent-length: 3\r\n\r\nown")
+	})
+	same(t, []any{"202 own"}, told(post(url, "")))
+	until(t, func() bool { return stateOf(account, "k") == "completed" })
+	same(t, []any{"409 answer_not_kept"}, told(post(url, "")))
+}
+
+func TestAReplayHasOnlyWhatTheHandlerHasSent(t *testing.T) {
+	var requests atomic.Int64
+	app := newClient().Idempotency(onceward.IdempotencyOptions{Account: newUser()})(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusEarlyHints)
+		w.Header()["Link"] = []string{"a", "b"}
+		w.Header().Set("Trailer", "X-Sum")
+		w.WriteHeader(http.StatusCreated)
+		w.Header().Set("X-Late", "1")
+		fmt.Fprint(w, "<html>")
+		w.Header().Set("X-Sum", "1")
+	}))
+	url := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("X-Number", fmt.Sprint(requests.Add(1)))
+		app.ServeHTTP(w, r)
+	}))
+	for _, want := range [][2]string{{"1", "1"}, {"2", ""}} {
+		response := open(post(url, ""))
+		must(io.ReadAll(response.Body))
+		same(t, []any{201, []string{"a", "b"}, "text/html; charset=utf-8", "", want[0], want[1]}, response.StatusCode, response.Header["Link"],
+			response.Header.Get("Content-Type"), response.Header.Get("X-Late"), response.Header.Get("X-Number"), response.Trailer.Get("X-Sum"))
+	}
+}
+
+func TestAKeyedHandlerKeepsTheDeadlineOfItsContext(t *testing.T) {
+	app := newClient().Idempotency(onceward.IdempotencyOptions{Account: newUser()})(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, hasDeadline := r.Context().Deadline()
+		fmt.Fprint(w, hasDeadline)
+	}))
+	url := serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), time.Hour)
+		defer cancel()
+		app.ServeHTTP(w, r.WithContext(ctx))
+	}))
+	same(t, []any{"200 true"}, told(post(url, "")))
+}
+
+func TestAHandlerMayReleaseItsKeyOrFail(t *testing.T) {
+	var runs atomic.Int64
+	url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, r *http.Request) {
+		if fmt.Fprint(w, "later"); runs.Add(1) == 1 {
+			onceward.AttemptOf(r.Context()).Release()
+		} else {
+			onceward.AttemptOf(r.Context()).Fail(errors.New("the bank is closed"))
+		}
+	})
+	same(t, []any{"200 later", "500 handler_failed", "500 handler_failed"}, told(post(url, "")), told(post(url, "")), told(post(url, "")))
+	same(t, []any{int64(2)}, runs.Load())
+}
+
+func TestAnInnerLayerSaysOnceWhichOfItsOptionsAreIgnored(t *testing.T) {
+	client, log := loggingClient()
+	user := newUser()
+	inner := client.Idempotency(onceward.IdempotencyOptions{Account: user, TTL: time.Hour, Lease: 30 * time.Second})
+	url := serve(t, client.Idempotency(onceward.IdempotencyOptions{Account: user})(inner(counting())))
+	same(t, []any{"200 1", "200 2"}, told(post(url, "")), told(post(url, "", "Idempotency-Key", "other")))
+	same(t, []any{1, 1}, log.count("two layers"), log.count("options=[TTL]"))
+}

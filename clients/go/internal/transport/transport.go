@@ -1,0 +1,171 @@
+// Package transport carries calls to the nodes of a cluster. It chooses a node, batches what waits, retries, and tells
+// an outage from overload.
+package transport
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"time"
+)
+
+// TryMax is how long a call waits for one node, which may be frozen or cut off.
+const TryMax = 2500 * time.Millisecond
+
+// The pause before a retry is random, up to a limit that doubles.
+const (
+	backoffFirst = 100 * time.Millisecond
+	backoffMax   = 2 * time.Second
+)
+
+// ErrUnavailable means that no node gave a final response in time.
+var ErrUnavailable = errors.New("onceward: unavailable")
+
+// A Call is one request with all its tries. One goroutine uses it at a time.
+type Call struct {
+	Kind   Kind
+	Method string
+	Path   string
+	Body   []byte
+	// ContentType is empty for JSON.
+	ContentType string
+	// Topic is shared by calls that have the same leader.
+	Topic string
+	// Wait is how long the node is asked to wait for another attempt. Each try may take that much longer.
+	Wait time.Duration
+
+	// Tries counts the tries that may have reached a node.
+	Tries int
+	// MayHaveApplied says whether a try that got no final response may have taken effect.
+	MayHaveApplied bool
+	// inFlight is closed when the latest try ends, which can be after its caller has given up.
+	inFlight <-chan struct{}
+}
+
+// AwaitLastTry waits until no try of the call is on its way.
+func (c *Call) AwaitLastTry() {
+	if c.inFlight != nil {
+		<-c.inFlight
+	}
+}
+
+// A Response is that of a single call, or one line of the response to a batch.
+type Response struct {
+	Status int
+	Header http.Header
+	Body   []byte
+	// IsFromNode is false if a proxy has written the response.
+	IsFromNode bool
+}
+
+// A Transport is safe for concurrent use.
+type Transport struct {
+	nodes   []*node
+	token   string
+	leaders *leaders
+}
+
+// New returns a transport for these URLs. Without custom and tlsConfig, it shares its connections with the others of
+// the process.
+func New(urls []string, token string, custom *http.Client, tlsConfig *tls.Config) (*Transport, error) {
+	t := &Transport{token: token, leaders: newLeaders(len(urls))}
+	for _, text := range urls {
+		url, err := parseURL(text)
+		if err != nil {
+			return nil, err
+		}
+		if custom == nil && tlsConfig == nil {
+			t.nodes = append(t.nodes, sharedNode(url))
+		} else {
+			t.nodes = append(t.nodes, newNode(url, custom, tlsConfig))
+		}
+	}
+	return t, nil
+}
+
+// CloseIdle closes the connections that no call uses.
+func (t *Transport) CloseIdle() {
+	for _, node := range t.nodes {
+		node.pool.reset()
+	}
+}
+
+// Do tries one node after the other, until a response has a status below 500 or the deadline passes.
+func (t *Transport) Do(ctx context.Context, call *Call, deadline time.Duration) (*Response, error) {
+	limited, cancel := context.WithTimeout(ctx, deadline+call.Wait)
+	defer cancel()
+	end, _ := limited.Deadline()
+	first, backoff, reason := t.firstNode(call), backoffFirst, "no response before the deadline"
+	for tries := 0; ; tries++ {
+		response, failed := t.try(limited, call, (first+tries)%len(t.nodes), min(deadline, TryMax))
+		if failed == nil && response.Status < 500 {
+			return response, nil
+		} else if failed == nil {
+			failed = failureOfStatus(response)
+		}
+		call.MayHaveApplied = call.MayHaveApplied || failed.mayHaveApplied
+		if failed.cause != abandoned {
+			reason = failed.reason
+		}
+		// A node that fails says nothing about the next, so each is tried before the first pause.
+		var pause time.Duration
+		if tries+1 >= len(t.nodes) {
+			// Clients that were told the same time don't come back at the same moment.
+			pause = failed.retryAfter + rand.N(max(backoff, failed.retryAfter))
+			backoff = min(2*backoff, backoffMax)
+		}
+		if failed.cause == queueFull || pause >= time.Until(end) || !Sleep(limited, pause) {
+			if err := ctx.Err(); err != nil {
+				return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
+			}
+			return nil, fmt.Errorf("%w: %s", ErrUnavailable, reason)
+		}
+	}
+}
+
+// firstNode prefers a node for which a batch is forming, and then the leader. It passes over nodes that have just failed.
+func (t *Transport) firstNode(call *Call) int {
+	for index, node := range t.nodes {
+		if node.queues[call.Kind].isForming() && !node.health.isAvoided() {
+			return index
+		}
+	}
+	leader := t.leaders.of(call.Topic)
+	for step := range t.nodes {
+		if index := (leader + step) % len(t.nodes); !t.nodes[index].health.isAvoided() {
+			return index
+		}
+	}
+	return leader
+}
+
+// try sends the call once. It returns either a response or a failure.
+func (t *Transport) try(ctx context.Context, call *Call, index int, timeout time.Duration) (*Response, *failure) {
+	queue, terms := t.nodes[index].queues[call.Kind], terms{t.token, timeout}
+	response, failed := queue.send(ctx, call, terms, false)
+	if failed == nil && call.Kind == Begin && response.Status == http.StatusRequestEntityTooLarge {
+		// A line of a batch has no room for a large replay.
+		response, failed = queue.send(ctx, call, terms, true)
+	}
+	if failed == nil || failed.mayHaveApplied {
+		call.Tries++
+	}
+	if failed == nil && response.Status < 500 {
+		t.leaders.learn(call.Topic, index, response.Header)
+	}
+	return response, failed
+}
+
+// Sleep returns false if the context ends first.
+func Sleep(ctx context.Context, duration time.Duration) bool {
+	timer := time.NewTimer(duration)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

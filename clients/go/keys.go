@@ -1,0 +1,144 @@
+package onceward
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"errors"
+	"net/http"
+	"time"
+
+	"onceward/internal/transport"
+)
+
+// OnLeaseExpiry says what becomes of a key if its attempt dies.
+type OnLeaseExpiry string
+
+const (
+	// Hold makes the key indeterminate, until the late attempt completes it or a person decides.
+	Hold OnLeaseExpiry = "hold"
+	// Takeover lets the next attempt do the work again.
+	Takeover OnLeaseExpiry = "takeover"
+)
+
+const (
+	// waitStep is how long one begin waits on its node for another attempt.
+	waitStep = time.Second
+	// pollMin is the shortest time between two of them, for a node that doesn't wait.
+	pollMin = 20 * time.Millisecond
+	// A caller that finds no room among the waiters asks every pollCrowded.
+	pollCrowded = 500 * time.Millisecond
+)
+
+// waiters has an element for each call of this process that waits on its node, with a connection.
+var waiters = make(chan struct{}, 64)
+
+// keyTerms are the options that the middleware and Once share.
+type keyTerms struct {
+	lease, ttl    time.Duration
+	onLeaseExpiry OnLeaseExpiry
+	database      *sql.DB
+	isolation     sql.IsolationLevel
+}
+
+// withDefaults also checks the terms.
+func (t keyTerms) withDefaults() (keyTerms, error) {
+	t.lease, t.ttl = cmp.Or(t.lease, 30*time.Second), cmp.Or(t.ttl, day)
+	switch {
+	case t.lease < 100*time.Millisecond || t.lease > time.Hour:
+		return t, errors.New("the Lease must be from 100 * time.Millisecond to time.Hour")
+	case t.ttl < time.Second || t.ttl > 365*day:
+		return t, errors.New("the TTL must be from time.Second to 365 days")
+	case t.onLeaseExpiry != "" && t.onLeaseExpiry != Hold && t.onLeaseExpiry != Takeover:
+		return t, errors.New("OnLeaseExpiry must be Hold or Takeover")
+	case t.database != nil && t.onLeaseExpiry == Hold:
+		return t, errors.New("with a Database, the receipt decides whether work runs again: leave out OnLeaseExpiry")
+	case t.database == nil && t.isolation != sql.LevelDefault:
+		return t, errors.New("an Isolation level needs a Database")
+	case t.database != nil:
+		t.onLeaseExpiry = Takeover
+	}
+	t.onLeaseExpiry = cmp.Or(t.onLeaseExpiry, Hold)
+	return t, nil
+}
+
+// A claim is a request for a key.
+type claim struct {
+	keyTerms
+	// scope separates the receipts of APIs that share a table.
+	scope, account, key, fingerprint string
+	// wait is how long it waits for another attempt to end.
+	wait time.Duration
+}
+
+// acquire returns either the key, which must be completed or abandoned, or the response of an earlier attempt.
+func (c *Client) acquire(ctx context.Context, claim claim) (*heldKey, *storedResponse, error) {
+	if err := cmp.Or(checkText("account", claim.account), checkText("key", claim.key), checkText("fingerprint", claim.fingerprint)); err != nil {
+		return nil, nil, err
+	}
+	attemptID, began := newID(), time.Now()
+	held, replay, err := c.begin(ctx, claim, attemptID, 0)
+	for refusalIn(err).Code == "in_progress" && time.Since(began) < claim.wait {
+		step := min(claim.wait-time.Since(began), waitStep)
+		select {
+		case waiters <- struct{}{}:
+			transport.Sleep(ctx, pollMin)
+			held, replay, err = c.begin(ctx, claim, attemptID, step)
+			<-waiters
+		default:
+			transport.Sleep(ctx, min(step, pollCrowded))
+			held, replay, err = c.begin(ctx, claim, attemptID, 0)
+		}
+	}
+	if held == nil || claim.database == nil {
+		return held, replay, err
+	}
+	if replay, err = held.openReceipt(ctx, began); replay != nil || err != nil {
+		return nil, replay, err
+	}
+	return held, nil, nil
+}
+
+// begin asks for the key once. If it gives up without knowing whether it has got the key, it frees it in the background.
+func (c *Client) begin(ctx context.Context, claim claim, attemptID string, wait time.Duration) (*heldKey, *storedResponse, error) {
+	call := claim.beginCall(attemptID, wait)
+	held, replay, err := c.sendBegin(ctx, claim, call, c.deadline)
+	if errors.Is(err, ErrUnavailable) && call.MayHaveApplied {
+		c.background.start(func() {
+			// A try that arrived after the key was freed would take it again.
+			call.AwaitLastTry()
+			// The same attempt id gets the same token again.
+			held, _, err := c.sendBegin(context.WithoutCancel(ctx), claim, claim.beginCall(attemptID, 0), backgroundMax)
+			if held != nil {
+				held.abandon()
+			} else if errors.Is(err, ErrUnavailable) {
+				c.log().ErrorContext(ctx, keyMayStayOpen, "account", claim.account, "key", claim.key, "error", err)
+			}
+		})
+	}
+	return held, replay, err
+}
+
+func (c *Client) sendBegin(ctx context.Context, claim claim, call *transport.Call, deadline time.Duration) (*heldKey, *storedResponse, error) {
+	var body struct {
+		Token    int64           `json:"token"`
+		Response *storedResponse `json:"response"`
+	}
+	if err := c.expect(ctx, call, deadline, &body); err != nil || body.Response != nil {
+		return nil, body.Response, err
+	} else if body.Token == 0 {
+		return nil, nil, &Error{Status: http.StatusBadGateway, Detail: "the response to begin has neither a token nor a stored response"}
+	}
+	return &heldKey{client: c, ctx: context.WithoutCancel(ctx), claim: claim, token: body.Token}, nil, nil
+}
+
+func (c *claim) beginCall(attemptID string, wait time.Duration) *transport.Call {
+	call := post(transport.Begin, "/v1/idempotency/begin", c.account, map[string]any{
+		"account": c.account, "key": c.key, "fingerprint": c.fingerprint, "attempt_id": attemptID, "on_lease_expiry": c.onLeaseExpiry,
+		"lease_ms": c.lease.Milliseconds(), "ttl_ms": c.ttl.Milliseconds(), "wait_ms": wait.Milliseconds(),
+	})
+	if wait > 0 {
+		call.Kind, call.Wait = transport.WaitingBegin, wait
+	}
+	return call
+}

@@ -1,0 +1,181 @@
+package onceward
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"onceward/internal/transport"
+)
+
+// Never is the RetryAfter of a refusal that no waiting ends.
+const Never time.Duration = math.MaxInt64
+
+// A Limit names one bucket, and what a check takes from it.
+type Limit struct {
+	// Policy is the name of a stored policy, or a rate like "100/minute".
+	Policy string
+	Key    string
+	// Cost is the number of tokens. The default is 1.
+	Cost int64
+	// Plan replaces the plan that is assigned to the key.
+	Plan string
+}
+
+// A Result is the state of one limit after a check.
+type Result struct {
+	Allowed   bool   `json:"allowed"`
+	Policy    string `json:"policy"`
+	Limit     int64  `json:"limit"`
+	Remaining int64  `json:"remaining"`
+	// RetryAfter is the time until the cost would be admitted, or [Never].
+	RetryAfter time.Duration `json:"-"`
+	// ResetAfter is the time until the bucket is full, or the quota is renewed.
+	ResetAfter time.Duration `json:"-"`
+	// Reason says what has run out: "rate", "quota", "slots", "no_plan" or "banned".
+	Reason string `json:"reason"`
+	// Degraded is "local", "allowed" or "denied" if the policy's on_unavailable has decided.
+	Degraded string `json:"degraded"`
+
+	// These are set for plans, quotas and reservations.
+	Plan     string  `json:"plan"`
+	Used     int64   `json:"used"`
+	Reserved int64   `json:"reserved"`
+	Debt     int64   `json:"debt"`
+	Period   *Period `json:"period"`
+	DeniedBy string  `json:"denied_by"`
+
+	// A Shadow allows everything, and WouldRefuse is its verdict.
+	Shadow      bool `json:"shadow"`
+	WouldRefuse bool `json:"would_refuse"`
+}
+
+// A Period is the time for which a quota counts.
+type Period struct {
+	Start time.Time `json:"start"`
+	End   time.Time `json:"end"`
+}
+
+// A Decision is the outcome of a check. Its Result is that of the limit that refuses longest, or else has the smallest
+// share left.
+type Decision struct {
+	Result
+	// Results has one element for each limit.
+	Results []Result
+	// Header has RateLimit and Retry-After, for your own response.
+	Header http.Header
+}
+
+// Check takes one token from a bucket. A refusal is a decision, and no error.
+func (c *Client) Check(ctx context.Context, policy, key string) (Decision, error) {
+	return c.CheckAll(ctx, "", Limit{Policy: policy, Key: key})
+}
+
+// CheckAll takes tokens from up to 16 limits, or from none of them. Without a requestID, it is answered from memory, and
+// may count twice if its response is lost. With one, it counts once, and waits for the cluster's log.
+func (c *Client) CheckAll(ctx context.Context, requestID string, limits ...Limit) (Decision, error) {
+	items, wrong := make([]item, len(limits)), checkText("request_id", requestID)
+	for index, limit := range limits {
+		items[index] = itemOf(limit.Policy, limit.Key, cmp.Or(limit.Cost, 1), limit.Plan)
+		wrong = cmp.Or(wrong, checkText("key", limit.Key))
+	}
+	if len(limits) == 0 {
+		return Decision{}, errors.New("onceward: a check needs at least one limit")
+	} else if wrong != nil {
+		return Decision{}, wrong
+	}
+	response, err := c.transport.Do(ctx, limitsCall(transport.Check, "check", items, requestID, 0), c.deadline)
+	if err != nil {
+		return Decision{}, err
+	}
+	return decisionOf(response)
+}
+
+// An item is a limit as the API takes it.
+type item struct {
+	Policy  string `json:"policy,omitempty"`
+	Rate    string `json:"rate,omitempty"`
+	Key     string `json:"key"`
+	Cost    *int64 `json:"cost,omitempty"`
+	Plan    string `json:"plan,omitempty"`
+	Reserve *bool  `json:"reserve,omitempty"`
+}
+
+func itemOf(policy, key string, cost int64, plan string) item {
+	if isRate(policy) {
+		return item{Rate: policy, Key: key, Cost: &cost, Plan: plan}
+	}
+	return item{Policy: policy, Key: key, Cost: &cost, Plan: plan}
+}
+
+// name is the policy or the rate, as the user has written it.
+func (i item) name() string {
+	return cmp.Or(i.Policy, i.Rate)
+}
+
+// bucket returns the item without the terms of a check.
+func (i item) bucket() item {
+	return item{Policy: i.Policy, Rate: i.Rate, Key: i.Key}
+}
+
+func limitsCall(kind transport.Kind, operation string, items []item, requestID string, lease time.Duration) *transport.Call {
+	return post(kind, "/v1/limits/"+operation, items[0].name()+"\n"+items[0].Key, struct {
+		Checks    []item `json:"checks"`
+		RequestID string `json:"request_id,omitempty"`
+		LeaseMs   int64  `json:"lease_ms,omitempty"`
+	}{items, requestID, lease.Milliseconds()})
+}
+
+// decisionOf returns the refusal if the node has not decided.
+func decisionOf(response *transport.Response) (Decision, error) {
+	var body struct {
+		Results []struct {
+			Result
+			RetryAfterMs *int64 `json:"retry_after_ms"`
+			ResetAfterMs int64  `json:"reset_after_ms"`
+		} `json:"results"`
+	}
+	if unmarshal(response, &body) != nil || len(body.Results) == 0 {
+		return Decision{}, errorOf(response)
+	}
+	decision := Decision{Header: http.Header{}}
+	for _, given := range body.Results {
+		result := given.Result
+		result.ResetAfter = milliseconds(given.ResetAfterMs)
+		if given.RetryAfterMs != nil {
+			result.RetryAfter = milliseconds(*given.RetryAfterMs)
+		} else if !result.Allowed {
+			result.RetryAfter = Never
+		}
+		decision.Results = append(decision.Results, result)
+	}
+	decision.Result = slices.MinFunc(decision.Results, func(a, b Result) int { return cmp.Compare(a.rank(), b.rank()) })
+	decision.WouldRefuse = slices.ContainsFunc(decision.Results, func(result Result) bool { return result.WouldRefuse })
+	for name, values := range response.Header {
+		if strings.HasPrefix(name, "Ratelimit") || name == "Retry-After" {
+			decision.Header[name] = values
+		}
+	}
+	return decision, nil
+}
+
+// rank puts the limit that refuses longest first, and then the one with the smallest share left. Shadows come last.
+func (r Result) rank() float64 {
+	share := float64(r.Remaining) / float64(max(r.Limit, 1))
+	if !r.Allowed {
+		return -1 - r.RetryAfter.Seconds()
+	} else if r.Shadow {
+		return 2 + share
+	}
+	return share
+}
+
+// milliseconds saturates, because a large debt can take longer than a Duration holds.
+func milliseconds(count int64) time.Duration {
+	return time.Duration(min(count, Never.Milliseconds())) * time.Millisecond
+}

@@ -1,0 +1,162 @@
+package onceward_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"onceward"
+)
+
+func giving[T any](value T, err error) func(context.Context) (T, error) {
+	return func(context.Context) (T, error) { return value, err }
+}
+
+var never = giving("", errors.New("the work ran again"))
+
+func codeOf(err error) string {
+	refusal := &onceward.Error{Code: fmt.Sprint(err)}
+	errors.As(err, &refusal)
+	return refusal.Code
+}
+
+func TestConcurrentKeysShareBatchesAndGetTheirOwnResults(t *testing.T) {
+	for _, refuses := range []bool{false, true} {
+		var batches, raws atomic.Int64
+		account, gate := newName(), make(chan struct{})
+		client := clientOf(relay(t, nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+			isBatch, isRaw := strings.HasSuffix(r.URL.Path, "batch"), r.Header.Get("Content-Type") == "application/octet-stream"
+			if isBatch && batches.Add(1) == 1 {
+				close(gate)
+			} else if isRaw {
+				raws.Add(1)
+			}
+			<-gate
+			if refuses && (isBatch || isRaw) {
+				w.WriteHeader(http.StatusForbidden)
+			} else {
+				next.ServeHTTP(w, r)
+			}
+		}))
+		result := func(index int) string { return strings.Repeat(fmt.Sprint("é<", index), 1+index%20/19*5000) }
+		concurrently(200, func(index int) {
+			same(t, []any{result(index)}, must(onceward.Once(ctx, client, account, fmt.Sprint(index), giving(result(index), nil))))
+		})
+		concurrently(200, func(index int) {
+			same(t, []any{result(index)}, must(onceward.Once(ctx, client, account, fmt.Sprint(index), never)))
+		})
+		same(t, []any{true}, raws.Load() > 0)
+	}
+}
+
+func TestOfConcurrentCallsOneDoesTheWork(t *testing.T) {
+	client, account, runs := newClient(), newName(), atomic.Int64{}
+	concurrently(100, func(int) {
+		same(t, []any{int64(1)}, must(onceward.Once(ctx, client, account, "k", func(context.Context) (int64, error) { return runs.Add(1), nil })))
+	})
+}
+
+func TestFailedWorkHoldsItsKeyUnlessItIsNotDone(t *testing.T) {
+	client, account, declined := newClient(), newName(), errors.New("declined")
+	once := func(key string, options onceward.OnceOptions, work func(context.Context) (string, error)) error {
+		options.Lease = time.Second
+		_, err := onceward.OnceWith(ctx, client, account, key, options, work)
+		return err
+	}
+	plain, takeover := onceward.OnceOptions{}, onceward.OnceOptions{OnLeaseExpiry: onceward.Takeover}
+	same(t, []any{true, ""}, errors.Is(once("k", plain, giving("", onceward.NotDone(declined))), declined), stateOf(account, "k"))
+	same(t, []any{declined, "indeterminate"}, once("k", plain, giving("", declined)), codeOf(once("k", plain, never)))
+	same(t, []any{declined, nil}, once("t", takeover, giving("", declined)), once("t", takeover, giving("paid", nil)))
+	same(t, []any{"fingerprint_mismatch"}, codeOf(once("t", onceward.OnceOptions{Fingerprint: "other"}, never)))
+	same(t, []any{"invalid_request"}, codeOf(once("\xff", plain, never)))
+}
+
+func TestWorkWhoseResultIsNotKeptIsStillDone(t *testing.T) {
+	client, account := newClient(), newName()
+	for key, value := range map[string]any{"large": strings.Repeat("x", 300_000), "no-json": math.Inf(1)} {
+		got, err := onceward.Once(ctx, client, account, key, giving(value, nil))
+		_, again := onceward.Once(ctx, client, account, key, never)
+		same(t, []any{value, true, onceward.ErrResultNotKept}, got, errors.Is(err, onceward.ErrResultNotKept), again)
+	}
+}
+
+func TestACancelledCallerStopsNeitherTheWorkNorItsRenewals(t *testing.T) {
+	client, account := newClient(), newName()
+	caller, cancel := context.WithCancel(ctx)
+	leaseEnd := func() string {
+		var record map[string]any
+		must(0, client.Call(ctx, http.MethodGet, "/v1/idempotency/"+account+"/k", nil, &record))
+		return fmt.Sprint(record["lease_expires_at"])
+	}
+	outcome, err := onceward.OnceWith(caller, client, account, "k", onceward.OnceOptions{Lease: 3 * time.Second}, func(ctx context.Context) (string, error) {
+		cancel()
+		first := leaseEnd()
+		until(t, func() bool { return leaseEnd() > first })
+		return "paid", ctx.Err()
+	})
+	same(t, []any{onceward.Outcome[string]{Value: "paid"}, nil, "completed"}, outcome, err, stateOf(account, "k"))
+}
+
+func TestACallerThatLeavesDuringItsBeginLeavesNoKeyHeld(t *testing.T) {
+	account, isFirst := newName(), atomic.Bool{}
+	caller, cancel := context.WithCancel(ctx)
+	client := clientOf(relay(t, nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if !isFirst.Swap(true) {
+			next.ServeHTTP(httptest.NewRecorder(), r)
+			cancel()
+			panic(http.ErrAbortHandler)
+		}
+		next.ServeHTTP(w, r)
+	}))
+	_, err := onceward.Once(caller, client, account, "k", never)
+	same(t, []any{true, true}, errors.Is(err, context.Canceled), errors.Is(err, onceward.ErrUnavailable))
+	same(t, []any{nil, ""}, client.Shutdown(ctx), stateOf(account, "k"))
+}
+
+func TestShutdownWaitsForACompletionThatIsRetried(t *testing.T) {
+	account, isDown := newName(), atomic.Bool{}
+	url := relay(t, nodes[0], func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if isDown.Load() {
+			w.WriteHeader(http.StatusBadGateway)
+		} else {
+			next.ServeHTTP(w, r)
+		}
+	})
+	client := must(onceward.New(onceward.Config{Nodes: []string{url}}))
+	got, err := onceward.Once(ctx, client, account, "k", func(context.Context) (string, error) {
+		isDown.Store(true)
+		return "paid", nil
+	})
+	isDown.Store(false)
+	same(t, []any{"paid", true}, got, errors.Is(err, onceward.ErrCompletionPending))
+	same(t, []any{nil, "completed"}, client.Shutdown(ctx), stateOf(account, "k"))
+}
+
+func TestCallsGoToTheLeaderThatANodeNames(t *testing.T) {
+	var asked [3]atomic.Int64
+	var urls []string
+	for id := range asked {
+		urls = append(urls, serve(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path != "/livez" {
+				asked[id].Add(1)
+			}
+			w.Header().Set("Onceward-Node", fmt.Sprint(id))
+			w.Header().Set("Onceward-Leader", "2")
+			fmt.Fprint(w, `{"results": [{"allowed": true}]}`)
+		})))
+	}
+	client := clientOf(urls...)
+	for range 100 {
+		must(client.Check(ctx, "api", "ann"))
+	}
+	if asked[2].Load() < 50 {
+		t.Errorf("the leader got %d of 100 checks", asked[2].Load())
+	}
+}

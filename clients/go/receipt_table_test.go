@@ -1,0 +1,20 @@
+package onceward
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestTheStatementsAreThoseOfTheManual(t *testing.T) {
+	page, err := os.ReadFile("../../docs/internals/receipts.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	words := func(text string) string { return strings.Join(strings.Fields(text), " ") }
+	for _, statement := range []string{createTable, takeReceipt, readReceipt, openGuard, storeReceipt, markSent, listUnsent, findSweep, deleteExpired} {
+		if !strings.Contains(words(string(page)), "```sql "+words(statement)+" ```") {
+			t.Errorf("the manual lacks: %s", statement)
+		}
+	}
+}

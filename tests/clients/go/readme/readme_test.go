@@ -1,0 +1,62 @@
+// Package readme builds the programs of the client's README outside the checkout, and runs its test.
+package readme
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// withReceipt wraps the lines of the README, which the tests of receipts don't run.
+const withReceipt = `package main
+import ("database/sql"; "fmt"; "net/http"; "onceward")
+func withReceipt(client *onceward.Client, db *sql.DB, mux *http.ServeMux) {
+%s}`
+
+// freePorts returns the first of the four ports that one node takes. Ports from 20000 on belong to other tests.
+func freePorts() string {
+	for {
+		first, free := 10_000+rand.N(9_000), 0
+		for port := first; port <= first+300; port += 100 {
+			if listener, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port)); err == nil {
+				listener.Close()
+				free++
+			}
+		}
+		if free == 4 {
+			return fmt.Sprint(first)
+		}
+	}
+}
+
+func TestTheReadmeWorks(t *testing.T) {
+	checkout, _ := filepath.Abs("../../../..")
+	readme, err := os.ReadFile(checkout + "/clients/go/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	project, script := t.TempDir(), "go mod init shop\n"
+	for _, block := range regexp.MustCompile("(?s)```(go|sh) ?(\\S*)\n(.*?)```").FindAllStringSubmatch(string(readme), -1) {
+		name, code := block[2], strings.ReplaceAll(block[3], "14001", freePorts())
+		if block[1] == "sh" {
+			script += strings.ReplaceAll(code, "path/to/checkout", "'"+checkout+"'")
+			continue
+		} else if name == "" {
+			name, code = "receipt.go", fmt.Sprintf(withReceipt, code)
+		}
+		if err := os.WriteFile(filepath.Join(project, name), []byte(code), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	shell := exec.Command("sh", "-ec", script+"go mod tidy\ngo vet\ngo doc onceward Once\ngo test -v")
+	shell.Dir = project
+	if output, err := shell.CombinedOutput(); err != nil || !strings.Contains(string(output), "--- PASS: TestARetryPaysOnce") {
+		t.Errorf("%v: %s", err, output)
+	}
+}

@@ -1,0 +1,121 @@
+// Till is the application of tests/clients/receipts/apps/till.py in Go. Its argument is the number of its listening
+// socket. With "migrate" instead, it only makes the table.
+package main
+
+import (
+	"cmp"
+	"context"
+	"database/sql"
+	"encoding/json"
+	"errors"
+	"log"
+	"net"
+	"net/http"
+	"os"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	_ "github.com/lib/pq"
+
+	"onceward"
+)
+
+func main() {
+	database := must(sql.Open("postgres", os.Getenv("DATABASE_URL")+"?sslmode=disable"))
+	database.SetMaxOpenConns(10)
+	database.SetMaxIdleConns(10)
+	if os.Args[1] == "migrate" {
+		must(database.Exec(onceward.ReceiptsMigration))
+		return
+	}
+	client := must(onceward.New(onceward.Config{Nodes: strings.Fields(os.Getenv("ONCEWARD_NODES"))}))
+	user := func(r *http.Request) string { return r.Header.Get("x-user") }
+	keyed := func(ttl time.Duration) http.Handler {
+		options := onceward.IdempotencyOptions{Account: user, Lease: 2 * time.Second, Wait: 500 * time.Millisecond, TTL: ttl, Database: database}
+		return client.Idempotency(options)(http.HandlerFunc(pay))
+	}
+	mux := http.NewServeMux()
+	mux.Handle("POST /pay", keyed(0))
+	mux.Handle("POST /brief", keyed(time.Second))
+	mux.HandleFunc("POST /task", func(w http.ResponseWriter, r *http.Request) {
+		options := onceward.OnceOptions{Database: database}
+		outcome, err := onceward.OnceWith(r.Context(), client, user(r), r.Header.Get("idempotency-key"), options, func(ctx context.Context) (payment, error) {
+			return insert(r.WithContext(ctx))
+		})
+		respond(w, http.StatusCreated, outcome.Value, err)
+	})
+	mux.HandleFunc("POST /sweep", func(w http.ResponseWriter, r *http.Request) {
+		swept, err := client.Sweep(r.Context(), database)
+		respond(w, http.StatusOK, swept, err)
+	})
+	var app http.Handler = mux
+	if os.Getenv("OUTER") != "" {
+		app = client.Idempotency(onceward.IdempotencyOptions{Account: user})(app)
+	}
+	log.Fatal(http.Serve(must(net.FileListener(os.NewFile(uintptr(must(strconv.Atoi(os.Args[1]))), ""))), app))
+}
+
+type payment struct {
+	ID  int    `json:"id"`
+	Ref string `json:"ref"`
+}
+
+func insert(r *http.Request) (made payment, err error) {
+	ctx, tx := r.Context(), onceward.Tx(r.Context())
+	err = tx.QueryRowContext(ctx, "INSERT INTO payments (ref) VALUES ($1) RETURNING id, ref", r.URL.Query().Get("ref")).Scan(&made.ID, &made.Ref)
+	if statement := r.Header.Get("x-sql"); err == nil && statement != "" {
+		_, err = tx.ExecContext(ctx, statement)
+	}
+	switch r.Header.Get("x-then") {
+	case "raise":
+		err = errors.New("the work fails")
+	case "break off":
+		panic(http.ErrAbortHandler)
+	case "commit":
+		// The guard makes this fail, and a careless handler goes on.
+		_ = tx.Commit()
+	case "die":
+		must(0, syscall.Kill(os.Getpid(), syscall.SIGKILL))
+		select {}
+	}
+	return made, err
+}
+
+func pay(w http.ResponseWriter, r *http.Request) {
+	attempt, status := onceward.AttemptOf(r.Context()), must(strconv.Atoi(cmp.Or(r.Header.Get("x-status"), "201")))
+	made, err := insert(r)
+	if err == nil {
+		err = attempt.Publish(cmp.Or(r.Header.Get("x-event"), "payment.created"), made)
+	}
+	if err != nil {
+		attempt.Fail(err)
+		return
+	}
+	switch r.Header.Get("x-then") {
+	case "refuse":
+		status = http.StatusNotFound
+	case "keep":
+		attempt.Keep()
+	}
+	respond(w, status, made, nil)
+	// No client may see the status before the commit.
+	must(0, http.NewResponseController(w).Flush())
+}
+
+func respond(w http.ResponseWriter, status int, body any, err error) {
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+		return
+	}
+	w.WriteHeader(status)
+	must(0, json.NewEncoder(w).Encode(body))
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
