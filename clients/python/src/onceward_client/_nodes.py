@@ -62,7 +62,7 @@ class Call:
 
     def append(self, raw: bytes) -> None:
         """These bytes follow the JSON as they are."""
-        self.content, self.content_type = b"%b\n%b" % (self.content, raw), RAW
+        self.content, self.content_type = b"%b\n%b" % (self.content or b"", raw), RAW
 
 
 class Nodes:
