@@ -46,7 +46,8 @@ type IdempotencyOptions struct {
 	Isolation sql.IsolationLevel
 }
 
-var headerName = regexp.MustCompile("^[A-Za-z0-9!#$%&'*+.^_`|~-]+$")
+// Proxies drop headers with other characters.
+var headerName = regexp.MustCompile(`^[A-Za-z0-9-]+$`)
 
 // checked returns the options with their defaults.
 func (o IdempotencyOptions) checked() (IdempotencyOptions, keyTerms) {
@@ -59,7 +60,7 @@ func (o IdempotencyOptions) checked() (IdempotencyOptions, keyTerms) {
 		o.Frees = []int{http.StatusUnauthorized, http.StatusTooManyRequests}
 	}
 	require(o.Account != nil, "Account must be a function that says whose request it is")
-	require(headerName.MatchString(o.KeyHeader), `KeyHeader must be the name of a header, like "X-Idempotency-Key", not %q`, o.KeyHeader)
+	require(headerName.MatchString(o.KeyHeader), `KeyHeader must be a name of letters, digits and hyphens, like "X-Idempotency-Key", not %q`, o.KeyHeader)
 	require(o.Wait < 0 || o.Wait >= time.Millisecond, "Wait must be at least a millisecond, like 5 * time.Second, or negative")
 	require(areStatuses(o.Frees), "Frees must have statuses, like 401 and 429")
 	require(o.MaxBodyBytes > 0, "MaxBodyBytes must not be negative")

@@ -36,7 +36,7 @@ export function idempotency(onceward, options) {
     const answered = once(keeper, recognizeContext(context), next);
     try {
       // Cloudflare Workers stop a request whose client has left, unless its context is told to wait.
-      if (context.req.header("idempotency-key") !== undefined) context.executionCtx.waitUntil(answered.catch(() => {}));
+      if (context.req.header(keeper.keyHeader) !== undefined) context.executionCtx.waitUntil(answered.catch(() => {}));
     } catch {
       // Other runtimes have no such context.
     }

@@ -376,6 +376,13 @@ export interface IdempotencyOptions<R> {
   scope?: string;
   /** Whether a request without a key gets 400. By default, it passes. */
   required?: boolean;
+  /** The header that has the key. Default: `Idempotency-Key`. */
+  keyHeader?: string;
+  /**
+   * Returns what a retry must repeat, instead of the query and the body: a string, bytes or data for JSON. The method and
+   * the path always count. Without a result, the query and the body do too. Behind a parser, `body` is the JSON of its result.
+   */
+  fingerprint?: (request: R, body: Uint8Array) => unknown;
   /** How long the key stays held after this process dies. Default: 30000. */
   leaseMs?: number;
   /** How long a response is kept. Default: a day. */

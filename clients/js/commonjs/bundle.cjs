@@ -3111,6 +3111,46 @@ var RunningAttempt = class {
   }
 };
 
+// src/results.js
+var TYPED = "application/vnd.onceward.javascript+json";
+var UNDEFINED = "application/vnd.onceward.undefined+json";
+var TYPES = {
+  Date: [(value) => value instanceof Date, (date) => date.toJSON(), (text) => new Date(text ?? NaN)],
+  BigInt: [(value) => typeof value === "bigint", String, BigInt],
+  Number: [(value) => typeof value === "number" && !Number.isFinite(value), String, Number],
+  Map: [(value) => value instanceof Map, (map) => [...map], (pairs) => new Map(pairs)],
+  Set: [(value) => value instanceof Set, (set) => [...set], (items) => new Set(items)],
+  Buffer: [(value) => globalThis.Buffer?.isBuffer(value), toBase64, (text) => globalThis.Buffer?.from(text, "base64") ?? fromBase64(text)],
+  Uint8Array: [(value) => value instanceof Uint8Array, toBase64, fromBase64],
+  // The caller's own object must not be taken for one of these.
+  Object: [(value) => value?.$type !== void 0, Object.entries, Object.fromEntries]
+};
+function writeResult(result, serializer) {
+  let isTyped = false;
+  function tag(key, value) {
+    for (const [name, [is, write2]] of Object.entries(TYPES)) {
+      const found = [this[key], value].slice(name === "Object" ? 1 : 0).find(is);
+      if (found === void 0) continue;
+      isTyped = true;
+      return { $type: name, value: write2(found) };
+    }
+    return value;
+  }
+  __name(tag, "tag");
+  const body = serializer ? serializer.stringify(result) : JSON.stringify(result, tag);
+  if (body !== void 0 && typeof body !== "string") throw new TypeError("the serializer must return a string");
+  const kind = body === void 0 ? UNDEFINED : isTyped ? TYPED : "application/json";
+  return { status: 200, headers: { "content-type": kind }, body: body ?? "null" };
+}
+__name(writeResult, "writeResult");
+function readResult({ headers, body = "" }, serializer = JSON) {
+  const kind = headers?.["content-type"];
+  if (kind === UNDEFINED) return void 0;
+  if (kind !== TYPED) return serializer.parse(body);
+  return JSON.parse(body, (_, value) => value?.$type === void 0 ? value : TYPES[value.$type][2](value.value));
+}
+__name(readResult, "readResult");
+
 // src/middleware/options.js
 function nodesOf(onceward) {
   const nodes = nodesOfClients.get(onceward);
@@ -3142,14 +3182,23 @@ function nameOf(value, option) {
   throw new TypeError(`${option} must return a string or an integer, or else undefined, null or false, not ${given}`);
 }
 __name(nameOf, "nameOf");
+function fingerprintBytes(value) {
+  if (value === void 0 || value === null || value === false) return void 0;
+  if (value instanceof Uint8Array) return value;
+  const isData = typeof value === "object" ? Array.isArray(value) || isPlain(value) : ["string", "number", "bigint"].includes(typeof value);
+  if (!isData) throw new TypeError("fingerprint must return a string, bytes, a number, a list or a plain object, or else undefined, null or false");
+  return utf8(writeResult(value).body ?? "");
+}
+__name(fingerprintBytes, "fingerprintBytes");
+var isPlain = /* @__PURE__ */ __name((value) => [void 0, "Object"].includes(Object.getPrototypeOf(value)?.constructor?.name), "isPlain");
 
 // src/middleware/layers.js
 var OF_ATTEMPT = (
   /** @type {const} */
-  ["scope", "leaseMs", "ttlMs", "waitMs", "onLeaseExpiry", "frees", "maxBodyBytes"]
+  ["scope", "keyHeader", "fingerprint", "leaseMs", "ttlMs", "waitMs", "onLeaseExpiry", "frees", "maxBodyBytes"]
 );
 var REMEDY = "Give the outer layer a when that leaves this route out";
-var spelled = /* @__PURE__ */ __name((value) => [value].flat().sort().join(), "spelled");
+var spelled = /* @__PURE__ */ __name((value) => typeof value === "function" ? value : [value].flat().sort().join(), "spelled");
 var routeOf = /* @__PURE__ */ __name(({ method, target }) => `${method} ${target.split("?")[0]}`, "routeOf");
 var LayerWarnings = class {
   static {
@@ -3193,6 +3242,8 @@ var DEFAULTS = {
   when: /* @__PURE__ */ __name(() => true, "when"),
   scope: "",
   required: false,
+  keyHeader: "Idempotency-Key",
+  fingerprint: /* @__PURE__ */ __name(() => void 0, "fingerprint"),
   leaseMs: 3e4,
   ttlMs: 864e5,
   waitMs: 5e3,
@@ -3214,6 +3265,7 @@ var Keeper = class {
   #options;
   #layerWarnings;
   #log = rareLog("error");
+  #logFingerprint = rareLog("warn");
   /**
    * @param {Onceward} onceward
    * @param {IdempotencyOptions<R> & ReceiptOptions} options
@@ -3221,11 +3273,13 @@ var Keeper = class {
   constructor(onceward, options) {
     this.#nodes = nodesOf(onceward);
     this.#options = withDefaults(options, DEFAULTS);
-    const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope } = this.#options;
+    const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope, keyHeader } = this.#options;
     if (typeof options?.account !== "function") throw new TypeError("account must be a function that says whose request it is");
-    expectType(this.#options, "function", ["when"]);
+    expectType(this.#options, "function", ["when", "fingerprint"]);
     expectType(this.#options, "boolean", ["required"]);
     checkScope(scope);
+    if (!(typeof keyHeader === "string" && /^[a-z\d-]+$/i.test(keyHeader))) throw new TypeError('keyHeader must be a name of letters, digits and hyphens, like "X-Idempotency-Key"');
+    this.keyHeader = keyHeader.toLowerCase();
     if (!isStatusList(frees)) throw new TypeError("frees must be a list of statuses, like [401, 429]");
     if (!(typeof waitMs === "number" && waitMs >= 0)) throw new RangeError("waitMs must be a number of at least 0");
     if (!(typeof maxBodyBytes === "number" && maxBodyBytes >= 0)) throw new RangeError("maxBodyBytes must be a number of at least 0");
@@ -3250,7 +3304,7 @@ var Keeper = class {
       if (outcome instanceof Reply) waive(request);
       return outcome;
     });
-    if (incoming.header("idempotency-key") !== void 0 && !pendingAttempts.has(request)) {
+    if (incoming.header(this.keyHeader) !== void 0 && !pendingAttempts.has(request)) {
       const ended = begun.then((outcome) => outcome instanceof RunningAttempt ? outcome.ended : void 0, () => {
       });
       pendingAttempts.set(request, ended.then(() => void pendingAttempts.delete(request)));
@@ -3264,7 +3318,7 @@ var Keeper = class {
    */
   async #begin(request, incoming) {
     const { required, when, database } = this.#options;
-    if (SAFE_METHODS.includes(incoming.method) || incoming.header("idempotency-key") === void 0 && !required || !await when(request)) return void 0;
+    if (SAFE_METHODS.includes(incoming.method) || incoming.header(this.keyHeader) === void 0 && !required || !await when(request)) return void 0;
     const outer = attemptOf(request);
     if (outer === void 0) return await this.#take(request, incoming);
     if (!database || database === outer.basis.options.database) return void await this.#layerWarnings.leavesAlone(outer, request, incoming);
@@ -3289,8 +3343,7 @@ var Keeper = class {
     const body = outer?.basis.body ?? await incoming.body(maxBodyBytes);
     if (body instanceof Reply) return body;
     if (body.length > maxBodyBytes) return tooLarge();
-    const head = [scope, incoming.method, incoming.target].map(utf8);
-    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
+    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await this.#fingerprint(request, incoming, body);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
     const answer2 = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
@@ -3306,14 +3359,32 @@ var Keeper = class {
   /**
    * @param {R} request
    * @param {Incoming} incoming
+   * @param {Uint8Array} body
+   * @returns {Promise<string>}
+   */
+  async #fingerprint(request, { method, target, header }, body) {
+    const { scope, fingerprint } = this.#options;
+    let result;
+    try {
+      result = await fingerprint(request, body);
+    } catch (error) {
+      this.#logFingerprint(`fingerprint has thrown ${Object(error).name}, so the query and the body of ${target.split("?")[0]} count`);
+    }
+    const own = fingerprintBytes(result);
+    const head = [scope, method, own ? target.split("?")[0] : target].map(utf8);
+    return await digest([...head, ...own ? [own] : split(body, header("content-type") ?? "")]);
+  }
+  /**
+   * @param {R} request
+   * @param {Incoming} incoming
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
   async #names(request, { header }) {
-    const { account: accountOf } = this.#options;
-    const given = header("idempotency-key");
-    if (given === void 0) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
+    const { account: accountOf, keyHeader } = this.#options;
+    const given = header(this.keyHeader);
+    if (given === void 0) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
     const key = textOf(fromLatin1(given));
-    if (key === void 0) return invalid("Idempotency-Key must be UTF-8");
+    if (key === void 0) return invalid(`${keyHeader} must be UTF-8`);
     if (header("accept")?.startsWith("text/event-stream")) return invalid("an Idempotency-Key can't be used with event streams");
     const account = nameOf(await accountOf(request), "account");
     return account === void 0 ? problem(401, "unauthorized", "the request doesn't say who calls") : { account, key };
@@ -3392,46 +3463,6 @@ function delayLastBytes(response, settle) {
   }
 }
 __name(delayLastBytes, "delayLastBytes");
-
-// src/results.js
-var TYPED = "application/vnd.onceward.javascript+json";
-var UNDEFINED = "application/vnd.onceward.undefined+json";
-var TYPES = {
-  Date: [(value) => value instanceof Date, (date) => date.toJSON(), (text) => new Date(text ?? NaN)],
-  BigInt: [(value) => typeof value === "bigint", String, BigInt],
-  Number: [(value) => typeof value === "number" && !Number.isFinite(value), String, Number],
-  Map: [(value) => value instanceof Map, (map) => [...map], (pairs) => new Map(pairs)],
-  Set: [(value) => value instanceof Set, (set) => [...set], (items) => new Set(items)],
-  Buffer: [(value) => globalThis.Buffer?.isBuffer(value), toBase64, (text) => globalThis.Buffer?.from(text, "base64") ?? fromBase64(text)],
-  Uint8Array: [(value) => value instanceof Uint8Array, toBase64, fromBase64],
-  // The caller's own object must not be taken for one of these.
-  Object: [(value) => value?.$type !== void 0, Object.entries, Object.fromEntries]
-};
-function writeResult(result, serializer) {
-  let isTyped = false;
-  function tag(key, value) {
-    for (const [name, [is, write2]] of Object.entries(TYPES)) {
-      const found = [this[key], value].slice(name === "Object" ? 1 : 0).find(is);
-      if (found === void 0) continue;
-      isTyped = true;
-      return { $type: name, value: write2(found) };
-    }
-    return value;
-  }
-  __name(tag, "tag");
-  const body = serializer ? serializer.stringify(result) : JSON.stringify(result, tag);
-  if (body !== void 0 && typeof body !== "string") throw new TypeError("the serializer must return a string");
-  const kind = body === void 0 ? UNDEFINED : isTyped ? TYPED : "application/json";
-  return { status: 200, headers: { "content-type": kind }, body: body ?? "null" };
-}
-__name(writeResult, "writeResult");
-function readResult({ headers, body = "" }, serializer = JSON) {
-  const kind = headers?.["content-type"];
-  if (kind === UNDEFINED) return void 0;
-  if (kind !== TYPED) return serializer.parse(body);
-  return JSON.parse(body, (_, value) => value?.$type === void 0 ? value : TYPES[value.$type][2](value.value));
-}
-__name(readResult, "readResult");
 
 // src/middleware/uploads.js
 function bytesOfUpload(body) {
@@ -4241,7 +4272,7 @@ function idempotency4(onceward, options) {
   return (context, next) => {
     const answered = once2(keeper, recognizeContext(context), next);
     try {
-      if (context.req.header("idempotency-key") !== void 0) context.executionCtx.waitUntil(answered.catch(() => {
+      if (context.req.header(keeper.keyHeader) !== void 0) context.executionCtx.waitUntil(answered.catch(() => {
       }));
     } catch {
     }

@@ -10,7 +10,7 @@ import { waive } from "./admission.js";
 import { attemptOf, pendingAttempts, RunningAttempt } from "./attempt.js";
 import { LayerWarnings, routeOf } from "./layers.js";
 import { rareLog } from "./log.js";
-import { checkScope, expectType, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
+import { checkScope, expectType, fingerprintBytes, isStatusList, nameOf, nodesOf, withDefaults } from "./options.js";
 import { IN_PROGRESS, invalid, problem, Reply, unavailable } from "./replies.js";
 import { replay } from "./stored.js";
 
@@ -34,6 +34,8 @@ const DEFAULTS = {
   when: () => true,
   scope: "",
   required: false,
+  keyHeader: "Idempotency-Key",
+  fingerprint: () => undefined,
   leaseMs: 30_000,
   ttlMs: 86_400_000,
   waitMs: 5_000,
@@ -56,6 +58,7 @@ export class Keeper {
   #options;
   #layerWarnings;
   #log = rareLog("error");
+  #logFingerprint = rareLog("warn");
 
   /**
    * @param {Onceward} onceward
@@ -64,11 +67,14 @@ export class Keeper {
   constructor(onceward, options) {
     this.#nodes = nodesOf(onceward);
     this.#options = withDefaults(options, DEFAULTS);
-    const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope } = this.#options;
+    const { leaseMs, ttlMs, waitMs, frees, maxBodyBytes, scope, keyHeader } = this.#options;
     if (typeof options?.account !== "function") throw new TypeError("account must be a function that says whose request it is");
-    expectType(this.#options, "function", ["when"]);
+    expectType(this.#options, "function", ["when", "fingerprint"]);
     expectType(this.#options, "boolean", ["required"]);
     checkScope(scope);
+    // Proxies drop headers with other characters.
+    if (!(typeof keyHeader === "string" && /^[a-z\d-]+$/i.test(keyHeader))) throw new TypeError('keyHeader must be a name of letters, digits and hyphens, like "X-Idempotency-Key"');
+    this.keyHeader = keyHeader.toLowerCase();
     if (!isStatusList(frees)) throw new TypeError("frees must be a list of statuses, like [401, 429]");
     if (!(typeof waitMs === "number" && waitMs >= 0)) throw new RangeError("waitMs must be a number of at least 0");
     if (!(typeof maxBodyBytes === "number" && maxBodyBytes >= 0)) throw new RangeError("maxBodyBytes must be a number of at least 0");
@@ -94,7 +100,7 @@ export class Keeper {
       if (outcome instanceof Reply) waive(request);
       return outcome;
     });
-    if (incoming.header("idempotency-key") !== undefined && !pendingAttempts.has(request)) {
+    if (incoming.header(this.keyHeader) !== undefined && !pendingAttempts.has(request)) {
       const ended = begun.then((outcome) => (outcome instanceof RunningAttempt ? outcome.ended : undefined), () => {});
       pendingAttempts.set(request, ended.then(() => void pendingAttempts.delete(request)));
     }
@@ -108,7 +114,7 @@ export class Keeper {
    */
   async #begin(request, incoming) {
     const { required, when, database } = this.#options;
-    if (SAFE_METHODS.includes(incoming.method) || (incoming.header("idempotency-key") === undefined && !required) || !(await when(request))) return undefined;
+    if (SAFE_METHODS.includes(incoming.method) || (incoming.header(this.keyHeader) === undefined && !required) || !(await when(request))) return undefined;
     const outer = attemptOf(request);
     if (outer === undefined) return await this.#take(request, incoming);
     if (!database || database === outer.basis.options.database) return void (await this.#layerWarnings.leavesAlone(outer, request, incoming));
@@ -135,9 +141,8 @@ export class Keeper {
     if (body instanceof Reply) return body;
     if (body.length > maxBodyBytes) return tooLarge();
 
-    const head = [scope, incoming.method, incoming.target].map(utf8);
     // A retry meets the outer layer first, which would refuse another fingerprint under its account.
-    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await digest([...head, ...split(body, incoming.header("content-type") ?? "")]);
+    const fingerprint = outer?.account === names.account ? outer.basis.fingerprint : await this.#fingerprint(request, incoming, body);
     const terms = { ...names, fingerprint, lease_ms: leaseMs, ttl_ms: ttlMs, on_lease_expiry: onLeaseExpiry };
     const [{ deadlineMs }, ageMs] = [this.#nodes, stopwatch()];
     const answer = await acquire(this.#nodes, terms, waitMs, deadlineMs).catch((error) => this.#notBegun(error));
@@ -154,14 +159,34 @@ export class Keeper {
   /**
    * @param {R} request
    * @param {Incoming} incoming
+   * @param {Uint8Array} body
+   * @returns {Promise<string>}
+   */
+  async #fingerprint(request, { method, target, header }, body) {
+    const { scope, fingerprint } = this.#options;
+    let result;
+    try {
+      result = await fingerprint(request, body);
+    } catch (error) {
+      // A body that can't be parsed should get the handler's own error.
+      this.#logFingerprint(`fingerprint has thrown ${Object(error).name}, so the query and the body of ${target.split("?")[0]} count`);
+    }
+    const own = fingerprintBytes(result);
+    const head = [scope, method, own ? target.split("?")[0] : target].map(utf8);
+    return await digest([...head, ...(own ? [own] : split(body, header("content-type") ?? ""))]);
+  }
+
+  /**
+   * @param {R} request
+   * @param {Incoming} incoming
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
   async #names(request, { header }) {
-    const { account: accountOf } = this.#options;
-    const given = header("idempotency-key");
-    if (given === undefined) return invalid("Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry");
+    const { account: accountOf, keyHeader } = this.#options;
+    const given = header(this.keyHeader);
+    if (given === undefined) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
     const key = textOf(fromLatin1(given));
-    if (key === undefined) return invalid("Idempotency-Key must be UTF-8");
+    if (key === undefined) return invalid(`${keyHeader} must be UTF-8`);
     if (header("accept")?.startsWith("text/event-stream")) return invalid("an Idempotency-Key can't be used with event streams");
     const account = nameOf(await accountOf(request), "account");
     return account === undefined ? problem(401, "unauthorized", "the request doesn't say who calls") : { account, key };

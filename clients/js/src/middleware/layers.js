@@ -10,11 +10,11 @@ import { nameOf } from "./options.js";
 /** @import { Incoming } from "./idempotency.js" */
 
 /** These options act only on the attempt that their layer begins. */
-const OF_ATTEMPT = /** @type {const} */ (["scope", "leaseMs", "ttlMs", "waitMs", "onLeaseExpiry", "frees", "maxBodyBytes"]);
+const OF_ATTEMPT = /** @type {const} */ (["scope", "keyHeader", "fingerprint", "leaseMs", "ttlMs", "waitMs", "onLeaseExpiry", "frees", "maxBodyBytes"]);
 const REMEDY = "Give the outer layer a when that leaves this route out";
 
-/** @type {(value: unknown) => string} The order of a list doesn't count. */
-const spelled = (value) => [value].flat().sort().join();
+/** @type {(value: unknown) => unknown} The order of a list doesn't count. */
+const spelled = (value) => (typeof value === "function" ? value : [value].flat().sort().join());
 
 /** @type {(incoming: Incoming) => string} */
 export const routeOf = ({ method, target }) => `${method} ${target.split("?")[0]}`;

@@ -38,12 +38,14 @@ class Routes:
     def __init__(self, onceward: AsyncOnceward) -> None:
         self._onceward = checked(onceward)
         self._run = onceward._connections.run
+        #: The headers in which a dependency looks for an idempotency key.
+        self._key_headers = {b"idempotency-key"}
 
     def install(self, app: FastAPI) -> None:
         """A dependency sees no response, so this adds middleware for that. It stays inside of all other middleware."""
         if app.middleware_stack is not None:
             raise RuntimeError("install must be called before the application starts")
-        app.user_middleware.append(Middleware(_Hooked))
+        app.user_middleware.append(Middleware(_Hooked, key_headers=self._key_headers))
         app.add_exception_handler(_Answered, _respond)
 
     def limit(self, limit: str | Sequence[str] = (), **options: Any) -> Callable[..., Awaitable[Any]]:
@@ -75,6 +77,7 @@ class Routes:
         database = options.get("database")
         options, dependencies = _resolved({"account": account, **options})
         keeper = Keeper.of(self._onceward._nodes, options)
+        self._key_headers.add(keeper.key_header.lower().encode())
         if keeper.database is not None:
             # With the scope of the session's dependency, it ends just before that does.
             same_scope: dict[str, Any] = {"scope": "function"} if getattr(database, "scope", None) == "function" else {}
@@ -162,13 +165,13 @@ class _Hooks:
 
 
 class _Hooked:
-    def __init__(self, app: App) -> None:
-        self.app = app
+    def __init__(self, app: App, key_headers: set[bytes]) -> None:
+        self.app, self._key_headers = app, key_headers
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             await self.app(scope, receive, send)
-        elif any(name == b"idempotency-key" for name, _ in scope["headers"]):
+        elif any(name in self._key_headers for name, _ in scope["headers"]):
             await to_its_end(self._handle(scope, receive, send), scope)
         else:
             await self._handle(scope, receive, send)
@@ -206,7 +209,7 @@ def _resolved(options: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, par
             return option
         value = f"onceward_{name}_{len(dependencies)}"
         dependencies[value] = option
-        return lambda head: head.raw[_HOOKS].values[value]
+        return lambda head, *_: head.raw[_HOOKS].values[value]
 
     plain = adapted(options, lambda function: lambda head, *more: function(head.raw[_HOOKS].request, *more))
     return {name: resolve(name, option) for name, option in plain.items()}, dependencies

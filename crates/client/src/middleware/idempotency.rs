@@ -44,6 +44,9 @@ pub struct Idempotency {
     when: OfRequest<bool>,
     scope: String,
     required: bool,
+    /// It is a valid name, as the user has spelled it.
+    key_header: String,
+    fingerprint: Option<Fingerprint>,
     lease: Duration,
     ttl: Duration,
     wait: Duration,
@@ -54,6 +57,8 @@ pub struct Idempotency {
     given: Vec<&'static str>,
     warning: Arc<Once>,
 }
+
+type Fingerprint = Arc<dyn Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync>;
 
 /// The attempt that holds the request's key. A handler takes it as `Option<Extension<Attempt>>`.
 #[derive(Clone)]
@@ -118,6 +123,8 @@ impl Idempotency {
             when: Arc::new(|_| true),
             scope: String::new(),
             required: false,
+            key_header: "Idempotency-Key".to_owned(),
+            fingerprint: None,
             lease: Duration::from_secs(30),
             ttl: Duration::from_secs(24 * 3_600),
             wait: Duration::from_secs(5),
@@ -142,6 +149,23 @@ impl Idempotency {
     /// Whether a request without a key gets 400. By default, it passes.
     pub fn required(self, required: bool) -> Idempotency {
         Idempotency { required, ..self }
+    }
+
+    /// The header that has the key. Default: `Idempotency-Key`.
+    #[track_caller]
+    pub fn key_header(self, name: impl Into<String>) -> Idempotency {
+        let key_header = name.into();
+        // Proxies drop headers with other characters.
+        let is_plain =
+            !key_header.is_empty() && key_header.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        assert!(is_plain, "key_header must be a name of letters, digits and hyphens, like X-Idempotency-Key");
+        Idempotency { key_header, ..self.giving("key_header") }
+    }
+
+    /// Returns what a retry must repeat, instead of the query and the body. The method and the path always count. With
+    /// `None`, the query and the body do too.
+    pub fn fingerprint(self, of: impl Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync + 'static) -> Idempotency {
+        Idempotency { fingerprint: Some(Arc::new(of)), ..self.giving("fingerprint") }
     }
 
     /// How long the key stays held after this process dies. Default: 30 s.
@@ -195,6 +219,11 @@ impl Idempotency {
         let other = &outer.layer;
         let differences = [
             ("scope", self.scope != other.scope),
+            ("key_header", !self.key_header.eq_ignore_ascii_case(&other.key_header)),
+            (
+                "fingerprint",
+                !self.fingerprint.iter().zip(&other.fingerprint).any(|(own, other)| Arc::ptr_eq(own, other)),
+            ),
             ("lease", self.lease != other.lease),
             ("ttl", self.ttl != other.ttl),
             ("wait", self.wait != other.wait),
@@ -248,15 +277,16 @@ impl Idempotency {
             self.warn_of_ignored_options(outer, head);
             return Ok(None);
         }
-        let key = match head.headers.get_all("idempotency-key").iter().collect::<Vec<_>>()[..] {
+        let name = &self.key_header;
+        let key = match head.headers.get_all(name).iter().collect::<Vec<_>>()[..] {
             [] if self.required => {
-                return Err(Problem::invalid(
-                    "Idempotency-Key is missing: send one that is new for each operation, and the same again with each retry",
-                ));
+                return Err(Problem::invalid(format!(
+                    "{name} is missing: send one that is new for each operation, and the same again with each retry"
+                )));
             }
             [] => return Ok(None),
-            [key] => str::from_utf8(key.as_bytes()).map_err(|_| Problem::invalid("Idempotency-Key must be UTF-8"))?,
-            _ => return Err(Problem::invalid("the request has more than one Idempotency-Key")),
+            [key] => str::from_utf8(key.as_bytes()).map_err(|_| Problem::invalid(format!("{name} must be UTF-8")))?,
+            _ => return Err(Problem::invalid(format!("the request has more than one {name}"))),
         };
         if head.headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(b"text/event-stream")) {
             return Err(Problem::invalid("an Idempotency-Key can't be used with event streams"));
@@ -277,9 +307,17 @@ impl Idempotency {
         }
     }
 
-    fn fingerprint(&self, head: &Parts, body: &[u8]) -> String {
+    fn fingerprint_of(&self, head: &Parts, body: &[u8]) -> String {
         // A nested router sees only the end of the path.
         let uri = head.extensions.get::<OriginalUri>().map_or(&head.uri, |original| &original.0);
+        if let Some(own) = self.fingerprint.as_ref().and_then(|of| of(head, body)) {
+            return multipart::digest(&[
+                self.scope.as_bytes(),
+                head.method.as_str().as_bytes(),
+                uri.path().as_bytes(),
+                &own,
+            ]);
+        }
         let target = uri.path_and_query().map_or("", |target| target.as_str());
         let mut parts = [self.scope.as_str(), head.method.as_str(), target].map(str::as_bytes).to_vec();
         parts.extend(multipart::boundary(&head.headers).map_or(vec![body], |found| multipart::split(body, found)));
@@ -295,7 +333,7 @@ impl Idempotency {
         next: Next,
         outer: &[Arc<Admission>],
     ) -> Result<Response, Problem> {
-        let (fingerprint, attempt_id) = (&self.fingerprint(&head, &body), &new_id());
+        let (fingerprint, attempt_id) = (&self.fingerprint_of(&head, &body), &new_id());
         let &Idempotency { lease, ttl, on_lease_expiry, .. } = &*self;
         let begin = Begin { account, key, fingerprint, attempt_id, lease, ttl, on_lease_expiry };
         let answer = self.onceward.acquire(&begin, self.wait).await;

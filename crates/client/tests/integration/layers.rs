@@ -203,3 +203,28 @@ async fn after_a_hang_up_an_empty_or_streamed_response_is_stored_and_its_slot_is
         assert_eq!(to_bytes(retry.into_body(), 100).await.unwrap(), body);
     }
 }
+
+#[tokio::test]
+async fn an_api_keeps_its_own_header_and_says_what_a_retry_must_repeat() {
+    let (cluster, runs) = (FakeCluster::start().await.unwrap(), Arc::new(AtomicUsize::new(0)));
+    let amount = |_: &Parts, body: &[u8]| {
+        Some(serde_json::from_slice::<serde_json::Value>(body).ok()?["amount"].to_string().into_bytes())
+    };
+    let keys = keys(&cluster).key_header("X-Request-Key").required(true).fingerprint(amount);
+    let app = Router::new().fallback(async move || runs.fetch_add(1, Relaxed).to_string()).layer(keys);
+    for (header, key, method, target, body, status, told) in [
+        ("x-request-key", "k", "POST", "/pay?trace=1", r#"{"amount": 1, "trace": 1}"#, 200, "0"),
+        ("x-request-key", "k", "POST", "/pay?trace=2", r#"{"amount": 1, "trace": 2}"#, 200, "0"),
+        ("x-request-key", "k", "POST", "/pay", r#"{"amount": 2}"#, 422, "fingerprint_mismatch"),
+        ("x-request-key", "k", "POST", "/refund", r#"{"amount": 1}"#, 422, "fingerprint_mismatch"),
+        ("x-request-key", "k", "PUT", "/pay", r#"{"amount": 1}"#, 422, "fingerprint_mismatch"),
+        ("x-request-key", "text", "POST", "/pay", "a", 200, "1"),
+        ("x-request-key", "text", "POST", "/pay", "b", 422, "fingerprint_mismatch"),
+        ("idempotency-key", "k", "POST", "/pay", "", 400, "X-Request-Key is missing"),
+    ] {
+        let request = Request::builder().method(method).uri(target).header(header, key).body(Body::from(body));
+        let (head, got) = app.clone().oneshot(request.unwrap()).await.unwrap().into_parts();
+        let got = String::from_utf8(to_bytes(got, 1 << 20).await.unwrap().into()).unwrap();
+        assert!(head.status == status && got.contains(told), "{method} {target} {body}: {} {got}", head.status);
+    }
+}

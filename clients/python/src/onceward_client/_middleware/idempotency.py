@@ -14,7 +14,7 @@ from .._attempts import Held, acquire, lease_expiry
 from .._calls import Steps, Unavailable, Work, problem_of
 from .._connections import log
 from .._errors import Refused
-from .._multipart import Body, digest, split
+from .._multipart import Body
 from .._nodes import Nodes
 from .._transport.exchange import Answer
 from .._warnings import Warnings
@@ -24,9 +24,10 @@ from ..receipts._versions import check_sqlalchemy
 from . import cors
 from .admission import ATTEMPT, state_of, waive
 from .attempt import IN_PROGRESS, Attempt, ReceiptedAttempt
+from .fingerprint import fingerprint_of
 from .messages import Headers, Reply, Request, invalid, name_of, problem, unavailable
 from .nesting import take_over
-from .options import check_flag, check_function, check_names, check_statuses, is_function, is_number
+from .options import ARGUMENTS, check_flag, check_function, check_header_name, check_names, check_statuses, is_function, is_number
 from .stored import replay
 
 SAFE_METHODS = ("GET", "HEAD", "OPTIONS", "TRACE")
@@ -49,6 +50,8 @@ class IdempotencyOptions(TypedDict, total=False):
     when: Callable[[Any], Any]
     scope: str
     required: bool
+    key_header: str
+    fingerprint: Callable[[Any, bytes], Any]
     lease: float
     ttl: float
     wait: float
@@ -76,6 +79,8 @@ class Keeper:
     when: Callable[[Any], Any] | None = None
     scope: str = ""
     required: bool = False
+    key_header: str = "Idempotency-Key"
+    fingerprint: Callable[[Any, bytes], Any] | None = None
     lease: float = 30.0
     ttl: float = 86_400.0
     wait: float = 5.0
@@ -103,6 +108,9 @@ class Keeper:
         check_function("account", self.account)
         if self.when is not None:
             check_function("when", self.when)
+        if self.fingerprint is not None:
+            check_function("fingerprint", self.fingerprint, ARGUMENTS["fingerprint"])
+        check_header_name("key_header", self.key_header)
         check_flag("required", self.required)
         check_statuses("frees", self.frees)
         self.scope = name_of(self.scope, "scope") or ""
@@ -140,7 +148,7 @@ class Keeper:
         return cors.readable(reply, request, self.layer)
 
     def _claim(self, request: Request) -> Steps[Claim | Reply | None]:
-        key = request.headers.get("idempotency-key")
+        key = request.headers.get(self.key_header.lower())
         if request.method in SAFE_METHODS or (key is None and not self.required):
             return None
         if self.when is not None and not (yield Work(partial(self.when, request))):
@@ -150,11 +158,11 @@ class Keeper:
             return None
         if key is None:
             advice = "send one that is new for each operation, and the same again with each retry"
-            return invalid(f"Idempotency-Key is missing: {advice}")
+            return invalid(f"{self.key_header} is missing: {advice}")
         try:
             key = key.encode("latin-1").decode()
         except UnicodeError:
-            return invalid("Idempotency-Key must be UTF-8")
+            return invalid(f"{self.key_header} must be UTF-8")
         if request.headers.get("accept", "").startswith("text/event-stream"):
             return invalid("an Idempotency-Key can't be used with event streams")
         account = name_of((yield Work(partial(self.account, request))), "account")
@@ -173,12 +181,11 @@ class Keeper:
             length = request.headers.get("content-length", "")
             if length.isdecimal() and len(body) < int(length):
                 return INCOMPLETE
-            body = split(body, request.headers.get("content-type", ""))
-        head = [part.encode(errors="backslashreplace") for part in (self.scope, request.method, request.path, request.query)]
+        fingerprint = yield from fingerprint_of(request, body, self.scope, self.fingerprint, self.warnings)
         begin = {
             "account": claim.account,
             "key": claim.key,
-            "fingerprint": digest(head + body),
+            "fingerprint": fingerprint,
             "lease_ms": int(self.lease * 1000),
             "ttl_ms": int(self.ttl * 1000),
             "on_lease_expiry": self.on_lease_expiry,

@@ -25,7 +25,7 @@ TAKEN_OVER = (
 )
 IGNORED = f"%s %r is inside another idempotency layer, so these of its options are ignored: %s. To apply them, {_REMEDY}"
 # `when` and `required` decide before there is an attempt, and `account` is compared by its result.
-_COMPARED = ("scope", "lease", "ttl", "wait", "on_lease_expiry", "frees", "max_body_bytes")
+_COMPARED = ("scope", "key_header", "fingerprint", "lease", "ttl", "wait", "on_lease_expiry", "frees", "max_body_bytes")
 
 
 def take_over(inner: Keeper, outer: Attempt, request: Request) -> Steps[bool]:

@@ -63,6 +63,10 @@ def _mistake_in_rate(text: str) -> str | None:
     return None
 
 
+#: The parameters of the functions that take more than the request.
+ARGUMENTS = {"refusal": ("request", "decision"), "fingerprint": ("request", "body")}
+
+
 def check_names(options: Mapping[str, Any], known: Iterable[str]) -> None:
     if unknown := [name for name in options if name not in known]:
         raise TypeError(f"there is no option {unknown[0]!r}; the options are {', '.join(known)}")
@@ -89,6 +93,12 @@ def check_statuses(name: str, statuses: object) -> None:
         raise ValueError(f"{name} must be a list of statuses, like [401, 429]")
 
 
+def check_header_name(name: str, header: object) -> None:
+    """Proxies and WSGI servers drop or change headers with other characters."""
+    if not (isinstance(header, str) and re.fullmatch("[A-Za-z0-9-]+", header)):
+        raise ValueError(f'{name} must be a name of letters, digits and hyphens, like "X-Idempotency-Key", not {header!r}')
+
+
 def check_flag(name: str, flag: object) -> None:
     """A string from the environment would always be true."""
     if flag not in (True, False, None):
@@ -112,7 +122,7 @@ def adapted(options: Mapping[str, Any], adapt: Callable[[Callable[..., Any]], Ca
             return {policy: one(name, value) for policy, value in option.items()}
         if not is_function(option):
             return option
-        check_function(name, option, ("request", "decision") if name == "refusal" else ("request",))
+        check_function(name, option, ARGUMENTS.get(name, ("request",)))
         return adapt(option)
 
     return {name: one(name, option) for name, option in options.items()}

@@ -1,0 +1,76 @@
+// An API keeps its contract: its own header for the key, and fields that differ between retries.
+
+import assert from "node:assert/strict";
+import { createServer } from "node:http";
+import { test } from "node:test";
+import { createAdaptorServer } from "@hono/node-server";
+import express from "express";
+import Fastify from "fastify";
+import { Hono } from "hono";
+import { Onceward } from "onceward-client";
+import * as forExpress from "onceward-client/express";
+import * as forFastify from "onceward-client/fastify";
+import * as forFetch from "onceward-client/fetch";
+import * as forHono from "onceward-client/hono";
+import { FakeCluster } from "onceward-client/testing";
+import { listen, logged } from "./kit.mjs";
+
+const fake = () => new Onceward("http://fake", { fetch: new FakeCluster().fetch });
+const account = () => "ann";
+
+const SERVERS = {
+  "Express, before its parser": (options, run) => createServer(express().use(forExpress.idempotency(fake(), options), express.json(), (_, response) => response.send(run()))),
+  "Express, behind its parser": (options, run) => createServer(express().use(express.json(), forExpress.idempotency(fake(), options), (_, response) => response.send(run()))),
+  async Fastify(options, run) {
+    return (await Fastify().all("/*", { preHandler: forFastify.idempotency(fake(), options) }, async () => run()).ready()).server;
+  },
+  Hono: (options, run) => createAdaptorServer(new Hono().use(forHono.idempotency(fake(), options)).all("*", (context) => context.text(run()))),
+  fetch: (options, run) => createAdaptorServer({ fetch: forFetch.idempotency(fake(), options)(() => new Response(run())) }),
+};
+
+for (const [name, serverOf] of Object.entries(SERVERS)) {
+  test(`${name}: the key has its own header, and a function says what a retry must repeat`, async (t) => {
+    let runs = 0;
+    const fingerprint = async (_, body) => JSON.parse(new TextDecoder().decode(body)).order;
+    const url = await listen(t, await serverOf({ account, keyHeader: "X-Request-Key", required: true, fingerprint }, () => String(++runs)));
+    for (const [header, key, method, target, body, status, told] of [
+      ["x-request-key", "k", "POST", "/pay?trace=1", { order: { amount: 1 }, trace: 1 }, 200, /^1$/],
+      ["x-request-key", "k", "POST", "/pay?trace=2", { order: { amount: 1 }, trace: 2 }, 200, /^1$/],
+      ["x-request-key", "k", "POST", "/pay", { order: { amount: 2 } }, 422, /fingerprint_mismatch/],
+      ["x-request-key", "k", "POST", "/refund", { order: { amount: 1 } }, 422, /fingerprint_mismatch/],
+      ["x-request-key", "k", "PUT", "/pay", { order: { amount: 1 } }, 422, /fingerprint_mismatch/],
+      ["x-request-key", "other", "POST", "/pay", { trace: 1 }, 200, /^2$/],
+      ["x-request-key", "other", "POST", "/pay", { trace: 2 }, 422, /fingerprint_mismatch/],
+      ["idempotency-key", "k", "POST", "/pay", {}, 400, /X-Request-Key is missing/],
+    ]) {
+      const response = await fetch(url + target, { method, headers: { [header]: key, "content-type": "application/json" }, body: JSON.stringify(body) });
+      assert.equal(response.status, status, `${method} ${target} ${JSON.stringify(body)}`);
+      assert.match(await response.text(), told);
+    }
+  });
+}
+
+const request = () => new Request("http://app", { method: "POST", headers: { "idempotency-key": "k" } });
+
+test("a wrong header or a fingerprint that would be the same for all requests is an error", async () => {
+  for (const keyHeader of ["", "X-Key:", "x_key", ["a", "b"]]) assert.throws(() => forFetch.idempotency(fake(), { account, keyHeader }), /keyHeader must/);
+  assert.throws(() => forFetch.idempotency(fake(), { account, fingerprint: ["amount"] }), /fingerprint must be a function/);
+  for (const result of [new FormData(), new URLSearchParams("a=1"), true, account]) {
+    await assert.rejects(forFetch.idempotency(fake(), { account, fingerprint: () => result })(assert.fail)(request()), /fingerprint must return/);
+  }
+});
+
+test("if the function throws, the whole body counts and the handler answers", async (t) => {
+  const lines = logged(t);
+  const handler = forFetch.idempotency(fake(), { account, fingerprint: () => JSON.parse("{") })(() => new Response(null, { status: 400 }));
+  const statuses = [];
+  for (const body of ["{", "{", "["]) statuses.push((await handler(new Request(request(), { body }))).status);
+  assert.deepEqual(statuses, [400, 400, 422]);
+  assert.match(lines.join(), /fingerprint has thrown/);
+});
+
+test("an inner layer warns that its fingerprint is ignored", async (t) => {
+  const [lines, onceward] = [logged(t), fake()];
+  await forFetch.idempotency(onceward, { account })(forFetch.idempotency(onceward, { account, fingerprint: () => "" })(() => new Response()))(request());
+  assert.match(lines.join(), /ignored: fingerprint/);
+});
