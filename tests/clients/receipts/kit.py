@@ -19,10 +19,11 @@ import psycopg
 from onceward_client import Onceward
 
 HERE, JAVASCRIPT = Path(__file__).parent, os.environ["JAVASCRIPT_PROJECT"]
-HEADINGS = ["Prisma", "Drizzle", "Kysely", "Knex", "TypeORM"]
+HEADINGS = ["Prisma", "Drizzle", "Kysely", "Knex", "TypeORM", "Sequelize"]
 ORMS = [heading.lower() for heading in HEADINGS]
 IN_NODE = {"express": "apps/till.mjs"} | dict.fromkeys(ORMS, "apps/till-orm.mjs")
-PROGRAMS = {kind: ["node", script] for kind, script in IN_NODE.items()} | {"golang": [os.environ.get("GO_TILL")]}
+PROGRAMS = {kind: ["node", script] for kind, script in IN_NODE.items()}
+PROGRAMS |= {"golang": [os.environ.get("GO_TILL")], "nest": ["node", "apps/nest/main.js"]}
 onceward = Onceward(os.environ["ONCEWARD_NODES"].split(), deadline=100)
 http = httpx.Client(timeout=100, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
 

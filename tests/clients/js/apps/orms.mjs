@@ -41,3 +41,11 @@ export async function typeorm() {
   const [db, database] = [await new DataSource({ type: "postgres", url: process.env.DATABASE_URL }).initialize(), await databaseOf("typeorm", { DataSource, entities })];
   return { db, database, insert: (tx, ref) => tx.save("payments", { ref }), run: (tx, text) => tx.query(text) };
 }
+
+export async function sequelize() {
+  const { DataTypes, Sequelize } = await import("sequelize");
+  const [db, database] = [new Sequelize(process.env.DATABASE_URL, { logging: false }), await databaseOf("sequelize", { Sequelize })];
+  const Payment = db.define("payments", { ref: DataTypes.TEXT }, { timestamps: false });
+  const own = (tx) => (tx === db ? undefined : tx);
+  return { db, database, insert: async (tx, ref) => (await Payment.create({ ref }, { transaction: tx })).toJSON(), run: (tx, text) => db.query(text, { transaction: own(tx) }) };
+}

@@ -54,7 +54,7 @@ async fn handlers_do_the_same_with_a_key_as_without() {
 async fn the_recipes_work_with_their_frameworks() {
     require!(PYTHON, JAVASCRIPT, "redis-server", "initdb");
     let (mut cluster, mut pytest, _project) = start("test_recipes.py").await;
-    succeeds(pytest.arg("clients/receipts/test_tasks.py")).await;
+    succeeds(pytest.args(["clients/receipts/test_tasks.py", "clients/receipts/test_nest.py"])).await;
     cluster.assert_equal_state().await;
 }
 
