@@ -21,6 +21,7 @@ async fn passes(file: &str) {
         .args(["-B", "-m", "pytest", "-q", "-p", "no:cacheprovider", file, "--basetemp"])
         .arg(cluster.dir().join("pytest"));
     pytest.env("ONCEWARD_NODES", cluster.api(1).url).env("GATES", gates.join(" "));
+    pytest.env("ONCEWARD_BIN", onceward_tests::node::binary());
     pytest.env("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1").stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(SCRIPT_MAX, pytest.output()).await.expect("it ends").unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
@@ -49,4 +50,10 @@ async fn the_api_takes_json_as_other_languages_write_it() {
 async fn generated_clients_check_replay_and_publish() {
     require!(PYTHON, JAVASCRIPT, "java", "go", "ONCEWARD_GENERATOR");
     passes("languages/test_generated.py").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gate_and_one_table_let_rails_pay_once_on_postgresql_and_mysql() {
+    require!(PYTHON, "puma", "initdb", "mysqld");
+    passes("languages/test_once.py").await;
 }
