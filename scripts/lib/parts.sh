@@ -24,7 +24,7 @@ declare -A TESTS=(
   # .config/nextest.toml has this set.
   [quick]='default()'
   [releases]='binary(black_box) & test(/^(interfaces|upgrades)::/)'
-  [clients]='binary(black_box) & test(/^clients::(the_client_for|the_fakes|rust)/)'
+  [clients]='binary(black_box) & test(/^clients::(the_client_for|the_fakes|go|rust)/)'
   [sample]="binary(black_box) - ($NEEDS_RELEASE) - ($SLOW)"
   [simulation]='binary(simulation)'
   [recovery]='binary(partition) & test(the_times_of_g10)'
