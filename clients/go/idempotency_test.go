@@ -90,10 +90,11 @@ func TestNoResponseIsWholeUnlessItIsStored(t *testing.T) {
 		url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, r *http.Request) {
 			must(0, newClient().Call(ctx, http.MethodDelete, "/v1/idempotency/"+onceward.AttemptOf(r.Context()).Account()+"/k", nil, nil))
 			if way == "with a length" {
-				w.Header().Set("Content-Length", "4")
+				w.Header().Set("Content-Length", "20000")
 			}
-			for _, part := range []string{"pa", "id"} {
-				if fmt.Fprint(w, part); way != "buffered" {
+			// net/http sends such parts even without a flush.
+			for range 2 {
+				if fmt.Fprint(w, strings.Repeat("x", 10_000)); way != "buffered" {
 					w.(http.Flusher).Flush()
 				}
 			}
@@ -101,7 +102,7 @@ func TestNoResponseIsWholeUnlessItIsStored(t *testing.T) {
 		if way == "buffered" {
 			same(t, []any{"409 in_progress"}, told(post(url, "")))
 		} else if body, err := io.ReadAll(open(post(url, "")).Body); err == nil {
-			t.Errorf("%s: the client got %q, although another attempt may have the key", way, body)
+			t.Errorf("%s: the client got all %d bytes, although another attempt may have the key", way, len(body))
 		}
 	}
 }

@@ -17,7 +17,7 @@ use std::{
 use onceward_tests::{node::binary, prerequisites::skip};
 
 use crate::{
-    scripts::{JAVASCRIPT, PYTHON, have, installed},
+    scripts::{GO, JAVASCRIPT, PYTHON, have, installed},
     short_commands::Shortener,
 };
 
@@ -289,7 +289,7 @@ fn commands_of_the_repository() -> Vec<String> {
 
 #[test]
 fn the_benchmarks_of_the_repository_work() {
-    require!(PYTHON, JAVASCRIPT, "initdb", "redis-server", "nginx", "faketime");
+    require!(PYTHON, JAVASCRIPT, GO, "initdb", "redis-server", "nginx", "faketime");
     run_in_checkout(&["scripts/bench"], |command| command.contains("scripts/bench"));
 }
 
