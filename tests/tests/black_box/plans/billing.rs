@@ -22,6 +22,7 @@ fn export(api: &Api, options: &[&str]) -> Option<Vec<String>> {
         Node::run(&[&["limit", "export", "tokens", "--period", "2032-01", "--url", &api.url], options].concat());
     let mut lines: Vec<String> = String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect();
     lines.sort();
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
     output.status.success().then_some(lines)
 }
 
@@ -175,6 +176,8 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
     restart(&mut cluster).await;
     api.settle_policy("tokens", tokens(100)).await;
     assert!(!run("policy restore tokens").0, "a second run doesn't undo the first");
+    // No list is complete while the closer reviews the restored policy.
+    until("the review is done", WAIT_MAX, async || export(&api, &["--final"]).is_some()).await;
     assert_eq!((books().await, export(&api, &["--final"])), before);
     cluster.assert_equal_data().await;
 
