@@ -84,6 +84,11 @@ type recently struct {
 	at atomic.Pointer[time.Time]
 }
 
+func (r *recently) note() {
+	now := time.Now()
+	r.at.Store(&now)
+}
+
 func (r *recently) within(duration time.Duration) bool {
 	at := r.at.Load()
 	return at != nil && time.Since(*at) < duration

@@ -144,7 +144,7 @@ func (h *heldKey) sendCompletion(result outcome, deadline time.Duration) error {
 		} else if reply.IsFromNode && reply.Status != http.StatusUnsupportedMediaType {
 			return errorOf(reply)
 		}
-		client.rawRefused.isDue(retryRawAfter)
+		client.rawRefused.note()
 	}
 	call := completion(response)
 	// The deliveries of its events belong to the trace of the call, and a batch has only one.
