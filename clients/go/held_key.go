@@ -74,7 +74,13 @@ func (h *heldKey) extend(ctx context.Context) error {
 func (h *heldKey) abandon() {
 	h.rollBack()
 	_, _ = persist(h, func(deadline time.Duration) (any, error) {
-		return nil, h.client.expect(h.ctx, h.call("abandon", map[string]any{}), deadline, nil)
+		// A begin that is still on its way can't take the key again, once the attempt's id is retired.
+		err := h.client.expect(h.ctx, h.call("abandon", map[string]any{"retire": true}), deadline, nil)
+		// An older cluster refuses that.
+		if refusal := refusalIn(err); refusal.Status == http.StatusBadRequest || refusal.Code == "conflict" {
+			err = h.client.expect(h.ctx, h.call("abandon", map[string]any{}), deadline, nil)
+		}
+		return nil, err
 	})
 }
 

@@ -1979,8 +1979,18 @@ var Held = class {
   }
   /** @returns {Promise<void>} */
   async abandon() {
-    await this.#persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", {}), deadlineMs)).catch(() => {
+    await this.#persist((deadlineMs) => this.#tryAbandon(deadlineMs)).catch(() => {
     });
+  }
+  /**
+   * Retires the attempt's id, so that a `begin` that is still on its way can't take the key again.
+   * @param {number} deadlineMs
+   * @returns {Promise<void>}
+   */
+  async #tryAbandon(deadlineMs) {
+    const answer2 = await this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs);
+    const isOlderCluster = answer2.status === 400 || answer2.json.code === "conflict";
+    if (isOlderCluster) await this.#nodes.ask(this.#call("abandon", {}), deadlineMs);
   }
   /**
    * Stores the response, or returns false. Publishes the messages, or empties their list.

@@ -168,7 +168,18 @@ export class Held {
   /** @returns {Promise<void>} */
   async abandon() {
     // A key that isn't freed follows `on_lease_expiry`, which is safe.
-    await this.#persist((deadlineMs) => this.#nodes.ask(this.#call("abandon", {}), deadlineMs)).catch(() => {});
+    await this.#persist((deadlineMs) => this.#tryAbandon(deadlineMs)).catch(() => {});
+  }
+
+  /**
+   * Retires the attempt's id, so that a `begin` that is still on its way can't take the key again.
+   * @param {number} deadlineMs
+   * @returns {Promise<void>}
+   */
+  async #tryAbandon(deadlineMs) {
+    const answer = await this.#nodes.ask(this.#call("abandon", { retire: true }), deadlineMs);
+    const isOlderCluster = answer.status === 400 || answer.json.code === "conflict";
+    if (isOlderCluster) await this.#nodes.ask(this.#call("abandon", {}), deadlineMs);
   }
 
   /**

@@ -151,9 +151,17 @@ impl Held {
 
     /// Frees the key.
     pub(crate) async fn abandon(self) {
-        let abandon = |held: Held| async move { held.onceward.abandon(&held.account, &held.key, held.token).await };
         // A key that isn't freed follows `on_lease_expiry`, which is safe.
-        let _ = self.persist(abandon).await;
+        let _ = self.persist(Held::try_abandon).await;
+    }
+
+    /// Retires the attempt's id, so that a `begin` that is still on its way can't take the key again.
+    async fn try_abandon(self) -> Result<Ended, Error> {
+        let Held { onceward, account, key, token } = &self;
+        let body = json!({ "account": account, "key": key, "token": token, "retire": true });
+        let answer = onceward.call(&Call::post(account, "/v1/idempotency/abandon", &body)).await?;
+        let is_older_cluster = answer.status == 400 || answer.refusal().code == "conflict";
+        if is_older_cluster { onceward.abandon(account, key, *token).await } else { answer.ended() }
     }
 
     /// Runs `step` in a task of its own. If the nodes don't answer in time, the caller is told so, and the task goes

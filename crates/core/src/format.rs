@@ -137,6 +137,8 @@ pub enum Capability {
     ListedBans,
     /// An endpoint can have a second signature, and its OAuth client a resource.
     SecondSignatures,
+    /// An `abandon` can retire its attempt's id.
+    RetiredAttempts,
 }
 
 impl Capability {
@@ -200,7 +202,8 @@ impl Capability {
             | Capability::SelectedRefusals
             | Capability::KeptPeriods
             | Capability::ListedBans
-            | Capability::SecondSignatures => Format::EIGHT,
+            | Capability::SecondSignatures
+            | Capability::RetiredAttempts => Format::EIGHT,
         }
     }
 }

@@ -41,6 +41,7 @@ impl Command {
             Command::Complete(complete) if matches!(complete.response, StoredResponse::Compressed(_)) => {
                 Capability::CompressedResponses.format()
             }
+            Command::Abandon(abandon) if abandon.retires => Capability::RetiredAttempts.format(),
             Command::Reset(reset) if reset.only_rates => Capability::Logins.format(),
             Command::SettleRecord(settle) if !settle.publishing.is_empty() => Capability::SettledMessages.format(),
             Command::SetDate(date) if date.is_ordered => Capability::GuardedDate.format(),

@@ -103,7 +103,7 @@ mod tests {
         let disk = Disk::new(1_000);
         let (account, key) = (Account::parse("a").unwrap(), Key::parse("k").unwrap());
         let delete = Command::DeleteRecord(DeleteRecordCommand { account: account.clone(), key: key.clone() });
-        let abandon = Command::Abandon(AbandonCommand { account, key, token: 1 });
+        let abandon = Command::Abandon(AbandonCommand { account, key, token: 1, retires: false });
         let mut see = |free_bytes| {
             let is_low = disk.judge(free_bytes);
             disk.set_low(is_low);

@@ -126,6 +126,20 @@ async fn a_thousand_concurrent_begins_of_a_key_have_one_winner_and_then_the_same
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_begin_does_not_take_a_key_that_was_freed_even_after_a_kill() {
+    let mut cluster = Cluster::builder().data_shards(1).start().await;
+    let late = begin_with("k", json!({ "attempt_id": "a", "on_lease_expiry": "hold" }));
+    let mut abandon = owned("k", token(&post(&cluster.api(2), "begin", &late).await));
+    abandon["retire"] = json!(true);
+    post(&cluster.api(2), "abandon", &abandon).await.expect_status(200);
+    cluster.kill_all();
+    cluster.start_all();
+    cluster.wait_all_ready().await;
+    expect_code(&post(&cluster.api(1), "begin", &late).await, 409, "fenced");
+    token(&post(&cluster.api(3), "begin", &begin("k")).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_answer_of_the_contract_comes_through_every_node() {
     let cluster = Cluster::builder().start().await;
     let apis = cluster.apis();

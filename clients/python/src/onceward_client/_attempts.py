@@ -155,7 +155,14 @@ class Held:
     def abandon(self) -> Steps[None]:
         # A key that isn't freed follows `on_lease_expiry`, which is safe.
         with suppress(Unavailable):
-            yield from self._persist(lambda deadline: self._ask("abandon", {}, deadline))
+            yield from self._persist(self._try_abandon)
+
+    def _try_abandon(self, deadline: float) -> Steps[None]:
+        """Retires the attempt's id, so that a `begin` that is still on its way can't take the key again."""
+        answer = yield from self._ask("abandon", {"retire": True}, deadline)
+        is_older_cluster = answer.status_code == 400 or problem_of(answer).get("code") == "conflict"
+        if is_older_cluster:
+            yield from self._ask("abandon", {}, deadline)
 
     def complete(self, response: Stored, messages: list[Any]) -> Steps[bool]:
         """Stores the response, or returns false. Publishes the messages, or empties their list."""

@@ -25,16 +25,21 @@ pub struct AbandonBody {
     /// The fencing token from `begin`.
     #[schema(value_type = u64, minimum = 1, maximum = 9_007_199_254_740_991_u64)]
     token: Field<u64>,
+    /// With `true`, this attempt's `attempt_id` can't get the key again within the key's `ttl_ms`. Set it unless you
+    /// reuse ids: a `begin` that timed out may still arrive, and would take the key for nobody. Default: false.
+    #[schema(value_type = bool, required = false)]
+    retire: Field<bool>,
 }
 
-object!(AbandonBody { account, key, token });
+object!(AbandonBody { account, key, token, retire });
 
 /// Reads and checks the body.
 pub fn parse(body: &[u8], caller: &Caller) -> Result<AbandonCommand, Problem> {
     let mut validator = Validator::default();
     let body: AbandonBody = read_object(body, &mut validator)?;
     let claim = claim(&mut validator, caller, body.account, body.key, body.token)?;
-    validator.finish(claim.map(|Claim { account, key, token }| AbandonCommand { account, key, token }))
+    let retires = validator.optional(body.retire, || "retire".to_owned(), "true or false").unwrap_or(false);
+    validator.finish(claim.map(|Claim { account, key, token }| AbandonCommand { account, key, token, retires }))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -54,7 +59,8 @@ pub struct AbandonedBody {
         (status = 400, description = "invalid_request"),
         (
             status = 409,
-            description = "fenced: the fencing token is stale, or there is no such key; already_completed"
+            description = "fenced: the fencing token is stale, or there is no such key; already_completed; \
+                conflict: `retire` needs format 8"
         ),
         NotApplied,
         (status = 504, description = "outcome_unknown: if the key was freed, a retry returns fenced"),

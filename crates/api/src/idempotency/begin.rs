@@ -158,7 +158,8 @@ pub struct CompletedBody {
         (
             status = 409,
             description = "in_progress: another attempt holds the key; indeterminate: an attempt ended without an \
-                outcome, and the key was begun with `hold`, or a restore may have lost its outcome",
+                outcome, and the key was begun with `hold`, or a restore may have lost its outcome; fenced: \
+                this attempt has abandoned the key with `retire`",
             body = ProblemMembers,
             headers(("Retry-After" = u64, description = "with in_progress: seconds, rounded up, at least 1"))
         ),
@@ -211,6 +212,10 @@ pub async fn begin(
             Code::FingerprintMismatch,
             "this key was begun with another fingerprint: it belongs to another request",
         )),
+        BeginAnswer::Retired => Err(Problem::new(
+            Code::Fenced,
+            "the attempt with this attempt_id has abandoned the key with \"retire\": begin with a new attempt_id",
+        )),
     }
 }
 
@@ -221,5 +226,6 @@ fn outcome(answer: &BeginAnswer) -> &'static str {
         BeginAnswer::InProgress { .. } => super::IN_PROGRESS,
         BeginAnswer::Indeterminate => super::INDETERMINATE,
         BeginAnswer::FingerprintMismatch => "fingerprint_mismatch",
+        BeginAnswer::Retired => "fenced",
     }
 }

@@ -11,6 +11,10 @@ pub struct AbandonCommand {
     pub account: Account,
     pub key: Key,
     pub token: u64,
+    /// The caller will not use this attempt's id again. So a `begin` that has it is a late copy, and must not get the
+    /// key: nobody would do the work or free it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub retires: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +33,9 @@ impl AbandonCommand {
             None => Ok(AbandonReply::Fenced),
             Some((_, Phase::Completed)) => Ok(AbandonReply::AlreadyCompleted),
             Some(_) => {
+                if self.retires {
+                    tx.retire_attempt(&found);
+                }
                 tx.remove(found);
                 Ok(AbandonReply::Abandoned)
             }

@@ -45,6 +45,8 @@ pub enum BeginReply {
     Completed,
     Indeterminate,
     FingerprintMismatch,
+    /// This attempt has abandoned the key for good.
+    Retired,
 }
 
 impl BeginCommand {
@@ -77,6 +79,9 @@ impl BeginCommand {
             }
         } else if tx.doubts_unknown_keys()? {
             return Ok(BeginReply::Indeterminate);
+        }
+        if tx.is_retired(&found, &self.attempt)? {
+            return Ok(BeginReply::Retired);
         }
         let created_wall_ms = found.present().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);
         let attempt = Attempt {

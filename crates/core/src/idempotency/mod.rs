@@ -15,7 +15,8 @@
 //!
 //! A slow attempt can `extend` its lease, and one whose work had no effect can `abandon` the key. Each attempt has a
 //! unique id. If a reply is lost, it can repeat its `begin` while the lease lasts, and its `complete` with the same
-//! content.
+//! content. A `begin` can also arrive after its caller has given up, and has freed the key. So `abandon` can *retire*
+//! the attempt's id, and such a late copy then doesn't take the key again.
 //!
 //! Every change of a record is a command in the shard's Raft log, and is acknowledged only once a majority has stored
 //! it. So concurrent `begin`s are decided one after the other, and a new leader knows all that were acknowledged. Each

@@ -70,6 +70,21 @@ impl<'a> RecordTx<'a> {
         Ok(token)
     }
 
+    /// Keeps the record's attempt from getting the key again, for as long as its response would have been kept.
+    pub(super) fn retire_attempt(&mut self, found: &RecordSlot) {
+        if let Some(record) = &found.stored
+            && let Some(attempt) = record.attempt()
+        {
+            let row = keys::retired_attempt(&found.row, &attempt.id);
+            self.schedule_expiry(&row, self.now.plus_us(record.ttl_us));
+            self.rows.put(Table::State, row, Bytes::new());
+        }
+    }
+
+    pub(super) fn is_retired(&self, found: &RecordSlot, attempt: &AttemptId) -> Result<bool, RowsError> {
+        Ok(self.rows.get(Table::State, &keys::retired_attempt(&found.row, attempt))?.is_some())
+    }
+
     /// Returns whether keys without a record count as indeterminate. An operator asks for that with
     /// `--doubt-unknown-keys`, because a restore loses the records that were written after its backup. Otherwise such
     /// keys run as new ones.
@@ -188,8 +203,8 @@ impl<'a> RecordTx<'a> {
         }
     }
 
-    /// Adds the record to the expiry table. The time is moved into the future if necessary, or the running `Expire`
-    /// command would find the same record again and again.
+    /// Adds the row to the expiry table. The time is moved into the future if necessary, or the running `Expire`
+    /// command would find the same row again and again.
     fn schedule_expiry(&mut self, row: &Bytes, due: ShardTime) {
         self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
     }

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use onceward_core::{
-    codec::{self, keys},
+    codec::{
+        self,
+        keys::{self, Kind},
+    },
     command::*,
     idempotency::{bounds::*, *},
     paging::PAGE_READS_MAX,
@@ -97,6 +100,34 @@ fn a_key_in_progress_is_told_from_its_own_attempt_by_the_attempt_id() {
     // The lease that it asks for now, and how, is not asked any more.
     let again = BeginCommand { lease_us: 1, ttl_us: 1, on_lease_expiry: OnLeaseExpiry::Hold, ..drawn(&shard, 7) };
     assert_eq!(shard.begin(again), BeginReply::Started { token, lease });
+}
+
+#[test]
+fn a_late_begin_of_a_retired_attempt_does_not_take_the_key() {
+    let mut shard = Shard::data();
+    let abandon = |shard: &mut Shard, token, retires| {
+        shard.apply(AbandonCommand { account: account("acme"), key: key("k"), token, retires }.into())
+    };
+    // The id of an attempt that was abandoned without retiring it can be used again.
+    for retires in [false, true] {
+        let token = shard.start(shard.holding("1"));
+        assert_eq!(abandon(&mut shard, token + 1, true), Reply::Abandon(AbandonReply::Fenced));
+        assert_eq!(abandon(&mut shard, token, retires), Reply::Abandon(AbandonReply::Abandoned));
+    }
+    let retired_at = shard.now;
+    assert_eq!(shard.begin(shard.holding("1")), BeginReply::Retired);
+    assert_eq!(shard.rows_of(Kind::Record), 0);
+    shard.start(BeginCommand { key: key("other"), ..shard.holding("1") });
+    // Nor does it take the key over from a later attempt.
+    shard.start(shard.beginning("2"));
+    shard.now += LEASE_US;
+    assert_eq!(shard.begin(shard.holding("1")), BeginReply::Retired);
+    for (age_us, rows) in [(TTL_US - 1, 1), (TTL_US, 0)] {
+        shard.now = retired_at + age_us;
+        shard.apply(Command::Expire { up_to: ShardTime(shard.now), limit: 100 });
+        assert_eq!(shard.rows_of(Kind::RetiredAttempt), rows);
+    }
+    shard.start(shard.holding("1"));
 }
 
 #[test]
@@ -587,7 +618,7 @@ fn an_attempt_has_moved_on_only_as_far_as_the_rows_know() {
 fn commands_of_one_entry_see_each_other() {
     let mut shard = Shard::data();
     let (account, key, token) = (account("acme"), key("k"), 1);
-    let abandon = AbandonCommand { account: account.clone(), key: key.clone(), token };
+    let abandon = AbandonCommand { account: account.clone(), key: key.clone(), token, retires: false };
     let complete = CompleteCommand {
         account,
         key,
@@ -701,7 +732,12 @@ fn the_size_of_a_command_is_never_underestimated_and_the_largest_fits_an_entry()
             }));
         }
         let token = u64::MAX;
-        commands.push(Command::Abandon(AbandonCommand { account: account.clone(), key: key.clone(), token }));
+        commands.push(Command::Abandon(AbandonCommand {
+            account: account.clone(),
+            key: key.clone(),
+            token,
+            retires: false,
+        }));
         let (lease_us, wall_ms) = (u64::MAX, u64::MAX);
         let extend = ExtendCommand { account: account.clone(), key: key.clone(), token, lease_us, wall_ms };
         commands.push(Command::Extend(extend));

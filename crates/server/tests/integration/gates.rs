@@ -419,7 +419,8 @@ async fn what_the_api_did_decides_about_the_key() {
     gate.behind.task.abort();
     sleep(Duration::from_millis(50)).await;
     assert_eq!(status(&gate.post("/payments", KEY, "").await), "503");
-    assert_eq!(gate.asked(), ["begin", "abandon"]);
+    let asked = gate.api.fake.asked();
+    assert!(matches!(&asked[..], [begin, abandon] if begin.starts_with("begin") && abandon.ends_with("and retire")));
 }
 
 #[tokio::test]

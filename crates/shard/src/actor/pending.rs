@@ -215,7 +215,7 @@ mod tests {
     /// Returns a job whose caller is `account`, and the receiver of its outcome.
     fn of_account(account: &str, size: usize) -> (Job, oneshot::Receiver<Outcome<Reply>>) {
         let (account, key) = (Account::parse(account).unwrap(), Key::parse("k").unwrap());
-        let command = Command::Abandon(AbandonCommand { account, key, token: 1 });
+        let command = Command::Abandon(AbandonCommand { account, key, token: 1, retires: false });
         job_of(command, size, Instant::now() + Duration::from_secs(60))
     }
 

@@ -81,6 +81,8 @@ pub enum BeginAnswer {
     },
     Indeterminate,
     FingerprintMismatch,
+    /// This attempt has abandoned the key for good.
+    Retired,
 }
 
 /// How a wait ended.
@@ -209,6 +211,7 @@ impl Idempotency {
                 }
                 BeginReply::Indeterminate => BeginAnswer::Indeterminate,
                 BeginReply::FingerprintMismatch => BeginAnswer::FingerprintMismatch,
+                BeginReply::Retired => BeginAnswer::Retired,
                 BeginReply::Completed => match self.replay(shard, command, None, deadline).await? {
                     Some(replay) => BeginAnswer::Completed(replay),
                     // The record expired or was deleted in between, so the next `begin` will not find it.

@@ -68,7 +68,11 @@ func act(client *onceward.Client, app http.Handler, order order, key string) any
 	case "check with a new client":
 		return told[must(newClient(order).Check(ctx, "api", key)).Allowed]
 	case "once":
-		return must(onceward.Once(ctx, client, "ann", key, func(context.Context) (string, error) { return "done", nil }))
+		result, err := onceward.Once(ctx, client, "ann", key, func(context.Context) (string, error) { return "done", nil })
+		if err != nil {
+			return err.Error()
+		}
+		return result
 	case "close":
 		return must("closed", client.Shutdown(ctx))
 	}

@@ -46,7 +46,10 @@ async fn act(onceward: &Onceward, app: &Router, order: &Order, key: &str) -> Val
             timeout(Duration::from_millis(500), onceward.check("api", key)).await.map_or(json!("gave up"), told)
         }
         "check with a new client" => told(client(order).check("api", key).await),
-        "once" => onceward.once("ann", key, async || Ok::<_, Infallible>(json!("done"))).await.unwrap(),
+        "once" => {
+            let result = onceward.once("ann", key, async || Ok::<_, Infallible>(json!("done"))).await;
+            result.unwrap_or_else(|error| json!(error.to_string()))
+        }
         "close" => {
             onceward.close();
             json!("closed")

@@ -17,6 +17,7 @@ mod logins;
 mod payloads;
 mod plans;
 mod responses;
+mod retired_attempts;
 mod webhooks;
 
 use std::{fmt::Debug, fmt::Write, fs, path::Path};
@@ -244,7 +245,7 @@ fn idempotency_commands() -> Vec<Command> {
         Command::Begin(held),
         complete(text_response()),
         complete(binary_response()),
-        Command::Abandon(AbandonCommand { account: account.clone(), key: key.clone(), token: 4_711 }),
+        Command::Abandon(AbandonCommand { account: account.clone(), key: key.clone(), token: 4_711, retires: false }),
         Command::Extend(ExtendCommand { account: account.clone(), key: key.clone(), token: 4_711, lease_us, wall_ms }),
         Command::DeleteRecord(DeleteRecordCommand { account, key }),
     ]

@@ -194,7 +194,7 @@ fn idempotency_command() -> impl Strategy<Value = Command> {
             }
         ),
         1 => (owner(), token())
-            .prop_map(|((account, key), token)| Command::Abandon(AbandonCommand { account, key, token })),
+            .prop_map(|((account, key), token)| Command::Abandon(AbandonCommand { account, key, token, retires: token % 2 == 0 })),
         2 => (owner(), token(), number(), number()).prop_map(|((account, key), token, lease_us, wall_ms)| {
             Command::Extend(ExtendCommand { account, key, token, lease_us, wall_ms })
         }),

@@ -250,7 +250,7 @@ impl Trial {
             }
             Call::Abandon { slot, ref token } => {
                 let (account, key) = names(slot);
-                Command::Abandon(AbandonCommand { account, key, token: self.token(slot, token) })
+                Command::Abandon(AbandonCommand { account, key, token: self.token(slot, token), retires: false })
             }
             Call::Extend { slot, ref token, lease_us } => {
                 let (account, key) = names(slot);

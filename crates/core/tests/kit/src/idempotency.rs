@@ -103,7 +103,12 @@ impl Shard {
     }
 
     pub fn abandon(&mut self, token: u64) -> AbandonReply {
-        match self.apply(Command::Abandon(AbandonCommand { account: account("acme"), key: key("k"), token })) {
+        match self.apply(Command::Abandon(AbandonCommand {
+            account: account("acme"),
+            key: key("k"),
+            token,
+            retires: false,
+        })) {
             Reply::Abandon(reply) => reply,
             other => panic!("{other:?}"),
         }

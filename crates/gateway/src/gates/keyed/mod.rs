@@ -20,6 +20,7 @@ use bytes::Bytes;
 pub use fingerprint::Fingerprints;
 use onceward_core::{
     faults::{self, Fault},
+    format::Capability,
     gates::{GateName, KeyedSpec},
     idempotency::{AbandonCommand, Account, CompleteCommand, CompleteReply, ExtendCommand, Key, Publishing},
 };
@@ -121,7 +122,8 @@ impl KeyedRequest {
         let answer = match begun {
             Ok(BeginAnswer::Started { token, .. }) => return self.work(token, tab, client).await,
             Ok(BeginAnswer::Completed(done)) => replay(done.response, &self.request.headers),
-            Ok(BeginAnswer::InProgress { .. }) => Err(outstanding()),
+            // An attempt is only retired after its last `begin`.
+            Ok(BeginAnswer::InProgress { .. } | BeginAnswer::Retired) => Err(outstanding()),
             Ok(BeginAnswer::Indeterminate) => Err(Problem::new(
                 Code::Indeterminate,
                 "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, \
@@ -288,7 +290,8 @@ impl KeyedRequest {
     /// The API did nothing, so the next request with the key is the first one again.
     async fn free(&self, token: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
-        let abandon = AbandonCommand { account, key, token };
+        let retires = self.gateway.api.service.format().has(Capability::RetiredAttempts);
+        let abandon = AbandonCommand { account, key, token, retires };
         let until = Instant::now() + REPEAT_FOR;
         while self.gateway.api.service.abandon(abandon.clone(), Instant::now() + DEADLINE).await.is_err()
             && Instant::now() < until

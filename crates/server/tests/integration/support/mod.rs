@@ -328,8 +328,9 @@ impl IdempotencyCalls for Fake {
     }
 
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> Served<'_, AbandonReply> {
-        let AbandonCommand { account, key, token } = command;
-        let what = format!("abandon {:?} {:?} {token}", account.as_str(), key.as_str());
+        let AbandonCommand { account, key, token, retires } = command;
+        let retires = if retires { " and retire" } else { "" };
+        let what = format!("abandon {:?} {:?} {token}{retires}", account.as_str(), key.as_str());
         self.call(what, deadline, |script| script.abandon.clone())
     }
 
