@@ -197,7 +197,6 @@ impl Machine {
         let Machine { shard, limits, subscribers, moved, .. } = self;
         expire(rows, up_to.min(now), limit, |rows, row| match Kind::of(row) {
             Some(Kind::Record) => Ok((RecordTx::new(rows, now, moved).look_again(row)?, 0)),
-            Some(Kind::RetiredAttempt) => Ok((Verdict::Remove, 0)),
             Some(
                 Kind::Message | Kind::Request | Kind::Clearing | Kind::Job | Kind::PortalToken | Kind::DeletedEndpoint,
             ) => {

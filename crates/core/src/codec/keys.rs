@@ -8,7 +8,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{
     cluster::NodeId,
     id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
-    idempotency::AttemptId,
     limits::{Day, HoldId},
     time::ShardTime,
     webhooks::{DueItem, EndpointKey},
@@ -170,12 +169,10 @@ pub enum Kind {
     DeliveryCounts = 78,
     /// The first message whose deliveries are counted.
     FirstCounted = 79,
-    /// From format 8 on, like the kinds below: a key whose bucket may have a ban.
+    /// From format 8 on, like the kind below: a key whose bucket may have a ban.
     Ban = 80,
     /// The last bucket that was searched for a ban of format 7, while that search is under way.
     BanBackfill = 81,
-    /// An attempt that can't get its idempotency key again: the attempt's id, and the key of the record's row.
-    RetiredAttempt = 82,
 }
 
 impl Kind {
@@ -193,7 +190,7 @@ impl Kind {
     /// The kind of a row by its key.
     pub fn of(key: &[u8]) -> Option<Kind> {
         /// In the order of their tags, which begin at 1.
-        static KINDS: [Kind; 82] = [
+        static KINDS: [Kind; 81] = [
             Kind::Clock,
             Kind::SyncedRevision,
             Kind::PolicyChain,
@@ -275,7 +272,6 @@ impl Kind {
             Kind::FirstCounted,
             Kind::Ban,
             Kind::BanBackfill,
-            Kind::RetiredAttempt,
         ];
         let tag = *key.first()?;
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
@@ -606,11 +602,6 @@ pub fn indeterminate(record: &[u8]) -> Bytes {
 /// The row of a record's response. `record` is the record's key.
 pub fn response(record: &[u8]) -> Bytes {
     of_record(Kind::Response, record)
-}
-
-/// `record` is the record's key. The attempt's encoding has its own length in front.
-pub fn retired_attempt(record: &[u8], attempt: &AttemptId) -> Bytes {
-    [&Kind::RetiredAttempt.prefix()[..], &super::encode(attempt), record].concat().into()
 }
 
 pub fn app(app: AppId) -> Bytes {

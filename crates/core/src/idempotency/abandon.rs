@@ -1,9 +1,12 @@
-//! The command with which an attempt reports that its work had no effect. It deletes the record, so that a retry can
-//! run.
+//! The command with which an attempt reports that its work had no effect. It frees the key, so that a retry can run.
 
 use serde::{Deserialize, Serialize};
 
-use super::{Account, Key, RecordTx, record::Phase};
+use super::{
+    Account, Key, RecordTx,
+    bounds::RETIRED_ATTEMPTS_MAX,
+    record::{Phase, Record, StoredState},
+};
 use crate::rows::RowsError;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,11 +35,17 @@ impl AbandonCommand {
             Some((record, _)) if !record.is_owned_by(self.token) => Ok(AbandonReply::Fenced),
             None => Ok(AbandonReply::Fenced),
             Some((_, Phase::Completed)) => Ok(AbandonReply::AlreadyCompleted),
-            Some(_) => {
-                if self.retires {
-                    tx.retire_attempt(&found);
+            Some((record, _)) => {
+                let mut retired = record.retired.clone();
+                retired.extend(record.attempt().filter(|_| self.retires).map(|attempt| attempt.id.clone()));
+                retired.drain(..retired.len().saturating_sub(RETIRED_ATTEMPTS_MAX));
+                if retired.is_empty() {
+                    tx.remove(found);
+                } else {
+                    let state = StoredState::Freed(tx.now.plus_us(record.ttl_us));
+                    let freed = Record { state, retired, ..record.clone() };
+                    tx.put(found, &freed);
                 }
-                tx.remove(found);
                 Ok(AbandonReply::Abandoned)
             }
         }

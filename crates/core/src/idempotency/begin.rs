@@ -80,7 +80,7 @@ impl BeginCommand {
         } else if tx.doubts_unknown_keys()? {
             return Ok(BeginReply::Indeterminate);
         }
-        if tx.is_retired(&found, &self.attempt)? {
+        if found.retired().contains(&self.attempt) {
             return Ok(BeginReply::Retired);
         }
         let created_wall_ms = found.present().map_or(self.wall_ms, |(record, _)| record.created_wall_ms);
@@ -98,6 +98,7 @@ impl BeginCommand {
             created_wall_ms,
             ttl_us: self.ttl_us,
             state: StoredState::InProgress(attempt),
+            retired: found.retired().to_vec(),
         };
         tx.put(found, &record);
         Ok(BeginReply::Started { token, lease })

@@ -6,6 +6,8 @@ pub use crate::account::{ACCOUNT_BYTES_MAX, KEY_BYTES_MAX};
 pub const FINGERPRINT_BYTES_MAX: usize = 128;
 /// The longest `attempt_id`. It equals the limit for the `request_id` of a rate-limit check.
 pub const ATTEMPT_ID_BYTES_MAX: usize = 64;
+/// The most retired attempts that a key remembers. It forgets the oldest first.
+pub const RETIRED_ATTEMPTS_MAX: usize = 32;
 
 pub const LEASE_MS_MIN: u64 = 100;
 pub const LEASE_MS_MAX: u64 = 3_600_000;

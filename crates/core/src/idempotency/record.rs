@@ -24,6 +24,10 @@ pub(crate) struct Record {
     pub(super) created_wall_ms: u64,
     pub(super) ttl_us: u64,
     pub(super) state: StoredState,
+    /// The attempts that can't get this key again, the oldest first. They stand in this row, so that a `begin` needs no
+    /// second read.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) retired: Vec<AttemptId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +36,8 @@ pub(super) enum StoredState {
     /// The lease ended without an outcome. The work may have been done, so no retry may start.
     Indeterminate(Attempt),
     Completed(Completion),
+    /// The key is free. Its row stays until this time, only for the ids of its retired attempts.
+    Freed(ShardTime),
 }
 
 /// What happens to a key whose attempt is neither completed nor abandoned before its lease ends.
@@ -105,7 +111,7 @@ pub(super) enum Phase {
     Lapsed,
     Indeterminate,
     Completed,
-    /// The record has expired. It is treated as absent, although its row may not be deleted yet.
+    /// The record has expired or was freed. It is treated as absent, although its row may not be deleted yet.
     Gone,
 }
 
@@ -136,6 +142,7 @@ impl Record {
             created_wall_ms: completion.completed_wall_ms,
             ttl_us: TTL_MS_DEFAULT * 1_000,
             state: StoredState::Completed(completion),
+            retired: Vec::new(),
         }
     }
 
@@ -152,6 +159,7 @@ impl Record {
             created_wall_ms: self.created_wall_ms,
             ttl_us: self.ttl_us,
             state: StoredState::Completed(completion),
+            retired: Vec::new(),
         }
     }
 
@@ -166,7 +174,7 @@ impl Record {
             StoredState::Completed(completion) if now < completion.completed_at.plus_us(self.ttl_us) => {
                 Phase::Completed
             }
-            StoredState::Completed(_) => Phase::Gone,
+            StoredState::Completed(_) | StoredState::Freed(_) => Phase::Gone,
             StoredState::Indeterminate(_) => Phase::Indeterminate,
             StoredState::InProgress(attempt) if now < attempt.lease_ends_at => Phase::Leased,
             StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
@@ -183,6 +191,7 @@ impl Record {
         match &self.state {
             StoredState::Completed(completion) => Some(completion.completed_at.plus_us(self.ttl_us)),
             StoredState::Indeterminate(_) => None,
+            StoredState::Freed(until) => Some(*until),
             StoredState::InProgress(attempt) if now < attempt.lease_ends_at => Some(attempt.lease_ends_at),
             StoredState::InProgress(attempt) => match attempt.on_lease_expiry {
                 OnLeaseExpiry::Hold => Some(attempt.lease_ends_at),
@@ -194,14 +203,14 @@ impl Record {
     pub(super) fn attempt(&self) -> Option<&Attempt> {
         match &self.state {
             StoredState::InProgress(attempt) | StoredState::Indeterminate(attempt) => Some(attempt),
-            StoredState::Completed(_) => None,
+            StoredState::Completed(_) | StoredState::Freed(_) => None,
         }
     }
 
     pub(super) fn completion(&self) -> Option<&Completion> {
         match &self.state {
             StoredState::Completed(completion) => Some(completion),
-            StoredState::InProgress(_) | StoredState::Indeterminate(_) => None,
+            StoredState::InProgress(_) | StoredState::Indeterminate(_) | StoredState::Freed(_) => None,
         }
     }
 

@@ -44,6 +44,11 @@ impl RecordSlot {
             phase => Some((record, phase)),
         }
     }
+
+    /// Returns the attempts that can't get the key again.
+    pub(super) fn retired(&self) -> &[AttemptId] {
+        self.stored.as_ref().map_or(&[], |record| &record.retired)
+    }
 }
 
 impl<'a> RecordTx<'a> {
@@ -68,21 +73,6 @@ impl<'a> RecordTx<'a> {
         let token = next.ok_or_else(|| corrupt(Table::State, &keys::TOKENS, "no greater token is left"))?;
         self.rows.put(Table::State, keys::TOKENS.clone(), codec::encode(&token));
         Ok(token)
-    }
-
-    /// Keeps the record's attempt from getting the key again, for as long as its response would have been kept.
-    pub(super) fn retire_attempt(&mut self, found: &RecordSlot) {
-        if let Some(record) = &found.stored
-            && let Some(attempt) = record.attempt()
-        {
-            let row = keys::retired_attempt(&found.row, &attempt.id);
-            self.schedule_expiry(&row, self.now.plus_us(record.ttl_us));
-            self.rows.put(Table::State, row, Bytes::new());
-        }
-    }
-
-    pub(super) fn is_retired(&self, found: &RecordSlot, attempt: &AttemptId) -> Result<bool, RowsError> {
-        Ok(self.rows.get(Table::State, &keys::retired_attempt(&found.row, attempt))?.is_some())
     }
 
     /// Returns whether keys without a record count as indeterminate. An operator asks for that with
@@ -203,8 +193,8 @@ impl<'a> RecordTx<'a> {
         }
     }
 
-    /// Adds the row to the expiry table. The time is moved into the future if necessary, or the running `Expire`
-    /// command would find the same row again and again.
+    /// Adds the record to the expiry table. The time is moved into the future if necessary, or the running `Expire`
+    /// command would find the same record again and again.
     fn schedule_expiry(&mut self, row: &Bytes, due: ShardTime) {
         self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
     }
@@ -218,6 +208,7 @@ impl<'a> RecordTx<'a> {
         let found = RecordSlot { row: row.clone(), stored: Some(stored), now: self.now };
         let record = found.stored.as_ref().expect("just put there");
         let verdict = match (record.phase(self.now), &record.state) {
+            (_, StoredState::Freed(until)) if self.now < *until => Verdict::FileAt(*until),
             (Phase::Gone, _) => {
                 self.remove(found);
                 Verdict::Leave

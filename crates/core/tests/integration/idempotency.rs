@@ -114,19 +114,28 @@ fn a_late_begin_of_a_retired_attempt_does_not_take_the_key() {
         assert_eq!(abandon(&mut shard, token + 1, true), Reply::Abandon(AbandonReply::Fenced));
         assert_eq!(abandon(&mut shard, token, retires), Reply::Abandon(AbandonReply::Abandoned));
     }
-    let retired_at = shard.now;
     assert_eq!(shard.begin(shard.holding("1")), BeginReply::Retired);
-    assert_eq!(shard.rows_of(Kind::Record), 0);
-    shard.start(BeginCommand { key: key("other"), ..shard.holding("1") });
-    // Nor does it take the key over from a later attempt.
-    shard.start(shard.beginning("2"));
+    assert_eq!(shard.record(), None);
+    // Nor does it take the key over from a later attempt, or after that has freed it.
+    let token = shard.start(BeginCommand { fingerprint: "other".to_owned(), ..shard.beginning("2") });
     shard.now += LEASE_US;
-    assert_eq!(shard.begin(shard.holding("1")), BeginReply::Retired);
+    assert_eq!(
+        shard.begin(BeginCommand { fingerprint: "other".to_owned(), ..shard.holding("1") }),
+        BeginReply::Retired
+    );
+    abandon(&mut shard, token, false);
+    let freed_at = shard.now;
     for (age_us, rows) in [(TTL_US - 1, 1), (TTL_US, 0)] {
-        shard.now = retired_at + age_us;
+        assert_eq!(shard.begin(shard.holding("1")), BeginReply::Retired);
+        shard.now = freed_at + age_us;
         shard.apply(Command::Expire { up_to: ShardTime(shard.now), limit: 100 });
-        assert_eq!(shard.rows_of(Kind::RetiredAttempt), rows);
+        assert_eq!(shard.rows_of(Kind::Record), rows);
     }
+    for attempt in 1..=RETIRED_ATTEMPTS_MAX + 1 {
+        let token = shard.start(shard.holding(&attempt.to_string()));
+        abandon(&mut shard, token, true);
+    }
+    assert_eq!(shard.begin(shard.holding("2")), BeginReply::Retired);
     shard.start(shard.holding("1"));
 }
 

@@ -1,11 +1,11 @@
 //! What format 8 adds for idempotency keys.
 
-use onceward_core::{codec::keys, command::Command, format::Format, idempotency::AbandonCommand};
+use onceward_core::{command::Command, format::Format, idempotency::AbandonCommand};
 
 use super::{assert_golden, bytes_of};
 use crate::kit::{
     Shard,
-    idempotency::{account, given, key, record_row},
+    idempotency::{account, key, record_row},
 };
 
 #[test]
@@ -16,8 +16,7 @@ fn format_8_retires_attempts() {
     assert_eq!(command.needs(), Format::EIGHT);
     shard.apply(command.clone());
     let reply = shard.apply(shard.beginning("1").into());
-    let row = keys::retired_attempt(&record_row("acme", "k"), &given("1"));
-    assert!(shard.rows.state[&row].is_empty());
-    let lines = [("Command", bytes_of(&command)), ("Key", row), ("Reply", bytes_of(&reply))];
+    let row = shard.rows.state[&record_row("acme", "k")].clone();
+    let lines = [("Command", bytes_of(&command)), ("Record", row), ("Reply", bytes_of(&reply))];
     assert_golden("format-8/retired_attempts.hex", &lines.map(|(name, it)| (name.to_owned(), it)));
 }

@@ -196,7 +196,7 @@ impl Shard {
         let of_plans =
             of_kinds(Kind::Quota as u8..=Kind::Leases as u8).chain(of_kinds(Kind::Closer as u8..=Kind::Closer as u8));
         let deleted = of_kinds(Kind::DeletedPolicy as u8..=Kind::DeletedPolicy as u8);
-        let others = deleted.chain(of_kinds(Kind::Ban as u8..=Kind::RetiredAttempt as u8));
+        let others = deleted.chain(of_kinds(Kind::Ban as u8..=Kind::BanBackfill as u8));
         assert_eq!(filed, of_kinds(4..=6).chain(default_buckets).chain(of_plans).chain(others).collect::<Vec<_>>());
     }
 
