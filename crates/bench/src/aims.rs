@@ -70,7 +70,8 @@ impl Aim {
             Some(rate) => (format!("p99 of {} at {rate}", self.workload.name()), "≤"),
             None => (self.workload.name().to_owned(), "≥"),
         };
-        let rival = self.workload.framework().map_or(self.rival.name(), |framework| framework.usual_library());
+        let rival =
+            self.workload.framework().and_then(|framework| framework.usual_library()).unwrap_or(self.rival.name());
         let aim = self.ratios.iter().find(|(at, _)| *at == connections);
         let mut cells = vec![
             Some(connections.to_string()),

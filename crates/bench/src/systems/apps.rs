@@ -45,12 +45,12 @@ pub enum Limiter {
 }
 
 impl Framework {
-    pub fn usual_library(self) -> &'static str {
+    pub fn usual_library(self) -> Option<&'static str> {
         match self {
-            Framework::Fastapi => "slowapi on Redis",
-            Framework::Express => "express-rate-limit on Redis",
-            Framework::Flask => "Flask-Limiter on Redis",
-            Framework::Go => "no limit",
+            Framework::Fastapi => Some("slowapi on Redis"),
+            Framework::Express => Some("express-rate-limit on Redis"),
+            Framework::Flask => Some("Flask-Limiter on Redis"),
+            Framework::Go => None,
         }
     }
 
