@@ -160,6 +160,28 @@ def test_a_decorator_runs_one_view_once_for_each_key(site, decorators):
     assert [answer.text for answer in answers] == ["1 page", "2 abc"] * 2
 
 
+@pytest.mark.parametrize("layer", ["middleware", "decorator", "rest_framework"])
+def test_the_key_has_its_own_header_and_only_the_amount_must_be_repeated(site, decorators, layer):
+    from rest_framework.decorators import api_view
+
+    def amount(request, _):
+        return (request.data if layer == "rest_framework" else request.POST)["amount"]
+
+    numbers, options = itertools.count(1), {"account": ann, "key_header": "X-Key", "fingerprint": amount}
+
+    def pay(request):
+        return HttpResponse(f"{next(numbers)} {request.POST['trace']}")
+
+    if layer == "middleware":
+        send = site({"": pay}, MIDDLEWARE=[KEYS], ONCEWARD_IDEMPOTENCY=options)
+    else:
+        view = decorators.idempotent(**options)(pay)
+        send = site({"": api_view(["POST"])(view) if layer == "rest_framework" else view})
+    forms = [{"amount": 1, "trace": "a"}, {"amount": 1, "trace": "b"}, {"amount": 2, "trace": "a"}]
+    first, retry, other = (send("POST", "/", headers={"x-key": "k"}, data=form) for form in forms)
+    assert (first.text, retry.text, other.status_code) == ("1 a", "1 a", 422)
+
+
 @pytest.mark.parametrize("is_parsed_before", [False, True])
 def test_the_decorators_see_the_user_of_rest_framework(site, decorators, is_parsed_before):
     from rest_framework.decorators import api_view
