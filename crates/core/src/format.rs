@@ -139,6 +139,8 @@ pub enum Capability {
     SecondSignatures,
     /// An `abandon` can retire its attempt's id.
     RetiredAttempts,
+    /// A gate can have its own header for idempotency keys, and its own body for a 429.
+    GateContracts,
 }
 
 impl Capability {
@@ -203,7 +205,8 @@ impl Capability {
             | Capability::KeptPeriods
             | Capability::ListedBans
             | Capability::SecondSignatures
-            | Capability::RetiredAttempts => Format::EIGHT,
+            | Capability::RetiredAttempts
+            | Capability::GateContracts => Format::EIGHT,
         }
     }
 }

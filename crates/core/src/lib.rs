@@ -18,6 +18,7 @@ mod format2;
 pub mod gates;
 mod id;
 pub mod idempotency;
+mod json_template;
 pub mod layout;
 pub mod limits;
 pub mod machine;

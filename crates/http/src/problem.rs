@@ -123,6 +123,8 @@ pub struct Problem {
     pub retry_after_ms: Option<u64>,
     /// What has run out, if a limit refuses.
     pub reason: Option<&'static str>,
+    /// The policy that refuses, and its limit. Only a gate's template shows them.
+    pub limit: Option<Box<(String, u64)>>,
 }
 
 impl Problem {
@@ -136,6 +138,7 @@ impl Problem {
             place: None,
             retry_after_ms: None,
             reason: None,
+            limit: None,
         }
     }
 
@@ -232,7 +235,7 @@ fn sentences(errors: &[FieldError]) -> String {
 }
 
 /// `Retry-After` in whole seconds, rounded up, at least 1 and at most a year.
-fn retry_after_seconds(retry_after_ms: u64) -> u64 {
+pub fn retry_after_seconds(retry_after_ms: u64) -> u64 {
     retry_after_ms.div_ceil(1_000).clamp(1, bounds::RETRY_AFTER_S_MAX)
 }
 

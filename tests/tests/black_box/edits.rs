@@ -91,6 +91,13 @@ async fn commands_and_forms_need_no_finished_upgrade() {
         let limits = [key, "{client}"].map(|key| json!({ "policy": "api", "key": key }));
         json!({ "upstream": "http://127.0.0.1:9", "guesses": guesses, "routes": [{ "path": "/{id}", "limits": limits }] })
     };
+    for (field, value) in [("key_header", json!("X-Key")), ("refusal", json!({}))] {
+        let mut gate = gate(true, "a");
+        gate[field] = value;
+        assert!(
+            api.try_json("PUT", "/v1/gates/api", &gate).await.unwrap().expect_status(409).body.contains("format 8")
+        );
+    }
     for (gate, status) in [(gate(false, "a"), 409), (gate(true, "{path.id|stem}"), 409), (gate(true, "a"), 201)] {
         api.try_json("PUT", "/v1/gates/api", &gate).await.unwrap().expect_status(status);
     }

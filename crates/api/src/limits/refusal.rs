@@ -17,7 +17,8 @@ pub fn refused(items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> 
     let advice =
         retry_after_ms.map_or("asking again does not help".to_owned(), |ms| format!("ask again in {}", span(ms)));
     let detail = format!("{}; {advice}", cause(&item.policy, item.cost_among(items), result, reason));
-    Problem { retry_after_ms, reason: Some(reason.as_str()), ..Problem::new(Code::RateLimited, detail) }
+    let limit = Some(Box::new((item.policy.trim_start_matches('=').to_owned(), result.limit)));
+    Problem { retry_after_ms, reason: Some(reason.as_str()), limit, ..Problem::new(Code::RateLimited, detail) }
 }
 
 fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String {

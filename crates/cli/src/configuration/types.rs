@@ -18,9 +18,10 @@ const STRINGS: [&str; 8] =
 
 /// Reads a quoted number as a number, and a number in the place of a name as it is written.
 pub fn convert(node: &mut Node, at: &str) {
-    // A filter and a template are the user's own JSON.
+    // A filter, a template and a gate's refusal are the user's own JSON.
     let is_users = |field: &str| at.contains(&format!(".{field}.")) || at.contains(&format!(".{field}["));
-    if at.starts_with("operational_endpoints.") && (is_users("filter") || is_users("template")) {
+    let is_refusal = at.strip_prefix("gates.").is_some_and(|at| at.contains(".refusal.") || at.contains(".refusal["));
+    if is_refusal || at.starts_with("operational_endpoints.") && (is_users("filter") || is_users("template")) {
         return;
     }
     let takes_string = || {

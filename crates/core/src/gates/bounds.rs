@@ -37,6 +37,8 @@ pub const CONCURRENCY_MAX: u32 = 32;
 pub const PATTERN_BYTES_MAX: usize = 1_024;
 /// The text of a key template.
 pub const TEMPLATE_BYTES_MAX: usize = 512;
+/// The name of the header that has the idempotency key.
+pub const KEY_HEADER_BYTES_MAX: usize = 128;
 
 /// How long the API may take for a request with a key.
 pub const CALL_MS_MIN: u64 = 100;

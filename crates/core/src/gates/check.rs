@@ -9,8 +9,8 @@ use super::{
     ReceiveSpec, RouteSpec, Timeouts,
     bounds::{
         CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, ESTIMATE_PARTS_MAX, EVENTS_MAX, HOST_BYTES_MAX, HOSTS_MAX,
-        IDENTITY_MS_MAX, IDENTITY_MS_MIN, INBOXES_MAX, LIMITS_MAX, METHODS_MAX, OUTAGE_MS_MAX, ROUTES_MAX, SECRETS_MAX,
-        SILENCE_MS_MAX, SPEC_BYTES_MAX,
+        IDENTITY_MS_MAX, IDENTITY_MS_MIN, INBOXES_MAX, KEY_HEADER_BYTES_MAX, LIMITS_MAX, METHODS_MAX, OUTAGE_MS_MAX,
+        ROUTES_MAX, SECRETS_MAX, SILENCE_MS_MAX, SPEC_BYTES_MAX,
     },
     key::{Filter, Slot},
 };
@@ -48,6 +48,7 @@ impl GateSpec {
         {
             errors.add("account", format!("is missing, and routes[{at}] needs it"));
         }
+        self.check_key_header(&mut errors);
         let mut slots = self.templates().flat_map(KeyTemplate::slots);
         if self.jwt.is_none()
             && let Some(slot) = slots.find(|slot| matches!(slot.part, Part::Claim(_)))
@@ -68,6 +69,23 @@ impl GateSpec {
             errors.add("routes", format!("take {bytes} bytes; at most {SPEC_BYTES_MAX} are allowed"));
         }
         errors.0
+    }
+
+    fn check_key_header(&self, errors: &mut Errors) {
+        let Some(name) = &self.options.key_header else { return };
+        let credential = self.options.identify.iter().map(|identify| &identify.credential);
+        let of_caller = self.account.iter().chain(credential).flat_map(KeyTemplate::headers);
+        if name.is_empty()
+            || name.len() > KEY_HEADER_BYTES_MAX
+            || !name.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-')
+        {
+            let message =
+                format!("must be 1 to {KEY_HEADER_BYTES_MAX} letters, digits and hyphens, like X-Idempotency-Key");
+            errors.add("key_header", message);
+        } else if of_caller.chain(["authorization"]).any(|other| other.eq_ignore_ascii_case(name)) {
+            errors
+                .add("key_header", "must be the header with the idempotency key, and not the one that says who calls");
+        }
     }
 
     fn check_hosts(&self, errors: &mut Errors) {

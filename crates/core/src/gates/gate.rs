@@ -5,7 +5,7 @@ use std::iter;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    IdentifySpec, KeyTemplate, LimitOptions, LimitSpec, Part, Pattern, ReceiveSpec, Spelling,
+    IdentifySpec, KeyTemplate, LimitOptions, LimitSpec, Part, Pattern, ReceiveSpec, RefusalTemplate, Spelling,
     bounds::{CONNECT_MS_DEFAULT, RESPONSE_MS_DEFAULT},
     key::{Filter, Slot},
 };
@@ -19,6 +19,8 @@ use crate::{
 pub const ANY_HOST: &str = "*";
 /// Stands for all origins of web pages.
 pub const ANY_ORIGIN: &str = "*";
+/// The header that has a request's idempotency key, unless its gate names another.
+pub const DEFAULT_KEY_HEADER: &str = "Idempotency-Key";
 
 /// A gate, as its owner describes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,13 +56,22 @@ pub struct GateOptions {
     /// Format 7: a request has only one reading.
     #[serde(default)]
     pub never_guesses: bool,
+    /// Format 8: the header that has the idempotency key, as its owner has spelt it.
+    #[serde(default)]
+    pub key_header: Option<String>,
+    /// Format 8: the body of the gate's own 429.
+    #[serde(default)]
+    pub refusal: Option<RefusalTemplate>,
 }
 
 /// Fields are known by their positions, so only the last ones can be left out.
 impl Serialize for GateOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let GateOptions { further_upstreams, host_header, identify, never_guesses } = self;
+        let GateOptions { further_upstreams, host_header, identify, never_guesses, key_header, refusal } = self;
         match (identify, never_guesses) {
+            _ if key_header.is_some() || refusal.is_some() => {
+                (further_upstreams, host_header, identify, never_guesses, key_header, refusal).serialize(serializer)
+            }
             (None, false) => (further_upstreams, host_header).serialize(serializer),
             (Some(_), false) => (further_upstreams, host_header, identify).serialize(serializer),
             (_, true) => (further_upstreams, host_header, identify, never_guesses).serialize(serializer),
@@ -184,6 +195,10 @@ impl GateSpec {
         iter::once(&self.upstream).chain(&self.options.further_upstreams).map(String::as_str)
     }
 
+    pub fn key_header(&self) -> &str {
+        self.options.key_header.as_deref().unwrap_or(DEFAULT_KEY_HEADER)
+    }
+
     pub(super) fn limits(&self) -> impl Iterator<Item = &LimitSpec> {
         self.routes.iter().flat_map(|route| &route.limits)
     }
@@ -202,6 +217,8 @@ impl GateSpec {
             slots.any(|slot| slot.filters.contains(&filter))
         };
         let newest = [
+            ("key_header", self.options.key_header.is_some(), Capability::GateContracts),
+            ("refusal", self.options.refusal.is_some(), Capability::GateContracts),
             ("guesses", self.options.never_guesses, Capability::StatedReadings),
             ("rails in paths", self.paths == Spelling::Rails, Capability::StatedReadings),
             ("the filter stem", has_filter(Filter::Stem), Capability::StatedReadings),

@@ -19,6 +19,7 @@ mod pattern;
 mod plan;
 mod policies;
 mod receive;
+mod refusal;
 mod values;
 mod warnings;
 
@@ -30,7 +31,8 @@ pub type InboxName = crate::limits::PolicyName;
 
 pub use found::{Found, Shadows};
 pub use gate::{
-    ANY_HOST, ANY_ORIGIN, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec, RouteSpec, Timeouts,
+    ANY_HOST, ANY_ORIGIN, DEFAULT_KEY_HEADER, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec, KeyedSpec,
+    RouteSpec, Timeouts,
 };
 pub use identify::{IdentifySpec, Identity};
 pub use key::{HashSecret, KeyTemplate, Part, Parts, TemplateError, Twice};
@@ -41,4 +43,5 @@ pub use pattern::{Pattern, PatternError};
 pub use plan::{Plan, PlanError};
 pub use policies::Mismatches;
 pub use receive::{Candidates, ReceiveSpec, SignedBy, Succession};
+pub use refusal::{RefusalTemplate, RefusalValues};
 pub use values::{cookie_value, form_value, is_field, json_value, json_values};

@@ -29,6 +29,12 @@ impl GateSpec {
             );
         }
         warnings.extend(self.unused_credentials());
+        if self.options.key_header.is_some() && self.routes.iter().all(|route| route.idempotency.is_none()) {
+            warnings.push("key_header has no effect, because no route has idempotency".to_owned());
+        }
+        if self.options.refusal.is_some() && self.options.identify.is_none() && self.limits().next().is_none() {
+            warnings.push("refusal has no effect, because no route has limits".to_owned());
+        }
         for (at, route) in self.routes.iter().enumerate() {
             if let Some(earlier) = self.routes[..at].iter().position(|earlier| earlier.hides(route)) {
                 warnings.push(format!("routes[{at}] never counts, because routes[{earlier}] fits all its requests"));
@@ -57,8 +63,9 @@ impl GateSpec {
             }
             if route.idempotency.as_ref().is_some_and(|keyed| !keyed.events.is_empty() && !keyed.required) {
                 warnings.push(format!(
-                    "routes[{at}].idempotency.events are not published for a request without an Idempotency-Key; set \
-                     required to true"
+                    "routes[{at}].idempotency.events are not published for a request without an {}; set \
+                     required to true",
+                    self.key_header()
                 ));
             }
         }

@@ -39,10 +39,6 @@ pub const FILTER_TERMS_MAX: usize = 100;
 pub const APP_FILTER_TERMS_MAX: usize = 2_000;
 /// How deeply a filter is nested, and a placeholder reaches into a payload. Each level may read its part once more.
 pub const PATH_DEPTH_MAX: usize = 8;
-/// An endpoint's template, its nesting and its placeholders.
-pub const TEMPLATE_BYTES_MAX: usize = 16 << 10;
-pub const TEMPLATE_DEPTH_MAX: usize = 32;
-pub const PLACEHOLDERS_MAX: usize = 100;
 /// A template makes at most this much more than twice the payload, whose size is what attempts are admitted by.
 pub const RENDERED_EXTRA_BYTES_MAX: usize = 32 << 10;
 /// The id, the secret, the audience, and all scopes together, of an OAuth client.

@@ -58,7 +58,7 @@ use keyed::{ApiRequest, Fingerprints, KeyedRequest};
 use leases::{Leases, Tab, Taken};
 use long_bodies::LateFields;
 use onceward_core::{
-    gates::{Found, HostHeader, RouteSpec},
+    gates::{Found, HostHeader, RefusalTemplate, RouteSpec},
     idempotency::Account,
     seams::Entropy,
     system::Gate,
@@ -123,6 +123,7 @@ struct Admitted<'a> {
 struct Added {
     limits: HeaderMap,
     cors: Cors,
+    refusal: Option<RefusalTemplate>,
     /// The response is counted for this route.
     route: Option<RouteId>,
 }
@@ -159,7 +160,7 @@ impl Gatekeeper {
             let passing = pin!(self.0.pass(peer, request, &request_id, &mut added));
             traced.around(passing.instrument(span)).await
         };
-        let mut response = answer.unwrap_or_else(refusal::respond);
+        let mut response = answer.unwrap_or_else(|problem| refusal::respond_as(added.refusal.as_ref(), problem));
         let outcome = match response.extensions().get::<Problem>() {
             Some(problem) => problem.code.as_str(),
             None if response.headers().contains_key(REPLAYED) => "replayed",
@@ -235,6 +236,7 @@ impl Passage {
         let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
         let gate = gate_of(&gates, &head)?;
         added.cors = Cors::of(&gate.spec, &head);
+        added.refusal = gate.spec.options.refusal.clone();
         if let Some(headers) = added.cors.preflight(&head) {
             return Ok((StatusCode::NO_CONTENT, headers).into_response());
         }
@@ -352,7 +354,9 @@ impl Passage {
             (context, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.target(gate, found.route)?;
-        let mut headers = headers::to_api(head, &found.headers().collect::<Vec<_>>(), sender, self.scheme, request_id);
+        let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
+        let read_headers = Vec::from_iter(found.headers().chain(key_header.as_deref()));
+        let mut headers = headers::to_api(head, &read_headers, sender, self.scheme, request_id);
         headers.extend(headers::overrides(head).map(|(name, value)| (name.clone(), value.clone())));
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
@@ -366,11 +370,11 @@ impl Passage {
         }
         let blame = |problem: Problem| {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);
-            blame_guess(is_of_key && found.route.idempotency.is_none(), problem)
+            blame_guess(is_of_key && found.route.idempotency.is_none(), keyed::with_header_of(&gate.spec, problem))
         };
         // Only a preflight has no account on such a route.
         if let (Some(spec), Some(account)) = (found.idempotency(), account)
-            && let Some(key) = keyed::key_of(&head.headers, found.requires_key()).map_err(blame)?
+            && let Some(key) = keyed::key_of(&gate.spec, &head.headers, found.requires_key()).map_err(blame)?
         {
             keyed::check_kind(&head.headers).map_err(blame)?;
             let body = match read {

@@ -4,7 +4,8 @@ use axum::{
     http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header::CONTENT_TYPE},
     response::Response,
 };
-use onceward_http::problem::{Code, Problem, ProblemMembers};
+use onceward_core::gates::{RefusalTemplate, RefusalValues};
+use onceward_http::problem::{Code, Problem, ProblemMembers, retry_after_seconds};
 use serde::Serialize;
 
 /// The SDKs of Stripe and OpenAI obey these headers, whatever the status is.
@@ -29,6 +30,26 @@ struct SdkError<'p> {
     #[serde(rename = "type")]
     kind: &'static str,
     code: &'static str,
+}
+
+/// Responds like [`respond`], but a 429 has the body of the gate's template, if there is one.
+pub fn respond_as(template: Option<&RefusalTemplate>, problem: Problem) -> Response {
+    let body = template.filter(|_| problem.code == Code::RateLimited).map(|template| {
+        template.render(RefusalValues {
+            policy: problem.limit.as_ref().map(|limit| limit.0.as_str()),
+            limit: problem.limit.as_ref().map(|limit| limit.1),
+            reason: problem.reason,
+            detail: &problem.detail,
+            retry_after: problem.retry_after_ms.map(retry_after_seconds),
+            retry_after_ms: problem.retry_after_ms,
+        })
+    });
+    let mut response = respond(problem);
+    if let Some(body) = body {
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        *response.body_mut() = body.into();
+    }
+    response
 }
 
 pub fn respond(problem: Problem) -> Response {

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod calls;
+mod contract;
 mod cors;
 mod errors;
 mod fingerprints;
@@ -53,6 +54,7 @@ async fn gates_work_with_ordinary_clients_and_upstreams() {
         timeouts::cases,
         errors::cases,
         streams::cases,
+        contract::cases,
         cors::cases,
         fingerprints::cases,
         framing::cases,

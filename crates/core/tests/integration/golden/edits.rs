@@ -3,7 +3,7 @@
 use onceward_core::{
     command::{Command, Reply},
     format::Format,
-    gates::{KeyTemplate, Spelling},
+    gates::{KeyTemplate, RefusalTemplate, Spelling},
     limits::PolicyName,
     system::{Condition, PolicyReply, SystemCommand, SystemReply},
 };
@@ -56,4 +56,18 @@ fn format_7_lets_a_gate_say_how_requests_are_read() {
         (feature.replace(' ', "-"), bytes_of(&spec))
     });
     assert_golden("format-7/gates.hex", &lines);
+}
+
+#[test]
+fn format_8_lets_a_gate_keep_the_contract_of_its_api() {
+    let SystemCommand::PutGate { spec, .. } = crate::gates::put("shop", "example.com") else { panic!() };
+    let [mut with_header, mut with_refusal] = [(); 2].map(|()| spec.clone());
+    with_header.options.key_header = Some("X-Idempotency-Key".to_owned());
+    with_refusal.options.refusal = Some(RefusalTemplate::parse(r#"{"wait": "{refusal.retry_after}"}"#).unwrap());
+    let lines = [with_header, with_refusal].map(as_others_read_it).map(|spec| {
+        let (feature, format) = spec.needs().unwrap();
+        assert_eq!(format, Format::EIGHT);
+        (feature.to_owned(), bytes_of(&spec))
+    });
+    assert_golden("format-8/gates.hex", &lines);
 }

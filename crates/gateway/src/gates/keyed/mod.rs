@@ -21,7 +21,7 @@ pub use fingerprint::Fingerprints;
 use onceward_core::{
     faults::{self, Fault},
     format::Capability,
-    gates::{GateName, KeyedSpec},
+    gates::{DEFAULT_KEY_HEADER, GateName, GateSpec, KeyedSpec},
     idempotency::{AbandonCommand, Account, CompleteCommand, CompleteReply, ExtendCommand, Key, Publishing},
 };
 use onceward_http::{
@@ -46,7 +46,6 @@ use crate::{
     bounds::{CALL_LEASE_MS, REPEAT_FOR, RETRY_WAIT_MS},
 };
 
-pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The API can store it with what it does: a smaller one comes from an earlier call.
 const TOKEN: HeaderName = HeaderName::from_static("onceward-token");
 
@@ -83,8 +82,8 @@ type Client = oneshot::Sender<Result<Response, Problem>>;
 
 /// The key of a request. The errors have the titles of the IETF draft
 /// (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>).
-pub fn key_of(headers: &HeaderMap, required: bool) -> Result<Option<Key>, Problem> {
-    let mut values = headers.get_all(IDEMPOTENCY_KEY).iter();
+pub fn key_of(gate: &GateSpec, headers: &HeaderMap, required: bool) -> Result<Option<Key>, Problem> {
+    let mut values = headers.get_all(gate.key_header()).iter();
     let value = match (values.next(), values.next()) {
         (None, _) if required => {
             return Err(Problem::invalid(
@@ -96,6 +95,11 @@ pub fn key_of(headers: &HeaderMap, required: bool) -> Result<Option<Key>, Proble
         (Some(value), None) => str::from_utf8(value.as_bytes()).unwrap_or("\u{0}"),
     };
     Key::parse(value).map(Some).map_err(|error| Problem::invalid(format!("Idempotency-Key {error}")))
+}
+
+/// The errors about keys are written for the usual header. This puts the gate's own in its place.
+pub fn with_header_of(gate: &GateSpec, problem: Problem) -> Problem {
+    Problem { detail: problem.detail.replace(DEFAULT_KEY_HEADER, gate.key_header()), ..problem }
 }
 
 /// A tunnel has no answer that could be stored.

@@ -125,7 +125,7 @@ impl LateFields {
         }
         let mut found = context.find()?;
         self.seen.iter().try_for_each(|field| context.follow_method_field(&mut found, field))?;
-        let drops_key = !self.honours_key && context.head.headers.contains_key("idempotency-key");
+        let drops_key = !self.honours_key && context.head.headers.contains_key(context.gate.spec.key_header());
         let has_missed = found.reads_body() || found.parameters().any(|name| self.names.iter().all(|it| it != name));
         if has_missed || (drops_key && found.idempotency().is_some()) {
             return Err(self.invalid(TOO_LATE));

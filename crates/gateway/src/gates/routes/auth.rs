@@ -100,7 +100,9 @@ pub async fn auth(
     let (cors, mut added) = (Cors::of(&gate.spec, &head), HeaderMap::new());
     let mut response = match decide(&context, &caller, &cors, &mut added).await {
         Ok(()) => StatusCode::OK.into_response(),
-        Err(problem) if problem.code == Code::RateLimited => refusal::respond(problem.with_status(proxy.denied)),
+        Err(problem) if problem.code == Code::RateLimited => {
+            refusal::respond_as(gate.spec.options.refusal.as_ref(), problem.with_status(proxy.denied))
+        }
         Err(problem) => refusal::respond(problem),
     };
     response.headers_mut().extend(added);
@@ -129,7 +131,7 @@ async fn decide(
             "the route {path} receives webhooks: its requests must pass through the gate"
         )));
     }
-    let has_key = found.idempotency().is_some() && context.head.headers.contains_key("idempotency-key");
+    let has_key = found.idempotency().is_some() && context.head.headers.contains_key(context.gate.spec.key_header());
     if (found.route.idempotency.is_some() || has_key || found.reads_body())
         && cors::asked_method(context.head).is_none()
     {

@@ -2,10 +2,12 @@
 
 use std::{collections::BTreeSet, fmt::Display};
 
+use axum::http::HeaderName;
 use onceward_core::{
     gates::{
         ANY_HOST, ANY_ORIGIN, CostSource, Estimate, GateName, GateOptions, GateSpec, HostHeader, JwtKeys, JwtSpec,
-        KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Pattern, RouteSpec, Spelling, Timeouts, TokenOptions,
+        KeyTemplate, KeyedSpec, LimitOptions, LimitSpec, Pattern, RefusalTemplate, RouteSpec, Spelling, Timeouts,
+        TokenOptions,
         bounds::{
             CALL_MS_DEFAULT, CALL_MS_MAX, CALL_MS_MIN, COUNTS_MAX, ESTIMATE_PARTS_MAX, EVENTS_MAX, HOSTS_MAX,
             LIMITS_MAX, METHODS_MAX, ROUTES_MAX, UPSTREAMS_MAX,
@@ -16,17 +18,19 @@ use onceward_core::{
     webhooks::Name,
 };
 use onceward_http::{
+    REQUEST_ID,
     json::{Elements, Field, FromJson, Object, RawObject, Validator, object, read_object, shown},
     problem::Problem,
 };
 use onceward_settings::origin;
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::{
     identify::IdentifyBody,
     receive::{ReceiveBody, Secrets},
 };
-use crate::gates::{jwt::keys::KeySet, upstreams::Upstreams};
+use crate::gates::{headers::passes_unchanged, jwt::keys::KeySet, upstreams::Upstreams};
 
 /// Web pages of more origins are rather a case for the API itself.
 const ORIGINS_MAX: usize = 100;
@@ -71,6 +75,13 @@ pub struct GateBody {
     /// like Rails may read in it.
     #[schema(value_type = bool, required = false)]
     guesses: Field<bool>,
+    /// The header that has the idempotency key, such as `X-Idempotency-Key`. No other is read. Default:
+    /// `Idempotency-Key`.
+    #[schema(value_type = String, required = false, max_length = 128)]
+    key_header: Field<String>,
+    /// The JSON body of the gate's own 429, with placeholders like `{refusal.retry_after}` in its strings.
+    #[schema(value_type = serde_json::Value, required = false)]
+    refusal: Field<Box<RawValue>>,
     /// Origins of web pages that may read the gate's responses, like `https://shop.example.com` or
     /// `https://*.example.com`. `*` allows all, but without cookies.
     #[schema(value_type = Vec<String>, required = false)]
@@ -205,7 +216,7 @@ pub struct EstimateBody {
 #[derive(ToSchema)]
 #[schema(as = GateIdempotency)]
 pub struct KeyedBody {
-    /// Refuse requests without an `Idempotency-Key`. Default: false.
+    /// Refuse requests without an idempotency key. Default: false.
     #[schema(value_type = bool, required = false)]
     required: Field<bool>,
     /// What happens if the upstream call's outcome is unknown. `hold`: an operator decides, and retries get 409.
@@ -237,6 +248,8 @@ object!(GateBody {
     jwt,
     paths,
     guesses,
+    key_header,
+    refusal,
     cors_origins,
     routes,
     name,
@@ -307,7 +320,16 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
     if never_guesses && paths == Spelling::Rails {
         reader.validator.refuse("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
     }
-    let options = GateOptions { further_upstreams: servers.collect(), host_header, identify, never_guesses };
+    let key_header = reader.optional(body.key_header, "key_header", "the name of a header");
+    // The upstream gets the client's own request id, although the gate writes that header.
+    let is_changed = |name: HeaderName| name != REQUEST_ID && !passes_unchanged(&name);
+    if key_header.as_ref().is_some_and(|name| name.parse().is_ok_and(is_changed)) {
+        reader.validator.refuse("key_header", "must not be a header that the gate removes or writes itself");
+    }
+    let refusal = reader.optional(body.refusal, "refusal", "an object or a list");
+    let refusal = refusal.and_then(|json| reader.read("refusal", RefusalTemplate::parse(json.get())));
+    let further_upstreams = servers.collect();
+    let options = GateOptions { further_upstreams, host_header, identify, never_guesses, key_header, refusal };
     let spec =
         upstream.map(|upstream| GateSpec { upstream, hosts, account, jwt, paths, cors_origins, routes, options });
     let spec = reader.validator.finish(spec)?;

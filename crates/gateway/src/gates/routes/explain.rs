@@ -12,7 +12,7 @@ use axum::{
 };
 use onceward_api::policy_warnings::policies_of;
 use onceward_core::{
-    gates::CostSource,
+    gates::{CostSource, GateSpec},
     idempotency::{Account, RecordState},
     limits::Mode,
     system::Gate,
@@ -263,23 +263,27 @@ impl Explaining<'_> {
             context.judge(Mode::Peek, &plan, checked, &mut HeaderMap::new())?;
         }
         match found.idempotency().and(plan.account) {
-            Some(account) => self.key(found.requires_key(), account, head).await,
+            Some(account) => {
+                let gate = &context.gate.spec;
+                self.key(gate, found.requires_key(), account, head).await.map_err(|it| keyed::with_header_of(gate, it))
+            }
             None => Ok("the API gets the request".to_owned()),
         }
     }
 
-    async fn key(&self, is_required: bool, account: Account, head: &Head) -> Result<String, Problem> {
-        let Some(key) = keyed::key_of(&head.headers, is_required)? else {
-            return Ok("the API gets the request, which has no Idempotency-Key".to_owned());
+    async fn key(&self, gate: &GateSpec, is_required: bool, account: Account, head: &Head) -> Result<String, Problem> {
+        let header = gate.key_header();
+        let Some(key) = keyed::key_of(gate, &head.headers, is_required)? else {
+            return Ok(format!("the API gets the request, which has no {header}"));
         };
         let record = self.gateway.api.service.record(account, key, self.deadline).await?;
         match record.map(|record| record.state) {
-            None => Ok("the API gets the request, once for this Idempotency-Key".to_owned()),
+            None => Ok(format!("the API gets the request, once for this {header}")),
             Some(RecordState::Completed) => {
                 Ok("the stored answer is repeated, if gate, method, path and body are the same as before".to_owned())
             }
             Some(RecordState::InProgress) => {
-                Ok("the request waits for the first one with this Idempotency-Key, and gets its answer".to_owned())
+                Ok(format!("the request waits for the first one with this {header}, and gets its answer"))
             }
             Some(RecordState::Indeterminate) => Err(Problem::new(
                 Code::Indeterminate,

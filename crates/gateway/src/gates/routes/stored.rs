@@ -5,6 +5,7 @@ use onceward_core::{
     idempotency::OnLeaseExpiry,
 };
 use serde::Serialize;
+use serde_json::value::RawValue;
 use url::Url;
 use utoipa::ToSchema;
 
@@ -66,6 +67,12 @@ pub struct GateAnswerBody {
     /// Absent if it is true.
     #[serde(skip_serializing_if = "Option::is_none")]
     guesses: Option<bool>,
+    /// Absent if it was not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_header: Option<String>,
+    #[schema(value_type = Option<serde_json::Value>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refusal: Option<Box<RawValue>>,
     cors_origins: Vec<String>,
     routes: Vec<RouteOut>,
     /// Nodes that the cluster can't reach now. They get the gate as soon as it can.
@@ -182,6 +189,8 @@ impl GateAnswerBody {
                 Spelling::Exact => "exact",
             },
             guesses: spec.options.never_guesses.then_some(false),
+            key_header: spec.options.key_header,
+            refusal: spec.options.refusal.and_then(|template| RawValue::from_string(template.into()).ok()),
             cors_origins: spec.cors_origins,
             routes: spec.routes.into_iter().map(|route| RouteOut::new(route, masks)).collect(),
             pending_nodes,

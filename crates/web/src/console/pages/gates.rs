@@ -70,7 +70,10 @@ fn routes(Gate { name, spec: gate, .. }: &Gate, last_hour: &ByRoute, reports: &[
     let backlogs = || reports.iter().flat_map(|report| &report.backlogs).filter(|backlog| backlog.events > 0);
     let errors = |tone, count| html! { @if count > 0 { (badge(tone, number(count))) } @else { "0" } };
     html! {
-        p.quiet { "Requests to " code { (gate.hosts.join(", ")) } " go to " (upstreams(gate)) "." }
+        p.quiet {
+            "Requests to " code { (gate.hosts.join(", ")) } " go to " (upstreams(gate)) "."
+            @if let Some(name) = &gate.options.key_header { " Idempotency keys come in " code { (name) } "." }
+        }
         @for text in warnings(gate) { (warning(&text)) }
         table {
             thead {

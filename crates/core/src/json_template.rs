@@ -1,0 +1,132 @@
+//! A JSON document whose strings have placeholders, like `{"text": "Order {payload.order.id} is paid"}`. Endpoints and
+//! gates each have their own placeholders.
+//!
+//! A template is cut into pieces of fixed JSON and placeholders. Rendering only joins them, and every value is written
+//! as JSON or escaped for a string, so no value can change the document's structure.
+
+use std::borrow::Cow;
+
+const BYTES_MAX: usize = 16 << 10;
+const DEPTH_MAX: usize = 32;
+const PLACEHOLDERS_MAX: usize = 100;
+
+/// Knows the placeholders that one kind of template may have.
+pub(crate) trait Placeholders {
+    type Placeholder;
+    /// Lists them all for an error.
+    const ALL: &str;
+    const EXAMPLE: &str;
+    /// What their names begin with.
+    const PREFIXES: &[&str];
+
+    /// Returns `None` for an unknown name. An error completes "the template …".
+    fn parse(&mut self, name: &str) -> Result<Option<Self::Placeholder>, String>;
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct JsonTemplate<P> {
+    pieces: Vec<Piece<P>>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Piece<P> {
+    Json(String),
+    /// A string that is only a placeholder. The value keeps its type.
+    Value(P),
+    /// A placeholder within a longer string.
+    Text(P),
+}
+
+impl<P> JsonTemplate<P> {
+    /// Reads valid JSON. An error completes "the template …".
+    pub(crate) fn parse(mut text: &str, known: &mut impl Placeholders<Placeholder = P>) -> Result<Self, String> {
+        if text.len() > BYTES_MAX {
+            return Err(format!("must have at most {BYTES_MAX} bytes"));
+        }
+        let (mut template, mut depth) = (JsonTemplate { pieces: Vec::new() }, 0);
+        while let Some(start) = text.find('"') {
+            template.add_structure(&text[..start], &mut depth)?;
+            let mut strings = serde_json::Deserializer::from_str(&text[start..]).into_iter::<String>();
+            let string = strings.next().and_then(Result::ok).ok_or("must have only strings of whole characters")?;
+            text = &text[start + strings.byte_offset()..];
+            match text.trim_start().starts_with(':') {
+                true => template.pieces.push(Piece::Json(quoted(&string))),
+                false => template.add_string(&string, known)?,
+            }
+        }
+        template.add_structure(text, &mut depth)?;
+        if template.pieces.iter().filter(|piece| !matches!(piece, Piece::Json(_))).count() > PLACEHOLDERS_MAX {
+            return Err(format!("must have at most {PLACEHOLDERS_MAX} placeholders"));
+        }
+        Ok(template)
+    }
+
+    /// Adds the JSON between two strings, and counts its brackets.
+    fn add_structure(&mut self, json: &str, depth: &mut usize) -> Result<(), String> {
+        for byte in json.bytes() {
+            *depth = (*depth + usize::from(b"[{".contains(&byte))).saturating_sub(b"]}".contains(&byte).into());
+            if *depth > DEPTH_MAX {
+                return Err(format!("must have at most {DEPTH_MAX} levels"));
+            }
+        }
+        self.pieces.push(Piece::Json(json.split_whitespace().collect()));
+        Ok(())
+    }
+
+    fn add_string<K: Placeholders<Placeholder = P>>(&mut self, mut rest: &str, known: &mut K) -> Result<(), String> {
+        if let Some(name) = rest.strip_prefix('{').and_then(|it| it.strip_suffix('}'))
+            && !name.contains(['{', '}'])
+        {
+            self.pieces.push(Piece::Value(placeholder(name, known)?));
+            return Ok(());
+        }
+        let mut fixed = String::from('"');
+        while let Some(at) = rest.find(['{', '}']) {
+            let (brace, after) = rest[at..].split_at(1);
+            fixed.push_str(&escaped(&rest[..at]));
+            let doubled = after.strip_prefix('{').map(str::trim_start);
+            if brace == "{" && doubled.is_some_and(|it| K::PREFIXES.iter().any(|prefix| it.starts_with(prefix))) {
+                return Err(format!("must have single braces around a placeholder, like {}", K::EXAMPLE));
+            }
+            if brace == "}" || after.starts_with('{') {
+                fixed.push_str(brace);
+                rest = after.strip_prefix(brace).unwrap_or(after);
+                continue;
+            }
+            let (name, after) = after.split_once('}').ok_or("has a { without its }; write {{ for the character")?;
+            self.pieces.extend([Piece::Json(std::mem::take(&mut fixed)), Piece::Text(placeholder(name, known)?)]);
+            rest = after;
+        }
+        self.pieces.push(Piece::Json(fixed + &escaped(rest) + "\""));
+        Ok(())
+    }
+
+    /// Returns the parts of the document in order. `json_of` gives the value of a placeholder as JSON.
+    pub(crate) fn render<'a>(&'a self, json_of: impl Fn(&P) -> &'a str) -> impl Iterator<Item = Cow<'a, str>> {
+        self.pieces.iter().map(move |piece| match piece {
+            Piece::Json(json) => json.into(),
+            Piece::Value(placeholder) => json_of(placeholder).into(),
+            Piece::Text(placeholder) => match json_of(placeholder) {
+                "null" => "".into(),
+                string if string.starts_with('"') => string[1..string.len() - 1].into(),
+                other => escaped(other).into(),
+            },
+        })
+    }
+}
+
+fn placeholder<K: Placeholders>(name: &str, known: &mut K) -> Result<K::Placeholder, String> {
+    known.parse(name.trim())?.ok_or_else(|| {
+        format!("has the unknown placeholder {{{name:.60}}}; there are {}, and {{{{ is the character {{", K::ALL)
+    })
+}
+
+pub(crate) fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+/// Returns a text as it stands between the quotes of a JSON string.
+fn escaped(text: &str) -> String {
+    let quoted = quoted(text);
+    quoted[1..quoted.len() - 1].to_owned()
+}
