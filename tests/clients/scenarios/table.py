@@ -172,7 +172,9 @@ async def frozen_batches_of_begins_starve_no_completion(world):
 async def an_attempt_whose_begin_was_lost_is_retired(refusal, world):
     server = await world.server(lambda call: call.answer(504, {"code": "outcome_unknown"}))
     assert "done" not in await world.in_turn(1, "once")
-    server.behave = when(lambda call: refusal and "retire" in call.body, lambda call: call.answer(refusal[0], {"code": refusal[1]}))
+    server.behave = when(
+        lambda call: refusal and "retire" in call.body, lambda call: call.answer(refusal[0], {"code": refusal[1]})
+    )
     expected = [True, None] if refusal else [True]
     await until(lambda: [body.get("retire") for call in server.calls for body in requests_of(call, "abandon")] == expected)
 
