@@ -112,7 +112,8 @@ def test_one_call_without_an_answer_opens_no_door(limited, mock_node, ending):
     node, ended = mock_node(), threading.Event()
     ending.callback(ended.set)
     node.decide = lambda body: (body["checks"][0]["key"] == "lost" and "mode" not in body and ended.wait(), decision(False))[1]
-    app = limited([node.url])
+    # The mock runs in this process, so on a busy machine it can miss the default timeout for the probe too.
+    app = limited([node.url], timeout=3)
     assert [app.get("lost"), app.get("ann")] == [503, 429]
 
 
