@@ -25,8 +25,9 @@ pub struct AbandonBody {
     /// The fencing token from `begin`.
     #[schema(value_type = u64, minimum = 1, maximum = 9_007_199_254_740_991_u64)]
     token: Field<u64>,
-    /// With `true`, this attempt's `attempt_id` can't get the key again within the key's `ttl_ms`. Set it unless you
-    /// reuse ids: a `begin` that timed out may still arrive, and would take the key for nobody. Default: false.
+    /// With `true`, this attempt's `attempt_id` can't get the key again for an hour, or for the key's `ttl_ms` if that is
+    /// less. Set it unless you reuse ids: a `begin` that timed out may still arrive, and would take the key for nobody.
+    /// Default: false.
     #[schema(value_type = bool, required = false)]
     retire: Field<bool>,
 }

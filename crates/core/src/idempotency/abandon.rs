@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Key, RecordTx,
-    bounds::RETIRED_ATTEMPTS_MAX,
+    bounds::{RETIRED_ATTEMPTS_MAX, RETIRED_FOR_US_MAX},
     record::{Phase, Record, StoredState},
 };
 use crate::rows::RowsError;
@@ -42,7 +42,7 @@ impl AbandonCommand {
                 if retired.is_empty() {
                     tx.remove(found);
                 } else {
-                    let state = StoredState::Freed(tx.now.plus_us(record.ttl_us));
+                    let state = StoredState::Freed(tx.now.plus_us(record.ttl_us.min(RETIRED_FOR_US_MAX)));
                     let freed = Record { state, retired, ..record.clone() };
                     tx.put(found, &freed);
                 }

@@ -8,6 +8,8 @@ pub const FINGERPRINT_BYTES_MAX: usize = 128;
 pub const ATTEMPT_ID_BYTES_MAX: usize = 64;
 /// The most retired attempts that a key remembers. It forgets the oldest first.
 pub const RETIRED_ATTEMPTS_MAX: usize = 32;
+/// How long a free key remembers them. Each 401 behind a gate leaves such a row, so it must not stay for days.
+pub const RETIRED_FOR_US_MAX: u64 = 3_600_000_000;
 
 pub const LEASE_MS_MIN: u64 = 100;
 pub const LEASE_MS_MAX: u64 = 3_600_000;

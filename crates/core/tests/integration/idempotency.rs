@@ -125,12 +125,18 @@ fn a_late_begin_of_a_retired_attempt_does_not_take_the_key() {
     );
     abandon(&mut shard, token, false);
     let freed_at = shard.now;
-    for (age_us, rows) in [(TTL_US - 1, 1), (TTL_US, 0)] {
+    for (age_us, rows) in [(3_599_999_999, 1), (3_600_000_000, 0)] {
         assert_eq!(shard.begin(shard.holding("1")), BeginReply::Retired);
         shard.now = freed_at + age_us;
         shard.apply(Command::Expire { up_to: ShardTime(shard.now), limit: 100 });
         assert_eq!(shard.rows_of(Kind::Record), rows);
     }
+    // A key that lives for less than an hour is forgotten earlier.
+    let token = shard.start(BeginCommand { ttl_us: 1_000_000, ..shard.holding("1") });
+    abandon(&mut shard, token, true);
+    shard.now += 1_000_000;
+    shard.apply(Command::Expire { up_to: ShardTime(shard.now), limit: 100 });
+    assert_eq!(shard.rows_of(Kind::Record), 0);
     for attempt in 1..=RETIRED_ATTEMPTS_MAX + 1 {
         let token = shard.start(shard.holding(&attempt.to_string()));
         abandon(&mut shard, token, true);
