@@ -149,9 +149,15 @@ def test_a_kill_around_the_commit_leaves_one_payment_with_one_event_or_neither(t
     assert len(till.payments(ref)) == (moment == "after" or "retry" in steps)
 
 
-def test_a_failure_of_the_database_is_not_replayed(till, ref):
-    assert till.pay(ref, x_fail="before").status_code == 504
+@pytest.mark.parametrize("failure", [{"x_fail": "before"}, {"x_raise": "before"}, {"x_raise": "after"}], ids=str)
+def test_a_failure_is_not_replayed(till, ref, failure):
+    assert till.pay(ref, **failure).status_code == 500
     assert [till.retry(ref)] == till.payments(ref) == till.events(ref)
+
+
+@pytest.mark.parametrize(("refusal", "status"), [({"x_roll_back": "before"}, 422), ({"x_duplicate": "before"}, 409)], ids=str)
+def test_a_refusal_of_the_app_reaches_the_caller_and_pays_nothing(till, ref, refusal, status):
+    assert (till.pay(ref, **refusal).status_code, till.payments(ref), till.events(ref)) == (status, [], [])
 
 
 def test_calls_that_overlap_pay_once_and_another_request_is_refused(till, ref):

@@ -17,7 +17,11 @@ end
 
 class Payment < ActiveRecord::Base; end
 
-class PaymentsController < ActionController::API
+class ApplicationController < ActionController::API
+  rescue_from(ActiveRecord::RecordNotUnique) { head 409 }
+end
+
+class PaymentsController < ApplicationController
   include Once
   around_action { |_, action| ActiveRecord::Base.connection_pool.with_connection { action.call } }
 
@@ -44,6 +48,9 @@ class PaymentsController < ActionController::API
   def at(moment)
     Process.kill("KILL", Process.pid) if request.headers["X-Die"] == moment
     Payment.connection.execute("SELECT * FROM missing") if request.headers["X-Fail"] == moment
+    raise "the job queue is down" if request.headers["X-Raise"] == moment
+    raise ActiveRecord::Rollback if request.headers["X-Roll-Back"] == moment
+    Payment.create!(id: Payment.last.id) if request.headers["X-Duplicate"] == moment
     sleep 1 if request.headers["X-Linger"] == moment
   end
 end
