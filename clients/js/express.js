@@ -22,8 +22,8 @@ export function rateLimit(onceward, limit, options) {
       for (const name in verdict.headers) response.setHeader(name, verdict.headers[name]);
       next();
     });
-    // Express 4 ignores the promise of a middleware.
-    admitted.catch(next);
+    // Express 4 ignores the promise of a middleware. Nest's interceptor waits for it.
+    return admitted.catch(next);
   };
 }
 
@@ -36,7 +36,7 @@ export function idempotency(onceward, options) {
       if (attempt) hold(response, attempt, response.getHeaders());
       next();
     });
-    begun.catch(next);
+    return begun.catch(next);
   };
 }
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from kit import HERE, JAVASCRIPT, App, http, is_open, messages, name, recipe, until
+from kit import HERE, JAVASCRIPT, App, http, is_open, messages, name, until
 from test_requests import threads
 
 
@@ -17,8 +17,6 @@ def compiled():
     folder = Path(JAVASCRIPT, "apps/nest")
     for file, code in re.findall(r"```ts (\S+)\n(.*?)```", (HERE.parents[2] / "docs/nestjs.md").read_text(), re.DOTALL):
         (folder / file).write_text(re.sub(r'\["http://localhost.*?\]', str(os.environ["ONCEWARD_NODES"].split()), code))
-    with (folder / "database.ts").open("a") as file:
-        file.write(recipe("TypeORM", "receipts").replace("const database", "export const database: Transact<EntityManager>"))
     (folder / "package.json").write_text('{"type": "module"}')
     options = "--strict --skipLibCheck --module nodenext --target es2022 --experimentalDecorators --emitDecoratorMetadata"
     subprocess.check_call([f"{JAVASCRIPT}/../node_modules/.bin/tsc", *options.split(), "--types", "node", "main.ts"], cwd=folder)
@@ -46,6 +44,15 @@ def test_the_user_of_a_guard_has_their_own_keys_and_their_own_limit(postgres, st
     assert retry(app, ann, amount=2).status_code == 422
     until(lambda: pay(app, ann).status_code == 429)
     assert (retry(app, bob).status_code, len(payments(app))) == (201, 2)
+
+
+@pytest.mark.parametrize("own_filter", ["", "1"])
+def test_a_replay_and_a_refusal_end_the_outer_interceptors_without_a_second_response(postgres, started, tmp_path, own_filter):
+    app, user = started(App("nest", postgres("nest"), (tmp_path / "log").open("a"), FILTER=own_filter)), name()
+    assert retry(app, user).json() == retry(app, user).json()
+    assert until(lambda: (answer := pay(app, user)).status_code == 429 and answer).json()["code"] == "rate_limited"
+    assert http.get(f"{app.url}/counts").json() == {"openRequests": 0, "filterErrors": 0}
+    assert "ERROR" not in (tmp_path / "log").read_text()
 
 
 def test_a_service_writes_in_the_transaction_of_the_receipt(postgres, started):
