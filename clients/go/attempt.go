@@ -1,6 +1,7 @@
 package onceward
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -64,6 +65,8 @@ func (a *Attempt) Publish(eventType string, payload any) error {
 	encoded, err := marshal(payload)
 	if err != nil {
 		return fmt.Errorf("onceward: the payload of %q: %w", eventType, err)
+	} else if !bytes.HasPrefix(encoded, []byte("{")) {
+		return fmt.Errorf("onceward: the payload of %q must give an object in JSON; pass encoded JSON as json.RawMessage", eventType)
 	}
 	if !a.order(func(o *orders) {
 		o.events = append(o.events, Event{Type: eventType, Payload: json.RawMessage(encoded)})
@@ -83,11 +86,11 @@ func (a *Attempt) Keep() {
 	a.order(func(o *orders) { o.isKept = true })
 }
 
-// Fail logs err, and replaces the response by 500 "handler_failed". A receipt is rolled back. If err is the database's
-// serialization failure, deadlock or lock timeout, the client instead gets 409 "in_progress", which it retries.
+// Fail logs err, and replaces the response by 500 "handler_failed". A receipt is rolled back. If it has met a
+// serialization failure, a deadlock or a lock timeout, the client instead gets 409 "in_progress", which it retries.
 func (a *Attempt) Fail(err error) {
 	a.order(func(o *orders) { o.failure = errors.Join(errors.New("the handler has failed"), err) })
-	if !isConflict(err) {
+	if a.held.tx == nil || !isConflict(err) {
 		a.layer.client.log().ErrorContext(a.held.ctx, "onceward: a handler has failed", "account", a.Account(), "key", a.Key(), "error", err)
 	}
 }

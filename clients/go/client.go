@@ -54,6 +54,8 @@ type Client struct {
 	doubts chan struct{}
 	// rawRefused says whether a node or a proxy has recently refused the raw body of a response.
 	rawRefused recently
+	// loggedUnwritten says whether a handler without a status has recently been logged.
+	loggedUnwritten recently
 	// sweepChecks has a *recently for each *sql.DB that receipts have used.
 	sweepChecks sync.Map
 }

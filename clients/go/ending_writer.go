@@ -3,6 +3,7 @@ package onceward
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"errors"
 	"net"
 	"net/http"
@@ -30,24 +31,33 @@ type endingWriter struct {
 }
 
 // serveAndSettle runs a handler, and calls settle even if it panics.
-func serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, isWhole bool)) {
+func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next http.Handler, settle func(status int, isWhole bool)) {
 	ending, isCut := &endingWriter{ResponseWriter: w, request: r}, false
 	ending.beforeEnd = func() {
 		status := ending.status
 		if ending.hasLeftEarly {
 			status = 0
 		}
-		settle(status, !isCut && !ending.isBroken && r.Context().Err() == nil)
+		settle(status, !isCut && !ending.isBroken && !hasLeft(r))
 	}
-	// The server, or middleware further outside, makes a 500 of a panic.
-	implicit := http.StatusInternalServerError
+	hasReturned := false
 	defer func() {
-		isCut = implicit != http.StatusOK && ending.status != 0
-		ending.noteStatus(implicit)
+		if !hasReturned {
+			isCut = ending.status != 0
+			// The server, or middleware further outside, makes a 500 of a panic.
+			ending.noteStatus(http.StatusInternalServerError)
+		} else if ending.status == 0 {
+			ending.noteStatus(c.unwrittenStatus(w, r))
+		}
 		ending.end()
 	}()
 	next.ServeHTTP(ending, r)
-	implicit = http.StatusOK
+	hasReturned = true
+}
+
+// hasLeft returns whether the client has hung up. A deadline is the server's own.
+func hasLeft(r *http.Request) bool {
+	return errors.Is(r.Context().Err(), context.Canceled)
 }
 
 // isInterim returns whether the final status is still to come.
@@ -59,7 +69,7 @@ func (w *endingWriter) noteStatus(status int) {
 	if w.status != 0 {
 		return
 	}
-	w.status, w.hasLeftEarly = status, w.request.Context().Err() != nil
+	w.status, w.hasLeftEarly = status, hasLeft(w.request)
 	length, err := strconv.ParseInt(cmp.Or(w.Header().Get("Content-Length"), "-1"), 10, 64)
 	if w.request.Method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified {
 		w.remaining = 0
@@ -128,6 +138,13 @@ func (w *endingWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 		w.noteStatus(http.StatusSwitchingProtocols)
 	}
 	return conn, buffers, err
+}
+
+// CloseNotify is deprecated in net/http, but Gin's streams panic without it. It follows the request's context.
+func (w *endingWriter) CloseNotify() <-chan bool {
+	closed := make(chan bool, 1)
+	context.AfterFunc(w.request.Context(), func() { closed <- true })
+	return closed
 }
 
 // Unwrap lets [http.ResponseController] set deadlines.

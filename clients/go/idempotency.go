@@ -53,6 +53,12 @@ func (k *keyLayer) serve(w http.ResponseWriter, r *http.Request, next http.Handl
 	// A retry may come from a client that reads no compressed responses.
 	r.Header = r.Header.Clone()
 	r.Header.Set("Accept-Encoding", "identity")
+	defer func() {
+		// net/http removes only the files of the original request.
+		if r.MultipartForm != nil {
+			_ = r.MultipartForm.RemoveAll()
+		}
+	}()
 	serveAndStore(w, r, next, attempt)
 }
 
@@ -74,7 +80,7 @@ func (k *keyLayer) replaces(outer *Attempt, r *http.Request) bool {
 	}
 	if k.Database != nil && k.Database != outer.layer.Database {
 		warn("so the inner one abandons the outer attempt, and begins its own with its Database. The outer layer still stores " +
-			"errors from between the layers, which can hide a committed receipt from retries")
+			"errors from between the layers, which can hide a committed receipt from retries, and applies its own KeyHeader and Fingerprint")
 		outer.abandon()
 		return true
 	}
@@ -117,6 +123,9 @@ func (k *keyLayer) begin(r *http.Request, outer *Attempt) (*Attempt, reply) {
 func (k *keyLayer) claim(r *http.Request, outer *Attempt) (_ claim, body []byte, _ *problem) {
 	refuse := func(wrong problem) (claim, []byte, *problem) { return claim{}, nil, &wrong }
 	keys := r.Header.Values(k.KeyHeader)
+	if outer != nil {
+		keys = []string{outer.Key()}
+	}
 	if len(keys) == 0 {
 		return refuse(invalid("%s is missing: send one that is new for each operation, and the same again with each retry", k.KeyHeader))
 	} else if len(keys) > 1 {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -174,4 +175,63 @@ func TestAnInnerLayerSaysOnceWhichOfItsOptionsAreIgnored(t *testing.T) {
 	url := serve(t, client.Idempotency(onceward.IdempotencyOptions{Account: user})(inner(counting())))
 	same(t, []any{"200 1", "200 2"}, told(post(url, "")), told(post(url, "", "Idempotency-Key", "other")))
 	same(t, []any{1, 1}, log.count("two layers"), log.count("options=[TTL]"))
+}
+
+// withDeadline gives the rest a context whose deadline passes while the handler waits for it.
+func withDeadline(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), 2*time.Second)
+		defer cancel()
+		next.ServeHTTP(w, r.WithContext(ctx))
+	})
+}
+
+func TestAHandlerThatGivesUpAtItsDeadlineHasNotSucceeded(t *testing.T) {
+	user, hasRun := newUser(), atomic.Bool{}
+	url := serve(t, withDeadline(newClient().Idempotency(onceward.IdempotencyOptions{Account: user})(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		hasRun.Store(true)
+		<-r.Context().Done()
+	}))))
+	// On a busy machine, the deadline can pass before the key is begun.
+	until(t, func() bool { return told(post(url, "")) == "504 " || hasRun.Load() })
+	until(t, func() bool { return stateOf(user(nil), "k") == "completed" })
+	same(t, []any{"504 "}, told(post(url, "")))
+}
+
+func TestAPayloadThatIsNoObjectIsRefusedAndTheOtherEventsArePublished(t *testing.T) {
+	url, account := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, r *http.Request) {
+		attempt := onceward.AttemptOf(r.Context())
+		must(0, attempt.Publish("good", json.RawMessage(` {"id": 1}`)))
+		for _, payload := range []any{[]byte(`{"id": 1}`), []int{1}, "text", nil} {
+			fmt.Fprint(w, strings.Contains(fmt.Sprint(attempt.Publish("bad", payload)), "json.RawMessage"), ",")
+		}
+	})
+	same(t, []any{"200 true,true,true,true,"}, told(post(url, "")))
+	var messages struct{ Data []struct{ EventType string } }
+	must(0, newClient().Call(ctx, http.MethodGet, "/api/v1/app/"+account+"/msg", nil, &messages))
+	same(t, []any{"[{good}]"}, fmt.Sprint(messages.Data))
+}
+
+func TestAnUploadLeavesNoTemporaryFiles(t *testing.T) {
+	temporary := t.TempDir()
+	t.Setenv("TMPDIR", temporary)
+	url, _ := keyed(t, onceward.IdempotencyOptions{}, func(w http.ResponseWriter, r *http.Request) {
+		must(0, r.ParseMultipartForm(1))
+		fmt.Fprint(w, len(must(os.ReadDir(temporary))))
+	})
+	const upload = "--b\r\nContent-Disposition: form-data; name=f; filename=f\r\n\r\ncontent\r\n--b--\r\n"
+	same(t, []any{"200 1"}, told(post(url, upload, "Idempotency-Key", "k", "Content-Type", "multipart/form-data; boundary=b")))
+	same(t, []any{0}, len(must(os.ReadDir(temporary))))
+}
+
+type conflict struct{ error }
+
+func (conflict) SQLState() string { return "40001" }
+
+func TestAConflictWithoutAReceiptIsLoggedLikeAnyFailure(t *testing.T) {
+	client, log := loggingClient()
+	url := serve(t, client.Idempotency(onceward.IdempotencyOptions{Account: newUser()})(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		onceward.AttemptOf(r.Context()).Fail(conflict{errors.New("not serializable")})
+	})))
+	same(t, []any{"500 handler_failed", 1}, told(post(url, "")), log.count("not serializable"))
 }

@@ -58,7 +58,7 @@ func newUser() func(*http.Request) string {
 func same(t *testing.T, want []any, got ...any) {
 	t.Helper()
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("got %.300v, want %.300v", got, want)
+		t.Errorf("got %.900s, want %.900s", fmt.Sprintf("%v", got), fmt.Sprintf("%v", want))
 	}
 }
 

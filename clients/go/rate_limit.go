@@ -83,7 +83,7 @@ func (l *limiter) serve(w http.ResponseWriter, r *http.Request, next http.Handle
 	if a.lease == nil && l.Resets == nil {
 		next.ServeHTTP(w, a.request)
 	} else {
-		serveAndSettle(w, a.request, next, a.end)
+		l.client.serveAndSettle(w, a.request, next, a.end)
 	}
 }
 
@@ -206,7 +206,7 @@ func (l *limiter) refuse(w http.ResponseWriter, r *http.Request, decision Decisi
 	}
 }
 
-// end resets the key or settles the lease. status is 0 if the client has left before there was one.
+// end resets the key or settles the lease. status is 0 if it is unknown, as when the client has left before it.
 func (a *admission) end(status int, isWhole bool) {
 	if slices.Contains(a.Resets, status) {
 		a.reset()

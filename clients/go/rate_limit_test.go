@@ -132,3 +132,18 @@ func TestAddressKey(t *testing.T) {
 		same(t, []any{want}, onceward.AddressKey(address))
 	}
 }
+
+func TestTheServersOwnDeadlineIsNotChargedAsAHangUp(t *testing.T) {
+	options := onceward.RateLimitOptions{Limits: []string{bucket(1)}, Counts: []int{200}, Timeout: 30 * time.Second}
+	url := serve(t, withDeadline(newClient().RateLimit(options)(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if <-r.Context().Done(); r.URL.RawQuery != "" {
+			withStatusOfQuery(w, r)
+		}
+	}))))
+	// On a busy machine, the deadline can pass before the check is decided.
+	for _, step := range [][2]string{{"?504", "504 "}, {"", "200 "}, {"?504", "504 "}} {
+		got := ""
+		until(t, func() bool { got = told(post(url+step[0], "")); return got != "503 unavailable" })
+		same(t, []any{step[1]}, got)
+	}
+}

@@ -2,6 +2,7 @@ package onceward
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"maps"
 	"net"
@@ -34,6 +35,8 @@ type recorder struct {
 	isStreaming, isReplaced, isHijacked bool
 	// mustAbort is true if a stream has begun that must not pass for a whole response.
 	mustAbort bool
+	// hasPanicked lets later writes pass, because Echo keeps this writer for its error page.
+	hasPanicked bool
 }
 
 // serveAndStore runs a handler, and ends its attempt even if it panics.
@@ -46,12 +49,15 @@ func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, at
 			attempt.finish(toStored(handlerFailed.reply()))
 			// Whoever recovers from the panic writes its own response.
 			replaceHeader(w.Header(), rec.earlier)
+			rec.hasPanicked = true
 		}
 	}()
 	next.ServeHTTP(rec, r)
 	hasReturned = true
 
-	rec.WriteHeader(http.StatusOK)
+	if rec.status == 0 && !rec.isHijacked {
+		rec.WriteHeader(cmp.Or(attempt.layer.client.unwrittenStatus(w, r), http.StatusInternalServerError))
+	}
 	if !rec.isStreaming {
 		rec.finish()
 		rec.release()
@@ -63,7 +69,7 @@ func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, at
 }
 
 func (r *recorder) WriteHeader(status int) {
-	if isInterim(status) {
+	if isInterim(status) || r.hasPanicked {
 		r.ResponseWriter.WriteHeader(status)
 	} else if r.status == 0 {
 		r.status, r.head = status, r.Header().Clone()
@@ -71,6 +77,9 @@ func (r *recorder) WriteHeader(status int) {
 }
 
 func (r *recorder) Write(data []byte) (int, error) {
+	if r.hasPanicked {
+		return r.ResponseWriter.Write(data)
+	}
 	r.WriteHeader(http.StatusOK)
 	if !r.isUnkept && len(r.body)+len(data) > storedBytesMax {
 		r.giveUpKeeping()
@@ -122,6 +131,11 @@ func (r *recorder) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	}
 	r.isHijacked = true
 	return r.stream.Hijack()
+}
+
+// CloseNotify reports no hang-up, because the context of a request with a key ignores that.
+func (r *recorder) CloseNotify() <-chan bool {
+	return r.stream.CloseNotify()
 }
 
 // Unwrap lets [http.ResponseController] set deadlines.

@@ -1,7 +1,7 @@
 """What only the client for Go has to show. test_requests.py and test_faults.py also run its application."""
 
 import pytest
-from kit import App, at_commit, messages, name, until
+from kit import App, at_commit, messages, http, name, until
 from test_requests import WAIT, assert_paid_once, assert_unpaid, forget, threads
 
 
@@ -25,7 +25,7 @@ def test_go_and_javascript_sweep_and_replay_each_others_rows(crashing, other, po
 
 
 def test_behind_middleware_for_the_whole_app_the_inner_layer_has_a_receipt(postgres, started, tmp_path):
-    app = started(App("golang", postgres("golang"), (tmp_path / "log").open("a"), OUTER="1"))
+    app = started(App("golang", postgres("golang"), (tmp_path / "log").open("a"), OUTER="Idempotency-Key"))
     for then, status in [("raise", 500), ("refuse", 404), ("die", None)]:
         answer = app.pay(ref := name(), then=then)
         assert (answer and answer.status_code, (tmp_path / "log").read_text().count("two layers")) == (status, 1)
@@ -33,6 +33,12 @@ def test_behind_middleware_for_the_whole_app_the_inner_layer_has_a_receipt(postg
             app.restart()
         assert_unpaid(app, ref)
         assert_paid_once(app, ref)
+
+
+def test_the_inner_layer_takes_the_key_from_the_header_of_the_outer_one(postgres, started):
+    app, ref = started(App("golang", postgres("golang"), OUTER="X-Key")), name()
+    assert http.post(f"{app.url}/pay?ref={ref}", headers={"x-user": ref, "x-key": ref}).status_code == 201
+    assert app.database.rows("SELECT key FROM onceward_receipts") == [(ref,)]
 
 
 def test_once_commits_with_its_receipt_or_not_at_all(postgres, started):

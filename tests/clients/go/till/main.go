@@ -52,7 +52,7 @@ func main() {
 	})
 	var app http.Handler = mux
 	if os.Getenv("OUTER") != "" {
-		app = client.Idempotency(onceward.IdempotencyOptions{Account: user})(app)
+		app = client.Idempotency(onceward.IdempotencyOptions{Account: user, KeyHeader: os.Getenv("OUTER")})(app)
 	}
 	log.Fatal(http.Serve(must(net.FileListener(os.NewFile(uintptr(must(strconv.Atoi(os.Args[1]))), ""))), app))
 }
