@@ -381,6 +381,7 @@ export interface IdempotencyOptions<R> {
   /**
    * Returns what a retry must repeat, instead of the query and the body: a string, bytes or data for JSON. The method and
    * the path always count. Without a result, the query and the body do too. Behind a parser, `body` is the JSON of its result.
+   * In Express and Fastify, it is a `Buffer`.
    */
   fingerprint?: (request: R, body: Uint8Array) => unknown;
   /** How long the key stays held after this process dies. Default: 30000. */

@@ -3222,7 +3222,7 @@ var LayerWarnings = class {
   }
   /** @param {Incoming} incoming */
   replaces(incoming) {
-    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. The outer layer still stores errors from between the layers, which can hide a committed receipt from retries, and applies its own maxBodyBytes. ${REMEDY}, and give receipts a pool of their own`);
+    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. The outer layer still stores errors from between the layers, which can hide a committed receipt from retries, and applies its own keyHeader, fingerprint and maxBodyBytes. ${REMEDY}, and give receipts a pool of their own`);
   }
   /**
    * @param {RunningAttempt} outer
@@ -3345,7 +3345,7 @@ var Keeper = class {
    * @returns {Promise<RunningAttempt | Reply>}
    */
   async #take(request, incoming, outer) {
-    const names = await this.#names(request, incoming);
+    const names = await this.#names(request, incoming, outer);
     if (names instanceof Reply) return names;
     const { scope, leaseMs, ttlMs, waitMs, onLeaseExpiry, maxBodyBytes, database } = this.#options;
     const tooLarge = /* @__PURE__ */ __name(() => problem(413, "too_large", `with an Idempotency-Key, the body may have ${maxBodyBytes} bytes`), "tooLarge");
@@ -3387,11 +3387,12 @@ var Keeper = class {
   /**
    * @param {R} request
    * @param {Incoming} incoming
+   * @param {RunningAttempt} [outer] A retry meets its layer first, so its key counts.
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { header }) {
+  async #names(request, { header }, outer) {
     const { account: accountOf, keyHeader } = this.#options;
-    const given = header(this.keyHeader);
+    const given = header(outer?.basis.options.keyHeader.toLowerCase() ?? this.keyHeader);
     if (given === void 0) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
     const key = textOf(fromLatin1(given));
     if (key === void 0) return invalid(`${keyHeader} must be UTF-8`);
@@ -3498,7 +3499,7 @@ async function begin(keeper, request, raw) {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: /* @__PURE__ */ __name((name) => raw.headers[name]?.toString(), "header"),
-    body: /* @__PURE__ */ __name(async (bytesMax) => isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : new Uint8Array(), "body")
+    body: /* @__PURE__ */ __name(async (bytesMax) => isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0), "body")
   });
   if (!(begun instanceof RunningAttempt)) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
@@ -3519,11 +3520,11 @@ function parsed(request, raw) {
   if (body instanceof Uint8Array) return body;
   const isAttached = body && request.isMultipart?.();
   const upload = isAttached ? bytesOfUpload(body) : void 0;
-  if (upload) return upload;
+  if (upload) return Buffer.from(upload);
   if (isAttached || raw.readableDidRead && (body === void 0 || boundaryOf(raw.headers["content-type"] ?? "") !== void 0)) {
     throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
   }
-  return utf8(writeResult(body).body ?? "");
+  return Buffer.from(writeResult(body).body ?? "");
 }
 __name(parsed, "parsed");
 function peek(raw, bytesMax) {
@@ -4034,7 +4035,7 @@ function rateLimit(onceward, limit, options) {
       for (const name in verdict.headers) response.setHeader(name, verdict.headers[name]);
       next();
     });
-    admitted.catch(next);
+    return admitted.catch(next);
   };
 }
 __name(rateLimit, "rateLimit");
@@ -4046,7 +4047,7 @@ function idempotency(onceward, options) {
       if (attempt) hold(response, attempt, response.getHeaders());
       next();
     });
-    begun.catch(next);
+    return begun.catch(next);
   };
 }
 __name(idempotency, "idempotency");

@@ -50,6 +50,16 @@ for (const [name, serverOf] of Object.entries(SERVERS)) {
   });
 }
 
+for (const name of ["Express, before its parser", "Express, behind its parser", "Fastify"]) {
+  test(`${name}: the function gets the body as a Buffer`, async (t) => {
+    const url = await listen(t, await SERVERS[name]({ account, fingerprint: (_, body) => ({ ...JSON.parse(body), traceId: null }) }, () => "paid"));
+    for (const traceId of [1, 2]) {
+      const response = await fetch(url, { method: "POST", headers: { "idempotency-key": "k", "content-type": "application/json" }, body: JSON.stringify({ traceId }) });
+      assert.equal(response.status, 200);
+    }
+  });
+}
+
 const request = () => new Request("http://app", { method: "POST", headers: { "idempotency-key": "k" } });
 
 test("a wrong header or a fingerprint that would be the same for all requests is an error", async () => {

@@ -160,3 +160,9 @@ test("a request whose client leaves between the layers commits, and then frees i
   await waitUntil(async () => (await stateOf(ref, ref)) === "completed" && (await slotsLeft()) === 1);
   assert.deepEqual([(await payments(ref)).length, leftInHandler], [1, 0]);
 });
+
+test("the inner layer takes the key from the header of the outer one", async (t) => {
+  const app = await start(t, LAYERED.Express, { outer: { keyHeader: "X-Key" } });
+  await app.assertPaidOnce(await app.post(undefined, { "x-key": app.ref }));
+  assert.equal((await receipts(app.ref)).length, 1);
+});

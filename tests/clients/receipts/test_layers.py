@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from kit import App, at_commit, messages, name, onceward, record, until
+from kit import App, at_commit, http, messages, name, onceward, record, until
 
 KINDS = ["django", "django-atomic", "django-async", "flask", "fastapi", "fastapi-async"]
 # Another scope gives the outer layer another fingerprint.
@@ -82,6 +82,13 @@ class TestTheInnerLayerWins:
         assert_paid_once(app, name())
         log = app.log.read_text()
         assert (log.count("`when`"), log.count("ran no statement")) == (1, 0), log
+
+
+@among([(kind, {"key_header": "X-Key"}) for kind in ("django", "flask", "fastapi")])
+def test_the_inner_layer_takes_the_key_from_the_header_of_the_outer_one(app: App) -> None:
+    ref = name()
+    assert http.post(f"{app.url}/pay?ref={ref}", headers={"x-user": ref, "x-key": ref}).status_code == 201
+    assert app.database.rows("SELECT key FROM onceward_receipts") == [(ref,)]
 
 
 @among([OUTERS[0], OUTERS[2]])

@@ -132,7 +132,7 @@ export class Keeper {
    * @returns {Promise<RunningAttempt | Reply>}
    */
   async #take(request, incoming, outer) {
-    const names = await this.#names(request, incoming);
+    const names = await this.#names(request, incoming, outer);
     if (names instanceof Reply) return names;
     const { scope, leaseMs, ttlMs, waitMs, onLeaseExpiry, maxBodyBytes, database } = this.#options;
     const tooLarge = () => problem(413, "too_large", `with an Idempotency-Key, the body may have ${maxBodyBytes} bytes`);
@@ -179,11 +179,12 @@ export class Keeper {
   /**
    * @param {R} request
    * @param {Incoming} incoming
+   * @param {RunningAttempt} [outer] A retry meets its layer first, so its key counts.
    * @returns {Promise<{ account: string, key: string } | Reply>}
    */
-  async #names(request, { header }) {
+  async #names(request, { header }, outer) {
     const { account: accountOf, keyHeader } = this.#options;
-    const given = header(this.keyHeader);
+    const given = header(outer?.basis.options.keyHeader.toLowerCase() ?? this.keyHeader);
     if (given === undefined) return invalid(`${keyHeader} is missing: send one that is new for each operation, and the same again with each retry`);
     const key = textOf(fromLatin1(given));
     if (key === undefined) return invalid(`${keyHeader} must be UTF-8`);

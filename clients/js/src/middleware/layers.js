@@ -31,7 +31,7 @@ export class LayerWarnings {
 
   /** @param {Incoming} incoming */
   replaces(incoming) {
-    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. The outer layer still stores errors from between the layers, which can hide a committed receipt from retries, and applies its own maxBodyBytes. ${REMEDY}, and give receipts a pool of their own`);
+    this.#warn(`${routeOf(incoming)} has two layers of idempotency, so the one with the route's database abandons the outer attempt and begins its own. The outer layer still stores errors from between the layers, which can hide a committed receipt from retries, and applies its own keyHeader, fingerprint and maxBodyBytes. ${REMEDY}, and give receipts a pool of their own`);
   }
 
   /**

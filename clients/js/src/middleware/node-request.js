@@ -1,6 +1,5 @@
 // Begins the key of a request of Node's HTTP server, for Express and Fastify.
 
-import { utf8 } from "../bytes.js";
 import { boundaryOf } from "../multipart.js";
 import { writeResult } from "../results.js";
 import { RunningAttempt } from "./attempt.js";
@@ -25,7 +24,7 @@ export async function begin(keeper, request, raw) {
     method: raw.method ?? "",
     target: request.originalUrl,
     header: (name) => raw.headers[name]?.toString(),
-    body: async (bytesMax) => (isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : new Uint8Array()),
+    body: async (bytesMax) => (isUnread ? await peek(raw, bytesMax) : hasBody ? parsed(request, raw) : Buffer.alloc(0)),
   });
   if (!(begun instanceof RunningAttempt)) return begun;
   if (isUnread && raw.destroyed && !raw.readableEnded) {
@@ -61,12 +60,12 @@ function parsed(request, raw) {
   if (body instanceof Uint8Array) return body;
   const isAttached = body && request.isMultipart?.();
   const upload = isAttached ? bytesOfUpload(body) : undefined;
-  if (upload) return upload;
+  if (upload) return Buffer.from(upload);
   // Other parsers of uploads keep the files elsewhere, so the fingerprint would not cover them.
   if (isAttached || (raw.readableDidRead && (body === undefined || boundaryOf(raw.headers["content-type"] ?? "") !== undefined))) {
     throw new Error("onceward: the body of the request is gone; put the idempotency middleware before the one that reads it");
   }
-  return utf8(writeResult(body).body ?? "");
+  return Buffer.from(writeResult(body).body ?? "");
 }
 
 /**

@@ -148,12 +148,13 @@ class Keeper:
         return cors.readable(reply, request, self.layer)
 
     def _claim(self, request: Request) -> Steps[Claim | Reply | None]:
-        key = request.headers.get(self.key_header.lower())
+        outer = state_of(request).get(ATTEMPT)
+        # A retry meets the outer layer first, so the key that it has read counts.
+        key = request.headers.get((self if outer is None else outer._keeper).key_header.lower())
         if request.method in SAFE_METHODS or (key is None and not self.required):
             return None
         if self.when is not None and not (yield Work(partial(self.when, request))):
             return None
-        outer = state_of(request).get(ATTEMPT)
         if outer is not None and not (yield from take_over(self, outer, request)):
             return None
         if key is None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _REMEDY = "give the outer layer a `when` that leaves this route out"
 TAKEN_OVER = (
     "%s %r has a receipt inside another idempotency layer. That layer still stores errors from between the two, which can "
-    f"hide a committed receipt from retries, and applies its own max_body_bytes: {_REMEDY}"
+    f"hide a committed receipt from retries, and applies its own key_header, fingerprint and max_body_bytes: {_REMEDY}"
 )
 IGNORED = f"%s %r is inside another idempotency layer, so these of its options are ignored: %s. To apply them, {_REMEDY}"
 # `when` and `required` decide before there is an attempt, and `account` is compared by its result.
