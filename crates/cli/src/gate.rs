@@ -115,6 +115,8 @@ struct Gate {
     account: Option<String>,
     jwt: Option<Jwt>,
     cors_origins: Vec<String>,
+    key_header: Option<String>,
+    refusal: Option<serde_json::Value>,
     routes: Vec<Route>,
     #[serde(default)]
     pending_nodes: Vec<u16>,
@@ -284,6 +286,8 @@ fn described(answer: &ApiResponse) -> Result<String, Failure> {
         ("account", gate.account),
         ("jwt keys", gate.jwt.map(|jwt| jwt.jwks_url.unwrap_or_else(|| "given in the gate".to_owned()))),
         ("origins", joined(gate.cors_origins, ", ")),
+        ("key header", gate.key_header),
+        ("refusal", gate.refusal.map(|template| template.to_string())),
         ("pending", (!gate.pending_nodes.is_empty()).then(|| PENDING.to_owned())),
     ]);
     let routes = gate.routes.into_iter().flat_map(|route| {

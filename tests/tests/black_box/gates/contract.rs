@@ -134,6 +134,8 @@ async fn both_options_come_from_a_file_and_go_back_into_one(site: &Site) {
     assert_eq!(applied.0, 0, "{applied:?}");
     let refusal = json!({"limit": "60", "description": 429, "wait": "{refusal.retry_after_ms}", "cause": null});
     assert_eq!(gate.api.get("/v1/gates/filed").await.json()["refusal"], refusal);
+    let shown = command(&site.cluster, 1, &["gate", "get", "filed"]).1;
+    assert!(shown.contains("Request-Key") && shown.contains("{refusal.retry_after_ms}"), "{shown}");
     let exported = command(&site.cluster, 1, &["export", "gates", "--json"]).1;
     let exported = &serde_json::from_str::<serde_json::Value>(&exported).unwrap()["gates"]["filed"];
     assert_eq!((&exported["refusal"], &exported["key_header"]), (&refusal, &json!("Request-Key")));

@@ -321,7 +321,7 @@ pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body:
         reader.validator.refuse("guesses", "can't be false if paths is \"rails\", which asks for more guesses");
     }
     let key_header = reader.optional(body.key_header, "key_header", "the name of a header");
-    // The upstream gets the client's own request id, although the gate writes that header.
+    // The gate writes `X-Request-Id` too, but keeps a client's id if it is well formed.
     let is_changed = |name: HeaderName| name != REQUEST_ID && !passes_unchanged(&name);
     if key_header.as_ref().is_some_and(|name| name.parse().is_ok_and(is_changed)) {
         reader.validator.refuse("key_header", "must not be a header that the gate removes or writes itself");
