@@ -1,7 +1,7 @@
 """What only the client for Go has to show. test_requests.py and test_faults.py also run its application."""
 
 import pytest
-from kit import App, at_commit, messages, http, name, until
+from kit import App, at_commit, http, messages, name, until
 from test_requests import WAIT, assert_paid_once, assert_unpaid, forget, threads
 
 
