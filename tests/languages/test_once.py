@@ -155,9 +155,12 @@ def test_a_failure_is_not_replayed(till, ref, failure):
     assert [till.retry(ref)] == till.payments(ref) == till.events(ref)
 
 
-@pytest.mark.parametrize(("refusal", "status"), [({"x_roll_back": "before"}, 422), ({"x_duplicate": "before"}, 409)], ids=str)
-def test_a_refusal_of_the_app_reaches_the_caller_and_pays_nothing(till, ref, refusal, status):
-    assert (till.pay(ref, **refusal).status_code, till.payments(ref), till.events(ref)) == (status, [], [])
+@pytest.mark.parametrize(
+    ("order", "moment", "status"),
+    [("roll_back", "before", 422), ("roll_back", "service", 422), ("duplicate", "before", 409), ("render", "before", 402)],
+)
+def test_a_refusal_of_the_app_reaches_the_caller_and_pays_nothing(till, ref, order, moment, status):
+    assert (till.pay(ref, **{f"x_{order}": moment}).status_code, till.payments(ref), till.events(ref)) == (status, [], [])
 
 
 def test_calls_that_overlap_pay_once_and_another_request_is_refused(till, ref):

@@ -27,7 +27,7 @@ class PaymentsController < ApplicationController
 
   def create
     once("payment.created") do
-      payment = Payment.create!(ref: params[:ref])
+      payment = Payment.transaction { Payment.create!(ref: params[:ref]).tap { at("service") } }
       at("before")
       payment
     end
@@ -51,6 +51,7 @@ class PaymentsController < ApplicationController
     raise "the job queue is down" if request.headers["X-Raise"] == moment
     raise ActiveRecord::Rollback if request.headers["X-Roll-Back"] == moment
     Payment.create!(id: Payment.last.id) if request.headers["X-Duplicate"] == moment
+    head 402 if request.headers["X-Render"] == moment
     sleep 1 if request.headers["X-Linger"] == moment
   end
 end
