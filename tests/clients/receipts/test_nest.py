@@ -51,7 +51,8 @@ def test_a_replay_and_a_refusal_end_the_outer_interceptors_without_a_second_resp
     app, user = started(App("nest", postgres("nest"), (tmp_path / "log").open("a"), FILTER=own_filter)), name()
     assert retry(app, user).json() == retry(app, user).json()
     assert until(lambda: (answer := pay(app, user)).status_code == 429 and answer).json()["code"] == "rate_limited"
-    assert http.get(f"{app.url}/counts").json() == {"openRequests": 0, "filterErrors": 0}
+    until(lambda: http.get(f"{app.url}/counts").json()["openRequests"] == 0)
+    assert http.get(f"{app.url}/counts").json()["filterErrors"] == 0
     assert "ERROR" not in (tmp_path / "log").read_text()
 
 

@@ -8,6 +8,7 @@ import { finalize, map } from "rxjs";
 import { DataSource } from "typeorm";
 import { orm } from "./database.js";
 import { Payment } from "./entities.js";
+import { afterGuards } from "./onceward.js";
 import { Payments, PaymentsController } from "./payments.js";
 
 const usual = await new DataSource({ type: "postgres", url: process.env.DATABASE_URL, entities: [Payment] }).initialize();
@@ -26,11 +27,13 @@ app.useGlobalInterceptors({
     return next.handle().pipe(map(({ id, amount }) => ({ id, amount })), finalize(() => openRequests--));
   },
 });
+// Other middleware may go on later without returning a promise.
+app.useGlobalInterceptors(afterGuards((_request, _response, next) => void setTimeout(next)));
 if (process.env.FILTER) {
   app.useGlobalFilters({
     catch(error: HttpException, host) {
       try {
-        host.switchToHttp().getResponse().status(error.getStatus()).json({ error: error.message });
+        host.switchToHttp().getResponse().status(error.getStatus()).type("application/problem+json").json({ error: error.message });
       } catch {
         filterErrors++;
       }
