@@ -33,7 +33,9 @@ type Attempt struct {
 type orders struct {
 	events             []Event
 	isReleased, isKept bool
-	failure            error
+	// isUnclear is true if the status is the middleware's own, because the handler has written none.
+	isUnclear bool
+	failure   error
 }
 
 type attemptKey struct{}
@@ -150,7 +152,7 @@ func (a *Attempt) finish(response storedResponse) *problem {
 		instead, response = a.problemAfter(orders.failure), toStored(handlerFailed.reply())
 	}
 	frees := a.frees(orders, response.Status)
-	if len(orders.events) > 0 && (frees || response.Status >= 500) {
+	if len(orders.events) > 0 && (frees || (response.Status >= 500 && !orders.isUnclear)) {
 		a.held.warn("onceward: the events of a failed request are not published", "status", response.Status)
 		orders.events = nil
 	}

@@ -46,8 +46,8 @@ func (c *Client) serveAndSettle(w http.ResponseWriter, r *http.Request, next htt
 			isCut = ending.status != 0
 			// The server, or middleware further outside, makes a 500 of a panic.
 			ending.noteStatus(http.StatusInternalServerError)
-		} else if ending.status == 0 {
-			ending.noteStatus(c.unwrittenStatus(w, r))
+		} else if ending.status == 0 && !c.mayHaveFailed(w, r) {
+			ending.noteStatus(http.StatusOK)
 		}
 		ending.end()
 	}()
@@ -140,10 +140,14 @@ func (w *endingWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return conn, buffers, err
 }
 
-// CloseNotify is deprecated in net/http, but Gin's streams panic without it. It follows the request's context.
+// CloseNotify is deprecated in net/http, but Gin's streams panic without it. It reports a hang-up.
 func (w *endingWriter) CloseNotify() <-chan bool {
 	closed := make(chan bool, 1)
-	context.AfterFunc(w.request.Context(), func() { closed <- true })
+	context.AfterFunc(w.request.Context(), func() {
+		if hasLeft(w.request) {
+			closed <- true
+		}
+	})
 	return closed
 }
 

@@ -190,12 +190,13 @@ func TestAHandlerThatGivesUpAtItsDeadlineHasNotSucceeded(t *testing.T) {
 	user, hasRun := newUser(), atomic.Bool{}
 	url := serve(t, withDeadline(newClient().Idempotency(onceward.IdempotencyOptions{Account: user})(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		hasRun.Store(true)
+		must(0, onceward.AttemptOf(r.Context()).Publish("paid", struct{}{}))
 		<-r.Context().Done()
 	}))))
 	// On a busy machine, the deadline can pass before the key is begun.
-	until(t, func() bool { return told(post(url, "")) == "504 " || hasRun.Load() })
+	until(t, func() bool { return told(post(url, "")) == "500 " || hasRun.Load() })
 	until(t, func() bool { return stateOf(user(nil), "k") == "completed" })
-	same(t, []any{"504 "}, told(post(url, "")))
+	same(t, []any{"500 ", "[{paid}]"}, told(post(url, "")), eventsOf(user(nil)))
 }
 
 func TestAPayloadThatIsNoObjectIsRefusedAndTheOtherEventsArePublished(t *testing.T) {
@@ -207,9 +208,7 @@ func TestAPayloadThatIsNoObjectIsRefusedAndTheOtherEventsArePublished(t *testing
 		}
 	})
 	same(t, []any{"200 true,true,true,true,"}, told(post(url, "")))
-	var messages struct{ Data []struct{ EventType string } }
-	must(0, newClient().Call(ctx, http.MethodGet, "/api/v1/app/"+account+"/msg", nil, &messages))
-	same(t, []any{"[{good}]"}, fmt.Sprint(messages.Data))
+	same(t, []any{"[{good}]"}, eventsOf(account))
 }
 
 func TestAnUploadLeavesNoTemporaryFiles(t *testing.T) {

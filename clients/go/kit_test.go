@@ -154,3 +154,10 @@ func stateOf(account, key string) string {
 	_ = newClient().Call(ctx, http.MethodGet, "/v1/idempotency/"+account+"/"+key, nil, &record)
 	return record.State
 }
+
+// eventsOf prints the types of an account's messages.
+func eventsOf(account string) string {
+	var messages struct{ Data []struct{ EventType string } }
+	_ = newClient().Call(ctx, http.MethodGet, "/api/v1/app/"+account+"/msg", nil, &messages)
+	return fmt.Sprint(messages.Data)
+}

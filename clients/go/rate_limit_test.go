@@ -141,7 +141,7 @@ func TestTheServersOwnDeadlineIsNotChargedAsAHangUp(t *testing.T) {
 		}
 	}))))
 	// On a busy machine, the deadline can pass before the check is decided.
-	for _, step := range [][2]string{{"?504", "504 "}, {"", "200 "}, {"?504", "504 "}} {
+	for _, step := range [][2]string{{"?504", "504 "}, {"", "200 "}, {"?504", "429 rate_limited"}} {
 		got := ""
 		until(t, func() bool { got = told(post(url+step[0], "")); return got != "503 unavailable" })
 		same(t, []any{step[1]}, got)

@@ -2,7 +2,7 @@ package onceward
 
 import (
 	"bufio"
-	"cmp"
+	"context"
 	"errors"
 	"maps"
 	"net"
@@ -55,9 +55,11 @@ func serveAndStore(w http.ResponseWriter, r *http.Request, next http.Handler, at
 	next.ServeHTTP(rec, r)
 	hasReturned = true
 
-	if rec.status == 0 && !rec.isHijacked {
-		rec.WriteHeader(cmp.Or(attempt.layer.client.unwrittenStatus(w, r), http.StatusInternalServerError))
+	if rec.status == 0 && !rec.isHijacked && attempt.layer.client.mayHaveFailed(w, r) {
+		attempt.order(func(o *orders) { o.isUnclear = true })
+		rec.WriteHeader(http.StatusInternalServerError)
 	}
+	rec.WriteHeader(http.StatusOK)
 	if !rec.isStreaming {
 		rec.finish()
 		rec.release()
@@ -161,6 +163,10 @@ func (r *recorder) giveUpKeeping() {
 
 // finish ends the attempt before the client has seen anything. If that fails, the client gets the problem.
 func (r *recorder) finish() {
+	// As with BeginTx, a transaction doesn't outlive its deadline. The handler may have stopped halfway.
+	if r.status < 500 && r.attempt.hasOpenReceipt() && isLate(r.stream.request.Context()) {
+		r.attempt.Fail(context.DeadlineExceeded)
+	}
 	if instead := r.attempt.finish(r.stored()); instead != nil {
 		r.isReplaced = true
 		replaceHeader(r.Header(), r.earlier)

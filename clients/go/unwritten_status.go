@@ -7,26 +7,26 @@ import (
 	"net/http"
 )
 
-// unwrittenStatus returns the status that a handler stands for if it has returned without writing one. It is 0 if a
-// framework may still write an error, which nobody can see from here.
-func (c *Client) unwrittenStatus(w http.ResponseWriter, r *http.Request) int {
-	if errors.Is(r.Context().Err(), context.DeadlineExceeded) {
-		return http.StatusGatewayTimeout
-	} else if !writesErrorsLater(w) {
-		return http.StatusOK
-	}
-	if c.loggedUnwritten.isDue(logEvery) {
-		c.log().ErrorContext(r.Context(), "onceward: a handler inside Echo or Gin has written no status, so it may have failed. "+
-			"The client's README shows how to use these frameworks", "method", r.Method, "path", r.URL.Path)
-	}
-	return 0
+// isLate returns whether the deadline of a request has passed.
+func isLate(ctx context.Context) bool {
+	return errors.Is(ctx.Err(), context.DeadlineExceeded)
 }
 
-// writesErrorsLater knows the writers by their names, because this module imports only the standard library.
-func writesErrorsLater(w http.ResponseWriter) bool {
-	if name := fmt.Sprintf("%T", w); name == "*echo.Response" || name == "*gin.responseWriter" {
-		return true
+// mayHaveFailed returns whether a handler that has written no status can't be taken for a 200. It may have given up at its
+// deadline, or returned an error that Echo writes only after its middleware has returned.
+func (c *Client) mayHaveFailed(w http.ResponseWriter, r *http.Request) bool {
+	if !isEchos(w) {
+		return isLate(r.Context())
 	}
+	if c.loggedUnwritten.isDue(logEvery) {
+		c.log().ErrorContext(r.Context(), "onceward: a handler inside Echo has written no status, so it may have failed. "+
+			"Use the adapter in the client's README", "method", r.Method, "path", r.URL.Path)
+	}
+	return true
+}
+
+// isEchos knows the writer by its name, because this module imports only the standard library.
+func isEchos(w http.ResponseWriter) bool {
 	wrapper, ok := w.(interface{ Unwrap() http.ResponseWriter })
-	return ok && writesErrorsLater(wrapper.Unwrap())
+	return fmt.Sprintf("%T", w) == "*echo.Response" || (ok && isEchos(wrapper.Unwrap()))
 }

@@ -41,6 +41,12 @@ def test_the_inner_layer_takes_the_key_from_the_header_of_the_outer_one(postgres
     assert app.database.rows("SELECT key FROM onceward_receipts") == [(ref,)]
 
 
+def test_no_receipt_commits_after_its_deadline(postgres, started):
+    app, ref = started(App("golang", postgres("golang"))), name()
+    assert (app.retry(ref, path="late", then="linger").status_code, app.database.payments(ref)) == (500, [])
+    assert_paid_once(app, ref)
+
+
 def test_once_commits_with_its_receipt_or_not_at_all(postgres, started):
     app, ref = started(App("golang", postgres("golang"))), name()
     for then, status in [("raise", 500), ("commit", 500), ("break off", None)]:

@@ -39,6 +39,11 @@ func main() {
 	mux := http.NewServeMux()
 	mux.Handle("POST /pay", keyed(0))
 	mux.Handle("POST /brief", keyed(time.Second))
+	mux.HandleFunc("POST /late", func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), 2*time.Second)
+		defer cancel()
+		keyed(0).ServeHTTP(w, r.WithContext(ctx))
+	})
 	mux.HandleFunc("POST /task", func(w http.ResponseWriter, r *http.Request) {
 		options := onceward.OnceOptions{Database: database}
 		outcome, err := onceward.OnceWith(r.Context(), client, user(r), r.Header.Get("idempotency-key"), options, func(ctx context.Context) (payment, error) {
@@ -98,6 +103,8 @@ func pay(w http.ResponseWriter, r *http.Request) {
 		status = http.StatusNotFound
 	case "keep":
 		attempt.Keep()
+	case "linger":
+		<-r.Context().Done()
 	}
 	respond(w, status, made, nil)
 	// No client may see the status before the commit.

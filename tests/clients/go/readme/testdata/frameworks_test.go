@@ -61,7 +61,7 @@ func inEcho(t *testing.T, log io.Writer, adapt func(func(http.Handler) http.Hand
 	app.POST("/broken", func(echo.Context) error { return errors.New("broken") }, keyed)
 	app.POST("/panic", func(echo.Context) error { panic("broken") }, keyed)
 	app.POST("/late-panic", func(c echo.Context) error { _ = c.NoContent(201); panic("broken") }, keyed)
-	app.POST("/empty", func(echo.Context) error { return nil }, keyed)
+	app.POST("/empty", func(c echo.Context) error { return c.NoContent(204) }, keyed)
 	app.POST("/counts", func(echo.Context) error { return echo.ErrUnauthorized }, counts)
 	app.POST("/resets", func(echo.Context) error { return echo.ErrUnauthorized }, resets)
 	return app
@@ -73,9 +73,19 @@ func TestEchoHasItsOwnErrorsReplayedAndCounted(t *testing.T) {
 	expect(t, app, "/broken", "500", "500")
 	expect(t, app, "/panic", "500", "500")
 	expect(t, app, "/late-panic", "500", "500")
-	expect(t, app, "/empty", "200", "200")
+	expect(t, app, "/empty", "204", "204")
 	expect(t, app, "/counts", "401", "401", "429")
 	expect(t, app, "/resets", "401", "401", "429")
+}
+
+func TestEchosOuterMiddlewareSeesTheError(t *testing.T) {
+	app, seen := inEcho(t, io.Discard, forEcho), make(chan error, 1)
+	app.Use(func(next echo.HandlerFunc) echo.HandlerFunc {
+		return func(c echo.Context) error { err := next(c); seen <- err; return err }
+	})
+	if expect(t, app, "/declined", `402 {"message":"declined"}`); <-seen == nil {
+		t.Error("the error is hidden")
+	}
 }
 
 func TestEchosOwnAdapterNeverMakesASuccessOfAnError(t *testing.T) {
