@@ -25,15 +25,12 @@ use onceward_core::{
 use onceward_dispatch::Vault;
 use onceward_fuzz::{assert_bounded, memory_bytes_max};
 use onceward_gateway::{
-    envoy::rules::Domain,
-    gates::{
-        receiving::fuzzing::receive,
-        routes::{
-            body,
-            receive::{Masks, Secrets},
-        },
-        upstreams::Upstreams,
+    api::gates::{
+        body,
+        receive::{Masks, Secrets},
     },
+    envoy::rules::Domain,
+    proxy::{receiving::fuzzing::receive, upstreams::Upstreams},
 };
 use onceward_settings::{Override, Sources, load};
 

@@ -1,7 +1,7 @@
 //! The section `envoy_domains`. The cluster stores a domain as text, so its lines are compared.
 
 use onceward_api::App;
-use onceward_gateway::envoy::routes::{self, DOMAIN_BODY_BYTES_MAX};
+use onceward_gateway::api::domains::{self, DOMAIN_BODY_BYTES_MAX};
 use onceward_http::problem::Problem;
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ use crate::{
 const SECTION: Section = Section::EnvoyDomains;
 
 pub fn compare(report: &mut Report, app: &App, listed: Listed<String>) -> Result<(), Problem> {
-    let here = routes::stored(app)?;
+    let here = domains::stored(app)?;
     for domain in here.domains.iter().filter(|domain| !listed.contains_key(&domain.name)) {
         let loses = Some("what Envoy's descriptors have used of their limits".to_owned());
         report.unlisted(Change { loses, ..Change::delete(SECTION, &domain.name) });
@@ -22,7 +22,7 @@ pub fn compare(report: &mut Report, app: &App, listed: Listed<String>) -> Result
     report.check_room(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
     for (name, text) in listed {
         let (at, Some(text)) = (SECTION.path(&name), text) else { continue };
-        let read = within(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| routes::read(app, &name, &text));
+        let read = within(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::read(app, &name, &text));
         let Some(domain) = report.checked(&at, read)? else { continue };
         report.warn(&at, domain.warnings);
         let fields = stored(&name).map(|stored| changes(&lines(&stored.text), &lines(&text)));

@@ -6,10 +6,8 @@ use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, policy_warnings};
 use onceward_core::system::Gate;
 use onceward_gateway::{
     Gateway,
-    gates::{
-        receiving::reveal,
-        routes::{self, GateAnswerBody, receive::Masks},
-    },
+    api::gates::{self, GateAnswerBody, receive::Masks},
+    proxy::receiving::reveal,
 };
 use onceward_http::{json::RawObject, problem::Problem};
 use serde_json::{Value, json};
@@ -57,14 +55,13 @@ pub async fn compare(
         let Some(gate) = report.checked(&at, read(gateway, &name, before, &entry))? else { continue };
         // The error of a policy is enough. Each of its limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses(name)) {
-            let warnings = report.checked(&at, routes::policies::check(&gate.spec, &policies.after))?;
+            let warnings = report.checked(&at, gates::policies::check(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
         }
-        report.warn(&at, routes::warnings(&gate.spec));
-        report.warn(&at, routes::policies::untrusted_plan(gateway, &gate.spec));
-        report.warn(&at, routes::missing_port(gateway, &gate.spec).await);
-        report
-            .warn(&at, before.into_iter().flat_map(|before| routes::edit_warnings(gateway, &before.spec, &gate.spec)));
+        report.warn(&at, gates::warnings(&gate.spec));
+        report.warn(&at, gates::policies::untrusted_plan(gateway, &gate.spec));
+        report.warn(&at, gates::missing_port(gateway, &gate.spec).await);
+        report.warn(&at, before.into_iter().flat_map(|before| gates::edit_warnings(gateway, &before.spec, &gate.spec)));
         let fields = before.map(|before| changes(&settings(app, before), &settings(app, &gate)));
         steps.extend(Change::write(SECTION, &name, fields).map(|change| (change, gate.spec.hosts.clone())));
         after.push(gate);
@@ -85,8 +82,8 @@ pub async fn compare(
 }
 
 fn read(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject) -> Result<Gate, Problem> {
-    let (name, json) = (routes::name(name).map_err(about_name)?, within(entry.text(), POLICY_BODY_BYTES_MAX)?);
-    Ok(Gate { spec: routes::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
+    let (name, json) = (gates::name(name).map_err(about_name)?, within(entry.text(), POLICY_BODY_BYTES_MAX)?);
+    Ok(Gate { spec: gates::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
 }
 
 /// Refuses changes of policies that would break a gate which the configuration doesn't list, and warns of those that

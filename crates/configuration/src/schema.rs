@@ -7,7 +7,7 @@ use onceward_api::{
     policies::PolicyBody,
     webhooks::{endpoint::EndpointBody, event_type::EventTypeBody},
 };
-use onceward_gateway::gates::routes::body::GateBody;
+use onceward_gateway::api::gates::body::GateBody;
 use serde_json::{Map, Value, json};
 use utoipa::{OpenApi, ToSchema};
 

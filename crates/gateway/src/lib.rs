@@ -1,30 +1,24 @@
-//! The doors that stand before somebody's API: [`gates`], which requests pass through, and the rate limit service for
-//! [`envoy`]. Each has a listener of its own, and [`routes`] on the node's HTTP port that configure it.
+//! The front ends that protect somebody else's API.
+//!
+//! - [`proxy`] is the reverse proxy that runs gates.
+//! - [`envoy`] is the rate limit service that Envoy calls over gRPC.
+//! - [`api`] has the HTTP operations that configure both.
+//!
+//! The first two have their own listeners, and import neither each other nor `api`.
 
+pub mod api;
 pub mod bounds;
 pub mod envoy;
-pub mod gates;
+pub mod proxy;
 
 use std::sync::Arc;
 
-use gates::{
+use onceward_api::App;
+use onceward_settings::{GateSettings, Settings};
+use proxy::{
     Turns, identify::Identities, jwt::JwtVerifier, receiving::inboxes::LocalInboxes, traffic::Traffic,
     upstreams::Upstreams,
 };
-use onceward_api::{
-    App,
-    bounds::{LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
-};
-use onceward_http::{
-    Routes,
-    audit::{
-        Audited::{Change, Unaudited},
-        Section,
-    },
-    auth::Access::{Either, Proxy, Unbound},
-    routes,
-};
-use onceward_settings::{GateSettings, Right, Settings};
 
 /// The state of gates.
 pub struct Gateway {
@@ -66,23 +60,4 @@ impl Gateway {
             traffic: Traffic::default(),
         }))
     }
-}
-
-pub fn routes(gateway: &Arc<Gateway>) -> Routes {
-    let gates = routes! { gateway;
-        gates::routes::list_gates => Unbound(Right::Gates), Unaudited;
-        gates::routes::get_gate => Unbound(Right::Gates), Unaudited;
-        gates::routes::put_gate => Unbound(Right::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
-        gates::routes::delete_gate => Unbound(Right::Gates), Change(Section::Cluster);
-        gates::routes::explain::explain => Unbound(Right::Gates), Unaudited, bounds::EXPLAIN_BODY_BYTES_MAX;
-        gates::routes::account::name_account => Either(Right::Limits, Right::Gates), Unaudited, LIMITS_BODY_BYTES_MAX;
-        gates::routes::inboxes::list_inboxes => Unbound(Right::Gates), Unaudited;
-        gates::routes::auth::auth => Proxy(Right::Limits), Unaudited;
-    };
-    gates.merge(routes! { gateway.api;
-        envoy::routes::list_domains => Either(Right::Limits, Right::Policies), Unaudited;
-        envoy::routes::get_domain => Either(Right::Limits, Right::Policies), Unaudited;
-        envoy::routes::put_domain => Unbound(Right::Policies), Change(Section::Cluster), envoy::routes::DOMAIN_BODY_BYTES_MAX;
-        envoy::routes::delete_domain => Unbound(Right::Policies), Change(Section::Cluster);
-    })
 }

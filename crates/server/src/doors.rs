@@ -28,7 +28,7 @@ impl Doors {
 
     /// What the doors serve on the node's HTTP port.
     pub fn routes(&self) -> Routes {
-        let operations = onceward_api::routes(&self.api).merge(onceward_gateway::routes(&self.gateway));
+        let operations = onceward_api::routes(&self.api).merge(onceward_gateway::api::routes(&self.gateway));
         let operations = operations.merge(onceward_configuration::routes(&self.api, &self.gateway));
         operations.merge(onceward_web::routes(&self.console))
     }

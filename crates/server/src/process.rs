@@ -6,7 +6,7 @@ use futures::{FutureExt, future::join_all};
 use onceward_dispatch::{Sender, SystemResolver};
 use onceward_gateway::{
     envoy::{RateLimiter, domains::Domains},
-    gates::{Gatekeeper, receiving::hand_on::GateUpstreams},
+    proxy::{Gatekeeper, receiving::hand_on::GateUpstreams},
 };
 use onceward_http::tls::KeyPair;
 use onceward_http::{Frontend, Listener};

@@ -10,7 +10,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
-use onceward_gateway::gates::causes;
+use onceward_gateway::proxy::causes;
 use onceward_settings::Settings;
 use onceward_tls::Trust;
 use opentelemetry::{KeyValue, global::BoxedTracer, trace::TracerProvider};

@@ -53,7 +53,7 @@ struct Replaced {
 }
 
 /// Checks a text that this build has accepted. The error says what the release of format 2 refuses in it.
-pub(super) fn check(text: &str) -> Result<(), String> {
+pub(crate) fn check(text: &str) -> Result<(), String> {
     let options = serde_saphyr::options! {
         with_snippet: false,
         budget: serde_saphyr::budget! { max_depth: 64 },

@@ -9,15 +9,13 @@
 //! - [`rules`]: the limits of a domain, and the one that holds for a descriptor
 //! - `yaml`, `format2`: the text of these limits, as this build and as the release of format 2 read it
 //! - [`domains`], `files`: where the limits come from
-//! - [`routes`]: the operations that store them
 //! - [`proto`]: the messages
 
 mod decide;
 pub mod domains;
 mod files;
-mod format2;
+pub(crate) mod format2;
 mod front;
-pub mod routes;
 pub mod rules;
 mod yaml;
 

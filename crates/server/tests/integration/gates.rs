@@ -7,7 +7,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::idempotency::{AbandonReply, Body as StoredBody, HeaderValues, Replay, Response as Stored};
-use onceward_gateway::gates::Gatekeeper;
+use onceward_gateway::proxy::Gatekeeper;
 use onceward_http::Listener;
 use onceward_settings::{Override, Settings, Sources, load};
 use onceward_shard::{BeginAnswer, ServiceError};

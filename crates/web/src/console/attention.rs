@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use onceward_api::now_ms;
 use onceward_core::webhooks::Inbox;
-use onceward_gateway::gates::receiving::inboxes::{Cause, Refused, Verifications};
+use onceward_gateway::proxy::receiving::inboxes::{Cause, Refused, Verifications};
 use onceward_http::auth::Access::Unbound;
 use onceward_settings::Right;
 use onceward_shard::ClusterStatus;

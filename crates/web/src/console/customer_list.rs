@@ -17,7 +17,7 @@ use onceward_core::{
     limits::{AddressKeys, Policy},
     system::Gate,
 };
-use onceward_gateway::gates::routes::account::account_of;
+use onceward_gateway::api::gates::account::account_of;
 use onceward_http::{
     auth::Access::{Either, OrSupport},
     call::Deadline,

@@ -15,7 +15,7 @@ use onceward_core::{
         MessageView, Page, Resend, Skip, WebhookQuery,
     },
 };
-use onceward_gateway::gates::routes::inboxes;
+use onceward_gateway::api::gates::inboxes;
 use onceward_http::{
     audit,
     auth::Access::Unbound,

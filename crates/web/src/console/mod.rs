@@ -33,7 +33,7 @@ use bytes::Bytes;
 use maud::Markup;
 use onceward_api::App;
 use onceward_core::audit::Section;
-use onceward_gateway::{Gateway, gates::routes::explain};
+use onceward_gateway::{Gateway, api::gates::explain};
 use onceward_http::{
     Pages,
     audit::Audited::{Change, Unaudited},

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use onceward_api::{limits::refused, now_ms, webhooks::token_renewal};
 use onceward_core::{cluster::NodeId, codec, format::Capability, webhooks::Inbox};
 use onceward_dispatch::{Backlog, Dispatch, FailingEndpoint};
-use onceward_gateway::gates::{
+use onceward_gateway::proxy::{
     receiving::inboxes::{Refusals, Verifications},
     traffic::ByRoute,
 };

@@ -6,9 +6,9 @@ use onceward_core::{
     system::Gate,
     webhooks::Inbox,
 };
-use onceward_gateway::gates::{
-    routes::{explain::ExplanationBody, warnings},
-    traffic::{self, ByRoute, RouteId},
+use onceward_gateway::{
+    api::gates::{explain::ExplanationBody, warnings},
+    proxy::traffic::{self, ByRoute, RouteId},
 };
 
 use super::{inbox, policy_path, warning};

@@ -5,7 +5,7 @@ use onceward_core::{
     gates::{ReceiveSpec, RouteSpec, SignedBy},
     webhooks::{AttemptView, Inbox, InboxView, MessageId, MessageView, Page, bounds::WAITING_COUNTED_MAX},
 };
-use onceward_gateway::gates::receiving::inboxes::{Cause, Refusals};
+use onceward_gateway::proxy::receiving::inboxes::{Cause, Refusals};
 
 use super::{GATES, warning};
 use crate::{

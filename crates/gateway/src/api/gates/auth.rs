@@ -1,0 +1,191 @@
+//! `GET /v1/gates/{gate}/auth/{proxy}`: a proxy asks whether a request may pass. It has the request already, so only
+//! limits are possible.
+
+use std::sync::Arc;
+
+use axum::{
+    extract::{Request, State},
+    http::{HeaderMap, HeaderName, Method, StatusCode, Uri, request::Parts as Head},
+    response::{IntoResponse, Response},
+};
+use onceward_http::{
+    auth::{Caller, OWN_AUTHORIZATION},
+    call::{PathSegments, context},
+    problem::{Code, Problem},
+};
+
+use super::{name, not_found};
+use crate::{
+    Gateway,
+    proxy::{
+        cors::{self, Cors},
+        head::Sender,
+        headers::account_header,
+        refusal,
+        request_context::{RequestContext, blame_guess},
+    },
+};
+
+/// What a proxy says about the request. Only headers that it always writes itself are read: a client may have sent the
+/// others.
+struct Proxy {
+    name: &'static str,
+    method: HeaderName,
+    uri: HeaderName,
+    /// nginx passes nothing on but 401 and 403.
+    denied: StatusCode,
+}
+
+static PROXIES: [Proxy; 3] = [
+    Proxy {
+        name: "nginx",
+        method: HeaderName::from_static("x-original-method"),
+        uri: HeaderName::from_static("x-original-uri"),
+        denied: StatusCode::FORBIDDEN,
+    },
+    Proxy {
+        name: "caddy",
+        method: HeaderName::from_static("x-forwarded-method"),
+        uri: HeaderName::from_static("x-forwarded-uri"),
+        denied: StatusCode::TOO_MANY_REQUESTS,
+    },
+    Proxy {
+        name: "traefik",
+        method: HeaderName::from_static("x-forwarded-method"),
+        uri: HeaderName::from_static("x-forwarded-uri"),
+        denied: StatusCode::TOO_MANY_REQUESTS,
+    },
+];
+
+/// Tells a proxy whether to allow a request (forward auth).
+///
+/// For `auth_request` of nginx, `forward_auth` of Caddy and `ForwardAuth` of Traefik. The request counts against the
+/// limits of its route. The API token goes in `Onceward-Authorization`, because `Authorization` is the client's. The
+/// proxy must be in `http.trusted_proxies`, or all clients count as one. Routes with `idempotency`, `receive`, slots,
+/// `settle`, `resets` or `counts` need a gate that requests pass through.
+#[utoipa::path(
+    get, path = "/v1/gates/{gate}/auth/{proxy}", tag = "gates",
+    params(("gate" = String, Path), ("proxy" = String, Path, description = "nginx, caddy or traefik")),
+    responses(
+        (status = 200, description = "the request may pass"),
+        (status = 400, description = "invalid_request"),
+        (status = 401, description = "unauthorized: the request doesn't identify its caller"),
+        (status = 403, description = "nginx: rate_limited, with Retry-After"),
+        (status = 404, description = "not_found: no such gate or proxy, or no route matches"),
+        (status = 429, description = "Caddy and Traefik: rate_limited"),
+        (status = 503, description = "unavailable: a policy denies while its shard is unavailable"),
+    )
+)]
+pub async fn auth(
+    State(gateway): State<Arc<Gateway>>,
+    caller: Caller,
+    PathSegments((gate, proxy)): PathSegments<(String, String)>,
+    request: Request,
+) -> Result<Response, Problem> {
+    name(&gate)?;
+    let proxy = PROXIES.iter().find(|known| known.name == proxy).ok_or_else(|| {
+        Problem::not_found("the proxy must be nginx, caddy or traefik; others pass requests through the gate")
+    })?;
+    let peer = context(request.extensions()).peer;
+    let head = original(request.into_parts().0, proxy)?;
+    let gates = gateway.api.service.gates_here().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
+    let gate = gates.named(&gate).ok_or_else(|| not_found(&gate))?;
+    let context = RequestContext {
+        gateway: &gateway,
+        gates: &gates,
+        gate,
+        head: &head,
+        sender: Sender::new(&gateway.api.frontend.settings, peer, &head),
+    };
+    let (cors, mut added) = (Cors::of(&gate.spec, &head), HeaderMap::new());
+    let mut response = match decide(&context, &caller, &cors, &mut added).await {
+        Ok(()) => StatusCode::OK.into_response(),
+        Err(problem) if problem.code == Code::RateLimited => {
+            refusal::respond_as(gate.spec.options.refusal.as_ref(), problem.with_status(proxy.denied))
+        }
+        Err(problem) => refusal::respond(problem),
+    };
+    response.headers_mut().extend(added);
+    cors.add_to(response.headers_mut());
+    Ok(response)
+}
+
+/// Decides whether the request may pass. The headers for the proxy and its client go to `added`.
+async fn decide(
+    context: &RequestContext<'_>,
+    caller: &Caller,
+    cors: &Cors,
+    added: &mut HeaderMap,
+) -> Result<(), Problem> {
+    if let Some(headers) = cors.preflight(context.head) {
+        // The proxy may still pass it on to the API.
+        context.check_for_proxy(&context.plan_preflight(), added).await?;
+        added.extend(headers);
+        return Ok(());
+    }
+    let mut found = context.find()?;
+    context.follow_method_field(&mut found, &[])?;
+    if found.route.receive.is_some() {
+        let path = &found.route.path;
+        return Err(Problem::invalid(format!(
+            "the route {path} receives webhooks: its requests must pass through the gate"
+        )));
+    }
+    let has_key = found.idempotency().is_some() && context.head.headers.contains_key(context.gate.spec.key_header());
+    if (found.route.idempotency.is_some() || has_key || found.reads_body())
+        && cors::asked_method(context.head).is_none()
+    {
+        let problem = Problem::invalid(format!(
+            "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",
+            found.route.path
+        ));
+        return Err(blame_guess(found.route.idempotency.is_none() && !found.without_guesses().reads_body(), problem));
+    }
+    let mut plan = context.plan(&found, &[]).await?;
+    context.note_unread_shadows(&plan);
+    // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
+    for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
+        let needs_answer = limit.options.field_for_answer();
+        if needs_answer.is_some() && found.is_shadow(limit) {
+            context.list_unreadable(limit);
+        } else if let Some(field) = needs_answer {
+            let problem = Problem::invalid(format!(
+                "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
+                found.route.path
+            ));
+            return Err(blame_guess(plan.guessed.contains(&at), problem));
+        }
+        caller.check_limit_key(&item.key)?;
+    }
+    let mut told = HeaderMap::new();
+    let mut checked = context.check_for_proxy(&plan, &mut told).await;
+    if let Err(refusal) = &checked
+        && let Some(newer) = context.plan_after(refusal, (&found, &[]), &plan).await?
+    {
+        newer.checks.iter().try_for_each(|item| caller.check_limit_key(&item.key))?;
+        (plan, told) = (newer, HeaderMap::new());
+        checked = context.check_for_proxy(&plan, &mut told).await;
+    }
+    added.extend(told);
+    checked?;
+    added.extend(plan.account.as_ref().and_then(account_header));
+    Ok(())
+}
+
+/// The head of the client's request.
+fn original(mut head: Head, proxy: &Proxy) -> Result<Head, Problem> {
+    let one = |name: &HeaderName| {
+        let mut values = head.headers.get_all(name).iter();
+        values.next().filter(|_| values.next().is_none()).and_then(|value| value.to_str().ok())
+    };
+    let missing = |name: &HeaderName| Problem::invalid(format!("{} must send {name} once", proxy.name));
+    // Parsing would drop what follows it, while the proxy may pass that on.
+    if one(&proxy.uri).is_some_and(|uri| uri.contains('#')) {
+        return Err(Problem::invalid("the path and the query must not contain #; write it as %23"));
+    }
+    let uri = one(&proxy.uri).and_then(|uri| uri.parse::<Uri>().ok()).ok_or_else(|| missing(&proxy.uri))?;
+    let method = one(&proxy.method).and_then(|method| Method::from_bytes(method.as_bytes()).ok());
+    (head.method, head.uri) = (method.ok_or_else(|| missing(&proxy.method))?, uri);
+    head.headers.remove(OWN_AUTHORIZATION);
+    Ok(head)
+}

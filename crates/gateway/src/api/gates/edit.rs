@@ -1,0 +1,215 @@
+//! What a write of a gate means for the events that wait: which secrets it rotates, and which it splits off.
+//!
+//! Only a write sees the routes before and after it. So it decides, and each route stores the result.
+
+mod change;
+
+use std::collections::BTreeMap;
+
+use change::Change;
+use onceward_core::{
+    format::Capability,
+    gates::{Candidates, GateSpec, Pattern, ReceiveSpec, RouteSpec, bounds::RETIRED_MAX},
+    sha256::Sha256,
+};
+
+use super::{body::Reader, receive::Secrets};
+use crate::proxy::receiving::{Fingerprints, inboxes::inbox_of};
+
+impl Reader<'_> {
+    /// Gives each route what it remembers of the secrets of the stored routes that it comes from.
+    pub(super) fn remember_secrets(&self, routes: &mut [RouteSpec]) {
+        let Some(stored) = self.secrets.stored else { return };
+        let (stored, written) = (self.secrets.receiving(&stored.routes), self.secrets.receiving(routes));
+        let written = link(&stored, &written);
+        for own in &written {
+            let succession = &mut routes[own.route.number].receive.as_mut().expect("it receives").succession;
+            succession.retired = own.retired(|from| &from.secrets.successors);
+            succession.candidates = own.candidates(&written, &succession.retired);
+            let is_lost = |(secret, _): &(u32, usize)| succession.candidates.iter().any(|(lost, _)| lost == secret);
+            succession.retired.extend(own.implied(&written).into_iter().filter(is_lost).take(RETIRED_MAX));
+        }
+    }
+}
+
+/// Warns of routes whose secrets a write has added or removed without saying which subscriber they belong to.
+pub(super) fn unlinked_secrets(secrets: Secrets<'_>, before: &GateSpec, after: &GateSpec) -> Vec<String> {
+    let (stored, written) = (secrets.receiving(&before.routes), secrets.receiving(&after.routes));
+    let warn = |to: &Route| {
+        let from = counterpart(&to.path, &written, &stored)?;
+        let last = |secret: &u32| to.secrets.subscriber_of(*secret);
+        let lacks_link = |of: &Route, other: &Route| {
+            of.secrets.present.iter().any(|secret| other.secrets.present.iter().all(|it| last(it) != last(secret)))
+        };
+        let what = match (lacks_link(to, from), lacks_link(from, to)) {
+            (true, _) => "gets a secret that succeeds no other, so it counts as another subscriber, with its own order",
+            (false, true) => "loses a secret that has no successor, so its subscriber's ids and order end with it",
+            (false, false) => return None,
+        };
+        Some(format!("the route {} {what}; to rotate a secret, list both and name them in successors", to.path))
+    };
+    written.iter().filter_map(warn).collect()
+}
+
+impl Secrets<'_> {
+    /// Returns the routes that receive. It is empty while the cluster's format has no successors.
+    fn receiving(self, routes: &[RouteSpec]) -> Vec<Route> {
+        let key = self.masks.0.filter(|_| self.format.has(Capability::SubscriberSecrets));
+        let read = |(number, route): (usize, &RouteSpec)| {
+            let spec = route.receive.as_deref()?;
+            let secrets = Fingerprints::of(spec, self.vault, key?)?;
+            Some(Route { number, path: route.path.clone(), spec: spec.clone(), secrets })
+        };
+        routes.iter().enumerate().filter_map(read).collect()
+    }
+}
+
+/// A route that receives.
+struct Route {
+    /// Its index in its gate.
+    number: usize,
+    path: Pattern,
+    spec: ReceiveSpec,
+    secrets: Fingerprints<'static>,
+}
+
+impl Route {
+    fn has(&self, secret: u32) -> bool {
+        self.secrets.present.contains(&secret)
+    }
+
+    /// Returns a hash of its path and its inbox.
+    fn place(&self) -> u64 {
+        let hash = Sha256::of([self.spec.inbox.as_str(), self.path.as_str()].map(str::as_bytes));
+        u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
+    }
+
+    fn has_default_inbox(&self) -> bool {
+        self.spec.inbox.as_str() == inbox_of(self.path.as_str())
+    }
+}
+
+/// A stored route, and a written one that gets some or all of its events.
+#[derive(Clone, Copy)]
+struct Link<'r> {
+    from: &'r Route,
+    to: &'r Route,
+    /// Whether `to` has the inbox and all handlers of `from`, so that a secret which it lacks was rotated.
+    is_whole: bool,
+}
+
+/// A written route, with the links that lead to it.
+struct Written<'r> {
+    route: &'r Route,
+    /// By the numbers of the stored routes.
+    links: BTreeMap<usize, Link<'r>>,
+    /// Its new secrets that are not successors of old ones.
+    added: Vec<u32>,
+}
+
+/// Returns the route of `others` that has this path. Another spelling counts unless a gate has both.
+fn counterpart<'r>(path: &Pattern, siblings: &[Route], others: &'r [Route]) -> Option<&'r Route> {
+    let is_spelling = |route: &&Route| route.path.is_spelling_of(path);
+    let is_unique = [siblings, others].iter().all(|routes| routes.iter().filter(is_spelling).count() == 1);
+    others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
+}
+
+/// Finds the stored routes whose events each written one gets.
+fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
+    let covers = |wide: &Route, narrow: &Route| match wide.path.is_spelling_of(&narrow.path) {
+        true => wide.path.covers(&narrow.path),
+        false => wide.path.covers_a_spelling_of(&narrow.path),
+    };
+    let new = Vec::from_iter(written.iter().map(|to| counterpart(&to.path, written, stored).is_none()));
+    let mut links = Vec::new();
+    for from in stored {
+        let with_path = counterpart(&from.path, stored, written);
+        let with_inbox = written.iter().find(|to| to.spec.inbox == from.spec.inbox);
+        for (to, &is_new) in written.iter().zip(&new) {
+            let [has_path, has_inbox] = [with_path, with_inbox].map(|it| it.is_some_and(|it| it.path == to.path));
+            let is_merged = with_path.is_none() && covers(to, from);
+            if !(has_path || has_inbox || is_merged || is_new && covers(from, to)) {
+                continue;
+            }
+            // One of several secrets that goes without a replacement may be that of a handler which stays behind,
+            // or which gets a new route.
+            let keeps_all = from.secrets.subscribers() <= to.secrets.subscribers();
+            let adds_route = new.iter().filter(|is_new| **is_new).count() > usize::from(is_new);
+            let serves_all = match has_path || is_new && is_merged {
+                true => from.path == to.path || keeps_all || !adds_route,
+                false => with_path.is_none() && keeps_all && from.path.may_move_to(&to.path),
+            };
+            // A wildcard's name is a part of the default inbox's.
+            let is_renamed = has_path && with_inbox.is_none() && from.has_default_inbox() && to.has_default_inbox();
+            links.push(Link { from, to, is_whole: serves_all && (has_inbox || is_renamed) });
+        }
+    }
+    written.iter().map(|route| Written::new(route, &links)).collect()
+}
+
+impl<'r> Written<'r> {
+    fn new(route: &'r Route, links: &[Link<'r>]) -> Written<'r> {
+        let own = links.iter().filter(|link| link.to.number == route.number);
+        let links = BTreeMap::from_iter(own.map(|link| (link.from.number, *link)));
+        let present = || route.secrets.present.iter().copied();
+        let old = present().filter(|secret| links.values().any(|link| link.from.has(*secret)));
+        let with_successors = Vec::from_iter(old.flat_map(|secret| route.secrets.line(secret)));
+        Written { route, links, added: present().filter(|secret| !with_successors.contains(secret)).collect() }
+    }
+
+    /// Returns the removed secrets whose successors only follow from a replacement of the route's only secret.
+    fn implied(&self, all: &[Written<'r>]) -> Vec<(u32, usize)> {
+        match Vec::from_iter(self.links.values().copied())[..] {
+            [link @ Link { from, .. }] if (Change { link, own: self, all }).replaces_only_secret() => {
+                let earlier = from.secrets.implied.iter().chain(&from.secrets.successors).map(|(secret, _)| *secret);
+                let former = from.secrets.present.iter().copied().chain(earlier);
+                former.filter(|secret| !self.route.has(*secret)).map(|secret| (secret, 0)).collect()
+            }
+            _ => self.retired(|from| &from.secrets.implied),
+        }
+    }
+
+    /// Returns the secrets that a route lacks, and that led to one of its own by these `pairs` of a stored route. A
+    /// secret that had different successors has none.
+    fn retired(&self, pairs: fn(&Route) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
+        let (own, mut found) = (&self.route.secrets, Vec::<(u32, usize)>::new());
+        for from in self.links.values().map(|link| link.from) {
+            for &(secret, next) in pairs(from).iter().filter(|(secret, _)| !self.route.has(*secret)) {
+                let pair = from.secrets.line(next).find_map(|next| own.number_of(next)).map(|next| (secret, next));
+                found.extend(pair.filter(|pair| !found.contains(pair)));
+            }
+        }
+        let is_certain = |(secret, _): &(u32, usize)| found.iter().filter(|(other, _)| other == secret).count() == 1;
+        found.iter().copied().filter(is_certain).take(RETIRED_MAX).collect()
+    }
+
+    /// Returns a route's [`Succession::candidates`](onceward_core::gates::Succession::candidates).
+    fn candidates(&self, all: &[Written<'r>], retired: &[(u32, usize)]) -> Vec<(u32, Candidates)> {
+        let changes = Vec::from_iter(self.links.values().map(|link| Change { link: *link, own: self, all }));
+        let present = &self.route.secrets.present;
+        let restricted = present.iter().filter_map(|secret| {
+            let list = changes.iter().filter_map(|it| it.candidates_of_kept(*secret)).reduce(Candidates::merge)?;
+            (list != Candidates::Open(present.iter().copied().collect())).then_some((*secret, list))
+        });
+
+        // Those that were removed last come first.
+        let mut lost = BTreeMap::<u32, (usize, Candidates)>::new();
+        let is_lost = |secret: u32| !self.route.has(secret) && retired.iter().all(|(other, _)| *other != secret);
+        for change in &changes {
+            for (age, secret) in change.link.from.secrets.known().enumerate().filter(|(_, it)| is_lost(*it)) {
+                let Some(list) = change.candidates_of_lost(secret) else { continue };
+                let entry = match lost.remove(&secret) {
+                    Some((other_age, other)) => (age.min(other_age), other.merge(list)),
+                    None => (age, list),
+                };
+                lost.insert(secret, entry);
+            }
+        }
+        let mut lost = Vec::from_iter(lost);
+        lost.sort_by_key(|(_, (age, _))| *age);
+        let bounded = |list: Candidates| if list.secrets().count() > RETIRED_MAX { Candidates::SplitOff } else { list };
+        let (split_off, rotated): (Vec<_>, Vec<_>) =
+            lost.into_iter().map(|(secret, (_, list))| (secret, bounded(list))).partition(|(_, list)| list.is_empty());
+        restricted.chain([split_off, rotated].into_iter().flat_map(|it| it.into_iter().take(RETIRED_MAX))).collect()
+    }
+}

@@ -1,0 +1,295 @@
+//! `POST /v1/gates/{gate}/explain`: what would happen to a request. It takes nothing and calls nobody.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use axum::{
+    Json,
+    extract::State,
+    http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, request::Parts as Head},
+};
+use onceward_api::policy_warnings::policies_of;
+use onceward_core::{
+    gates::{CostSource, GateSpec},
+    idempotency::{Account, RecordState},
+    limits::Mode,
+    system::Gate,
+};
+use onceward_http::{
+    call::{Deadline, JsonBody, PathSegments},
+    json::{ByName, Field, Validator, object, read_object, shown},
+    problem::{Code, Problem},
+};
+use onceward_shard::Gates;
+use serde::Serialize;
+use tokio::time::Instant;
+use utoipa::ToSchema;
+
+use super::{name, not_found, policies, warnings};
+use crate::{
+    Gateway,
+    proxy::{
+        cors::Cors,
+        head::Sender,
+        keyed,
+        request_context::{RequestContext, ask},
+    },
+};
+
+const HEADERS_MAX: usize = 256;
+
+#[derive(ToSchema)]
+#[schema(as = ExplainRequest)]
+pub struct ExplainBody {
+    /// Default: GET.
+    #[schema(value_type = String, required = false)]
+    method: Field<String>,
+    /// With the query: `/payments?dry=1`.
+    #[schema(value_type = String)]
+    path: Field<String>,
+    #[schema(value_type = Object, required = false)]
+    headers: Field<ByName<String, HEADERS_MAX>>,
+    /// Needed if a limit's key uses part of it.
+    #[schema(value_type = String, required = false)]
+    body: Field<String>,
+    /// The address that sends the request. Default: 127.0.0.1.
+    #[schema(value_type = String, required = false)]
+    client: Field<String>,
+}
+
+object!(ExplainBody { method, path, headers, body, client });
+
+/// What would happen to the request.
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = Explanation)]
+pub struct ExplanationBody {
+    /// The matching route.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub route: Option<ExplainedRoute>,
+    /// The caller's account, if the route needs it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    /// The buckets that the request would count against.
+    pub limits: Vec<ExplainedLimit>,
+    /// The status that the gate itself would return. Absent if the upstream would respond.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    code: Option<&'static str>,
+    pub detail: String,
+    /// Gate behaviour that is probably unintended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct ExplainedRoute {
+    /// Its index in the list, from 0.
+    pub number: usize,
+    pub path: String,
+}
+
+#[derive(Serialize, ToSchema)]
+pub struct ExplainedLimit {
+    pub policy: String,
+    pub key: String,
+    cost: u64,
+    /// The plan under which the key would be counted. Absent for the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// Where the response reports the actual cost. Then `cost` is an estimate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settle: Option<&'static str>,
+    /// A response with another status costs nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub counts: Vec<u16>,
+    /// A response with one of these statuses clears the key.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub resets: Vec<u16>,
+    /// The request lacks these parts of the key, so the client's address stands in for them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
+    /// Another reading of the request has added this limit, or raised its cost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schema(required = false)]
+    pub guessed: bool,
+}
+
+/// Explains what would happen to a request.
+///
+/// It returns the matching route, the caller, the buckets that the request counts against, and the response. It charges
+/// no limit, and calls only the gate's `identify`.
+#[utoipa::path(
+    post, path = "/v1/gates/{gate}/explain", tag = "gates", request_body = ExplainBody,
+    params(("gate" = String, Path)),
+    responses(
+        (status = 200, description = "what would happen", body = ExplanationBody),
+        (status = 400, description = "invalid_request"),
+        (status = 404, description = "not_found: no such gate"),
+        (status = 503, description = "unavailable: this node has no gates yet"),
+    )
+)]
+pub async fn explain(
+    State(gateway): State<Arc<Gateway>>,
+    Deadline(deadline): Deadline,
+    PathSegments(gate): PathSegments<String>,
+    JsonBody(body): JsonBody,
+) -> Result<Json<ExplanationBody>, Problem> {
+    explanation(&gateway, &gate, &body, deadline).await.map(Json)
+}
+
+/// What would happen to the request that `body` describes.
+pub async fn explanation(
+    gateway: &Arc<Gateway>,
+    gate: &str,
+    body: &[u8],
+    deadline: Instant,
+) -> Result<ExplanationBody, Problem> {
+    name(gate)?;
+    let (head, body, client) = parse(body)?;
+    let gates = gateway.api.service.gates_here().ok_or_else(|| Problem::unavailable("this node has no gates yet"))?;
+    let gate = gates.named(gate).ok_or_else(|| not_found(gate))?;
+    let sender = Sender::new(&gateway.api.frontend.settings, client, &head);
+    let mut said = ExplanationBody { warnings: warnings(&gate.spec), ..ExplanationBody::default() };
+    let used = policies_of(&gateway.api, gate);
+    said.warnings.extend(gate.spec.mismatches(&used, |_| true).warnings);
+    said.warnings.extend(policies::unmet_keys(gateway, gate, &used));
+    said.warnings.extend(policies::untrusted_plan(gateway, &gate.spec));
+    match (Explaining { gateway, gates: &gates, gate, deadline }).follow(&head, sender, &body, &mut said).await {
+        Ok(detail) => said.detail = detail,
+        Err(problem) => {
+            said.status = Some(problem.status.as_u16());
+            said.code = Some(problem.code.as_str());
+            said.detail = problem.detail;
+        }
+    }
+    Ok(said)
+}
+
+fn parse(body: &[u8]) -> Result<(Head, String, IpAddr), Problem> {
+    let mut validator = Validator::default();
+    let body: ExplainBody = read_object(body, &mut validator)?;
+    let path = |name: &'static str| move || name.to_owned();
+    let method = validator.optional(body.method, path("method"), "a method like POST").unwrap_or("GET".to_owned());
+    let method = Method::from_bytes(method.as_bytes()).map_err(|_| validator.refuse("method", "must be a method"));
+    let uri = validator.required(body.path, path("path"), "a path like \"/payments\"").unwrap_or("/".to_owned());
+    let uri = uri.parse::<Uri>().ok().filter(|uri| uri.path().starts_with('/') && uri.host().is_none());
+    if uri.is_none() {
+        validator.refuse("path", "must begin with a slash, and be encoded as in a request");
+    }
+    let client = validator.optional(body.client, path("client"), "an address");
+    let client = client.map_or(Some(IpAddr::V4(Ipv4Addr::LOCALHOST)), |text| text.parse().ok());
+    if client.is_none() {
+        validator.refuse("client", "must be an address like 192.0.2.1");
+    }
+    let headers = validator.optional(body.headers, path("headers"), "an object of strings by name").unwrap_or_default();
+    let mut map = HeaderMap::new();
+    for (name, value) in headers.all().unwrap_or_default() {
+        let at = || format!("headers[{:?}]", shown(&name));
+        let Some(value) = validator.required(value, at, "a string") else { continue };
+        match (HeaderName::from_bytes(name.as_bytes()), HeaderValue::from_bytes(value.as_bytes())) {
+            (Ok(name), Ok(value)) => drop(map.append(name, value)),
+            _ => validator.refuse(at(), "must be a header as HTTP allows it"),
+        }
+    }
+    let text = validator.optional(body.body, path("body"), "a string").unwrap_or_default();
+    let head = method.ok().zip(uri).map(|(method, uri)| {
+        let mut request = Request::new(());
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
+        *request.headers_mut() = map;
+        request.into_parts().0
+    });
+    validator.finish(head.zip(client).map(|(head, client)| (head, text, client)))
+}
+
+struct Explaining<'e> {
+    gateway: &'e Arc<Gateway>,
+    gates: &'e Gates,
+    gate: &'e Gate,
+    deadline: Instant,
+}
+
+impl Explaining<'_> {
+    /// Notes each step. The error is the gate's own answer.
+    async fn follow(
+        &self,
+        head: &Head,
+        sender: Sender,
+        body: &str,
+        said: &mut ExplanationBody,
+    ) -> Result<String, Problem> {
+        if Cors::of(&self.gate.spec, head).preflight(head).is_some() {
+            said.status = Some(StatusCode::NO_CONTENT.as_u16());
+            return Ok("the gate answers this preflight itself".to_owned());
+        }
+        let context = RequestContext { gateway: self.gateway, gates: self.gates, gate: self.gate, head, sender };
+        let mut found = context.find()?;
+        found.has_body_for_shadows = true;
+        context.follow_method_field(&mut found, body.as_bytes())?;
+        let number = self.gate.spec.routes.iter().position(|route| std::ptr::eq(route, found.route));
+        said.route = number.map(|number| ExplainedRoute { number, path: found.route.path.to_string() });
+        if let Some(receive) = &found.route.receive {
+            let inbox = &receive.inbox;
+            return Ok(format!(
+                "if its signature is right, the gate stores it in the inbox {inbox}, and hands it to the API later"
+            ));
+        }
+        let plan = context.plan(&found, body.as_bytes()).await?;
+        said.account = plan.account.as_ref().map(|account| account.as_str().to_owned());
+        let options = |at: usize| plan.limits.get(at).map(|limit| &limit.options);
+        let limits = plan.checks.iter().enumerate().map(|(at, check)| ExplainedLimit {
+            policy: check.policy.clone(),
+            key: check.key.clone(),
+            cost: check.cost,
+            plan: None,
+            settle: options(at).and_then(|more| more.settle).map(CostSource::as_str),
+            resets: options(at).filter(|_| at < plan.may_reset).map(|more| more.resets.clone()).unwrap_or_default(),
+            counts: options(at)
+                .filter(|more| at < plan.may_reset || more.resets.is_empty())
+                .map(|more| more.counts.clone())
+                .unwrap_or_default(),
+            missing: plan.missing.iter().filter(|(of, _)| *of == at).map(|(_, part)| part.to_string()).collect(),
+            guessed: plan.guessed.contains(&at),
+        });
+        said.limits = limits.collect();
+        if !plan.checks.is_empty() {
+            let checked = ask(self.gateway, Mode::Peek, &plan.checks, None).await;
+            for (limit, result) in said.limits.iter_mut().zip(checked.iter().flat_map(|it| &it.decision.results)) {
+                limit.plan = result.usage.as_ref().and_then(|usage| usage.plan.clone());
+            }
+            context.judge(Mode::Peek, &plan, checked, &mut HeaderMap::new())?;
+        }
+        match found.idempotency().and(plan.account) {
+            Some(account) => {
+                let gate = &context.gate.spec;
+                self.key(gate, found.requires_key(), account, head).await.map_err(|it| keyed::with_header_of(gate, it))
+            }
+            None => Ok("the API gets the request".to_owned()),
+        }
+    }
+
+    async fn key(&self, gate: &GateSpec, is_required: bool, account: Account, head: &Head) -> Result<String, Problem> {
+        let header = gate.key_header();
+        let Some(key) = keyed::key_of(gate, &head.headers, is_required)? else {
+            return Ok(format!("the API gets the request, which has no {header}"));
+        };
+        let record = self.gateway.api.service.record(account, key, self.deadline).await?;
+        match record.map(|record| record.state) {
+            None => Ok(format!("the API gets the request, once for this {header}")),
+            Some(RecordState::Completed) => {
+                Ok("the stored answer is repeated, if gate, method, path and body are the same as before".to_owned())
+            }
+            Some(RecordState::InProgress) => {
+                Ok(format!("the request waits for the first one with this {header}, and gets its answer"))
+            }
+            Some(RecordState::Indeterminate) => Err(Problem::new(
+                Code::Indeterminate,
+                "an earlier request with this Idempotency-Key ended without an answer",
+            )
+            .with_status(StatusCode::CONFLICT)),
+        }
+    }
+}

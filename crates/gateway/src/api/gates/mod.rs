@@ -1,0 +1,239 @@
+//! `/v1/gates`: what happens to requests to your API, before it gets them.
+
+pub mod account;
+pub mod auth;
+pub mod body;
+mod edit;
+pub mod explain;
+mod identify;
+pub mod inboxes;
+pub mod policies;
+pub mod receive;
+mod stored;
+mod successors;
+mod yaml;
+
+use std::sync::Arc;
+
+use axum::{
+    Json,
+    extract::State,
+    http::StatusCode,
+    response::{IntoResponse, Response},
+};
+use body::GateBody;
+use onceward_core::{
+    gates::{GateName, GateSpec},
+    limits::FieldError,
+    system::Gate,
+};
+use onceward_http::{
+    call::{Deadline, PathSegments},
+    openapi::{NoQuorum, NotApplied, SafeToRepeat},
+    problem::{Code, Problem},
+};
+use onceward_shard::{GateWrite, Gates};
+use receive::{Masks, Secrets};
+use serde::Serialize;
+pub use stored::{GateAnswerBody, warnings};
+use tracing::info;
+use utoipa::ToSchema;
+use yaml::JsonOrYaml;
+
+use super::node_numbers;
+use crate::{Gateway, proxy::receiving::reveal};
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Gates)]
+pub struct GatesAnswerBody {
+    gates: Vec<GateAnswerBody>,
+}
+
+/// A deletion that has not reached all nodes yet.
+#[derive(Serialize, ToSchema)]
+#[schema(as = GateDeletion)]
+pub struct GateDeletionBody {
+    /// Nodes that the cluster can't reach now. They learn of the deletion as soon as it can.
+    pending_nodes: Vec<u16>,
+}
+
+pub fn name(text: &str) -> Result<GateName, Problem> {
+    GateName::parse(text).map_err(|error| {
+        Problem::invalid_fields(vec![FieldError { field: "gate".to_owned(), message: error.to_string() }])
+    })
+}
+
+fn not_found(name: &str) -> Problem {
+    Problem::not_found(format!("there is no gate {name:?}"))
+}
+
+fn masks(gates: Option<&Gates>) -> Masks<'_> {
+    Masks(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
+}
+
+/// Reads and checks a gate as JSON. It may name the secrets of the `stored` one by their masks.
+pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
+    let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
+    let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
+    let spec = body::parse(&gateway.upstreams, secrets, name, json)?;
+    match spec.needs().filter(|(_, needed)| *needed > format) {
+        Some((feature, needed)) => Err(Problem::needs_upgrade(feature, needed, format)),
+        None => Ok(spec),
+    }
+}
+
+/// Warns of what a write means for the events that a gate has received.
+pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
+    let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
+    let secrets = Secrets { vault: &gateway.api.vault, stored: Some(before), masks: masks(here.as_deref()), format };
+    [receive::left_inboxes(before, after), edit::unlinked_secrets(secrets, before, after)].concat()
+}
+
+/// Warns if a gate receives webhooks, and no node that answers has a port for them.
+pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
+    spec.receiving().next().filter(|_| !gateway.has_port())?;
+    let answers = gateway.api.service.ask_all(crate::HAS_GATE_PORT.into()).await;
+    let warning = "no node has the setting gates.listen, so no webhook can reach this gate";
+    answers.values().all(|answer| answer[..] == [0]).then(|| warning.to_owned())
+}
+
+/// Warns of secrets that read like variables.
+fn unexpanded_secrets(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
+    let is_name = |name: &[u8]| name.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'{' | b'}'));
+    let is_variable =
+        |sealed| reveal(&gateway.api.vault, sealed).is_ok_and(|it| it.strip_prefix(b"$").is_some_and(is_name));
+    let routes = spec.receiving().filter(|(_, receive)| receive.secrets.iter().any(is_variable));
+    let advice = "reads like a variable, but is used as it stands; only `onceward apply` resolves ${NAME}";
+    routes.map(|(route, _)| format!("a secret of the route {} {advice}", route.path)).collect()
+}
+
+/// Creates or replaces a gate.
+///
+/// A gate defines what happens to a request before the upstream gets it: first its limits, then its idempotency key.
+/// Each request that begins after the 200 or 201 uses the new gate, on any node. The `GET` response can be sent back
+/// unchanged.
+#[utoipa::path(
+    put, path = "/v1/gates/{gate}", tag = "gates",
+    request_body(content((GateBody = "application/json"), (GateBody = "application/yaml"))),
+    params(("gate" = String, Path, description = "[a-z0-9][a-z0-9_.-]{0,62}")),
+    responses(
+        (status = 200, description = "replaced", body = GateAnswerBody),
+        (status = 201, description = "created", body = GateAnswerBody),
+        (
+            status = 202, description = "stored; the nodes in pending_nodes can't be reached, and get it later",
+            body = GateAnswerBody
+        ),
+        (status = 400, description = "invalid_request"),
+        (status = 409, description = "conflict: the gate uses a feature that needs `onceward upgrade finish`"),
+        (status = 413, description = "too_large: the body is too large, or there are too many gates"),
+        NotApplied,
+        SafeToRepeat,
+    )
+)]
+pub async fn put_gate(
+    State(gateway): State<Arc<Gateway>>,
+    Deadline(deadline): Deadline,
+    PathSegments(gate): PathSegments<String>,
+    JsonOrYaml(body): JsonOrYaml,
+) -> Result<Response, Problem> {
+    let name = name(&gate)?;
+    let here = gateway.api.service.gates_here();
+    let before = here.as_ref().and_then(|gates| Some(&gates.named(&gate)?.spec));
+    let new = Gate { spec: read(&gateway, &name, before, &body)?, name, revision: 0 };
+    let all_policies = gateway.api.service.policies(deadline).await?;
+    let mut warnings = policies::check(&new.spec, &all_policies)?;
+    warnings.extend(policies::unmet_keys(&gateway, &new, &all_policies));
+    let Gate { name, spec, .. } = new;
+    warnings.extend(policies::untrusted_plan(&gateway, &spec));
+    warnings.extend(before.into_iter().flat_map(|before| edit_warnings(&gateway, before, &spec)));
+    warnings.extend(unexpanded_secrets(&gateway, &spec));
+    warnings.extend(missing_port(&gateway, &spec).await);
+    match gateway.api.service.put_gate(name, spec, deadline).await? {
+        GateWrite::Stored { gate, created, pending_nodes } => {
+            info!(gate = %gate.name, revision = gate.revision, "gate stored");
+            let status = match (pending_nodes.is_empty(), created) {
+                (false, _) => StatusCode::ACCEPTED,
+                (true, true) => StatusCode::CREATED,
+                (true, false) => StatusCode::OK,
+            };
+            let here = gateway.api.service.gates_here();
+            let mut stored = GateAnswerBody::new(&gate, masks(here.as_deref()), node_numbers(pending_nodes));
+            stored.warnings.extend(warnings);
+            Ok((status, Json(stored)).into_response())
+        }
+        GateWrite::HostTaken { host, gate } => Err(Problem::invalid_fields(vec![FieldError {
+            field: "hosts".to_owned(),
+            message: format!("must not have {host:?}, which the gate {:?} has", gate.as_str()),
+        }])),
+        GateWrite::TooMany { max } => {
+            Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} gates; nothing was stored")))
+        }
+    }
+}
+
+/// Returns a gate.
+#[utoipa::path(
+    get, path = "/v1/gates/{gate}", tag = "gates", params(("gate" = String, Path)),
+    responses(
+        (status = 200, description = "the gate", body = GateAnswerBody),
+        (status = 404, description = "not_found: no such gate"),
+        NoQuorum,
+    )
+)]
+pub async fn get_gate(
+    State(gateway): State<Arc<Gateway>>,
+    Deadline(deadline): Deadline,
+    PathSegments(gate): PathSegments<String>,
+) -> Result<Json<GateAnswerBody>, Problem> {
+    let name = name(&gate)?;
+    let gates = gateway.api.service.gates(deadline).await?;
+    let found = gates.iter().find(|gate| gate.name == name).ok_or_else(|| not_found(&gate))?;
+    Ok(Json(GateAnswerBody::new(found, masks(gateway.api.service.gates_here().as_deref()), Vec::new())))
+}
+
+/// Lists all gates by name.
+#[utoipa::path(
+    get, path = "/v1/gates", tag = "gates",
+    responses(
+        (status = 200, description = "all gates", body = GatesAnswerBody),
+        NoQuorum,
+    )
+)]
+pub async fn list_gates(
+    State(gateway): State<Arc<Gateway>>,
+    Deadline(deadline): Deadline,
+) -> Result<Json<GatesAnswerBody>, Problem> {
+    let gates = gateway.api.service.gates(deadline).await?;
+    let here = gateway.api.service.gates_here();
+    Ok(Json(GatesAnswerBody {
+        gates: gates.iter().map(|gate| GateAnswerBody::new(gate, masks(here.as_deref()), Vec::new())).collect(),
+    }))
+}
+
+/// Deletes a gate. Its hosts are unknown from then on.
+#[utoipa::path(
+    delete, path = "/v1/gates/{gate}", tag = "gates", params(("gate" = String, Path)),
+    responses(
+        (status = 204, description = "deleted"),
+        (
+            status = 202, description = "deleted; the nodes in pending_nodes can't be reached, and learn of it later",
+            body = GateDeletionBody
+        ),
+        (status = 404, description = "not_found: no such gate"),
+        NotApplied,
+        (status = 504, description = "outcome_unknown: retry"),
+    )
+)]
+pub async fn delete_gate(
+    State(gateway): State<Arc<Gateway>>,
+    Deadline(deadline): Deadline,
+    PathSegments(gate): PathSegments<String>,
+) -> Result<Response, Problem> {
+    match gateway.api.service.delete_gate(name(&gate)?, deadline).await? {
+        None => Err(not_found(&gate)),
+        Some(pending) if pending.is_empty() => Ok(StatusCode::NO_CONTENT.into_response()),
+        Some(pending) => {
+            Ok((StatusCode::ACCEPTED, Json(GateDeletionBody { pending_nodes: node_numbers(pending) })).into_response())
+        }
+    }
+}

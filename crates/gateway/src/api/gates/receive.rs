@@ -1,0 +1,306 @@
+//! The member `receive` of a route, as its owner writes and reads it.
+//!
+//! An answer has a mask instead of each secret. A write with such a mask keeps the secret that it stands for.
+
+use onceward_core::{
+    format::Format,
+    gates::{
+        GateSpec, HashSecret, KeyTemplate, Pattern, ReceiveSpec, RouteSpec, SignedBy, Succession,
+        bounds::{CONCURRENCY_MAX, SECRETS_MAX},
+    },
+    webhooks::{InboxName, Sealed, Use},
+};
+use onceward_dispatch::Vault;
+use onceward_http::json::{Elements, Field, Object, RawObject, object};
+use onceward_schemes::{
+    scheme::{Handshake, Scheme, Signed},
+    token::Token,
+};
+use ring::digest;
+use serde::Serialize;
+use url::Url;
+use utoipa::ToSchema;
+
+use super::{
+    body::Reader,
+    successors::{SuccessorBody, SuccessorOut},
+};
+use crate::{
+    bounds::SECRET_BYTES_MAX,
+    proxy::{
+        headers::passes_unchanged,
+        receiving::{inboxes::inbox_of, reveal},
+    },
+};
+
+const MASK: &str = "****";
+const RATE_MAX: u64 = 1_000_000;
+
+#[derive(ToSchema)]
+#[schema(as = GateReceive)]
+pub struct ReceiveBody {
+    /// `stripe`, `github`, `shopify`, `slack`, `paddle`, `twilio`, `meta`, `whatsapp`, `standard-webhooks`, `svix`,
+    /// `gitlab`, `onceward`, `hubspot`, `zendesk`, `telegram`, `postmark` or `gitlab-token`. Required, unless there is
+    /// `scheme`.
+    #[schema(value_type = String, required = false)]
+    provider: Field<String>,
+    /// How any other provider signs with HMAC, or where it sends its secret token.
+    #[schema(value_type = Object, required = false)]
+    scheme: Field<RawObject>,
+    /// The secrets that the provider signs with, or its secret tokens. A mask from a `GET` keeps its secret.
+    #[schema(value_type = Vec<String>, min_items = 1, max_items = 8)]
+    secrets: Field<Elements<String, SECRETS_MAX>>,
+    /// Secrets that are being rotated. A successor signs the events that its secret has verified, and the two are one
+    /// subscriber. The route remembers that when you remove the secret and its entry here.
+    #[schema(value_type = Vec<SuccessorBody>, required = false, max_items = 8)]
+    successors: Field<Elements<Object<SuccessorBody>, SECRETS_MAX>>,
+    /// The name of the inbox that keeps the events and their ids. Default: `hooks-stripe` for the path `/hooks/stripe`.
+    #[schema(value_type = String, required = false)]
+    inbox: Field<String>,
+    /// Required for Meta: the token that you give Meta for its handshake.
+    #[schema(value_type = String, required = false)]
+    verify_token: Field<String>,
+    /// Required for Twilio and HubSpot: what precedes the route's path in the URL that they call, like
+    /// `https://api.example.com`.
+    #[schema(value_type = String, required = false)]
+    public_url: Field<String>,
+    /// The maximum events per second to the upstream. Default: no limit.
+    #[schema(value_type = u32, required = false, minimum = 1, maximum = 1_000_000)]
+    rate_limit: Field<u64>,
+    /// The maximum concurrent deliveries to the upstream. Default: 32.
+    #[schema(value_type = u32, required = false, minimum = 1, maximum = 32)]
+    concurrency: Field<u64>,
+    /// A subscriber's events with the same key are forwarded one after the other. It is a template like
+    /// `{body.data.object.customer}`. An event that lacks a part of it waits for no other.
+    #[schema(value_type = String, required = false)]
+    ordering_key: Field<String>,
+}
+
+object!(ReceiveBody {
+    provider,
+    scheme,
+    secrets,
+    successors,
+    inbox,
+    verify_token,
+    public_url,
+    rate_limit,
+    concurrency,
+    ordering_key
+});
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = GateReceiveOut)]
+pub struct ReceiveOut {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provider: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Object, required = false)]
+    scheme: Option<serde_json::Value>,
+    /// A mask for each secret, like `****3fa9c2d1`. It reveals nothing of the secret.
+    secrets: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    successors: Vec<SuccessorOut>,
+    inbox: String,
+    /// A mask.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verify_token: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    public_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rate_limit: Option<u32>,
+    concurrency: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ordering_key: Option<String>,
+}
+
+/// What a write needs in order to store secrets.
+#[derive(Clone, Copy)]
+pub struct Secrets<'s> {
+    pub vault: &'s Vault,
+    /// The write may name the secrets of this gate by their masks.
+    pub stored: Option<&'s GateSpec>,
+    pub masks: Masks<'s>,
+    pub format: Format,
+}
+
+/// Makes the masks of secrets. Only the gates' own secret keeps people from guessing a weak secret by its mask.
+#[derive(Clone, Copy)]
+pub struct Masks<'m>(pub Option<&'m HashSecret>);
+
+impl Masks<'_> {
+    fn of(self, secret: &Sealed) -> String {
+        let (Sealed::Clear(bytes) | Sealed::Encrypted { text: bytes, .. }) = secret;
+        let hash = self.0.map(|key| key.hash(digest::digest(&digest::SHA256, bytes))).unwrap_or_default();
+        format!("{MASK}{hash:.8}")
+    }
+}
+
+impl ReceiveOut {
+    pub fn new(spec: ReceiveSpec, masks: Masks<'_>) -> ReceiveOut {
+        let (provider, scheme) = match spec.signed_by {
+            SignedBy::Provider(name) => (Some(name), None),
+            SignedBy::Scheme(json) => (None, serde_json::from_str(&json).ok()),
+        };
+        let secrets: Vec<String> = spec.secrets.iter().map(|secret| masks.of(secret)).collect();
+        let masked = |(secret, successor): &(usize, usize)| {
+            Some(SuccessorOut { secret: secrets.get(*secret)?.clone(), successor: secrets.get(*successor)?.clone() })
+        };
+        ReceiveOut {
+            provider,
+            scheme,
+            successors: spec.succession.named.iter().filter_map(masked).collect(),
+            secrets,
+            inbox: spec.inbox.to_string(),
+            verify_token: spec.verify_token.map(|token| masks.of(&token)),
+            public_url: spec.public_url,
+            rate_limit: spec.rate_limit,
+            concurrency: spec.concurrency,
+            ordering_key: spec.ordering_key.map(String::from),
+        }
+    }
+}
+
+/// Says which inboxes a write has left without a route, or without a part of their paths.
+pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
+    let left =
+        before.receiving().map(|(_, spec)| &spec.inbox).filter(|name| after.route_of_inbox(name.as_str()).is_none());
+    let tell = |name| {
+        format!(
+            "no route has the inbox {name} any more, so duplicates of its events are not recognized, and those that \
+             wait fail unless a route has their path and secret; receive.inbox gives it to a route"
+        )
+    };
+    let is_new =
+        |(route, _): &(&RouteSpec, &ReceiveSpec)| before.receiving().all(|(known, _)| known.path != route.path);
+    let split_off = after.receiving().filter(is_new).filter_map(|(route, spec)| {
+        let (_, former) = before.receiving().find(|(former, _)| route.path.is_part_of(&former.path))?;
+        let (path, name) = (&route.path, &former.inbox);
+        (*name != spec.inbox && after.route_of_inbox(name.as_str()).is_some()).then(|| {
+            format!("{path} has left the inbox {name}, so duplicates of its earlier events are not recognized")
+        })
+    });
+    left.map(tell).chain(split_off).collect()
+}
+
+/// Returns whether a gate sends this secret to its upstream.
+fn is_token(gate: Option<&GateSpec>, secret: &Sealed) -> bool {
+    let mut routes = gate.into_iter().flat_map(GateSpec::receiving).filter(|(_, spec)| spec.secrets.contains(secret));
+    routes.any(|(_, spec)| Scheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
+}
+
+impl Reader<'_> {
+    pub(super) fn receive(
+        &mut self,
+        at: &str,
+        body: Object<ReceiveBody>,
+        pattern: Option<&Pattern>,
+    ) -> Option<ReceiveSpec> {
+        let body = self.validator.object(body, format_args!("{at}."));
+        let path = |name: &str| format!("{at}.{name}");
+        let provider = self.optional(body.provider, &path("provider"), "a name like \"stripe\"");
+        let (field, signed_by) = match (provider, self.optional(body.scheme, &path("scheme"), "an object")) {
+            (Some(name), None) => ("provider", SignedBy::provider(&name)),
+            // The answer of a GET has the members in this order, and sending it back must change nothing.
+            (None, Some(json)) => {
+                let json = self.read(&path("scheme"), serde_json::from_str::<serde_json::Value>(json.text()))?;
+                ("scheme", SignedBy::Scheme(json.to_string()))
+            }
+            _ => {
+                self.validator.refuse(at, "must have provider or scheme, and not both");
+                return None;
+            }
+        };
+        let scheme = self.read(&path(field), Scheme::of(&signed_by))?;
+        if matches!(&scheme.token, Some(Token::Header(name)) if !passes_unchanged(name)) {
+            self.validator.refuse(path(field), "can't have its token in a header that the gate removes or changes");
+        }
+        let secrets = self.texts(body.secrets, &path("secrets"), "a list of 1 to 8 secrets");
+        let secrets = secrets.iter().enumerate();
+        let secrets =
+            secrets.filter_map(|(number, text)| self.secret(&format!("{at}.secrets[{number}]"), text, Some(&scheme)));
+        let secrets = secrets.collect();
+        let is_of_meta = scheme.handshake == Some(Handshake::Meta);
+        let verify_token =
+            self.only_if(is_of_meta, body.verify_token, &path("verify_token"), "the token for Meta's handshake");
+        let verify_token = verify_token.and_then(|text| self.secret(&path("verify_token"), &text, None));
+        let what = "the start of the URL that the provider signs, like \"https://api.example.com\"";
+        let public_url = self.only_if(scheme.signs(&Signed::Url), body.public_url, &path("public_url"), what);
+        let public_url = public_url.and_then(|text| self.read(&path("public_url"), url_before(&text, pattern)));
+        let mut number = |field: Field<u64>, name: &str, max: u64| match field {
+            Field::Absent | Field::Null => None,
+            given => self.validator.number(given, || path(name), 1..=max, &format!("a whole number from 1 to {max}")),
+        };
+        let rate_limit = number(body.rate_limit, "rate_limit", RATE_MAX).map(|rate| rate as u32);
+        let concurrency =
+            number(body.concurrency, "concurrency", CONCURRENCY_MAX.into()).map_or(CONCURRENCY_MAX, |it| it as u32);
+        let ordering_key =
+            self.optional(body.ordering_key, &path("ordering_key"), "a template like \"{body.customer}\"");
+        let ordering_key = ordering_key.and_then(|text| self.read(&path("ordering_key"), KeyTemplate::parse(&text)));
+        let inbox = self
+            .optional(body.inbox, &path("inbox"), "a name like \"stripe\"")
+            .or_else(|| pattern.map(Pattern::as_str).map(inbox_of))?;
+        let inbox = self.read(&path("inbox"), InboxName::parse(&inbox))?;
+        let mut spec = ReceiveSpec {
+            inbox,
+            signed_by,
+            secrets,
+            verify_token,
+            public_url,
+            rate_limit,
+            concurrency,
+            ordering_key,
+            succession: Succession::default(),
+        };
+        self.successors(&path("successors"), body.successors, &mut spec);
+        Some(spec)
+    }
+
+    /// Reads a field that some providers need, and that the others can't have.
+    fn only_if(&mut self, is_needed: bool, field: Field<String>, at: &str, what: &str) -> Option<String> {
+        if is_needed {
+            return self.required(field, at, what);
+        }
+        if self.optional(field, at, what).is_some() {
+            self.validator.refuse(at, format!("is {what}, which this provider doesn't need; leave it out"));
+        }
+        None
+    }
+
+    /// Encrypts a secret, or finds the one behind a mask. No error repeats the text.
+    pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<Sealed> {
+        // A secret that was read from a file may have a byte order mark and a line end.
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let Secrets { vault, stored, masks, .. } = self.secrets;
+        let secret = if text.starts_with(MASK) {
+            let found = stored.into_iter().flat_map(GateSpec::secrets).find(|secret| masks.of(secret) == text);
+            match found {
+                None => Err("is the mask of no secret that this gate has; write the secret itself".to_owned()),
+                Some(secret) if key_of.is_some_and(|scheme| scheme.token.is_some()) && !is_token(stored, secret) => {
+                    Err("would reach the upstream in clear text, which it doesn't today; write the secret itself"
+                        .to_owned())
+                }
+                Some(secret) => Ok(secret.clone()),
+            }
+        } else if text.is_empty() || text.len() > SECRET_BYTES_MAX || text.contains(char::is_control) {
+            Err(format!("must be 1 to {SECRET_BYTES_MAX} bytes long, without control characters"))
+        } else {
+            Ok(vault.seal(Use::Receiving, text.as_bytes()))
+        };
+        let secret = self.read(at, secret)?;
+        let clear = self.read(at, reveal(vault, &secret).map_err(|why| format!("can't be kept, because {why}")))?;
+        self.read(at, key_of.map(|scheme| scheme.key(&clear)).transpose()).map(|_| secret)
+    }
+}
+
+/// Returns the text that stands before a request's path. It stays as it is written, because the provider signs it so.
+fn url_before(text: &str, pattern: Option<&Pattern>) -> Result<String, &'static str> {
+    let text = text.trim().trim_end_matches('/');
+    let is_allowed = |url: Url| matches!(url.scheme(), "http" | "https") && url.password().is_none();
+    if !Url::parse(text).is_ok_and(is_allowed) || text.contains(['?', '#']) {
+        return Err("must be a URL like https://api.example.com, without a password or a query");
+    }
+    // People paste the whole URL that they have given the provider.
+    Ok(pattern.and_then(|path| text.strip_suffix(path.as_str().trim_end_matches('/'))).unwrap_or(text).to_owned())
+}

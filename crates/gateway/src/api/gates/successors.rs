@@ -1,0 +1,55 @@
+//! The member `successors` of a route's `receive`.
+
+use onceward_core::gates::{ReceiveSpec, bounds::SECRETS_MAX};
+use onceward_http::json::{Elements, Field, Object, object};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::body::Reader;
+use crate::proxy::receiving::reveal;
+
+#[derive(ToSchema)]
+#[schema(as = GateSuccessor)]
+pub struct SuccessorBody {
+    /// One of `secrets`, or its mask.
+    #[schema(value_type = String)]
+    secret: Field<String>,
+    /// Another one of `secrets`, or its mask.
+    #[schema(value_type = String)]
+    successor: Field<String>,
+}
+
+object!(SuccessorBody { secret, successor });
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = GateSuccessorOut)]
+pub struct SuccessorOut {
+    /// A mask.
+    pub secret: String,
+    /// A mask.
+    pub successor: String,
+}
+
+impl Reader<'_> {
+    pub(super) fn successors(
+        &mut self,
+        at: &str,
+        field: Field<Elements<Object<SuccessorBody>, SECRETS_MAX>>,
+        spec: &mut ReceiveSpec,
+    ) {
+        let list = self.optional(field, at, "a list of objects with secret and successor");
+        for (at, SuccessorBody { secret, successor }) in self.objects(list, at) {
+            let secret = self.one_of_secrets(&format!("{at}.secret"), secret, spec);
+            let successor = self.one_of_secrets(&format!("{at}.successor"), successor, spec);
+            spec.succession.named.extend(secret.zip(successor));
+        }
+    }
+
+    /// Returns the index of a secret among those of the route.
+    fn one_of_secrets(&mut self, at: &str, field: Field<String>, spec: &ReceiveSpec) -> Option<usize> {
+        let (text, vault) = (self.required(field, at, "one of secrets, or its mask")?, self.secrets.vault);
+        let clear = reveal(vault, &self.secret(at, &text, None)?);
+        let found = spec.secrets.iter().position(|secret| reveal(vault, secret) == clear);
+        self.read(at, found.ok_or("must be one of the route's secrets, or the mask of one"))
+    }
+}

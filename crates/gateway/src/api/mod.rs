@@ -1,0 +1,44 @@
+//! The operations on the node's HTTP port that configure [`gates`] and the [`domains`] of Envoy's rate limit service.
+
+pub mod domains;
+pub mod gates;
+
+use std::sync::Arc;
+
+use onceward_api::bounds::{LIMITS_BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX};
+use onceward_core::cluster::NodeId;
+use onceward_http::{
+    Routes,
+    audit::{
+        Audited::{Change, Unaudited},
+        Section,
+    },
+    auth::Access::{Either, Proxy, Unbound},
+    routes,
+};
+use onceward_settings::Right;
+
+use crate::{Gateway, bounds::EXPLAIN_BODY_BYTES_MAX};
+
+pub fn routes(gateway: &Arc<Gateway>) -> Routes {
+    let gates = routes! { gateway;
+        gates::list_gates => Unbound(Right::Gates), Unaudited;
+        gates::get_gate => Unbound(Right::Gates), Unaudited;
+        gates::put_gate => Unbound(Right::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
+        gates::delete_gate => Unbound(Right::Gates), Change(Section::Cluster);
+        gates::explain::explain => Unbound(Right::Gates), Unaudited, EXPLAIN_BODY_BYTES_MAX;
+        gates::account::name_account => Either(Right::Limits, Right::Gates), Unaudited, LIMITS_BODY_BYTES_MAX;
+        gates::inboxes::list_inboxes => Unbound(Right::Gates), Unaudited;
+        gates::auth::auth => Proxy(Right::Limits), Unaudited;
+    };
+    gates.merge(routes! { gateway.api;
+        domains::list_domains => Either(Right::Limits, Right::Policies), Unaudited;
+        domains::get_domain => Either(Right::Limits, Right::Policies), Unaudited;
+        domains::put_domain => Unbound(Right::Policies), Change(Section::Cluster), domains::DOMAIN_BODY_BYTES_MAX;
+        domains::delete_domain => Unbound(Right::Policies), Change(Section::Cluster);
+    })
+}
+
+fn node_numbers(nodes: Vec<NodeId>) -> Vec<u16> {
+    nodes.into_iter().map(|node| node.0).collect()
+}

@@ -1,0 +1,100 @@
+//! One call that asks the API whose credential this is.
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header},
+};
+use http_body_util::{BodyExt, Limited};
+use onceward_core::{gates::Identity, idempotency::Account, limits::PolicyName};
+use serde_json::{Value, json};
+use url::Url;
+
+use crate::{
+    bounds::{IDENTIFY_TIMEOUT, IDENTITY_BYTES_MAX},
+    proxy::upstreams::{Target, Upstreams, request_to},
+};
+
+pub enum Said {
+    Known(Identity),
+    Unknown,
+    /// The API can't read the credential. That may be its own mistake, so the key is not refused as unknown.
+    Unreadable(StatusCode),
+}
+
+/// The error says why the API has given no answer that counts.
+pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Said, String> {
+    let origin = Url::parse(url).map_err(|error| error.to_string())?.origin().ascii_serialization();
+    let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
+    let target = Target { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT };
+    let (uri, body) =
+        (url.parse::<Uri>().map_err(|error| error.to_string())?, json!({ "credential": credential }).to_string());
+    let json = HeaderValue::from_static("application/json");
+    let headers =
+        [(header::CONTENT_TYPE, json.clone()), (header::ACCEPT, json), (header::CONTENT_LENGTH, body.len().into())];
+    let request = || request_to(&Method::POST, &uri, HeaderMap::from_iter(headers.clone()), Body::from(body.clone()));
+    // The server may have closed an idle connection, and the question is safe to repeat.
+    let answer = match upstreams.pass(&target, request()).await {
+        Ok(answer) => answer,
+        Err(_) => upstreams.call(&target, request()).await.map_err(|_| "it can't be reached, or didn't answer")?,
+    };
+    let status = answer.status();
+    let body = Limited::new(answer.into_body(), IDENTITY_BYTES_MAX).collect().await;
+    match status {
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::GONE => {
+            Ok(Said::Unknown)
+        }
+        StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY => {
+            Ok(Said::Unreadable(status))
+        }
+        _ if status.is_success() => {
+            read(&body.map_err(|error| format!("its answer can't be read: {error}"))?.to_bytes()).map(Said::Known)
+        }
+        _ => Err(format!("it answers {status}, and must answer 200 or 401")),
+    }
+}
+
+/// The errors quote nothing, because the answer may have the credential in it.
+fn read(body: &[u8]) -> Result<Identity, String> {
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let answer: Value = serde_json::from_slice(body).map_err(|_| "its answer is not JSON")?;
+    let account = match &answer["account"] {
+        Value::String(text) => Account::parse(text),
+        Value::Number(id) if !id.is_f64() => Account::parse(&id.to_string()),
+        _ => return Err("its answer must have \"account\", as a string or a whole number".to_owned()),
+    };
+    let plan = match &answer["plan"] {
+        Value::Null => None,
+        Value::String(name) if name.is_empty() => None,
+        Value::String(name) => {
+            Some(PolicyName::parse(&name.to_lowercase()).map_err(|error| format!("its plan {error}"))?)
+        }
+        _ => return Err("its plan must be a string or null".to_owned()),
+    };
+    Ok(Identity { account: account.map_err(|error| format!("its account {error}"))?, plan })
+}
+
+#[test]
+fn an_answer_has_an_account_and_perhaps_a_plan() {
+    let said = |body: &str| {
+        read(body.as_bytes()).ok().map(|it| (it.account.as_str().to_owned(), it.plan.map(|it| it.to_string())))
+    };
+    assert_eq!(said(r#"{"account": 17, "plan": "Pro", "name": "Ann"}"#), Some(("17".into(), Some("pro".into()))));
+    for body in [
+        r#"{"account": "ann"}"#,
+        r#"{"account": "ann", "plan": null}"#,
+        "\u{feff}{\"account\": \"ann\", \"plan\": \"\"}",
+    ] {
+        assert_eq!(said(body), Some(("ann".into(), None)), "{body}");
+    }
+    for body in [
+        "",
+        "[]",
+        "{}",
+        r#"{"account": ""}"#,
+        r#"{"account": 1.5}"#,
+        r#"{"account": "a", "plan": "a b"}"#,
+        r#"{"account": "a", "plan": 1}"#,
+    ] {
+        assert_eq!(said(body), None, "{body}");
+    }
+}

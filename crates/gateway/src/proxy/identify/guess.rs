@@ -1,0 +1,73 @@
+//! Limits the unknown credentials of a client. Each new one is reserved until the API has answered, and counts only if the
+//! API refuses it. Further ones wait for that, so one client may use any number of real keys at once.
+
+use std::{slice, sync::Arc, time::Duration};
+
+use onceward_core::{
+    gates::IdentifySpec,
+    limits::{CheckItem, ItemResult, LeaseAction, LeaseCommand, LeaseItem, Mode, Policy},
+};
+use onceward_http::{
+    client::network,
+    problem::{Code, Problem},
+};
+use tokio::time::{Instant, sleep};
+
+use super::unavailable;
+use crate::{
+    Gateway,
+    bounds::{CALL_LEASE_MS, IDENTIFY_TIMEOUT, STORE_AGAIN_AFTER},
+    proxy::{
+        request_context::{RequestContext, ask},
+        secret_id,
+    },
+};
+
+pub struct Guess {
+    item: CheckItem,
+    request_id: String,
+}
+
+impl Guess {
+    pub fn of(context: &RequestContext<'_>, spec: &IdentifySpec) -> Guess {
+        let key = format!("identify:{}:{}", context.gate.name, network(context.sender.client));
+        let mut item = CheckItem::new(Policy::name_of_rate(spec.unknown_rate), key, 1);
+        item.options.lease_us = Some(CALL_LEASE_MS * 1_000);
+        Guess { item, request_id: secret_id() }
+    }
+
+    pub async fn admit(&self, gateway: &Gateway) -> Result<(), Problem> {
+        let until = Instant::now() + Duration::from_millis(CALL_LEASE_MS);
+        while let Some(refused) = self.refusal(gateway).await? {
+            if !refused.usage.as_ref().is_some_and(|usage| usage.is_denied_by_reservations) {
+                let detail = "this address has sent too many unknown API keys; ask again later";
+                let retry_after_ms = refused.retry_after_us.map(|us| us.div_ceil(1_000));
+                return Err(Problem { retry_after_ms, ..Problem::new(Code::RateLimited, detail) });
+            }
+            if Instant::now() >= until {
+                return Err(unavailable());
+            }
+            sleep(STORE_AGAIN_AFTER).await;
+        }
+        Ok(())
+    }
+
+    /// It looks first, so a flood of guesses costs no entries.
+    async fn refusal(&self, gateway: &Gateway) -> Result<Option<ItemResult>, Problem> {
+        for mode in [Mode::Peek, Mode::Enforce] {
+            let answer = ask(gateway, mode, slice::from_ref(&self.item), Some(&self.request_id)).await;
+            if let Some(refused) = answer.map_err(|_| unavailable())?.decision.results.pop_if(|it| !it.allowed) {
+                return Ok(Some(refused));
+            }
+        }
+        Ok(None)
+    }
+
+    pub async fn end(self, gateway: Arc<Gateway>, is_unknown: bool) {
+        let action = LeaseAction::Settle { cost: (!is_unknown).then_some(0) };
+        let items = vec![LeaseItem { policy: self.item.policy, key: self.item.key, action }];
+        let command = LeaseCommand { request_id: self.request_id, items, by_tenant: false };
+        // If this fails, it counts as a guess.
+        let _ = gateway.api.service.lease(command, Instant::now() + IDENTIFY_TIMEOUT).await;
+    }
+}

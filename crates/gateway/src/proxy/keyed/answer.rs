@@ -1,0 +1,215 @@
+//! Answers of an API to requests with idempotency keys: as they arrive, as they are kept, and as they are replayed.
+
+use std::time::Duration;
+
+use axum::{
+    body::{Body, HttpBody},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
+    response::Response,
+};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use onceward_core::{
+    gates::bounds::CALL_MS_MAX,
+    idempotency::{Body as StoredBody, HeaderValues, Response as Stored, bounds::BODY_BYTES_MAX},
+};
+use onceward_http::{
+    REPLAYED, REQUEST_ID,
+    problem::{Code, Problem},
+};
+use tokio::time::{Instant, timeout_at};
+
+use super::relay::Relay;
+use crate::{
+    bounds::{KEPT_HEADER_BYTES_MAX, STREAM_AFTER},
+    proxy::{cors, headers, upstreams::CallError},
+};
+
+/// Clients read these types piece by piece.
+const STREAMS: [&str; 6] = [
+    "text/event-stream",
+    "application/x-ndjson",
+    "application/ndjson",
+    "application/jsonl",
+    "application/json-seq",
+    "application/stream+json",
+];
+/// A stored answer has it if only the fact that there was one is kept. No API can send it, as such names are ours.
+const NOT_KEPT: &str = "onceward-answer-not-kept";
+/// They are for one client or one moment.
+const FOR_NOW: [HeaderName; 7] = [
+    header::SET_COOKIE,
+    header::DATE,
+    header::CONTENT_LENGTH,
+    header::TRAILER,
+    REQUEST_ID,
+    HeaderName::from_static("traceparent"),
+    HeaderName::from_static("tracestate"),
+];
+
+/// What an API has answered so far.
+pub struct ApiAnswer {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    /// The body, or its beginning.
+    read: BytesMut,
+    /// `None` at the end of the body.
+    rest: Option<Body>,
+}
+
+impl ApiAnswer {
+    /// Reads the body, unless it turns out to be a stream or too large to keep. That may take `timeout`.
+    pub async fn read(response: Response, timeout: Duration) -> Result<ApiAnswer, CallError> {
+        let (head, body) = response.into_parts();
+        let length = body.size_hint().exact();
+        let (has_length, read) =
+            (length.is_some(), BytesMut::with_capacity(length.unwrap_or(0).min(BODY_BYTES_MAX as u64) as usize));
+        let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+        let kind = kind.split(';').next().unwrap_or_default().trim();
+        let is_stream = !has_length && STREAMS.iter().any(|stream| kind.eq_ignore_ascii_case(stream));
+        let mut answer = ApiAnswer { status: head.status, headers: head.headers, read, rest: Some(body) };
+        if !is_stream {
+            let until = Instant::now() + if has_length { timeout } else { STREAM_AFTER };
+            match timeout_at(until, answer.read_on(None)).await {
+                Ok(read) => read?,
+                Err(_) if has_length => return Err(CallError::Lost),
+                Err(_) => {}
+            }
+        }
+        Ok(answer)
+    }
+
+    /// Reads until the body ends or is too large to keep.
+    async fn read_on(&mut self, relay: Option<&Relay>) -> Result<(), CallError> {
+        while self.read.len() <= BODY_BYTES_MAX
+            && let Some(rest) = &mut self.rest
+        {
+            let Some(frame) = rest.frame().await else {
+                self.rest = None;
+                break;
+            };
+            // Trailers are not kept, so the first client doesn't get them either.
+            let Ok(chunk) = frame.map_err(|_| CallError::Lost)?.into_data() else { continue };
+            self.read.extend_from_slice(&chunk);
+            if let Some(relay) = relay {
+                relay.send(chunk);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether more is to come that can be kept.
+    pub fn is_stream(&self) -> bool {
+        self.rest.is_some() && self.read.len() <= BODY_BYTES_MAX
+    }
+
+    /// Returns the response for the client, and the relay through which its body goes on.
+    pub fn begin_response(&self) -> (Relay, Response) {
+        let (relay, body) = Relay::open();
+        relay.send(Bytes::copy_from_slice(&self.read));
+        (relay, response(self.status, self.headers.clone(), body))
+    }
+
+    /// Passes a stream on until it ends, or is too large or too long to keep.
+    pub async fn follow(&mut self, relay: &Relay) -> Result<(), CallError> {
+        let until = Instant::now() + Duration::from_millis(CALL_MS_MAX);
+        timeout_at(until, self.read_on(Some(relay))).await.unwrap_or(Ok(()))
+    }
+
+    /// What has not been read.
+    pub fn into_rest(self) -> Body {
+        self.rest.unwrap_or_default()
+    }
+
+    /// The body, if all of it has been read.
+    pub fn whole(&self) -> Option<&[u8]> {
+        self.rest.is_none().then_some(&self.read)
+    }
+
+    /// What is kept of it.
+    pub fn stored(&self) -> Stored {
+        let status = self.status.as_u16();
+        let stored = self.whole().zip(kept_headers(&self.headers)).map(|(body, headers)| {
+            let body = match String::from_utf8(body.to_vec()) {
+                Ok(text) => StoredBody::Text(text),
+                Err(binary) => StoredBody::Binary(binary.into_bytes().into()),
+            };
+            Stored { status, headers, body }
+        });
+        stored.unwrap_or_else(|| {
+            let marker = (NOT_KEPT.to_owned(), HeaderValues::One("true".to_owned()));
+            Stored { status, headers: vec![marker], body: StoredBody::Text(String::new()) }
+        })
+    }
+}
+
+/// `None` if they are too large.
+fn kept_headers(headers: &HeaderMap) -> Option<Vec<(String, HeaderValues)>> {
+    let mut cleaned = headers.clone();
+    headers::to_client(&mut cleaned, StatusCode::OK);
+    // Headers that aren't UTF-8 are in Latin-1 (RFC 9110, 5.5).
+    let text = |value: &HeaderValue| match str::from_utf8(value.as_bytes()) {
+        Ok(text) => text.to_owned(),
+        Err(_) => value.as_bytes().iter().map(|byte| char::from(*byte)).collect(),
+    };
+    let kept = cleaned.keys().filter(|name| !FOR_NOW.contains(name)).map(|name| {
+        let mut values: Vec<String> = cleaned.get_all(name).iter().map(text).collect();
+        let values = if values.len() == 1 { HeaderValues::One(values.remove(0)) } else { HeaderValues::Many(values) };
+        (name.as_str().to_owned(), values)
+    });
+    let kept: Vec<_> = kept.collect();
+    let bytes = |(name, value): (&HeaderName, &HeaderValue)| name.as_str().len() + value.len();
+    let fits =
+        cleaned.iter().filter(|(name, _)| !FOR_NOW.contains(name)).map(bytes).sum::<usize>() <= KEPT_HEADER_BYTES_MAX;
+    fits.then_some(kept)
+}
+
+fn response(status: StatusCode, mut headers: HeaderMap, body: Body) -> Response {
+    headers::to_client(&mut headers, status);
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    response
+}
+
+impl From<ApiAnswer> for Response {
+    fn from(answer: ApiAnswer) -> Response {
+        if answer.rest.is_none() {
+            return response(answer.status, answer.headers, Body::from(answer.read.freeze()));
+        }
+        let (relay, response) = answer.begin_response();
+        relay.end(answer.into_rest());
+        response
+    }
+}
+
+/// The answer that a retry with these headers gets.
+pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
+    if stored.headers.iter().any(|(name, _)| name == NOT_KEPT) {
+        let detail = format!(
+            "the first request with this Idempotency-Key was answered with {}, but its answer was too large to keep: at most \
+             {BODY_BYTES_MAX} bytes of body are kept, and {KEPT_HEADER_BYTES_MAX} bytes of headers",
+            stored.status
+        );
+        return Err(Problem::new(Code::AnswerNotKept, detail));
+    }
+    let mut response = Response::new(match stored.body {
+        StoredBody::Text(text) => Body::from(text),
+        StoredBody::Binary(bytes) => Body::from(bytes),
+    });
+    *response.status_mut() = StatusCode::from_u16(stored.status).unwrap_or_default();
+    let headers = response.headers_mut();
+    for (name, values) in &stored.headers {
+        // A person may have settled the key with headers that HTTP doesn't know.
+        let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
+        for value in values.all().iter().filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok()) {
+            headers.append(name.clone(), value);
+        }
+    }
+    headers::to_client(headers, StatusCode::OK);
+    cors::keep_for(retry, headers);
+    headers.remove(header::CONTENT_LENGTH);
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(REPLAYED, HeaderValue::from_static("true"));
+    Ok(response)
+}

@@ -1,0 +1,129 @@
+//! Bounds the memory of responses that the gate has read whole, and that their clients have not.
+//!
+//! Once the upstream has acted, its response can't be refused. So a request reserves the size of the largest one that
+//! is stored, and gives back what its response doesn't need.
+
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use axum::{
+    body::{Body, HttpBody},
+    response::Response,
+};
+use http_body_util::{BodyExt, Collected};
+use onceward_core::{fair::Shares, idempotency::bounds::BODY_BYTES_MAX};
+use onceward_http::{bounds::BODY_BYTES_UNCOUNTED, call::counted};
+
+/// One account gets at most half of it, so that its slow clients don't stop the others.
+pub struct ResponseBudget {
+    shares: Mutex<Shares<u64>>,
+    hasher: RandomState,
+}
+
+/// Dropping it gives its bytes back.
+pub struct Reservation {
+    budget: Arc<ResponseBudget>,
+    account_hash: u64,
+    bytes: usize,
+}
+
+impl ResponseBudget {
+    pub fn new(bytes: u64) -> Arc<ResponseBudget> {
+        Arc::new(ResponseBudget { shares: Mutex::new(Shares::new(bytes as usize)), hasher: RandomState::new() })
+    }
+
+    pub fn reserve(self: &Arc<Self>, account: &str) -> Option<Reservation> {
+        let (account_hash, mut shares) = (self.hasher.hash_one(account), self.shares());
+        (shares.has_room(BODY_BYTES_MAX) && shares.may_take(account_hash, BODY_BYTES_MAX)).then(|| {
+            shares.take(account_hash, BODY_BYTES_MAX);
+            Reservation { budget: self.clone(), account_hash, bytes: BODY_BYTES_MAX }
+        })
+    }
+
+    fn shares(&self) -> MutexGuard<'_, Shares<u64>> {
+        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+impl Reservation {
+    /// Ties the reservation to the bytes of the response. hyper drops a body long before it has written those.
+    pub async fn spend_on(mut self, response: Response) -> Response {
+        let (head, body) = response.into_parts();
+        let body = match body.size_hint().exact().map(|bytes| bytes as usize) {
+            Some(..=BODY_BYTES_UNCOUNTED) => body,
+            Some(bytes) => {
+                self.shrink_to(bytes);
+                // The whole body is in memory, so this neither waits nor fails nor copies.
+                Body::from(counted(body.collect().await.map(Collected::to_bytes).unwrap_or_default(), self))
+            }
+            None => self.spend_on_stream(body),
+        };
+        Response::from_parts(head, body)
+    }
+
+    fn shrink_to(&mut self, bytes: usize) {
+        self.budget.shares().give_back(self.account_hash, self.bytes.saturating_sub(bytes));
+        self.bytes = self.bytes.min(bytes);
+    }
+
+    /// The gate reads ahead only what it can store. The rest comes as fast as the client reads it.
+    fn spend_on_stream(self, body: Body) -> Body {
+        let (mut reserved, mut passed) = (Some(Arc::new(self)), 0);
+        Body::new(body.map_frame(move |frame| {
+            frame.map_data(|bytes| {
+                passed += bytes.len();
+                counted(bytes, if passed > BODY_BYTES_MAX { reserved.take() } else { reserved.clone() })
+            })
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::proxy::keyed::relay::Relay;
+
+    async fn spend(budget: &Arc<ResponseBudget>, body: Body) -> Body {
+        budget.reserve("ann").unwrap().spend_on(Response::new(body)).await.into_body()
+    }
+
+    #[tokio::test]
+    async fn a_large_response_counts_until_its_bytes_are_written() {
+        for (bytes, counted) in [(250_000, 250_000), (1_000, 0)] {
+            let budget = ResponseBudget::new(1 << 20);
+            let unwritten = spend(&budget, vec![0; bytes].into()).await.frame().await;
+            assert_eq!([0, 1].map(|more| budget.shares().has_room((1 << 20) - counted + more)), [true, false]);
+            drop(unwritten);
+            assert!(budget.shares().has_room(1 << 20));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_counts_only_while_the_gate_reads_ahead() {
+        let (budget, (relay, body)) = (ResponseBudget::new(BODY_BYTES_MAX as u64), Relay::open());
+        let mut body = spend(&budget, body).await;
+        for is_counted in [true, true, false] {
+            relay.send(Bytes::from(vec![0; 100_000]));
+            drop(body.frame().await);
+            assert_eq!(budget.reserve("bob").is_none(), is_counted);
+        }
+    }
+
+    #[test]
+    fn by_default_one_account_gets_all_open_calls_and_leaves_room_for_another() {
+        let settings = onceward_settings::GateSettings::default();
+        let budget = ResponseBudget::new(settings.buffered_bytes());
+        let held = Vec::from_iter(std::iter::from_fn(|| budget.reserve("ann")));
+        assert!(held.len() == settings.max_open_calls as usize && budget.reserve("bob").is_some(), "{}", held.len());
+    }
+}

@@ -1,0 +1,53 @@
+//! What makes a retry the same request as the first one with its key.
+
+use std::borrow::Cow;
+
+use onceward_core::{
+    format::{Capability, Format},
+    sha256::Sha256,
+    system::Gate,
+};
+
+use super::{ApiRequest, hex};
+use crate::proxy::multipart;
+
+/// Nodes of format 2 know only the fingerprint of method, target and body. A record keeps its fingerprint when the
+/// cluster rises, so a request has both, and the other one is tried after a mismatch.
+pub struct Fingerprints {
+    /// A new record gets this one.
+    pub current: String,
+    pub other: String,
+}
+
+impl Fingerprints {
+    /// `overrides` are the other methods that its headers name.
+    pub fn of(gate: &Gate, host: &str, request: &ApiRequest, overrides: &[String], format: Format) -> Fingerprints {
+        let ApiRequest { method, uri, headers, body } = request;
+        let methods = overrides.iter().fold(Cow::Borrowed(method.as_str()), |all, it| format!("{all} {it}").into());
+        let (method, target) = (methods.as_bytes(), uri.path_and_query().map_or("/", |target| target.as_str()));
+        let of_format_2 = hash([method, target.as_bytes(), body]);
+        // The names below a wildcard may be different tenants. Other hosts may be names of nodes, which differ between
+        // retries.
+        let is_below = |name: &String| name.strip_prefix('*').is_some_and(|end| !end.is_empty() && host.ends_with(end));
+        let host = if gate.spec.hosts.iter().any(is_below) { host } else { "" };
+        let head = [gate.name.as_str().as_bytes(), host.as_bytes(), method, target.as_bytes()].into_iter();
+        // Clients draw a new boundary for each attempt.
+        let with_gate = match multipart::split(headers, body) {
+            Some(parts) => hash(head.chain(parts)),
+            None => hash(head.chain([body.as_ref()])),
+        };
+        match format.has(Capability::GateOptions) {
+            true => Fingerprints { current: with_gate, other: of_format_2 },
+            false => Fingerprints { current: of_format_2, other: with_gate },
+        }
+    }
+}
+
+fn hash<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> String {
+    let mut hash = Sha256::default();
+    for part in parts {
+        hash.update((part.len() as u64).to_be_bytes());
+        hash.update(part);
+    }
+    hex(&hash.finalize())
+}

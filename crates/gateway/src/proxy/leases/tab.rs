@@ -1,0 +1,202 @@
+//! The request's side of its leases. The [`Tab`] goes with the call to the API, and the [`Settlement`] stays with the
+//! client.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use axum::{
+    body::{Body, HttpBody},
+    http::StatusCode,
+    response::Response,
+};
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use http_body_util::BodyExt;
+use hyper::body::{Frame, SizeHint};
+use onceward_http::problem::Problem;
+use tokio::{sync::oneshot, time::timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{read_on::ReadOn, report::Report};
+use crate::{
+    bounds::{SETTLE_WAIT, STREAM_AFTER},
+    proxy::{upstreams::CallError, usage::UsageAsked},
+};
+
+type Polled = Option<Result<Frame<Bytes>, axum::Error>>;
+
+/// Notes what becomes of a call. The leases are settled when it is dropped.
+pub struct Tab {
+    report: Arc<Report>,
+    pub(super) has_slot: bool,
+    /// `None` once the client has left.
+    read_on: Option<ReadOn>,
+    pub usage_asked: Option<UsageAsked>,
+    _ends: DropGuard,
+}
+
+type Called = Result<Response, CallError>;
+
+impl Tab {
+    pub(super) fn new(report: Arc<Report>, ended: CancellationToken, read_on: ReadOn) -> Tab {
+        Tab { report, has_slot: false, read_on: Some(read_on), usage_asked: None, _ends: ended.drop_guard() }
+    }
+
+    /// Returns whether the cost is in the body of the answer.
+    pub fn reads_body(&self) -> bool {
+        self.report.reads_body()
+    }
+
+    /// Makes the call. The answer keeps the tab for as long as the call needs its leases.
+    pub async fn watch(self, call: impl Future<Output = Called> + Send + 'static) -> Called {
+        self.report.seen().is_sent = true;
+        let mut waiting = Waiting(Some((self, call.boxed())));
+        let answer = waiting.0.as_mut().expect("it was just made").1.as_mut().await;
+        let (mut tab, _) = waiting.0.take().expect("only its drop takes it");
+        match (tab.usage_asked.take(), tab.follow(answer)?) {
+            (Some(asked), answer) => asked.answer(answer),
+            (None, answer) => Ok(answer),
+        }
+    }
+
+    fn follow(self, answer: Called) -> Called {
+        let mut answer =
+            answer.inspect_err(|error| self.report.seen().is_sent = !matches!(error, CallError::NotSent))?;
+        self.report.seen().note_head(answer.status(), answer.headers());
+        let (reads_body, is_whole) = (self.reads_body(), answer.body().is_end_stream());
+        self.report.seen().is_whole = is_whole;
+        if answer.status() == StatusCode::SWITCHING_PROTOCOLS && self.has_slot {
+            // The listener keeps the extensions until the tunnel closes.
+            answer.extensions_mut().insert(Arc::new(self));
+        } else if !is_whole && (reads_body || self.has_slot) {
+            answer = answer.map(|body| Body::new(Watched { body, tab: Some(self), reads_body }));
+        }
+        Ok(answer)
+    }
+}
+
+/// A call whose answer has not begun.
+struct Waiting(Option<(Tab, BoxFuture<'static, Called>)>);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        if let Some((mut tab, call)) = self.0.take()
+            && let Some(read_on) = tab.read_on.take()
+        {
+            read_on.spawn(tab.report.clone(), async move { Some(tab.follow(call.await).ok()?.into_body()) });
+        }
+    }
+}
+
+/// The body of the API's answer. It drops the tab before it yields its last frame.
+struct Watched {
+    body: Body,
+    tab: Option<Tab>,
+    reads_body: bool,
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        if let Some((read_on, report)) = self.tab.as_mut().and_then(|it| Some((it.read_on.take()?, it.report.clone())))
+        {
+            let rest =
+                Watched { body: std::mem::take(&mut self.body), tab: self.tab.take(), reads_body: self.reads_body };
+            read_on.spawn(report, async { Some(Body::new(rest)) });
+        }
+    }
+}
+
+impl HttpBody for Watched {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Polled> {
+        let Watched { body, tab, reads_body } = &mut *self;
+        let polled = ready!(Pin::new(&mut *body).poll_frame(context));
+        tab.take_if(|tab| {
+            let mut seen = tab.report.seen();
+            seen.is_whole = match polled.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
+                Some(Err(_)) => return true,
+                // Some clients hang up at the last event of a stream, and don't wait for the end of the body.
+                Some(Ok(Some(data))) => (*reads_body && seen.body.read(data)) || body.is_end_stream(),
+                Some(Ok(None)) | None => true,
+            };
+            seen.is_whole
+        });
+        Poll::Ready(polled)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Keeps the end of a call from its client until the leases are settled. So the client's next call is not refused
+/// because of this one.
+pub struct Settlement {
+    ended: CancellationToken,
+    settled: BoxFuture<'static, ()>,
+}
+
+impl Settlement {
+    pub(super) fn new(ended: CancellationToken, settled: oneshot::Receiver<()>) -> Settlement {
+        Settlement { ended, settled: async { drop(timeout(SETTLE_WAIT, settled).await) }.boxed() }
+    }
+
+    pub async fn precede(self, answer: Result<Response, Problem>) -> Result<Response, Problem> {
+        if self.ended.is_cancelled() {
+            self.settled.await;
+            return answer;
+        }
+        let (head, body) = answer?.into_parts();
+        let mut body = Delayed { body, settlement: Some(self), held: None };
+        // A client may go on as soon as it has the status. A short body comes in one frame, so the head waits for that.
+        if body.size_hint().exact().is_some_and(|length| length > 0)
+            && let Ok(polled) = timeout(STREAM_AFTER, body.frame()).await
+        {
+            body.held = Some(polled);
+        }
+        Ok(Response::from_parts(head, Body::new(body)))
+    }
+}
+
+/// The body of the client's response.
+struct Delayed {
+    body: Body,
+    settlement: Option<Settlement>,
+    held: Option<Polled>,
+}
+
+impl HttpBody for Delayed {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Polled> {
+        let Delayed { body, settlement, held } = &mut *self;
+        if held.is_none() {
+            *held = Some(ready!(Pin::new(body).poll_frame(context)));
+        }
+        if let Some(due) = settlement.as_mut().filter(|settlement| settlement.ended.is_cancelled()) {
+            ready!(due.settled.poll_unpin(context));
+            *settlement = None;
+        }
+        Poll::Ready(held.take().flatten())
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.held.is_none() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let held = self.held.iter().flatten().flatten().filter_map(Frame::data_ref).map(Bytes::len).sum::<usize>();
+        let rest = self.body.size_hint().exact();
+        rest.map(|rest| SizeHint::with_exact(rest + held as u64)).unwrap_or_default()
+    }
+}

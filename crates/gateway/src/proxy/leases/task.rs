@@ -1,0 +1,126 @@
+//! The life of a call's leases: the check that takes them, their renewals, and their settlement.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use onceward_core::{
+    gates::GateName,
+    limits::{CheckItem, LeaseCommand, LeaseItem, LeaseOutcome, Mode, Refusal},
+};
+use onceward_http::bounds::DEADLINE_MS_MAX;
+use onceward_shard::{CheckError, Checked, ServiceError};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::report::Report;
+use crate::{
+    Gateway,
+    bounds::CALL_LEASE_MS,
+    proxy::request_context::{RequestContext, ask},
+};
+
+const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
+const LEASE: Duration = Duration::from_millis(CALL_LEASE_MS);
+/// The first pause before a settlement is repeated. Each is twice as long as the last, up to [`DEADLINE`].
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+
+pub struct Task {
+    gateway: Arc<Gateway>,
+    gate: GateName,
+    request_id: String,
+    report: Arc<Report>,
+    ended: CancellationToken,
+}
+
+impl Task {
+    pub fn new(
+        context: &RequestContext<'_>,
+        request_id: String,
+        report: Arc<Report>,
+        ended: CancellationToken,
+    ) -> Task {
+        Task { gateway: context.gateway.clone(), gate: context.gate.name.clone(), request_id, report, ended }
+    }
+
+    /// `settling` is dropped once the client has no reason to wait any longer. A call that may have no leases is
+    /// settled beyond their length only while it has one of the `unsure` places.
+    pub async fn run(
+        self,
+        items: Vec<CheckItem>,
+        tell: oneshot::Sender<Checked>,
+        settling: oneshot::Sender<()>,
+        unsure: &Semaphore,
+    ) {
+        let checked = ask(&self.gateway, Mode::Enforce, &items, Some(&self.request_id)).await;
+        // A shard that didn't answer may have taken the leases all the same.
+        let (is_admitted, is_unsure) = match &checked {
+            Ok(answer) => (answer.decision.allowed, answer.degraded.iter().any(Option::is_some)),
+            Err(error) => (false, *error == CheckError::Service(ServiceError::Unknown)),
+        };
+        // If the receiver is gone, so is the tab.
+        let _ = tell.send(checked);
+        if !is_admitted && !is_unsure {
+            return;
+        }
+        // Nobody waits for a shard that has just failed to answer.
+        let _settling = (!is_unsure).then_some(settling);
+        tokio::select! {
+            () = self.ended.cancelled() => {}
+            never = self.renew() => match never {},
+        }
+        let place = is_unsure.then(|| unsure.try_acquire());
+        let goes_on = place.as_ref().is_none_or(Result::is_ok);
+        let items = self.report.settlement(&self.gateway.api.frontend.metrics);
+        let outcomes = self.settle(&items, goes_on).await;
+        // The check may still be on its way.
+        if !is_admitted && outcomes.contains(&LeaseOutcome::NoLease) {
+            sleep(DEADLINE).await;
+            self.settle(&items, goes_on).await;
+        }
+    }
+
+    /// The call goes on if a renewal fails. The next one may succeed, and a lease that has expired can still be
+    /// settled.
+    async fn renew(&self) -> Infallible {
+        let mut pause = LEASE / 3;
+        loop {
+            sleep(pause).await;
+            let items = self.report.renewal(CALL_LEASE_MS * 1_000);
+            pause = if self.submit(&items).await.is_some() { LEASE / 3 } else { LEASE / 12 };
+        }
+    }
+
+    async fn settle(&self, items: &[LeaseItem], goes_on: bool) -> Vec<LeaseOutcome> {
+        let (mut expires_at, mut pause) = (Some(Instant::now() + LEASE), PAUSE_MIN);
+        loop {
+            if let Some(outcomes) = self.submit(items).await {
+                return outcomes;
+            }
+            if expires_at.take_if(|at| Instant::now() >= *at).is_some() {
+                self.gateway.api.frontend.metrics.gate_settlements_failed.inc();
+                if !goes_on {
+                    return Vec::new();
+                }
+                warn!(gate = %self.gate, "the leases of a call can't be settled yet; this node goes on until they are");
+            }
+            sleep(pause).await;
+            pause = DEADLINE.min(pause * 2);
+        }
+    }
+
+    /// Returns `None` if it is worth repeating.
+    async fn submit(&self, items: &[LeaseItem]) -> Option<Vec<LeaseOutcome>> {
+        let command = LeaseCommand { request_id: self.request_id.clone(), items: items.to_vec(), by_tenant: false };
+        let is_open = |outcome: &LeaseOutcome| {
+            matches!(
+                outcome,
+                LeaseOutcome::Refused(Refusal::NoDate { .. } | Refusal::Misplaced { .. } | Refusal::DebtWaits)
+            )
+        };
+        let outcomes = self.gateway.api.lease(command, Instant::now() + DEADLINE).await;
+        outcomes.ok().filter(|outcomes| !outcomes.iter().any(is_open))
+    }
+}

@@ -1,0 +1,238 @@
+//! Cuts a form or a JSON object into its fields while it passes, and keeps only the start of one at a time.
+
+use std::mem::take;
+
+use axum::http::HeaderMap;
+use memchr::{memchr2, memmem};
+
+use crate::proxy::{
+    fields::{essence_of, kind_of, may_mention, may_name_part},
+    multipart::plain_boundary,
+};
+
+pub const FIELD_BYTES_MAX: usize = 8 << 10;
+
+/// One field as a body of its own.
+#[derive(Debug, PartialEq)]
+pub enum Excerpt {
+    Whole(Vec<u8>),
+    /// Only its name is right.
+    Cut(Vec<u8>),
+    /// Not even its name is known.
+    Unreadable,
+}
+
+pub struct Cutter {
+    /// What stands between the fields of a form. It is empty for JSON.
+    delimiter: Vec<u8>,
+    /// These bytes may be the start of a delimiter.
+    tail: Vec<u8>,
+    json: Place,
+    /// A part has begun with CRLF, so a parser may take a bare LF for a byte of its head.
+    has_crlf: bool,
+    field: Vec<u8>,
+    names: Vec<String>,
+    found: Vec<Excerpt>,
+}
+
+#[derive(Default)]
+struct Place {
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+    is_over: bool,
+}
+
+impl Place {
+    /// Returns the bytes from the first one that may end a member of the outermost object.
+    fn skip<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
+        let mut at = usize::from(!bytes.is_empty() && take(&mut self.is_escaped));
+        while let Some(byte) = bytes.get(at) {
+            if self.is_in_string {
+                let Some(length) = memchr2(b'"', b'\\', &bytes[at..]) else { return &[] };
+                self.is_in_string = bytes[at + length] == b'\\';
+                at += length + usize::from(self.is_in_string);
+                self.is_escaped = at == bytes.len();
+            } else {
+                match byte {
+                    b'"' => self.is_in_string = true,
+                    b'/' => break,
+                    b',' | b'}' | b']' if self.depth == 1 => break,
+                    b'{' | b'[' => self.depth += 1,
+                    b'}' | b']' => self.depth -= 1,
+                    _ => {}
+                }
+            }
+            at += 1;
+        }
+        bytes.get(at..).unwrap_or_default()
+    }
+}
+
+impl Cutter {
+    /// It leaves out most fields that have none of these names. `None` if parsers would cut the body differently.
+    pub fn new(headers: &HeaderMap, names: Vec<String>) -> Option<Cutter> {
+        let whole = kind_of(headers);
+        let delimiter = match essence_of(&whole) {
+            kind if kind.starts_with("multipart/") => format!("--{}", plain_boundary(headers)?).into_bytes(),
+            kind if kind.contains("json") => Vec::new(),
+            _ if whole.contains("json") => return None,
+            _ => vec![b'&'],
+        };
+        Some(Cutter {
+            delimiter,
+            names,
+            tail: Vec::new(),
+            json: Place::default(),
+            has_crlf: false,
+            field: Vec::new(),
+            found: Vec::new(),
+        })
+    }
+
+    /// Returns the fields that end with these bytes.
+    pub fn read(&mut self, bytes: &[u8], is_last: bool) -> Vec<Excerpt> {
+        if self.delimiter.is_empty() {
+            self.read_json(bytes);
+            return take(&mut self.found);
+        }
+        let (bytes, delimiter, mut from) = ([&self.tail, bytes].concat(), self.delimiter.clone(), 0);
+        for at in memmem::find_iter(&bytes, &delimiter).chain(is_last.then_some(bytes.len())) {
+            self.keep(&bytes[from..at]);
+            self.end_field();
+            from = bytes.len().min(at + delimiter.len());
+        }
+        let certain = bytes.len().saturating_sub(delimiter.len() - 1).max(from);
+        self.keep(&bytes[from..certain]);
+        self.tail = bytes[certain..].to_vec();
+        take(&mut self.found)
+    }
+
+    /// Returns how many of the last bytes may be a wanted field that has not ended. Django reads a form that breaks off.
+    pub fn undecided(&self) -> usize {
+        if self.delimiter.is_empty() || self.field.len() == FIELD_BYTES_MAX {
+            return 0;
+        }
+        let open = [&self.field[..], &self.tail].concat();
+        if self.names.iter().any(|name| may_mention(&open, name)) { open.len() } else { 0 }
+    }
+
+    fn read_json(&mut self, mut bytes: &[u8]) {
+        while !self.json.is_over {
+            if self.field.len() == FIELD_BYTES_MAX {
+                bytes = self.json.skip(bytes);
+            }
+            let Some((byte, rest)) = bytes.split_first() else { return };
+            self.read_json_byte(*byte);
+            bytes = rest;
+        }
+    }
+
+    fn read_json_byte(&mut self, byte: u8) {
+        let at = &mut self.json;
+        match byte {
+            _ if at.is_escaped => at.is_escaped = false,
+            b'\\' if at.is_in_string => at.is_escaped = true,
+            b'"' => at.is_in_string = !at.is_in_string,
+            _ if at.is_in_string => {}
+            _ if byte.is_ascii_whitespace() => return,
+            // Ruby reads comments.
+            b'/' => {
+                at.is_over = true;
+                self.found.push(Excerpt::Unreadable);
+            }
+            _ if at.depth == 0 => return (at.depth, at.is_over) = (1, byte != b'{'),
+            b',' | b'}' | b']' if at.depth == 1 => {
+                at.is_over = byte != b',';
+                return self.end_field();
+            }
+            b'{' | b'[' => at.depth += 1,
+            b'}' | b']' => at.depth -= 1,
+            _ => {}
+        }
+        self.keep(&[byte]);
+    }
+
+    fn keep(&mut self, bytes: &[u8]) {
+        let room = FIELD_BYTES_MAX - self.field.len();
+        self.field.extend_from_slice(&bytes[..bytes.len().min(room)]);
+        if (1..=bytes.len()).contains(&room) {
+            self.found.extend(self.excerpt());
+        }
+    }
+
+    fn end_field(&mut self) {
+        self.has_crlf |= self.field.starts_with(b"\r\n");
+        if self.field.len() < FIELD_BYTES_MAX {
+            self.found.extend(self.excerpt());
+        }
+        self.field.clear();
+    }
+
+    fn excerpt(&self) -> Option<Excerpt> {
+        let (field, delimiter, is_cut) = (&self.field[..], &self.delimiter[..], self.field.len() == FIELD_BYTES_MAX);
+        let closing = [delimiter, b"--"].concat();
+        let (before_value, some_value, [start, end]): (&[u8], &[u8], [&[u8]; 2]) = match delimiter {
+            [] => (b"\":", b"1", [b"{", b"}"]),
+            b"&" => (b"=", b"1", [b"", b""]),
+            _ => (b"\r\n\r\n", b"1\r\n", [delimiter, &closing]),
+        };
+        let head = memmem::find(field, before_value).map(|at| &field[..at + before_value.len()]);
+        let is_wanted =
+            self.names.iter().any(|name| may_mention(if is_cut { head.unwrap_or(field) } else { field }, name));
+        match head {
+            _ if !is_cut => is_wanted.then(|| Excerpt::Whole([start, field, end].concat())),
+            Some(head) if delimiter.is_empty() && field.get(head.len()) == Some(&b'{') => None,
+            _ if delimiter.len() > 1
+                && !self.has_crlf
+                && field[0] == b'\n'
+                && memmem::find(field, b"\n\n").is_some() =>
+            {
+                self.names.iter().any(|name| may_name_part(field, name)).then_some(Excerpt::Unreadable)
+            }
+            _ if delimiter.len() > 1 && !(field.starts_with(b"\r\n") && field[2].is_ascii_alphabetic()) => {
+                Some(Excerpt::Unreadable)
+            }
+            Some(head) => is_wanted.then(|| Excerpt::Cut([start, head, some_value, end].concat())),
+            // curl calls any file a form, so only what pads a name counts there.
+            None if delimiter == b"&" => {
+                let is_padding = |bytes: &[u8]| bytes.iter().all(|byte| b" +[]%205BbDd".contains(byte));
+                let is_named = self.names.iter().any(|name| may_mention(&field[..64], name));
+                let is_padded = is_padding(&field[..32]) && b" +[]%".contains(&field[0]);
+                (is_padded || (is_named && field[0] != b'{')).then_some(Excerpt::Unreadable)
+            }
+            None => Some(Excerpt::Unreadable),
+        }
+    }
+}
+
+#[test]
+fn a_wanted_field_waits_for_its_end() {
+    let mut cutter = Cutter::new(&HeaderMap::new(), vec!["id".to_owned()]).unwrap();
+    for (bytes, waiting) in [("paid=1", 0), ("&id=1", 4), ("2", 5), ("&", 0)] {
+        cutter.read(bytes.as_bytes(), false);
+        assert_eq!(cutter.undecided(), waiting, "{bytes}");
+    }
+}
+
+#[test]
+fn the_fields_are_the_same_however_the_body_arrives() {
+    let (long, part) = ("x".repeat(9_000), "--b\r\nname=id\r\n\r\n1\r\n--b--");
+    for (kind, body, field) in [
+        ("", format!("a={long}&id={long}&id=1"), "id=1"),
+        (
+            "application/json",
+            format!(r#" {{"a": ["\"}},{long}\"]}},\\", {{"id": 2}}], "id": "{long}", "id" : 1}}"#),
+            r#"{"id":1}"#,
+        ),
+        ("multipart/form-data; boundary=b", format!("--b\r\nname=id\r\n\r\n{long}\r\n{part}"), part),
+    ] {
+        for size in [1, 2, 7, body.len()] {
+            let headers = HeaderMap::from_iter([(axum::http::header::CONTENT_TYPE, kind.parse().unwrap())]);
+            let mut cutter = Cutter::new(&headers, vec!["id".to_owned()]).unwrap();
+            let chunks = body.as_bytes().chunks(size).chain([&b""[..]]);
+            let found: Vec<_> = chunks.flat_map(|chunk| cutter.read(chunk, chunk.is_empty())).collect();
+            assert_eq!(found, [Excerpt::Cut(field.into()), Excerpt::Whole(field.into())], "{kind} {size}");
+        }
+    }
+}

@@ -1,0 +1,482 @@
+//! Gates are reverse proxies. A gate checks a request's limits, then its idempotency key, and then calls the upstream.
+//!
+//! - [`request_context`] finds a request's route, caller and limits. [`head`], [`fields`] and [`multipart`] parse the
+//!   request, and [`long_bodies`] a body that is already on its way.
+//! - [`jwt`] identifies callers by JSON Web Tokens, and [`identify`] by asking a service.
+//! - [`keyed`] handles requests with an idempotency key.
+//! - [`leases`] holds slots and estimates during a request, and [`usage`] finds what a language model has used.
+//! - [`resets`] clears the limits of a login that has succeeded.
+//! - [`receiving`] stores webhooks, and forwards them later.
+//! - [`upstreams`] sends requests to [`servers`] over [`connections`], with the timeouts of [`silence`].
+//! - [`headers`], [`limit_headers`] and [`cors`] decide which headers pass. [`refusal`] writes the gate's own errors.
+//! - [`traffic`] counts the answers of each route.
+
+mod connections;
+pub(crate) mod cors;
+mod fields;
+pub(crate) mod head;
+pub(crate) mod headers;
+pub(crate) mod identify;
+pub(crate) mod jwt;
+pub(crate) mod keyed;
+mod leases;
+mod limit_headers;
+mod long_bodies;
+mod multipart;
+pub mod receiving;
+pub(crate) mod refusal;
+pub(crate) mod request_context;
+mod resets;
+mod servers;
+mod silence;
+pub mod traffic;
+pub mod upstreams;
+mod usage;
+
+use std::{
+    net::IpAddr,
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use axum::{
+    body::{Body, HttpBody},
+    http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use cors::Cors;
+use futures::{
+    FutureExt,
+    future::{BoxFuture, select},
+};
+use head::Sender;
+use keyed::{ApiRequest, Fingerprints, KeyedRequest};
+use leases::{Leases, Tab, Taken};
+use long_bodies::LateFields;
+use onceward_core::{
+    gates::{Found, HostHeader, RefusalTemplate, RouteSpec},
+    idempotency::Account,
+    seams::Entropy,
+    system::Gate,
+};
+use onceward_http::{
+    Front, Listener, REPLAYED, REQUEST_ID, RequestBody,
+    call::{Peeked, peek, read_whole, require_plain},
+    check_host,
+    metrics::Metrics,
+    problem::{Code, Problem},
+    request_id_of, take_host,
+};
+use onceward_shard::OsEntropy;
+use onceward_tasks::vital;
+use onceward_trace::{Span, SpanKind};
+use receiving::{Received, Reception};
+use request_context::{RequestContext, blame_guess, gate_of, host_of};
+pub(crate) use servers::Turns;
+pub use servers::causes;
+use silence::Idling;
+use tokio::{
+    sync::{Semaphore, oneshot},
+    task::JoinHandle,
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{Instrument, debug, error_span, warn};
+use traffic::RouteId;
+use upstreams::{CallError, Target, Upstreams, request_to};
+use usage::UsageAsked;
+
+use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
+
+/// Answers requests to APIs.
+#[derive(Clone)]
+pub struct Gatekeeper(Arc<Passage>);
+
+struct Passage {
+    gateway: Arc<Gateway>,
+    /// `http` or `https`: how clients come here.
+    scheme: &'static str,
+    /// Places for requests with keys.
+    open_calls: Arc<Semaphore>,
+    responses: Arc<keyed::ResponseBudget>,
+    calls: TaskTracker,
+    leases: Leases,
+}
+
+/// A request that its limits have admitted.
+struct Admitted<'a> {
+    request_id: &'a HeaderValue,
+    account: Option<Account>,
+    body: Body,
+    /// The same body, if the limits have read it.
+    read: Option<Bytes>,
+    tab: Option<Tab>,
+}
+
+/// What the gate adds to a response, also to a refusal.
+#[derive(Default)]
+struct Added {
+    limits: HeaderMap,
+    cors: Cors,
+    refusal: Option<RefusalTemplate>,
+    /// The response is counted for this route.
+    route: Option<RouteId>,
+}
+
+impl Gatekeeper {
+    pub fn new(gateway: Arc<Gateway>) -> Gatekeeper {
+        let scheme = if gateway.settings.tls.is_empty() { "http" } else { "https" };
+        let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
+        let calls = TaskTracker::new();
+        let leases = Leases::new(calls.clone(), gateway.settings.max_open_calls as usize);
+        let responses = keyed::ResponseBudget::new(gateway.settings.buffered_bytes());
+        Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, responses, calls, leases }))
+    }
+
+    /// Waits for the calls that the node makes to APIs for requests with keys or leases. Nobody else could end them.
+    pub async fn finish_calls(&self) {
+        let wait_max = Duration::from_millis(u64::from(self.0.gateway.settings.stop_timeout_ms));
+        self.0.calls.close();
+        if timeout(wait_max, self.0.calls.wait()).await.is_err() {
+            warn!(calls = self.0.calls.len(), "APIs did not answer in time; what was asked of them is unclear");
+            self.0.leases.abandon().await;
+        }
+    }
+
+    pub async fn answer(&self, peer: IpAddr, request: Request<Body>) -> Response {
+        let started = Instant::now();
+        let request_id = request_id_of(request.headers());
+        let span = error_span!("request", request_id = request_id.to_str().unwrap_or_default());
+        debug!(parent: &span, method = %request.method(), path = request.uri().path(), "came to a gate");
+        let traced = self.0.gateway.api.frontend.sampling.span(request.headers());
+        let mut added = Added::default();
+        let answer = {
+            // The parts around it hold only a pointer to this large future.
+            let passing = pin!(self.0.pass(peer, request, &request_id, &mut added));
+            traced.around(passing.instrument(span)).await
+        };
+        let mut response = answer.unwrap_or_else(|problem| refusal::respond_as(added.refusal.as_ref(), problem));
+        let outcome = match response.extensions().get::<Problem>() {
+            Some(problem) => problem.code.as_str(),
+            None if response.headers().contains_key(REPLAYED) => "replayed",
+            None if response.headers().contains_key(receiving::MESSAGE_ID) => "received",
+            None => "passed",
+        };
+        traced.rename("gate");
+        traced.set("http.response.status_code", i64::from(response.status().as_u16()));
+        traced.set("onceward.outcome", outcome);
+        if let Some(route) = added.route {
+            self.0.gateway.traffic.note(route, response.status(), self.0.gateway.api.clock.wall_ms());
+        }
+        limit_headers::merge(response.headers_mut(), &added.limits);
+        added.cors.add_to(response.headers_mut());
+        response.headers_mut().entry(REQUEST_ID).or_insert(request_id);
+        self.0.gateway.api.frontend.metrics.passed_gate(outcome, started.elapsed());
+        response
+    }
+
+    /// Serves a listener in a new task. This is not generic, so the listener's code is compiled here and not with the
+    /// binary.
+    pub fn serve(self, listener: Listener, stop: CancellationToken) -> JoinHandle<()> {
+        tokio::spawn(vital(listener.serve(self, stop)))
+    }
+}
+
+impl Front for Gatekeeper {
+    fn answer(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
+        Box::pin(self.answer(peer, request.map(Body::new)))
+    }
+
+    fn answer_spare(&self, problem: Problem, _peer: IpAddr, _request: Request<RequestBody>) -> BoxFuture<'_, Response> {
+        Box::pin(async { refusal::respond(problem) })
+    }
+
+    fn metrics(&self) -> &Metrics {
+        &self.0.gateway.api.frontend.metrics
+    }
+}
+
+impl Gateway {
+    /// The servers that this node's settings allow, in the order in which this request tries them.
+    fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<Target, Problem> {
+        let allowed = gate.spec.servers().filter_map(|upstream| {
+            self.upstreams.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
+        });
+        let mut servers: Vec<_> = allowed.collect();
+        if servers.is_empty() {
+            let detail = "not applied: this node may not call the API behind this gate; its log says why";
+            return Err(Problem::unavailable(detail));
+        }
+        self.turns.take(&gate.name, &mut servers);
+        let [connect_timeout, timeout] = [route.connect_ms(), route.response_ms()].map(Duration::from_millis);
+        Ok(Target { servers, connect_timeout, timeout })
+    }
+}
+
+impl Passage {
+    async fn pass(
+        &self,
+        peer: IpAddr,
+        request: Request<Body>,
+        request_id: &HeaderValue,
+        added: &mut Added,
+    ) -> Result<Response, Problem> {
+        if let Some(refusal) = refusal::of_protocol(&request) {
+            return Ok(refusal);
+        }
+        check_host(&request)?;
+        let (mut head, body) = request.into_parts();
+        take_host(&mut head);
+        let gates = self.gateway.api.service.gates_here();
+        let gates = gates.ok_or_else(|| Problem::unavailable("not applied: this node doesn't know its gates yet"))?;
+        let gate = gate_of(&gates, &head)?;
+        added.cors = Cors::of(&gate.spec, &head);
+        added.refusal = gate.spec.options.refusal.clone();
+        if let Some(headers) = added.cors.preflight(&head) {
+            return Ok((StatusCode::NO_CONTENT, headers).into_response());
+        }
+        headers::leave_connection(&mut head.headers)?;
+        if !headers::count_hop(&mut head) {
+            return Ok(StatusCode::NO_CONTENT.into_response());
+        }
+        let sender = Sender::new(&self.gateway.api.frontend.settings, peer, &head);
+        let context = RequestContext { gateway: &self.gateway, gates: &gates, gate, head: &head, sender };
+        let mut found = context.find()?;
+        added.route = Some(RouteId::of(&gate.name, found.route));
+        if let Some(spec) = &found.route.receive {
+            let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
+            return match Box::pin(Reception { context: &context, found: &found, spec }.answer(headers, body)).await {
+                Received::Answered(response) => Ok(response),
+                Received::ForUpstream(body) => {
+                    let admitted = Admitted { request_id, account: None, body: body.into(), read: None, tab: None };
+                    Box::pin(self.forward(&context, &found, admitted)).await
+                }
+            };
+        }
+        let (body, read, late) = self.read_fields(&context, &mut found, body).await?;
+        let is_free = |found: &Found<'_, '_>| found.limits().any(|limit| limit.options.lets_upgrades_go_free());
+        if headers::is_upgrade(&head.headers) && is_free(&found) {
+            let problem =
+                Problem::invalid("this route is charged by the usage in its answers, so it takes no WebSockets");
+            return Err(blame_guess(!is_free(&found.without_guesses()), problem));
+        }
+        let text = read.as_deref().unwrap_or_default();
+        let mut plan = context.plan(&found, text).await?;
+        context.note_unread_shadows(&plan);
+        if found.refuses_background() && usage::may_ask_for_background(text) {
+            let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
+            return Err(blame_guess(!found.without_guesses().refuses_background(), problem));
+        }
+        let mut taken = self.leases.admit(&context, &found, &plan, &mut added.limits).await;
+        if let Err(refusal) = &taken
+            && let Some(newer) = Box::pin(context.plan_after(refusal, (&found, text), &plan)).await?
+        {
+            (plan, added.limits) = (newer, HeaderMap::new());
+            taken = Box::pin(self.leases.admit(&context, &found, &plan, &mut added.limits)).await;
+        }
+        let Taken { leased, quotas } = taken?;
+        let (tab, settlement) = leased.unzip();
+        let admitted = Admitted { request_id, account: plan.account.clone(), body, read, tab };
+        let answer = match late {
+            Some(late) => {
+                let refusal = Box::pin(late.refusal(&context, &mut plan, &mut added.limits).map(Err));
+                select(refusal, Box::pin(self.forward(&context, &found, admitted))).await.factor_first().0
+            }
+            None => self.forward(&context, &found, admitted).await,
+        };
+        if answer.as_ref().is_err_and(|problem| problem.code == Code::Unavailable) {
+            Box::pin(self.leases.give_back(&self.gateway, quotas)).await;
+        }
+        let due = answer.as_ref().map(|answer| resets::due(&plan, answer.status())).unwrap_or_default();
+        if !due.is_empty() {
+            Box::pin(resets::send(&self.gateway, due)).await;
+        }
+        match settlement {
+            Some(settlement) => Box::pin(settlement.precede(answer)).await,
+            None => answer,
+        }
+    }
+
+    /// Returns the body, and its bytes or its later fields if the limits depend on them.
+    async fn read_fields(
+        &self,
+        context: &RequestContext<'_>,
+        found: &mut Found<'_, '_>,
+        mut body: Body,
+    ) -> Result<(Body, Option<Bytes>, Option<LateFields>), Problem> {
+        let (frontend, headers) = (&self.gateway.api.frontend, &context.head.headers);
+        let (bytes_max, mut read) = ((self.gateway.settings.max_body_bytes as usize).max(KEYS_BODY_BYTES_MIN), None);
+        let reads_method = context.reads_method_field(found);
+        context.follow_method_field(found, &[])?;
+        let has_fields = !body.is_end_stream()
+            && (reads_method || found.parameters().next().is_some())
+            && fields::may_be_in_body(headers);
+        let blame = |found: &Found<'_, '_>, problem| blame_guess(!found.without_guesses().reads_body(), problem);
+        if found.reads_body() {
+            let whole = read_whole(body, bytes_max, frontend).await.map_err(|problem| blame(found, problem))?;
+            body = Body::from(read.insert(whole).clone());
+        } else if has_fields {
+            let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
+            if !is_whole {
+                return LateFields::watch(context, found, &start, rest).map(|(body, late)| (body, None, Some(late)));
+            }
+            (body, read) = (rest, Some(start));
+        }
+        if let Some(read) = read.as_ref().filter(|_| has_fields) {
+            context.follow_method_field(found, read)?;
+        }
+        if found.reads_body() {
+            // Its parts can't be read, so it would get around their limits.
+            require_plain(headers).map_err(|problem| blame(found, problem))?;
+        }
+        if found.shadows_read_body() && require_plain(headers).is_ok() {
+            if read.is_none() {
+                let Peeked { body: rest, start, is_whole } = Box::pin(peek(body, bytes_max, frontend)).await?;
+                (body, read) = (rest, is_whole.then_some(start));
+            }
+            found.has_body_for_shadows = read.is_some();
+        }
+        Ok((body, read, None))
+    }
+
+    async fn forward(
+        &self,
+        context: &RequestContext<'_>,
+        found: &Found<'_, '_>,
+        admitted: Admitted<'_>,
+    ) -> Result<Response, Problem> {
+        let (&RequestContext { gate, head, sender, .. }, Admitted { request_id, account, mut body, read, mut tab }) =
+            (context, admitted);
+        let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
+        let target = self.gateway.target(gate, found.route)?;
+        let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
+        let read_headers = Vec::from_iter(found.headers().chain(key_header.as_deref()));
+        let mut headers = headers::to_api(head, &read_headers, sender, self.scheme, request_id);
+        headers.extend(headers::overrides(head).map(|(name, value)| (name.clone(), value.clone())));
+        if gate.spec.options.host_header == HostHeader::Upstream {
+            headers.remove(header::HOST);
+        }
+        if tab.as_ref().is_some_and(Tab::reads_body) {
+            headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        }
+        headers.extend(account.as_ref().and_then(headers::account_header));
+        if let Some(tab) = tab.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
+            tab.usage_asked = Some(UsageAsked::default());
+        }
+        let blame = |problem: Problem| {
+            let is_of_key = matches!(problem.status.as_u16(), 400..=499);
+            blame_guess(is_of_key && found.route.idempotency.is_none(), keyed::with_header_of(&gate.spec, problem))
+        };
+        // Only a preflight has no account on such a route.
+        if let (Some(spec), Some(account)) = (found.idempotency(), account)
+            && let Some(key) = keyed::key_of(&gate.spec, &head.headers, found.requires_key()).map_err(blame)?
+        {
+            keyed::check_kind(&head.headers).map_err(blame)?;
+            let body = match read {
+                Some(read) if read.len() <= body_bytes_max => read,
+                _ => read_whole(body, body_bytes_max, frontend).await.map_err(blame)?,
+            };
+            let request = ApiRequest { method: head.method.clone(), uri: head.uri.clone(), headers, body };
+            let format = self.gateway.api.service.format();
+            let request = KeyedRequest {
+                gateway: self.gateway.clone(),
+                gate: gate.name.clone(),
+                spec: spec.clone(),
+                account,
+                key,
+                attempt: secret_id(),
+                fingerprints: Fingerprints::of(gate, &host_of(head), &request, &found.overrides, format),
+                target: Target { timeout: Duration::from_millis(spec.timeout_ms), ..target },
+                idle_timeout: Duration::from_millis(found.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
+                request,
+            };
+            return Box::pin(self.run_keyed(request, tab)).await.map_err(blame);
+        }
+        if let Some(asked) = tab.as_ref().and_then(|tab| tab.usage_asked.clone()) {
+            body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
+                true => asked.in_whole(read_whole(body, body_bytes_max, frontend).await?).into(),
+                false => {
+                    headers.remove(header::CONTENT_LENGTH);
+                    asked.in_passing(body)
+                }
+            };
+        }
+        headers::frame(&mut headers, &head.method, &body);
+        self.pass_on(target, found.route, request_to(&head.method, &head.uri, headers, body), tab).await
+    }
+
+    /// Runs a request with a key in a task of its own, which goes on if the client leaves.
+    async fn run_keyed(&self, request: KeyedRequest, tab: Option<Tab>) -> Result<Response, Problem> {
+        let Ok(place) = self.open_calls.clone().try_acquire_owned() else {
+            return Err(Problem::unavailable(
+                "not applied: too many requests with idempotency keys are open on this node",
+            ));
+        };
+        let Some(reservation) = self.responses.reserve(request.account.as_str()) else {
+            return Err(Problem::unavailable(
+                "not applied: open calls and unread responses have used up the account's share of \
+                 gates.max_buffered_bytes",
+            ));
+        };
+        let (client, answer) = oneshot::channel();
+        let span = Span::part("attempt", SpanKind::Internal);
+        self.calls.spawn(
+            async move {
+                span.around(request.run(tab, client)).await;
+                drop(place);
+            }
+            .in_current_span(),
+        );
+        // It is only dropped without an answer if it panicked.
+        let response = answer.await.unwrap_or_else(|_| Err(CallError::Lost.into()))?;
+        Ok(reservation.spend_on(response).await)
+    }
+
+    /// Passes a request on that has no key. Both bodies stream.
+    async fn pass_on(
+        &self,
+        target: Target,
+        route: &RouteSpec,
+        request: Request<Body>,
+        tab: Option<Tab>,
+    ) -> Result<Response, Problem> {
+        let idle_timeout = route.timeouts.idle_ms.map(Duration::from_millis);
+        let mut response = match tab {
+            Some(tab) => {
+                let upstreams = self.gateway.upstreams.clone();
+                Box::pin(tab.watch(async move { call(&upstreams, &target, request, idle_timeout).await })).await?
+            }
+            None => call(&self.gateway.upstreams, &target, request, idle_timeout).await?,
+        };
+        let status = response.status();
+        // A proxy names its own version, whatever the upstream speaks (RFC 9110, 6.2).
+        *response.version_mut() = Version::HTTP_11;
+        headers::to_client(response.headers_mut(), status);
+        Ok(response)
+    }
+}
+
+async fn call(
+    upstreams: &Upstreams,
+    target: &Target,
+    request: Request<Body>,
+    idle_timeout: Option<Duration>,
+) -> Result<Response, CallError> {
+    let is_upgrade = headers::is_upgrade(request.headers());
+    let answer = upstreams.pass(target, request).await?;
+    if answer.status() == StatusCode::SWITCHING_PROTOCOLS && !is_upgrade {
+        return Err(CallError::Lost);
+    }
+    Ok(answer.map(|body| match idle_timeout {
+        Some(timeout) => Idling::limit(Body::new(body), timeout),
+        None => Body::new(body),
+    }))
+}
+
+/// Returns an id for a lease or an attempt. Whoever knows it can end them, so it must be impossible to guess.
+fn secret_id() -> String {
+    format!("{:032x}", OsEntropy.nonce())
+}

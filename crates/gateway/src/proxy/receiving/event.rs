@@ -1,0 +1,127 @@
+//! Makes the event that is stored of a verified request.
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
+use bytes::Bytes;
+use memchr::memmem;
+use onceward_core::{
+    codec,
+    format::Capability,
+    gates::KeyTemplate,
+    sha256::Sha256,
+    webhooks::{
+        Inbox, Name, NewMessage, Receive, ReceivedRequest, RouteAtArrival,
+        bounds::{NAME_BYTES_MAX, ORDERING_KEY_BYTES_MAX},
+    },
+};
+
+use super::{
+    Reception,
+    signer::{Signer, hash_secret},
+};
+use crate::proxy::{head::RequestParts, request_context::RequestContext};
+
+/// The type of an event whose provider names none.
+const UNTYPED: &str = "event";
+
+impl Reception<'_> {
+    /// Returns the request that the upstream will get, without its signature or its token.
+    pub(super) fn request(
+        &self,
+        Signer { scheme, fingerprints, .. }: &Signer,
+        verified_by: &[usize],
+        target: &str,
+        mut headers: HeaderMap,
+        body: Bytes,
+    ) -> ReceivedRequest {
+        let mut target = target.to_owned();
+        match &scheme.token {
+            Some(token) => token.remove(&mut headers, &mut target),
+            None => scheme.unsign(&mut headers),
+        }
+        let is_kept = |name: &HeaderName| {
+            ![header::CONNECTION, header::CONTENT_LENGTH, header::TE, header::UPGRADE].contains(name)
+        };
+        let owned =
+            |(name, value): (&HeaderName, &HeaderValue)| (name.to_string(), Bytes::copy_from_slice(value.as_bytes()));
+        let headers = headers.iter().filter(|(name, _)| is_kept(name)).map(owned).collect();
+        let route = self.context.gateway.api.service.format().has(Capability::Subscribers).then(|| RouteAtArrival {
+            path: self.found.route.path.clone(),
+            secrets: fingerprints.present.clone(),
+            verified_by: verified_by.iter().map(|number| fingerprints.present[*number]).collect(),
+        });
+        ReceivedRequest { target, headers, body, route }
+    }
+
+    pub(super) fn event(
+        &self,
+        inbox: &Inbox,
+        signer @ Signer { scheme, .. }: &Signer,
+        signed_id: Option<&str>,
+        request: ReceivedRequest,
+    ) -> Receive {
+        let RequestContext { gates, head, sender, gateway, .. } = self.context;
+        let (parts, secret) = (RequestParts::new(head, *sender, &request.body, None), hash_secret(gates));
+        let fill = |template: &KeyTemplate| self.found.fill(template, &parts, secret);
+        let named_id = signed_id.map(str::to_owned).or_else(|| scheme.event_id.iter().find_map(fill));
+        let body = || without_numbers_of(scheme.attempt_member.as_deref(), &request.body);
+        let event_id = match &named_id {
+            Some(id) => Name::parse(id).unwrap_or_else(|_| hashed([id.as_bytes()])),
+            None => hashed(self.spec.public_url.iter().flat_map(|_| [request.target.as_bytes(), b" "]).chain(body())),
+        };
+        let named_type = scheme.event_type.iter().find_map(fill);
+        let digest = request
+            .route
+            .is_some()
+            .then(|| self.digest_of_format5(scheme, (&event_id, &named_type), &request, fill).into());
+        let has_secrets = gateway.api.service.format().has(Capability::SubscriberSecrets);
+        let subscriber = request.route.as_ref().filter(|_| has_secrets).map(|route| {
+            // The shown id has the URL as it was spelled, and a signature may fit several spellings.
+            let id =
+                if named_id.is_none() && self.spec.public_url.is_some() { hashed(body()) } else { event_id.clone() };
+            Box::new(self.subscriber(signer, (&id, &named_type), &request, &route.verified_by, fill))
+        });
+        let ordering_key = self.spec.ordering_key.as_ref().and_then(fill);
+        let retention_us = gateway.api.webhooks.retention_us();
+        let message = NewMessage {
+            event_type: event_type(named_type.as_deref().unwrap_or(UNTYPED)),
+            event_id: Some(event_id),
+            channels: Vec::new(),
+            tags: Vec::new(),
+            payload: codec::encode(&request),
+            payload_retention_us: Some(retention_us),
+            plain_digest: None,
+            ordering_key: ordering_key
+                .map(|key| if key.len() > ORDERING_KEY_BYTES_MAX { secret.hash(key) } else { key }),
+        };
+        Receive { inbox: inbox.clone(), message, retention_us, digest, subscriber }
+    }
+}
+
+/// Returns the parts of a JSON text around the numbers of all members with this name.
+fn without_numbers_of<'b>(member: Option<&str>, mut body: &'b [u8]) -> Vec<&'b [u8]> {
+    let (name, mut parts) = (member.map(|member| format!("\"{member}\":")), Vec::new());
+    while let Some(end) = name.as_ref().and_then(|name| Some(memmem::find(body, name.as_bytes())? + name.len())) {
+        parts.push(&body[..end]);
+        let value = body[end..].trim_ascii_start();
+        body = &value[value.iter().take_while(|byte| byte.is_ascii_digit()).count()..];
+    }
+    parts.push(body);
+    parts
+}
+
+fn hashed<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Name {
+    Name::parse(&format!("sha256-{}", hex::encode(Sha256::of(parts))))
+        .expect("it has only letters, digits and a hyphen")
+}
+
+/// Writes a type such as `orders/create` or `Push Hook` with the characters that event types may have.
+fn event_type(text: &str) -> Name {
+    let allowed = |it: char| match it {
+        '/' | ':' | '.' => '.',
+        '-' => '-',
+        _ if it.is_ascii_alphanumeric() => it,
+        _ => '_',
+    };
+    let text: String = text.chars().take(NAME_BYTES_MAX).map(allowed).collect();
+    Name::parse(&text).expect("a template that is filled is not empty")
+}

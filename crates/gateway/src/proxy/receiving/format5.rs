@@ -1,0 +1,59 @@
+//! How formats up to 5 know an event and its subscriber, and what their edits of a route are taken to mean.
+
+use onceward_core::{
+    gates::{KeyTemplate, RouteSpec, SignedBy},
+    webhooks::{Name, ReceivedRequest},
+};
+use onceward_schemes::scheme::Scheme;
+
+use super::inboxes::inbox_of;
+use super::{Reception, signer::Fingerprints, subscriber::hash};
+
+impl Reception<'_> {
+    /// Nodes of format 5 compute the same, and the ids that they have stored have it.
+    pub(super) fn digest_of_format5(
+        &self,
+        scheme: &Scheme,
+        (id, event_type): (&Name, &Option<String>),
+        request: &ReceivedRequest,
+        fill: impl Fn(&KeyTemplate) -> Option<String>,
+    ) -> [u8; 32] {
+        let url = (self.host(), Vec::from_iter(self.found.open_segments()), request.path_and_query().1);
+        let is_of_paddle = matches!(&self.spec.signed_by, SignedBy::Provider(name) if name == "paddle");
+        let of_paddle = is_of_paddle.then(|| KeyTemplate::parse("{body.notification_id}").expect("it is a template"));
+        hash(&(id, event_type, url, Vec::from_iter(scheme.subscriber.iter().chain(&of_paddle).map(fill))))
+    }
+}
+
+/// The routes around an event, if no write has recorded what replaced its secret. Formats up to 5 keep no such record,
+/// and later ones lose it with a deleted route or after many rotations.
+pub(super) struct UnrecordedEdit<'g> {
+    /// The route that the event follows.
+    pub heir: &'g RouteSpec,
+    /// The route for the path that it came to.
+    pub at_path: Option<&'g RouteSpec>,
+    /// The route for the path that the heir gives it, if it gives it one.
+    pub at_target: Option<&'g RouteSpec>,
+    pub is_secret_elsewhere: bool,
+}
+
+impl UnrecordedEdit<'_> {
+    /// Returns the numbers of the secrets that sign. There are none if the edit looks like a split.
+    pub(super) fn guess(&self, request: &ReceivedRequest, inbox: &str, secrets: &Fingerprints) -> Vec<usize> {
+        let (path, then) = (&self.heir.path, request.route.as_ref());
+        let is_rotation = match then {
+            Some(then) => {
+                let keeps_all = path.is_spelling_of(&then.path) || then.secrets.len() <= secrets.subscribers();
+                let has_moved = self.at_target.is_some()
+                    && then.path.may_move_to(path)
+                    && (then.secrets.len() == 1 || keeps_all && !self.is_secret_elsewhere);
+                (then.path == *path || has_moved)
+                    && self.at_path.iter().chain(&self.at_target).all(|it| it.path == *path)
+            }
+            // Format 4 has not stored the route. It had no wildcard if the inbox is named after the event's path.
+            None => self.at_path.is_some() || self.at_target.is_none() || inbox_of(request.path_and_query().0) == inbox,
+        };
+        let candidates = if is_rotation { &secrets.present[..] } else { &[] };
+        secrets.signing_for(&secrets.likeliest(candidates, then.map_or(&[], |then| &then.secrets)))
+    }
+}

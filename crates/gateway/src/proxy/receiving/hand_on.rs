@@ -1,0 +1,145 @@
+//! Hands a stored event to the upstream of its gate, with a new signature. The dispatchers say when.
+
+use std::sync::{Arc, Weak};
+
+use axum::{
+    body::Body,
+    http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, header},
+};
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use http_body_util::BodyExt;
+use onceward_core::{
+    gates::{HostHeader, RouteSpec},
+    system::Gate,
+    webhooks::{Inbox, bounds::ANSWER_BYTES_MAX},
+};
+use onceward_dispatch::{InboxEvent, InboxLimits, Unanswered, Upstreams};
+use onceward_schemes::{
+    signature::{Content, Wrong},
+    token::hide,
+};
+use tokio::time::timeout;
+
+use super::{MESSAGE_ID, destination::Destination};
+use crate::{
+    Gateway,
+    proxy::{
+        headers,
+        upstreams::{CallError, request_to},
+    },
+};
+
+/// The dispatchers keep this, and the gateway keeps the dispatchers. So it must not keep the gateway.
+#[derive(Debug)]
+pub struct GateUpstreams(Weak<Gateway>);
+
+impl GateUpstreams {
+    pub fn new(gateway: &Arc<Gateway>) -> GateUpstreams {
+        GateUpstreams(Arc::downgrade(gateway))
+    }
+}
+
+impl Upstreams for GateUpstreams {
+    fn limits(&self, inbox: &Inbox) -> Option<InboxLimits> {
+        let (gates, (gate, name)) = (self.0.upgrade()?.api.service.gates_here()?, inbox.names());
+        let gate = gates.named(gate)?;
+        // The events of an inbox without a route may go to any route, so they keep to the limits of all.
+        let own = gate.spec.route_of_inbox(name).is_some();
+        let specs = || gate.spec.receiving().map(|(_, spec)| spec).filter(|spec| !own || spec.inbox.as_str() == name);
+        let rate = specs().filter_map(|spec| spec.rate_limit).min();
+        Some(InboxLimits {
+            rate,
+            concurrency: specs().map(|spec| spec.concurrency).min()?,
+            gate_revision: gate.revision,
+        })
+    }
+
+    fn hand_on<'a>(
+        &'a self,
+        inbox: &'a Inbox,
+        event: InboxEvent,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>> {
+        Box::pin(async move {
+            let gateway = self.0.upgrade().ok_or_else(|| Unanswered::unsent("the node is stopping"))?;
+            hand_on(&gateway, inbox, event).await
+        })
+    }
+}
+
+async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<Response<Bytes>, Unanswered> {
+    let (gates, (gate, name)) = (gateway.api.service.gates_here(), inbox.names());
+    let gates = gates.ok_or_else(|| Unanswered::unsent("this node doesn't know its gates yet"))?;
+    let gate = gates.named(gate).ok_or_else(|| Unanswered::unsent(format!("there is no gate {gate}")))?;
+    let Destination { route, spec, signer, secrets, target, other_target } =
+        Destination::of(&event, (&gate.spec, name), &gateway.api.vault, &gates).map_err(Unanswered::unsent)?;
+    let token = signer.scheme.token.as_ref().zip(secrets.first().map(|number| &signer.secrets[*number]));
+    let keys: Vec<_> = secrets.iter().map(|number| signer.keys[*number].clone()).collect();
+    let signed = |mut target: String| {
+        let (mut headers, body) = (headers_of(&event, gate), &event.request.body);
+        match token {
+            Some((place, secret)) => place.write(&mut headers, &mut target, secret),
+            None => {
+                let content =
+                    Content { public_url: spec.public_url.as_deref().unwrap_or_default(), target: &target, body };
+                signer.scheme.sign(&mut headers, content, &keys, event.timestamp_s).map_err(
+                    |(Wrong::Header(why) | Wrong::Secret(why) | Wrong::Time(why))| {
+                        format!("the route's scheme can't sign it: {why}")
+                    },
+                )?;
+            }
+        }
+        let (uri, body) = (target.parse::<Uri>().map_err(|_| "its path can't be requested")?, Body::from(body.clone()));
+        headers::frame(&mut headers, &Method::POST, &body);
+        Ok::<_, String>(request_to(&Method::POST, &uri, headers, body))
+    };
+    let mut answer = call(gateway, gate, route, signed(target).map_err(Unanswered::unsent)?).await?;
+    if let Some(other) = other_target.filter(|_| matches!(answer.status().as_u16(), 300..400 | 404 | 405)) {
+        answer = call(gateway, gate, route, signed(other).map_err(Unanswered::unsent)?).await?;
+    }
+    if let Some((_, secret)) = token {
+        hide(answer.body_mut(), secret);
+    }
+    Ok(answer.map(BytesMut::freeze))
+}
+
+fn headers_of(event: &InboxEvent, gate: &Gate) -> HeaderMap {
+    let header = |(name, value): &(String, Bytes)| {
+        Some((HeaderName::try_from(name).ok()?, HeaderValue::from_maybe_shared(value.clone()).ok()?))
+    };
+    let mut headers: HeaderMap = event.request.headers.iter().filter_map(header).collect();
+    if gate.spec.options.host_header == HostHeader::Upstream {
+        headers.remove(header::HOST);
+    }
+    headers.insert(MESSAGE_ID, HeaderValue::try_from(event.message.to_string()).expect("an id is ASCII"));
+    headers
+}
+
+/// Returns the upstream's answer with the beginning of its body.
+async fn call(
+    gateway: &Gateway,
+    gate: &Gate,
+    route: &RouteSpec,
+    request: Request<Body>,
+) -> Result<Response<BytesMut>, Unanswered> {
+    let target = gateway
+        .target(gate, route)
+        .map_err(|_| Unanswered::unsent("gates.upstreams of this node doesn't allow the upstream"))?;
+    let answer = gateway.upstreams.pass(&target, request).await.map_err(|error| match error {
+        CallError::NotSent => Unanswered::unsent("the upstream can't be reached; the node's log says why"),
+        CallError::Lost | CallError::BrokenRequest | CallError::Unmetered => {
+            Unanswered { why: "the upstream didn't answer; the node's log says why".to_owned(), was_sent: true }
+        }
+    })?;
+    let ((head, mut body), mut kept) = (answer.into_parts(), BytesMut::new());
+    // The status decides, so a body that breaks off is no failure.
+    let reading = async {
+        while kept.len() <= ANSWER_BYTES_MAX
+            && let Some(Ok(frame)) = body.frame().await
+        {
+            kept.extend(frame.into_data());
+        }
+    };
+    let _ = timeout(target.timeout, reading).await;
+    Ok(Response::from_parts(head, kept))
+}

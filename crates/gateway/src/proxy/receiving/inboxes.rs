@@ -1,0 +1,131 @@
+//! What this node keeps in memory for each inbox: its share of the node, and the requests that it has refused.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use onceward_core::{
+    limits::bounds::POLICY_NAME_BYTES_MAX,
+    webhooks::{Inbox, bounds::RECEIVED_BYTES_MAX},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use crate::bounds::INBOX_SHARES;
+
+/// Why a request was not stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Cause {
+    Header,
+    Secret,
+    Time,
+    TooLarge,
+    /// The request broke off, or the cluster could not take it.
+    Failed,
+}
+
+impl Cause {
+    pub(super) fn as_outcome(self) -> &'static str {
+        match self {
+            Cause::Header => "wrong_header",
+            Cause::Secret => "wrong_secret",
+            Cause::Time => "wrong_time",
+            Cause::TooLarge => "too_large",
+            Cause::Failed => "failed",
+        }
+    }
+}
+
+/// The requests that were refused for one cause since a node has started.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Refused {
+    pub count: u64,
+    pub last_wall_ms: u64,
+    pub last_detail: String,
+}
+
+pub type Refusals = BTreeMap<Cause, Refused>;
+
+/// How the verifications for an inbox have ended on one node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Verifications {
+    pub inbox: Inbox,
+    /// It is 0 if none has succeeded.
+    pub last_verified_wall_ms: u64,
+    pub refusals: Refusals,
+}
+
+pub(super) struct LocalInbox {
+    /// The bytes of large bodies that it may have in memory.
+    pub buffered: Arc<Semaphore>,
+    /// Large bodies are verified one at a time, so that a flood of them takes one core at most.
+    pub verifying: Semaphore,
+    refusals: Mutex<Refusals>,
+    last_verified_wall_ms: AtomicU64,
+}
+
+impl LocalInbox {
+    pub(super) fn note_verified(&self, wall_ms: u64) {
+        self.last_verified_wall_ms.store(wall_ms, Relaxed);
+    }
+
+    pub(super) fn note(&self, cause: Cause, detail: &str, wall_ms: u64) {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused = refusals.entry(cause).or_default();
+        *refused = Refused { count: refused.count + 1, last_wall_ms: wall_ms, last_detail: detail.to_owned() };
+    }
+}
+
+/// Only the owners of gates can add to it.
+pub struct LocalInboxes {
+    buffered_bytes_max: usize,
+    known: Mutex<HashMap<Inbox, Arc<LocalInbox>>>,
+}
+
+impl LocalInboxes {
+    /// The whole node may buffer `node_bytes_max`.
+    pub fn new(node_bytes_max: usize) -> LocalInboxes {
+        LocalInboxes {
+            buffered_bytes_max: (node_bytes_max / INBOX_SHARES).max(RECEIVED_BYTES_MAX),
+            known: Mutex::default(),
+        }
+    }
+
+    pub(super) fn get(&self, inbox: &Inbox) -> Arc<LocalInbox> {
+        let new = || {
+            let buffered = Arc::new(Semaphore::new(self.buffered_bytes_max));
+            Arc::new(LocalInbox {
+                buffered,
+                verifying: Semaphore::new(1),
+                refusals: Mutex::default(),
+                last_verified_wall_ms: 0.into(),
+            })
+        };
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).entry(inbox.clone()).or_insert_with(new).clone()
+    }
+
+    pub fn verifications(&self) -> Vec<Verifications> {
+        let of = |(inbox, local): (&Inbox, &Arc<LocalInbox>)| Verifications {
+            inbox: inbox.clone(),
+            last_verified_wall_ms: local.last_verified_wall_ms.load(Relaxed),
+            refusals: local.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        };
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).iter().map(of).collect()
+    }
+
+    pub fn refusals(&self, inbox: &Inbox) -> Refusals {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(inbox).cloned();
+        known.map(|it| it.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()).unwrap_or_default()
+    }
+}
+
+/// Returns the default name of the inbox of a route with this path.
+pub fn inbox_of(path: &str) -> String {
+    let words = path.split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let name = words.collect::<Vec<_>>().join("-").to_ascii_lowercase();
+    if name.is_empty() { "events".to_owned() } else { format!("{name:.POLICY_NAME_BYTES_MAX$}") }
+}

@@ -1,0 +1,73 @@
+//! Says which subscriber a request is for, and which of that subscriber's events it is.
+//!
+//! Anybody who has recorded a request can change what is not signed. Such a part therefore counts only where two
+//! deliveries of a provider may differ in nothing else.
+
+use std::net::IpAddr;
+
+use onceward_core::{
+    codec,
+    gates::{KeyTemplate, Part, SignedBy},
+    sha256::Sha256,
+    webhooks::{InboxSubscriber, Name, ReceivedRequest},
+};
+use onceward_schemes::{scheme::Signed, signature::BODY_HASH};
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+
+use super::{Reception, signer::Signer};
+use crate::proxy::request_context::host_of;
+
+impl Reception<'_> {
+    pub(super) fn subscriber(
+        &self,
+        Signer { scheme, fingerprints, .. }: &Signer,
+        (id, event_type): (&Name, &Option<String>),
+        request: &ReceivedRequest,
+        verified_by: &[u32],
+        fill: impl Fn(&KeyTemplate) -> Option<String>,
+    ) -> InboxSubscriber {
+        // The providers of these presets give each subscription its own secret, or name it in each request.
+        let is_known = matches!(self.spec.signed_by, SignedBy::Provider(_)) && scheme.token.is_none();
+        let (path, query) = request.path_and_query();
+        let host = self.host().filter(|_| !is_known);
+        let query = scheme.as_signed(if is_known && !scheme.signs(&Signed::Url) { "" } else { query }.to_owned());
+        // A signed id is enough, and the type may come from a header.
+        let event_type = event_type.as_ref().filter(|_| !is_known || scheme.id_header.is_empty());
+
+        // A parameter that differs from event to event must not give each its own queue.
+        let is_of_event = |pair: &&str| {
+            let name = pair.split('=').next().unwrap_or_default();
+            let mut templates = scheme.event_id.iter().chain(&scheme.event_type);
+            name == BODY_HASH || templates.any(|template| template.has(&Part::Query(name.to_owned())))
+        };
+        let parameters = Vec::from_iter(query.trim_start_matches('?').split('&').filter(|pair| !is_of_event(pair)));
+        let parts = (host, parameters, Vec::from_iter(scheme.subscriber.iter().map(fill)));
+        // The open segments stay the same if the route moves, and the whole path if the route is split or widened.
+        let open = ("open", decoded(self.found.open_segments()));
+        let whole = ("whole", decoded(path.split('/').filter(|segment| !segment.is_empty())));
+
+        let related = fingerprints.related_to(verified_by);
+        let is_other = |secret: &u32| !verified_by.contains(secret) && !related.contains(secret);
+        InboxSubscriber {
+            event: hash(&(id, event_type, &query)).into(),
+            names: [open, whole].map(|segments| hash(&(&parts, segments)).into()),
+            verified_by: verified_by.to_vec(),
+            others: fingerprints.present.iter().copied().filter(is_other).collect(),
+            related,
+        }
+    }
+
+    /// Returns `None` for an address, because a balancer may call each node by its own.
+    pub(super) fn host(&self) -> Option<String> {
+        Some(host_of(self.context.head)).filter(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_err())
+    }
+}
+
+fn decoded<'s>(segments: impl Iterator<Item = &'s str>) -> Vec<Vec<u8>> {
+    segments.map(|segment| percent_decode_str(segment).collect()).collect()
+}
+
+pub(super) fn hash(value: &impl Serialize) -> [u8; 32] {
+    Sha256::of([&codec::encode(value)[..]])
+}
