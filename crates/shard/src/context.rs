@@ -13,10 +13,9 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::{
     background::Background,
+    cluster::{mesh::Mesh, speeds::Speeds},
     config::{OnFatal, Tuning},
     disk::Disk,
-    mesh::Mesh,
-    speeds::Speeds,
     stats::Stats,
 };
 

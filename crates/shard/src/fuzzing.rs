@@ -8,10 +8,12 @@ use onceward_core::limits::{CheckItem, HeldAhead, HoldId};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    membership::identity::Identity,
-    mesh::{
-        detours::{Relay, Relayed},
-        gossip::Rumour,
+    cluster::{
+        membership::identity::Identity,
+        mesh::{
+            detours::{Relay, Relayed},
+            gossip::Rumour,
+        },
     },
     protocol::wire::{self, Adopt, ClockReading, Forward, Forwarded, Members, Probed, Queried, QueryRequest},
 };

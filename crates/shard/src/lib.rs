@@ -8,9 +8,8 @@
 //!
 //! - [`Node`] implements [`Service`], the calls that the front doors make
 //! - [`peer_port`] serves the calls of other nodes
-//! - [`entering`] starts the tasks of a member, and [`status`] tells about the node and its cluster
-//! - [`layout`] lets nodes join and leave, and moves replicas
-//! - [`membership`] makes a node a member of its cluster, and keeps it one
+//! - [`status`] reports on the node and its cluster
+//! - [`cluster`] admits, replaces and drains nodes, and moves replicas
 //! - [`services`] has the calls that take more than one command or query; [`watermark`] acts on a disk that is nearly
 //!   full
 //! - [`routing`] sends commands and queries to the leader of a shard
@@ -19,32 +18,24 @@
 //! - [`protocol`] has the messages between nodes
 
 mod actor;
-mod admitting;
 mod background;
 mod calls;
-mod common_settings;
+mod cluster;
 mod config;
 mod context;
 mod disk;
-mod entering;
 #[cfg(feature = "faults")]
 mod faulty_clock;
 mod findings;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod hashing;
-mod healing;
-mod layout;
-mod membership;
-mod mesh;
 mod node;
 mod peer_port;
 mod protocol;
 mod routing;
 mod services;
-mod slowness;
 mod sources;
-mod speeds;
 mod stats;
 mod status;
 mod watermark;
@@ -57,19 +48,19 @@ pub use actor::{
     touches::Touched,
 };
 pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, Served, Service, WebhookCalls};
-pub use common_settings::CommonSettings;
-pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
-#[cfg(feature = "faults")]
-pub use faulty_clock::{ClockFaults, FaultyClock};
-pub use hashing::StateHashStatus;
-pub use healing::setting_aside::await_order;
-pub use membership::founding::{FoundError, found};
-pub use membership::{formats::Upgrade, founding::Founded};
-pub use membership::{
+pub use cluster::common_settings::CommonSettings;
+pub use cluster::healing::setting_aside::await_order;
+pub use cluster::membership::founding::{FoundError, found};
+pub use cluster::membership::{formats::Upgrade, founding::Founded};
+pub use cluster::membership::{
     patchwork::LostRows,
     remains::{BestReplica, OldDirectory, Remains, ShardRemains},
     restoring::{Loading, NewCluster, Restoration, RestoreError},
 };
+pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
+#[cfg(feature = "faults")]
+pub use faulty_clock::{ClockFaults, FaultyClock};
+pub use hashing::StateHashStatus;
 pub use node::Node;
 pub use onceward_transport::Build;
 pub use protocol::outcome::ServiceError;

@@ -9,15 +9,17 @@ use tracing::info;
 use crate::{
     actor::shard_port::ShardPort,
     background::blocking,
-    config::{NodeConfig, StartError},
-    entering::enter,
-    membership::{
-        format1, founding,
-        identity::{Identity, Membership},
-        local_node::LocalNode,
-        serving::Serving,
-        starts::Starts,
+    cluster::{
+        entering::enter,
+        membership::{
+            format1, founding,
+            identity::{Identity, Membership},
+            local_node::LocalNode,
+            serving::Serving,
+            starts::Starts,
+        },
     },
+    config::{NodeConfig, StartError},
     peer_port::PeerPort,
     protocol::outcome::ServiceError,
     status, watermark,

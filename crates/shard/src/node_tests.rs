@@ -40,9 +40,9 @@ use crate::{
         shard_port::Recorded,
         touches::Touched,
     },
+    cluster::membership::replacing,
     config::{PeerConfig, Tuning},
     context::MemberContext,
-    membership::replacing,
     peer_port,
     protocol::wire::{self, Forward, ForwardItem, Forwarded, Method, WireOutcome},
     services::{

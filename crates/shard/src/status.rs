@@ -21,16 +21,18 @@ use tracing::warn;
 
 use crate::{
     actor::shard_actor::Shard,
-    admitting,
-    common_settings::{CommonSettings, differences, lacking_keys},
+    cluster::{
+        admitting,
+        common_settings::{CommonSettings, differences, lacking_keys},
+        healing,
+        layout::stalls,
+        membership::{formats, local_node::LocalNode, replacing},
+        speeds::Part,
+    },
     context::MemberContext,
     hashing::{Hashes, StateHashStatus},
-    healing,
-    layout::stalls,
-    membership::{formats, local_node::LocalNode, replacing},
     protocol::wire::{self, Method, Probed},
     routing::router::Router,
-    speeds::Part,
 };
 
 /// How long a status waits for another node, beyond the round trip to it if that is below [`ROUND_TRIP_MAX`].

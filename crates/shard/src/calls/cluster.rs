@@ -18,17 +18,19 @@ use tokio::time::Instant;
 
 use super::Served;
 use crate::{
-    findings::FailedBackup,
-    healing,
-    layout::{orders, stalls},
-    membership::{
-        formats::{self, Upgrade},
-        replacing,
+    cluster::{
+        healing,
+        layout::{orders, stalls},
+        membership::{
+            formats::{self, Upgrade},
+            replacing,
+        },
+        speeds::Part,
     },
+    findings::FailedBackup,
     node::Node,
     protocol::wire::Method,
     services::export::{self, BackupStatus, Export},
-    speeds::Part,
     stats::NodeStats,
     status::{self, ClusterStatus, Readiness, ShardStatus},
 };

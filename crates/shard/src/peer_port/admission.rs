@@ -11,10 +11,12 @@ use onceward_transport::{
 
 use super::{PeerPort, STOPPED};
 use crate::{
-    admitting::{admit_to_cluster, expect_same_cluster},
     background::blocking,
-    entering::enter,
-    membership::{identity::Identity, known_layout, local_node::LocalNode},
+    cluster::{
+        admitting::{admit_to_cluster, expect_same_cluster},
+        entering::enter,
+        membership::{identity::Identity, known_layout, local_node::LocalNode},
+    },
     protocol::wire::{self, Adopt},
 };
 

@@ -28,10 +28,12 @@ use self::{
 };
 use crate::{
     actor::clock,
-    healing::{setting_aside, witnesses},
-    layout::survey,
-    membership::{formats, local_node::LocalNode, replacing, serving::Serving},
-    mesh::detours,
+    cluster::{
+        healing::{setting_aside, witnesses},
+        layout::survey,
+        membership::{formats, local_node::LocalNode, replacing, serving::Serving},
+        mesh::detours,
+    },
     protocol::{
         outcome::{NotApplied, Outcome, UNREADABLE},
         wire::{self, METHODS_FROM, Method, Queried, QueryRequest, Traced, WireOutcome},

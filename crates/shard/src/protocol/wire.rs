@@ -457,7 +457,7 @@ mod tests {
 
     #[test]
     fn nodes_tell_each_other_their_speeds() {
-        use crate::speeds::{Part, Speed};
+        use crate::cluster::speeds::{Part, Speed};
         let (sync, round_trip) = (Duration::from_millis(1_300), Duration::from_micros(7));
         let named = [None, Some(Part::Disk), Some(Part::Links)].map(|part| {
             let speed = Speed { sync, round_trip, slow: part.map(|part| (part, "why".to_owned())) };
@@ -470,7 +470,7 @@ mod tests {
     fn nodes_gossip_and_relay() {
         use onceward_transport::Hello;
 
-        use crate::mesh::{detours::*, gossip::Rumour, map::*};
+        use crate::cluster::mesh::{detours::*, gossip::Rumour, map::*};
         let link = |node, fault| (NodeId(node), Link { least_ms: 3, most_ms: 400, fault });
         let links = [link(2, None), link(3, Some(LinkFault::Silent)), link(4, Some(LinkFault::OnlyHeartbeats))].into();
         let (node, health) = (NodeId(1), Health { links, load_ms: 5, is_slow: true, ..Health::default() });
@@ -495,7 +495,7 @@ mod tests {
 
     #[test]
     fn format_7_adds_healing() {
-        use crate::healing::{setting_aside::SetAside, witnesses};
+        use crate::cluster::healing::{setting_aside::SetAside, witnesses};
         let named = [
             ("question", encode(&witnesses::Question { about: NodeId(2), verify_for: Some(3) })),
             ("answer", encode(&witnesses::Answer { hears_it: true, is_damaged: false, has_verified: true })),

@@ -1,0 +1,104 @@
+//! A node enters its cluster: it stores its membership, opens its replicas, and starts the tasks of a member.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    thread::available_parallelism,
+};
+
+use onceward_core::{
+    cluster::{Manifest, MemberId},
+    layout::Layout,
+};
+use tokio::sync::{Semaphore, watch};
+use tracing::warn;
+
+use crate::{
+    background::blocking,
+    cluster::{
+        healing,
+        layout::{following, planning, reshaping},
+        membership::{formats, identity::Membership, known_layout, local_node::LocalNode, serving::Serving},
+        mesh::probing,
+        slowness::{leaderships, measuring},
+        speeds::Speeds,
+    },
+    config::StartError,
+    context::MemberContext,
+};
+
+/// Makes the node a member and starts serving. Does nothing if it has done so before. `layout` comes with an adoption.
+pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Option<Layout>) -> Result<(), StartError> {
+    let _entering = node.entering.lock().await;
+    if node.entered.initialized() || node.has_left() {
+        return Ok(());
+    }
+    formats::mark(node, manifest.format).await.map_err(StartError::Config)?;
+    let identity = {
+        let mut identity = node.identity.lock();
+        identity.membership = Membership::Member { manifest: manifest.clone() };
+        identity.clone()
+    };
+    let me = MemberId::new(identity.node, identity.generation());
+    let store = node.config.store.clone();
+    blocking({
+        let store = store.clone();
+        move || {
+            layout
+                .map_or(Ok(()), |layout| known_layout::save(store.as_ref(), &layout))
+                .and_then(|()| identity.save(store.as_ref()))
+        }
+    })
+    .await?;
+    let layout = known_layout::load(store.as_ref(), &manifest)?;
+    if !layout.nodes.contains_key(&me.node) {
+        node.left.store(true, Ordering::Release);
+        warn!("{}", node.why_standing_by());
+        return Ok(());
+    }
+    node.warnings(&layout).iter().for_each(|warning| warn!("{warning}"));
+    if layout.is_stored() {
+        following::dial(node, None, &layout);
+    }
+    let context = Arc::new(context_of(node, me, manifest, layout));
+    let serving = Arc::new(Serving::start(&node.config, context.clone()).await?);
+    node.serving.store(Some(serving.clone()));
+    // Connections must be made again: this node identifies itself as a member now, and checks the others'
+    // directories.
+    context.others().into_iter().for_each(|other| context.links.drop_connections_of(other));
+    serving.run().await?;
+    node.background.spawn(probing::run(node.clone(), context.clone()));
+    node.background.spawn(measuring::run(context, node.config.log_writer.clone(), store.place()));
+    node.background.spawn(leaderships::run(serving.router.clone(), store));
+    node.background.spawn(reshaping::run(serving.router.clone()));
+    node.background.spawn(formats::follow(serving.router.clone(), node.config.store.clone()));
+    node.background.spawn(planning::run(node.clone(), serving.router.clone()));
+    node.background.spawn(healing::run(node.clone(), serving.router.clone()));
+    node.background.spawn(following::run(node.clone(), serving));
+    node.entered.set(()).expect("a node becomes a member once");
+    Ok(())
+}
+
+fn context_of(node: &LocalNode, me: MemberId, manifest: Manifest, layout: Layout) -> MemberContext {
+    MemberContext {
+        me,
+        manifest,
+        layout: watch::Sender::new(Arc::new(layout)),
+        links: node.links().clone(),
+        clock: node.config.clock.clone(),
+        entropy: node.config.entropy.clone(),
+        stats: node.stats.clone(),
+        disk: node.disk.clone(),
+        mesh: node.mesh.clone(),
+        speeds: Speeds::default(),
+        background: node.background.clone(),
+        list_readers: Arc::new(Semaphore::new(list_readers())),
+        tuning: node.config.tuning.clone(),
+        on_fatal: node.config.on_fatal.clone(),
+    }
+}
+
+/// How many lists a node reads at once, each on its own thread: a quarter of the processors, to leave the rest for
+/// other work.
+fn list_readers() -> usize {
+    available_parallelism().map_or(1, |processors| processors.get().div_ceil(4))
+}

@@ -1,0 +1,178 @@
+//! The leader of the system shard decides whether a node may heal itself. It keeps nothing in memory, and checks every
+//! condition again just before each step.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use onceward_core::{
+    audit::{Actor, Event},
+    cluster::{NodeId, ShardId},
+    format::Capability,
+    system::{GrantPermit, NoPermit, NodeRecord, NodeReply, SystemCommand},
+};
+use onceward_transport::{Build, Hello};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::{
+    now,
+    setting_aside::{self, SetAside, UNOPENED},
+    witnesses::{self, Question},
+};
+use crate::{
+    cluster::membership::{
+        formats,
+        local_node::LocalNode,
+        replacing::{self, STEP_TIMEOUT},
+    },
+    routing::router::Router,
+};
+
+/// Why a node needs another data directory.
+#[derive(Debug, PartialEq, Eq)]
+enum Cause {
+    Empty,
+    /// The node serves, and has this damaged file.
+    Damaged(String),
+    /// The node doesn't serve, because its directory is damaged.
+    Unopened,
+}
+
+/// Ends the permits that have lapsed, and takes the next step for each node that needs one.
+pub(super) async fn round(node: &LocalNode, router: &Router) {
+    let (context, members) = (&router.context, replacing::member_records(router));
+    for record in &members {
+        let id = record.entry.id;
+        if record.healing.permit.is_some_and(|permit| permit.until <= now(router)) {
+            let cancelled = replacing::cancel(router, id, Instant::now() + STEP_TIMEOUT).await;
+            warn!(node = %id, is_ended = cancelled.is_ok(), "the permit to heal has lapsed");
+        } else if let Some(every) = context.tuning.heals_every
+            && let Some((hello, cause)) = cause(node, router, record)
+        {
+            let case = Case { node, router, record, hello, cause, every_us: every.as_micros() as u64 };
+            if let Err(why) = case.advance(&members).await {
+                context.stats.stalls.note(id, format!("Node {id} can't heal itself yet: {why}."));
+            }
+        }
+    }
+}
+
+/// Only a process that answers at the member's address counts, and not one that merely calls with its id.
+fn cause(node: &LocalNode, router: &Router, record: &NodeRecord) -> Option<(Hello, Cause)> {
+    let (context, id) = (&router.context, record.entry.id);
+    let hello = context.links.peer_hello(id).or_else(|| node.handshakes.latest(id, context.clock.as_ref()))?;
+    let cause = match (hello.cluster_id.is_some(), hello.incarnation == record.entry.incarnation) {
+        (true, true) => Cause::Damaged(context.mesh.map.load().0.get(&id)?.damaged_file.clone()?),
+        (false, false) if hello.incarnation == UNOPENED => Cause::Unopened,
+        (false, false) => Cause::Empty,
+        _ => return None,
+    };
+    Some((hello, cause))
+}
+
+/// One node that needs healing.
+struct Case<'a> {
+    node: &'a LocalNode,
+    router: &'a Router,
+    record: &'a NodeRecord,
+    hello: Hello,
+    cause: Cause,
+    every_us: u64,
+}
+
+impl Case<'_> {
+    /// Grants the permit, and lets a damaged node set its files aside. The error says what has to come first.
+    async fn advance(&self, members: &[NodeRecord]) -> Result<(), String> {
+        let (router, id) = (self.router, self.hello.node);
+        if !router.cluster_format().has(Capability::SelfHealing) {
+            return Err("that needs `onceward upgrade finish`".to_owned());
+        }
+        match NoPermit::of(self.record, members, self.every_us, now(router)) {
+            // The status tells of the operator's replacement.
+            Some(NoPermit::BeingReplaced(other)) if other == id => return Ok(()),
+            Some(NoPermit::BeingReplaced(other)) => return Err(format!("node {other} is being replaced")),
+            Some(NoPermit::HealedLately) => {
+                return Err(format!("it has just done so. Check its disk, and use `onceward replace {id}`"));
+            }
+            None => {}
+        }
+        let live = replacing::live_nodes(router, members, id).await;
+        replacing::expect_majorities(router, id, &live)?;
+        let builds = live.iter().filter_map(|other| formats::build_of(&router.context, *other));
+        if builds.chain([self.hello.build()]).any(|build| build != Build::own(router.context.tuning.max_format)) {
+            return Err("the nodes run different versions".to_owned());
+        }
+        if matches!(self.cause, Cause::Damaged(_)) {
+            self.tell_to_set_aside(true).await?;
+        }
+        self.ask_witnesses(&live).await?;
+        self.grant().await?;
+        if self.cause == Cause::Empty { Ok(()) } else { self.tell_to_set_aside(false).await }
+    }
+
+    /// The files of a damaged node may have the last good copy of some rows. So it keeps them in use until a majority
+    /// has proved its own.
+    async fn ask_witnesses(&self, live: &BTreeSet<NodeId>) -> Result<(), String> {
+        let (id, has_files) = (self.hello.node, self.cause != Cause::Empty);
+        let question = Question { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };
+        let ask = async |other: &NodeId| Some((*other, witnesses::ask(self.node, *other, &question).await?));
+        let answers = Vec::from_iter(join_all(live.iter().map(ask)).await.into_iter().flatten());
+        let those =
+            |has: fn(&witnesses::Answer) -> bool| answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect();
+        let [all, hearing, undamaged, verified]: [BTreeSet<NodeId>; 4] =
+            [those(|_| true), those(|it| it.hears_it), those(|it| !it.is_damaged), those(|it| it.has_verified)];
+        replacing::expect_majorities(self.router, id, &all)?;
+        let lacks = |nodes| has_files && !self.router.context.layout().shards_that_need(id, nodes).is_empty();
+        if self.hello.cluster_id.is_none() && !hearing.is_empty() {
+            Err("another process still runs with its former data directory".to_owned())
+        } else if lacks(&undamaged) {
+            Err("too many of the other nodes are damaged, too".to_owned())
+        } else if lacks(&verified) {
+            Err("the other nodes are verifying their files".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn grant(&self) -> Result<(), String> {
+        let (router, Hello { node: id, incarnation, .. }) = (self.router, self.hello);
+        if self.record.healing.permit.is_some_and(|permit| permit.allows(incarnation, now(router))) {
+            return Ok(());
+        }
+        let cause = match &self.cause {
+            Cause::Empty => "an empty data directory".to_owned(),
+            Cause::Damaged(file) => format!("damage in {file}"),
+            Cause::Unopened => "a damaged data directory".to_owned(),
+        };
+        let event = Box::new(Event {
+            wall_ms: router.context.clock.wall_ms(),
+            node: router.context.me.node,
+            request_id: String::new(),
+            actor: Actor::Anybody,
+            client: String::new(),
+            method: "HEAL".to_owned(),
+            path: String::new(),
+            about: vec![("node".to_owned(), id.to_string()), ("cause".to_owned(), cause.clone())],
+            status: Some(200),
+        });
+        let permit = GrantPermit {
+            node: id,
+            former: self.record.entry.incarnation,
+            incarnation,
+            every_us: self.every_us,
+            event,
+        };
+        let outcome =
+            router.submit(ShardId::SYSTEM, SystemCommand::GrantPermit(permit), Instant::now() + STEP_TIMEOUT).await;
+        match outcome.answer().into_result().map_err(|error| error.to_string())? {
+            NodeReply::Recorded(_) => warn!(node = %id, cause, "the node may heal itself"),
+            _ => return Err("the cluster has changed meanwhile".to_owned()),
+        }
+        Ok(())
+    }
+
+    async fn tell_to_set_aside(&self, is_dry_run: bool) -> Result<(), String> {
+        let order = SetAside { incarnation: self.hello.incarnation, is_dry_run };
+        setting_aside::order(self.router.context.links.as_ref(), self.hello.node, &order).await
+    }
+}

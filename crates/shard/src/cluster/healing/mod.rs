@@ -1,0 +1,66 @@
+//! Replaces the data directory of a node that has lost it or has found damage in it, without an operator.
+//!
+//! The leader of the system shard is [`granting`] the permit that an operator would give, and the usual replacement
+//! follows. Before that, it asks the other members as [`witnesses`]. A damaged node begins [`setting_aside`] its files
+//! only on that leader's order, and then comes back as an empty one.
+
+pub(crate) mod granting;
+pub(crate) mod setting_aside;
+pub(crate) mod witnesses;
+
+use std::sync::Arc;
+
+use onceward_core::{
+    cluster::{Generation, NodeId, ShardId},
+    system::ReplaceState,
+    time::ShardTime,
+};
+use tokio::time::{Duration, sleep};
+use tracing::warn;
+
+use crate::{
+    background::blocking,
+    cluster::membership::{local_node::LocalNode, replacing},
+    routing::router::Router,
+};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The status and the metrics tell of a healing for a day, because the disk may be failing.
+const TOLD_FOR_US: u64 = 86_400_000_000;
+
+/// Does this node's part until it stops.
+pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
+    let mut may_have_old_files = router.context.me.generation > Generation(0);
+    loop {
+        sleep(LOOK_EVERY).await;
+        if may_have_old_files && is_whole(&router) {
+            may_have_old_files = false;
+            let store = node.config.store.clone();
+            if let Err(error) = blocking(move || store.integrity().delete_set_aside()).await {
+                warn!(%error, "the damaged files are no longer needed, but could not be deleted");
+            }
+        }
+        if router.local(ShardId::SYSTEM).is_some_and(|system| system.leads().is_ok()) {
+            granting::round(&node, &router).await;
+        }
+    }
+}
+
+/// Returns whether this generation of the node has taken its predecessor's place in all shards.
+fn is_whole(router: &Router) -> bool {
+    let me = router.context.me;
+    let mut records = replacing::registry(router).into_iter();
+    records.any(|it| (it.entry.id, it.entry.generation, it.replace) == (me.node, me.generation, ReplaceState::No))
+}
+
+/// Returns the nodes that have healed themselves within the last day.
+pub(crate) fn healed_lately(router: &Router) -> Vec<NodeId> {
+    let (records, now) = (replacing::member_records(router), now(router));
+    records.iter().filter(|it| it.healing.was_used_within(TOLD_FOR_US, now)).map(|it| it.entry.id).collect()
+}
+
+/// Returns the time of the system shard, by which permits lapse.
+fn now(router: &Router) -> ShardTime {
+    let system = router.local(ShardId::SYSTEM);
+    system.map_or(ShardTime::ZERO, |it| it.group.shard_clock().unwrap_or_else(|| it.group.clock_guess()))
+}

@@ -1,0 +1,80 @@
+//! A node follows the layout on its replica of the system shard: it dials the members, and opens and closes its
+//! replicas.
+//!
+//! After a crash, that replica may show an older layout for a while. So the node stores the newest one by itself before
+//! it acts on it, and never opens a replica again that it has deleted.
+
+use std::sync::Arc;
+
+use onceward_core::{cluster::ShardId, layout::Layout};
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::{
+    background::blocking,
+    cluster::{
+        layout::IDLE_INTERVAL,
+        membership::{
+            known_layout::{corrupt, newest, save, was_drained},
+            local_node::LocalNode,
+            serving::Serving,
+        },
+    },
+    config::StartError,
+};
+
+/// Dials the nodes of a layout, and no longer those that only the one before had. An address in the settings comes
+/// first.
+pub(crate) fn dial(node: &LocalNode, before: Option<&Layout>, layout: &Layout) {
+    let members = layout.nodes.iter().map(|(id, member)| (id, &member.entry.peer_address));
+    for (id, address) in members.chain(&layout.awaited) {
+        let configured = node.config.peers.get(id);
+        node.links().set_peer(*id, configured.map_or(address, |peer| &peer.peer_address).clone());
+    }
+    let known = before.iter().flat_map(|before| before.nodes.keys().chain(before.awaited.keys()));
+    for id in known.chain(node.config.peers.keys()) {
+        if !layout.nodes.contains_key(id) && !layout.awaited.contains_key(id) {
+            node.links().forget_peer(*id);
+        }
+    }
+}
+
+/// Follows the layout until the node stops or is drained.
+pub(crate) async fn run(node: Arc<LocalNode>, serving: Arc<Serving>) {
+    match follow(&node, &serving).await {
+        Ok(()) => {
+            warn!("{}", was_drained(node.config.node));
+            node.leave().await;
+        }
+        Err(error) => (node.config.on_fatal)(format!("following the layout: {error}")),
+    }
+}
+
+async fn follow(node: &LocalNode, serving: &Serving) -> Result<(), StartError> {
+    let Serving { router, replicas, .. } = serving;
+    let (context, me) = (&router.context, node.config.node);
+    let mut applied = router.local(ShardId::SYSTEM).expect("every member has the system shard").group.applied_index();
+    loop {
+        let (before, layout) = (context.layout(), Arc::new(newest(router).map_err(corrupt)?.0));
+        if layout.revision > before.revision {
+            let (store, layout) = (node.config.store.clone(), layout.clone());
+            blocking(move || save(store.as_ref(), &layout)).await?;
+        }
+        if layout != before {
+            if layout.is_stored() {
+                dial(node, Some(&before), &layout);
+            }
+            context.layout.send_replace(layout.clone());
+            replicas.follow(&layout).await?;
+        }
+        // A node that was down gets no layout without itself. It learns of that when it is refused.
+        let says_so = |other| node.links().last_refusal(other).is_some_and(|why| why.contains(&was_drained(me)));
+        if !layout.nodes.contains_key(&me) || context.others().into_iter().any(says_so) {
+            return Ok(());
+        }
+        if let Ok(Err(_)) = timeout(IDLE_INTERVAL, applied.changed()).await {
+            // The group has stopped, and so does the node.
+            std::future::pending::<()>().await;
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Carries out what people order: a node joins, a node is drained, or the shards get another number of replicas.
+
+use onceward_core::{
+    format::Capability,
+    layout::{Layout, Order, OrderRefusal},
+};
+use tokio::time::Instant;
+
+use crate::{
+    cluster::{
+        layout::{put, read, survey},
+        membership::{local_node::LocalNode, replacing},
+    },
+    protocol::outcome::ServiceError,
+    routing::router::Router,
+};
+
+/// Puts the order into the layout, and returns that. The moves follow later.
+pub(crate) async fn give(
+    node: &LocalNode,
+    router: &Router,
+    order: &Order,
+    deadline: Instant,
+) -> Result<Result<Layout, OrderRefusal>, ServiceError> {
+    if !router.cluster_format().has(Capability::MovingReplicas) {
+        return Ok(Err(OrderRefusal::NotRisen));
+    }
+    let layout = read(router, deadline).await?;
+    let healthy = survey::of(&layout, &survey::ask(node, layout.nodes.keys().copied()).await).healthy;
+    loop {
+        let before = read(router, deadline).await?;
+        let mut layout = before.clone();
+        if !layout.is_stored() {
+            layout.replicas = node.config.tuning.replicas;
+        }
+        match layout.obey(order, &healthy) {
+            Err(OrderRefusal::NoSuchNode(id)) if replacing::registry(router).iter().any(|it| it.entry.id == id) => {
+                return Ok(Err(OrderRefusal::WasDrained(id)));
+            }
+            Err(refusal) => return Ok(Err(refusal)),
+            Ok(()) => {}
+        }
+        if layout == before || put(router, layout.clone(), deadline).await? {
+            return Ok(Ok(layout));
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The leader of the system shard admits awaited nodes, begins moves, lets drained nodes go, and spreads the leaders.
+
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+
+use onceward_core::{
+    cluster::{Generation, NodeId, REPLICATION_FACTOR, ShardId},
+    format::Capability,
+    layout::{Layout, Move, Role, Survey},
+};
+use onceward_transport::{Lane, Request};
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info, warn};
+
+use crate::{
+    cluster::{
+        layout::{
+            IDLE_INTERVAL, STEP_TIMEOUT, put,
+            survey::{self, Report},
+        },
+        membership::{local_node::LocalNode, replacing},
+    },
+    protocol::wire::{self, Method},
+    routing::router::Router,
+};
+
+/// A move is turned around when the node that it goes to has not been healthy for this long. A restart takes less.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+/// The planner looks this often while nodes join or drain, replicas move, or leaders change.
+const BUSY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Plans while this node leads the system shard, until the node stops.
+pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
+    let mut changes = router.context.layout.subscribe();
+    let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new(), leaderless_since: None };
+    loop {
+        let layout = changes.borrow_and_update().clone();
+        let leads = router.local(ShardId::SYSTEM).is_some_and(|system| system.leads().is_ok());
+        let is_busy = leads && planner.round(&layout).await;
+        if !leads {
+            planner.stalled.clear();
+        }
+        // Either the layout has changed, or the time is up.
+        let _ = timeout(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }, changes.changed()).await;
+    }
+}
+
+struct Planner<'a> {
+    node: &'a LocalNode,
+    router: &'a Router,
+    /// Since when the move of a shard has been waiting for a node that is not healthy.
+    stalled: BTreeMap<ShardId, Instant>,
+    /// Since when a shard that moves has had no leader.
+    leaderless_since: Option<Instant>,
+}
+
+impl Planner<'_> {
+    /// A cluster stays as it was founded until somebody gives an order, or the settings name zones or more replicas.
+    fn may_change(&self, layout: &Layout) -> bool {
+        let tuning = &self.node.config.tuning;
+        let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
+        layout.is_stored() || (is_asked_for && self.router.cluster_format().has(Capability::MovingReplicas))
+    }
+
+    /// Makes one change, and returns whether more may follow soon.
+    async fn round(&mut self, layout: &Layout) -> bool {
+        let mut reports = survey::ask(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
+        for id in layout.awaited.keys() {
+            if reports.contains_key(id) && self.node.expect_keys_of(*id).await.is_err() {
+                reports.remove(id);
+            }
+        }
+        let survey = survey::of(layout, &reports);
+        if !self.may_change(layout) {
+            return self.spread_leaders(layout, survey).await;
+        }
+        let mut next = layout.clone();
+        if !layout.is_stored() {
+            next.replicas = self.node.config.tuning.replicas;
+        }
+        self.take_reports(&mut next, &reports);
+        let drained = next.release_drained();
+        self.reverse_stalled(&mut next, &survey);
+        let awaits_leader = self.awaits_leader(&next, &survey);
+        // A pace is for all copies together.
+        let is_unpaced = self.node.config.tuning.restore_bytes_per_s.is_none();
+        let chosen = next.next_move(&survey).or_else(|| next.next_parallel_copy(&survey).filter(|_| is_unpaced));
+        let begun = chosen.filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
+        next.is_forming &= !next.is_settled();
+        if next == *layout {
+            self.note_lack_of_room(layout, &survey);
+            return !layout.is_settled() || self.spread_leaders(layout, survey).await;
+        }
+        match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
+            Ok(true) => {
+                drained.iter().for_each(|node| info!(%node, "the node is drained, and no longer a member"));
+                if let Some(begun) = begun {
+                    let [from, to] = [begun.from, begun.to].map(|node| node.map(|node| node.0));
+                    info!(shard = %begun.shard, from, to, "a replica begins to move");
+                }
+            }
+            outcome => debug!(?outcome, "the layout is not changed yet"),
+        }
+        true
+    }
+
+    /// Notes the zones and addresses of members, and admits the awaited nodes that stand by.
+    fn take_reports(&self, layout: &mut Layout, reports: &BTreeMap<NodeId, Report>) {
+        for (id, report @ Report { probed, zone, .. }) in reports {
+            if let Some(address) = layout.awaited.get(id).filter(|_| probed.cluster_id.is_none()) {
+                let former = replacing::registry(self.router).into_iter().find(|record| record.entry.id == *id);
+                // Generation 0 is for the founding.
+                let generation = Generation(former.map_or(0, |former| former.entry.generation.0).saturating_add(1));
+                let mut entry = probed.entry(*id, generation);
+                entry.peer_address.clone_from(address);
+                layout.admit(entry, zone.clone());
+            } else if survey::is_of_member(layout, *id, report)
+                && let Some(node) = layout.nodes.get_mut(id)
+            {
+                node.zone.clone_from(zone);
+                node.entry.http_address.clone_from(&probed.http_address);
+                // A node without `cluster.nodes` names the address at which it listens.
+                let is_any =
+                    probed.peer_address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+                if !node.has_joined && !is_any {
+                    node.entry.peer_address.clone_from(&probed.peer_address);
+                }
+            }
+        }
+    }
+
+    /// Says so if a move could begin, were it not for full disks.
+    fn note_lack_of_room(&self, layout: &Layout, survey: &Survey) {
+        let with_room = Survey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
+        if let Some(Move { shard, to: Some(to), .. }) = layout.next_move(&with_room).filter(|_| !survey.full.is_empty())
+        {
+            let why = format!("Shard {shard} can't move to node {to}, whose disk is nearly full.");
+            self.node.stats.stalls.note(to, why);
+        }
+    }
+
+    fn reverse_stalled(&mut self, layout: &mut Layout, survey: &Survey) {
+        for shard in layout.shard_ids() {
+            if layout.shard(shard).with_role(Role::Joining).all(|node| survey.healthy.contains(&node)) {
+                self.stalled.remove(&shard);
+            } else if self.stalled.entry(shard).or_insert_with(Instant::now).elapsed() > WAIT_MAX {
+                warn!(%shard, "a move is turned around, because its node is down or has a full disk");
+                self.stalled.remove(&shard);
+                layout.reverse_move(shard);
+            }
+        }
+    }
+
+    /// A shard that moves has no leader while it is handed over. Other shards go first only if that lasts.
+    fn awaits_leader(&mut self, layout: &Layout, survey: &Survey) -> bool {
+        let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
+        let since = self.leaderless_since.unwrap_or_else(Instant::now);
+        self.leaderless_since = layout.shard_ids().any(is_leaderless).then_some(since);
+        self.leaderless_since.is_some_and(|since| since.elapsed() < WAIT_MAX)
+    }
+
+    /// Asks one leader that has too many shards to hand one over, and returns whether it did.
+    async fn spread_leaders(&self, layout: &Layout, mut survey: Survey) -> bool {
+        let map = self.router.context.mesh.map.load_full();
+        survey
+            .on_probation
+            .extend(layout.nodes.keys().filter(|node| !map.says(**node, |health| !health.is_on_probation)));
+        let Some((shard, to)) = layout.next_handover(&survey) else { return false };
+        ask_to_hand_over(self.router, shard, survey.leaders[&shard], to).await
+    }
+}
+
+/// Asks the leader of a shard to hand it to a node, and returns whether it did.
+async fn ask_to_hand_over(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
+    if leader == router.context.me.node {
+        let Some(shard) = router.local(shard) else { return false };
+        return shard.hand_over_to(&[to].into()).await.is_ok();
+    }
+    let (method, body) = (Method::HandOver.code(), wire::encode(&to));
+    let request = Request { lane: Lane::Control, method, shard, body, timeout: STEP_TIMEOUT };
+    router.context.links.call(leader, request).await.is_ok()
+}

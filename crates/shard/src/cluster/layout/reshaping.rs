@@ -1,0 +1,89 @@
+//! The leader of a shard gives its Raft group the members that the layout names, and then finishes the move.
+
+use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use onceward_core::{
+    cluster::{MemberId, ShardId},
+    layout::Layout,
+};
+use tokio::time::{Instant, timeout};
+use tracing::{debug, info};
+
+use crate::{
+    actor::shard_actor::Shard,
+    cluster::layout::{IDLE_INTERVAL, STEP_TIMEOUT, put, read},
+    routing::router::Router,
+};
+
+/// A leader looks this often whether a new replica has caught up.
+const WAITING_INTERVAL: Duration = Duration::from_millis(100);
+/// A step that finds no majority for this long is given up, because the layout may have changed.
+const STEP_MAX: Duration = Duration::from_secs(8);
+
+/// Reshapes the shards that this node leads, until the node stops.
+pub(crate) async fn run(router: Arc<Router>) {
+    let mut changes = router.context.layout.subscribe();
+    loop {
+        let layout = changes.borrow_and_update().clone();
+        let mut pause = IDLE_INTERVAL;
+        let differing = router.local_shards().filter(|shard| layout.is_stored() && differs(&layout, shard));
+        let (here, led): (Vec<_>, Vec<_>) = differing.partition(|shard| shard.leads().is_err());
+        // The leader of a shard that moves may hand it to this node at any moment.
+        if here.iter().any(|shard| layout.shard(shard.id).is_moving()) {
+            pause = WAITING_INTERVAL;
+        }
+        for (shard, stepped) in
+            led.iter().zip(join_all(led.iter().map(|shard| timeout(STEP_MAX, step(&router, shard)))).await)
+        {
+            match stepped.unwrap_or_else(|late| Err(late.into())) {
+                Ok(()) => pause = WAITING_INTERVAL,
+                Err(error) => debug!(shard = %shard.id, %error, "the shard doesn't have its members yet"),
+            }
+        }
+        // Either the layout has changed, or the time is up.
+        let _ = timeout(pause, changes.changed()).await;
+    }
+}
+
+fn members(layout: &Layout, shard: ShardId) -> (BTreeSet<MemberId>, BTreeSet<MemberId>) {
+    let (voters, learners) = layout.members(shard);
+    (voters.into_iter().collect(), learners.into_iter().collect())
+}
+
+fn differs(layout: &Layout, shard: &Shard) -> bool {
+    let status = shard.group.status();
+    layout.shard(shard.id).is_moving() || status.joint || (status.voters, status.learners) != members(layout, shard.id)
+}
+
+/// This node's own copy of the layout may be old, and would bring back replicas that are deleted. So a leader reads the
+/// layout anew, and makes sure that it led both before and after.
+async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let (group, me) = (&shard.group, shard.group.me());
+    let term = group.status().term;
+    let mut layout = read(router, Instant::now() + STEP_TIMEOUT).await?;
+    group.read_index().await?;
+    let tuning = &router.context.tuning;
+    group.set_move_pace(match layout.is_forming {
+        true => tuning.restore_bytes_per_s.unwrap_or(u64::MAX),
+        false => tuning.timing.move_bytes_per_s,
+    });
+    let (mut voters, mut learners) = members(&layout, shard.id);
+    let stays = voters.contains(&me);
+    if !stays {
+        let heirs: BTreeSet<_> = voters.intersection(&group.status().voters).map(|voter| voter.node).collect();
+        if !heirs.is_empty() {
+            return Ok(shard.hand_over_to(&heirs).await?);
+        }
+        // The only voter needs another one to hand over to.
+        voters.insert(me);
+        learners.remove(&me);
+    }
+    if group.approach(term, &voters, &learners).await? && stays && layout.shard(shard.id).is_moving() {
+        layout.finish_move(shard.id);
+        if put(router, layout, Instant::now() + STEP_TIMEOUT).await? {
+            info!(shard = %shard.id, "a replica has moved");
+        }
+    }
+    Ok(())
+}

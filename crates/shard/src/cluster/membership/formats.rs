@@ -1,0 +1,142 @@
+//! Raises the format of the cluster.
+//!
+//! A person finishes an upgrade. Every member then marks its directory, so that older builds refuse it, and after that
+//! the system shard rises. The leader of each data shard follows by itself, so it doesn't matter if the node that was
+//! asked dies.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use onceward_core::{
+    cluster::{NodeId, ShardId},
+    format::{Format, RaiseFormat},
+};
+use onceward_storage::Store;
+use onceward_transport::{Build, Lane, Request};
+use tokio::time::{Instant, sleep};
+use tracing::info;
+
+use crate::{
+    actor::shard_actor::Shard,
+    background::blocking,
+    cluster::membership::local_node::LocalNode,
+    context::MemberContext,
+    protocol::{
+        outcome::{Outcome, ServiceError},
+        wire::{self, Method},
+    },
+    routing::router::Router,
+};
+
+/// A node looks this often while one of its replicas has yet to rise, and otherwise at the idle interval.
+const RISING_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of finishing an upgrade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Upgrade {
+    Finished {
+        from: Format,
+        to: Format,
+    },
+    /// These members keep the cluster from rising, each with its build if it can be reached.
+    Blocked {
+        to: Format,
+        members: Vec<(NodeId, Option<Build>)>,
+    },
+}
+
+/// Returns the build of a member, if it is connected.
+pub(crate) fn build_of(context: &MemberContext, node: NodeId) -> Option<Build> {
+    if node == context.me.node {
+        return Some(Build::own(context.tuning.max_format));
+    }
+    context.links.peer_hello(node).map(|hello| hello.build())
+}
+
+/// Raises the shards that this node leads to the cluster's format, until all replicas here have this node's newest one.
+pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
+    let lags = |shard: &Shard, target| shard.group.format().is_ok_and(|format| format < target);
+    let newest = router.context.tuning.max_format;
+    while router.local_shards().any(|shard| lags(&shard, newest)) {
+        let target = router.cluster_format();
+        let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target)).collect();
+        // One shard after the other, because each snapshot takes room on both disks.
+        for shard in led {
+            if lags(&shard, Format::TWO) && !shard.group.equalize().await {
+                continue;
+            }
+            if let Outcome::Applied(format) = raise(&router, shard.id, target, Instant::now() + STEP_TIMEOUT).await {
+                info!(shard = %shard.id, %format, "the shard has risen");
+            }
+        }
+        let is_rising = router.local_shards().any(|shard| lags(&shard, target));
+        sleep(if is_rising { RISING_INTERVAL } else { IDLE_INTERVAL }).await;
+    }
+    // A node that joined while the cluster rose was not asked to mark its directory.
+    if let Err(error) = blocking(move || store.raise_format(newest)).await {
+        (router.context.on_fatal)(error.to_string());
+    }
+}
+
+async fn raise(router: &Router, shard: ShardId, to: Format, deadline: Instant) -> Outcome<Format> {
+    router.submit_until_known(shard, RaiseFormat { to }, deadline).await.0
+}
+
+/// Raises the cluster to the newest format that all members support, if they are all up.
+pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant) -> Result<Upgrade, ServiceError> {
+    let from = router.cluster_format();
+    if from >= Format::NEWEST {
+        return Ok(Upgrade::Finished { from, to: from });
+    }
+    let context = router.context.as_ref();
+    let layout = context.layout();
+    let members = || layout.nodes.keys().copied();
+    let builds = join_all(members().map(|member| async move {
+        // A node that hangs is still connected.
+        let is_up = member == context.me.node || wire::probe(context.links.as_ref(), member).await.is_some();
+        (member, build_of(context, member).filter(|_| is_up))
+    }));
+    let mut blocking = builds.await;
+    let common = blocking.iter().filter_map(|(_, build)| Some(build.as_ref()?.max_format)).min();
+    let to = common.filter(|common| *common > from).unwrap_or(Format::NEWEST);
+    blocking.retain(|(_, build)| build.is_none_or(|build| build.max_format < to));
+    if blocking.is_empty() {
+        let marked =
+            join_all(members().map(|member| async move { (member, ask_to_mark(node, member, to).await) })).await;
+        blocking.extend(marked.into_iter().filter(|(_, is_marked)| !is_marked).map(|(member, _)| (member, None)));
+    }
+    if !blocking.is_empty() {
+        return Ok(Upgrade::Blocked { to, members: blocking });
+    }
+    raise(router, ShardId::SYSTEM, to, deadline).await.into_result()?;
+    // The leaders would do this in a moment. This way, the new features are there when the call returns.
+    raise_data_shards(router, to, deadline).await.map_err(|_| ServiceError::Unknown)?;
+    Ok(Upgrade::Finished { from, to })
+}
+
+/// Returns once all data shards have this format, which the cluster must have.
+pub(crate) async fn raise_data_shards(router: &Router, to: Format, deadline: Instant) -> Result<(), ServiceError> {
+    let data_shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
+    let raised = join_all(data_shards.map(|shard| raise(router, shard, to, deadline))).await;
+    raised.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
+}
+
+async fn ask_to_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
+    if member == node.config.node {
+        return mark(node, format).await.is_ok();
+    }
+    let (method, body) = (Method::Mark.code(), wire::encode(&format));
+    let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: STEP_TIMEOUT };
+    node.links().call(member, request).await.is_ok()
+}
+
+/// Makes builds that lack this format refuse the node's directory.
+pub(crate) async fn mark(node: &LocalNode, format: Format) -> Result<(), String> {
+    let (store, max_format) = (node.config.store.clone(), node.config.tuning.max_format);
+    if format > max_format {
+        return Err(format!("this node supports formats up to {max_format}, not {format}"));
+    }
+    blocking(move || store.raise_format(format)).await.map_err(|error| error.to_string())
+}

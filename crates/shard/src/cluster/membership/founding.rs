@@ -1,0 +1,158 @@
+//! Founds a cluster, once. An operator runs `init` on one node. That node waits until every configured node answers
+//! with an empty data directory, writes the manifest, and adopts them.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use onceward_core::{
+    cluster::{CLUSTER_SIZES, DATA_SHARDS_MAX, Generation, Manifest, NodeId, ShardId},
+    format::Format,
+    layout::Layout,
+    seams::Entropy,
+};
+use onceward_storage::{StorageError, Store};
+use onceward_transport::{CallError, Lane, Request};
+use tokio::time::sleep;
+use tracing::{debug, info, warn};
+
+use crate::{
+    cluster::membership::{
+        identity::{Identity, IdentityError, Membership},
+        local_node::LocalNode,
+    },
+    config::NodeConfig,
+    context::MemberContext,
+    protocol::wire::{self, Adopt, Method},
+};
+
+/// The pause before asking again the nodes that didn't answer yet.
+const ASK_PAUSE: Duration = Duration::from_millis(250);
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+pub enum FoundError {
+    #[error("{0}")]
+    Directory(String),
+    #[error("data_shards is {0}, allowed are 1 to {DATA_SHARDS_MAX}")]
+    DataShards(u16),
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+/// What `onceward init` found or did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Founded {
+    pub cluster_id: u128,
+    pub data_shards: u16,
+    /// False if the directory belonged to this cluster already.
+    pub is_new: bool,
+}
+
+/// `onceward init`: marks the data directory as the founder's, unless it belongs to a cluster already.
+pub fn found(node: NodeId, store: &dyn Store, data_shards: u16, entropy: &dyn Entropy) -> Result<Founded, FoundError> {
+    if !(1..=DATA_SHARDS_MAX).contains(&data_shards) {
+        return Err(FoundError::DataShards(data_shards));
+    }
+    let identity = Identity::load(store, node).map_err(|error| match error {
+        IdentityError::Storage(error) => FoundError::Storage(error),
+        other => FoundError::Directory(other.to_string()),
+    })?;
+    match identity.map(|identity| identity.membership) {
+        Some(
+            Membership::Founder { cluster_id, data_shards }
+            | Membership::Member { manifest: Manifest { cluster_id, data_shards, .. } },
+        ) => Ok(Founded { cluster_id, data_shards, is_new: false }),
+        Some(Membership::Empty) | None => {
+            let cluster_id = entropy.nonce();
+            Identity::new(node, Membership::Founder { cluster_id, data_shards }, entropy).save(store)?;
+            Ok(Founded { cluster_id, data_shards, is_new: true })
+        }
+    }
+}
+
+/// Checks the configured nodes before anything else starts.
+pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
+    let count = config.peers.len();
+    if !config.peers.contains_key(&config.node) {
+        return Err(format!("node {} is not among the configured nodes of the cluster", config.node));
+    }
+    if !CLUSTER_SIZES.contains(&count) {
+        return Err(format!("a cluster has 1, 3 or 5 nodes; {count} are configured"));
+    }
+    Ok(())
+}
+
+/// Asks every other node who it is, until all have answered, and returns the manifest with the newest format that
+/// all support. The other nodes are adopted by any member that meets them, see [`adopt_known`]. `None`: a member of a
+/// cluster that exists already has let this node in.
+pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
+    let (links, own) = (node.links().as_ref(), node.probed().entry(node.config.node, Generation(0)));
+    let others: Vec<NodeId> = node.config.peers.keys().copied().filter(|id| *id != own.id).collect();
+    loop {
+        if others.iter().any(|node| links.peer_hello(*node).is_some_and(|hello| hello.cluster_id.is_some())) {
+            return None;
+        }
+        let ask = async |node| Some((wire::probe(links, node).await?, links.peer_hello(node)?.build()));
+        let asked = join_all(others.iter().map(|node| async move { (*node, ask(*node).await) })).await;
+        let missing: Vec<String> =
+            asked.iter().filter(|(_, came)| came.is_none()).map(|(node, _)| node.to_string()).collect();
+        if !missing.is_empty() {
+            info!(waiting_for = missing.join(", "), "founding the cluster once every node answers");
+            *node.founding_waits.lock() =
+                Some(format!("waiting for the other nodes of the cluster: {}", missing.join(", ")));
+            sleep(ASK_PAUSE).await;
+            continue;
+        }
+        let mut nodes = vec![own.clone()];
+        let (mut obstacle, mut format) = (None, node.config.tuning.max_format);
+        for (id, (probed, build)) in asked.into_iter().filter_map(|(id, probed)| Some((id, probed?))) {
+            obstacle = obstacle.or(match probed.cluster_id {
+                Some(_) => Some(format!(
+                    "`onceward init` has run on node {id}, too, and must run on one node only. Stop all nodes but one, delete their \
+                     data directories, and start them without it"
+                )),
+                None => node.expect_keys_of(id).await.err(),
+            });
+            format = format.min(build.max_format);
+            nodes.push(probed.entry(id, Generation(0)));
+        }
+        node.founding_waits.lock().clone_from(&obstacle);
+        let Some(why) = obstacle else {
+            nodes.sort_by_key(|entry| entry.id);
+            return Some(Manifest { cluster_id, data_shards, nodes, format });
+        };
+        warn!(why, "the cluster is not founded");
+        sleep(ASK_PAUSE * 4).await;
+    }
+}
+
+/// Adopts every node that is standing by with the data directory that the layout names for it. Every member does
+/// this.
+pub(crate) async fn adopt_known(context: &MemberContext, layout: &Layout, format: Format) {
+    let nodes = layout.nodes.values().map(|node| node.entry.clone()).collect();
+    let manifest = Manifest { nodes, format, ..context.manifest };
+    for expected in manifest.nodes.iter().filter(|entry| entry.id != context.me.node) {
+        let Some(hello) = context.links.peer_hello(expected.id) else { continue };
+        if hello.cluster_id.is_some() || hello.incarnation != expected.incarnation {
+            continue;
+        }
+        let request = Request {
+            lane: Lane::Control,
+            method: Method::Adopt.code(),
+            shard: ShardId::SYSTEM,
+            body: wire::encode(&Adopt {
+                manifest: manifest.clone(),
+                layout: layout.is_stored().then(|| layout.clone()),
+            }),
+            timeout: ASK_TIMEOUT,
+        };
+        match context.links.call(expected.id, request).await {
+            Ok(_) => info!(node = %expected.id, "took the node into the cluster"),
+            Err(error @ CallError::Refused { .. }) => warn!(node = %expected.id, %error, "could not take the node in"),
+            // A node drops its connections when the first member takes it in.
+            Err(error) => debug!(node = %expected.id, %error, "the node did not answer its adoption"),
+        }
+        // It has to reconnect, as a member now.
+        context.links.drop_connections_of(expected.id);
+    }
+}

@@ -1,0 +1,206 @@
+//! This node, from its start to its stop. It stands by until a cluster adopts it, and then it is a member and serves.
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering},
+};
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use onceward_core::{cluster::NodeId, layout::Layout};
+use onceward_transport::NodeLinks;
+use parking_lot::Mutex;
+use tokio::sync::SetOnce;
+use tracing::warn;
+
+use crate::{
+    background::{Background, blocking},
+    cluster::{
+        membership::{
+            identity::{Identity, Membership},
+            known_layout,
+            observations::{Handshakes, Verifications},
+            serving::Serving,
+            starts::Starts,
+        },
+        mesh::{Mesh, detours::Detours},
+    },
+    config::{NodeConfig, StartError},
+    disk::Disk,
+    hashing::Hashing,
+    protocol::wire::Probed,
+    stats::Stats,
+};
+
+/// The state of a node that exists from the start, before it serves.
+pub(crate) struct LocalNode {
+    pub config: NodeConfig,
+    pub identity: Mutex<Identity>,
+    pub starts: Starts,
+    links: OnceLock<Arc<dyn NodeLinks>>,
+    direct_links: OnceLock<Arc<dyn NodeLinks>>,
+    pub mesh: Arc<Mesh>,
+    pub serving: ArcSwapOption<Serving>,
+    /// Set once the node serves.
+    pub entered: SetOnce<()>,
+    pub stats: Arc<Stats>,
+    pub disk: Arc<Disk>,
+    stopping: AtomicBool,
+    /// The node was drained, and serves no more.
+    pub left: AtomicBool,
+    /// Held while the node becomes a member, so that this happens only once.
+    pub entering: tokio::sync::Mutex<()>,
+    pub hashing: Hashing,
+    pub handshakes: Handshakes,
+    pub verifications: Verifications,
+    /// Set once the store will be empty at the next start.
+    pub has_set_aside: SetOnce<()>,
+    pub background: Arc<Background>,
+    /// What keeps this node from founding its cluster.
+    pub founding_waits: Mutex<Option<String>>,
+    /// How the server answers the servers on other nodes.
+    pub answer: OnceLock<Box<AskHandler>>,
+}
+
+pub(crate) type AskHandler = dyn Fn(&[u8]) -> Bytes + Send + Sync;
+
+impl LocalNode {
+    pub(crate) fn new(config: NodeConfig, identity: Identity, starts: Starts) -> LocalNode {
+        LocalNode {
+            starts,
+            identity: Mutex::new(identity),
+            links: OnceLock::new(),
+            direct_links: OnceLock::new(),
+            mesh: Arc::default(),
+            serving: ArcSwapOption::empty(),
+            entered: SetOnce::new(),
+            stats: Arc::default(),
+            disk: Arc::new(Disk::new(config.tuning.min_free_bytes)),
+            stopping: AtomicBool::new(false),
+            left: AtomicBool::new(false),
+            entering: tokio::sync::Mutex::default(),
+            hashing: Hashing::default(),
+            handshakes: Handshakes::default(),
+            verifications: Verifications::default(),
+            has_set_aside: SetOnce::new(),
+            background: Arc::default(),
+            founding_waits: Mutex::default(),
+            answer: OnceLock::new(),
+            config,
+        }
+    }
+
+    /// Called once, before anything that calls peers.
+    pub(crate) fn set_links(&self, direct: Arc<dyn NodeLinks>) {
+        let direct = self.direct_links.get_or_init(|| direct).clone();
+        let links = Arc::new(Detours { direct, mesh: self.mesh.clone() });
+        assert!(self.links.set(links).is_ok(), "a node opens its links once");
+    }
+
+    pub(crate) fn links(&self) -> &Arc<dyn NodeLinks> {
+        self.links.get().expect("the links are opened before anything that calls peers")
+    }
+
+    /// Returns the links without detours.
+    pub(crate) fn direct_links(&self) -> &dyn NodeLinks {
+        self.direct_links.get().expect("the links are opened before anything that calls peers").as_ref()
+    }
+
+    pub(crate) fn probed(&self) -> Probed {
+        let identity = self.identity.lock();
+        let own = &self.config.peers[&self.config.node];
+        Probed {
+            wall_ms: self.config.clock.wall_ms(),
+            incarnation: identity.incarnation,
+            cluster_id: identity.cluster_id(),
+            http_address: own.http_address.clone(),
+            peer_address: own.peer_address.clone(),
+            disk_is_low: self.disk.is_low(),
+        }
+    }
+
+    pub(crate) async fn expect_keys_of(&self, new: NodeId) -> Result<(), String> {
+        self.config.tuning.common.expect_of(self.config.node, self.links().as_ref(), new).await
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.left.load(Ordering::Acquire)
+    }
+
+    /// Says how the configured nodes differ from the members of the cluster. A stored layout has the addresses itself.
+    pub(crate) fn warnings(&self, layout: &Layout) -> Vec<String> {
+        if layout.is_stored() {
+            return Vec::new();
+        }
+        let strangers = self.config.peers.keys().filter(|node| !layout.nodes.contains_key(node)).map(|node| {
+            format!("node {node} is in cluster.nodes, but the cluster was founded without it: `onceward join` adds it")
+        });
+        let missing = layout.nodes.keys().filter(|node| !self.config.peers.contains_key(node)).map(|node| {
+            format!("node {node} is a member of the cluster, but it is missing in cluster.nodes, so it is not reached")
+        });
+        strangers.chain(missing).collect()
+    }
+
+    /// Returns why one of these nodes has refused this one, when it was last dialled.
+    pub(crate) fn refusal_by(&self, others: impl IntoIterator<Item = NodeId>) -> Option<String> {
+        let links = self.links.get()?;
+        others.into_iter().find_map(|node| links.last_refusal(node))
+    }
+
+    pub(crate) fn why_standing_by(&self) -> String {
+        if self.has_left() {
+            return known_layout::was_drained(self.config.node);
+        }
+        let others = self.config.peers.keys().copied().filter(|node| *node != self.config.node);
+        match (self.refusal_by(others), &self.identity.lock().membership) {
+            (Some(refusal), _) => refusal,
+            (None, Membership::Empty) => {
+                "standing by with an empty data directory until a founder takes this node in, or `onceward join` names it".to_owned()
+            }
+            (None, _) => {
+                let why = self.founding_waits.lock().clone();
+                format!("not yet a serving member: {}", why.as_deref().unwrap_or("waiting for the other nodes of the cluster"))
+            }
+        }
+    }
+
+    /// Turns a founder into an empty directory, because its cluster exists already.
+    pub(crate) async fn stand_by(&self) -> Result<(), StartError> {
+        let _entering = self.entering.lock().await;
+        warn!("the other nodes have a cluster already, so this one founds none and stands by");
+        let identity = Identity { membership: Membership::Empty, ..self.identity.lock().clone() };
+        let (store, saved) = (self.config.store.clone(), identity.clone());
+        blocking(move || saved.save(store.as_ref())).await?;
+        *self.identity.lock() = identity;
+        Ok(())
+    }
+
+    /// The layout no longer has this node. It refuses all requests and peers from now on.
+    pub(crate) async fn leave(&self) {
+        self.left.store(true, Ordering::Release);
+        let Some(serving) = self.serving.swap(None) else { return };
+        serving.idempotency.stop_waiting();
+        serving.webhooks.stop_waiting();
+        serving.stop().await;
+        serving.router.context.others().into_iter().for_each(|node| self.links().forget_peer(node));
+        self.background.stop();
+    }
+
+    /// Hands leaderships over, then stops everything. The store is let go with the last handle to the node.
+    pub(crate) async fn stop(&self) {
+        self.stopping.store(true, Ordering::Release);
+        self.background.stop();
+        if let Some(serving) = self.serving.load_full() {
+            serving.stop().await;
+        }
+        if let Some(links) = self.links.get() {
+            links.stop().await;
+        }
+        let writer = self.config.log_writer.clone();
+        blocking(move || writer.stop()).await;
+    }
+}

@@ -1,0 +1,305 @@
+//! Brings a node back that lost its disk. An operator or [`healing`](crate::cluster::healing) asks for it. The node is
+//! admitted under a new generation, gets its data as a learner, and becomes a voter where its predecessor was one.
+//!
+//! Every node runs this loop; what it does depends on which shards it leads. Repeating a step does no harm.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use itertools::Itertools;
+use onceward_core::{
+    cluster::{MemberId, NodeEntry, NodeId, ShardId},
+    layout::Layout,
+    query::{self, Query},
+    system::{NodeRecord, NodeReply, ReplaceState, SystemCommand, SystemReply},
+};
+use onceward_transport::{Lane, Request};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep, timeout_at},
+};
+use tracing::{info, warn};
+
+use crate::{
+    actor::shard_actor::Shard,
+    cluster::membership::founding,
+    context::MemberContext,
+    protocol::{
+        outcome::{Outcome, ServiceError},
+        wire::{self, Members, Method},
+    },
+    routing::router::Router,
+};
+
+const CARE_INTERVAL: Duration = Duration::from_secs(1);
+/// While a cluster is founded, its nodes wait for each other. So a node looks more often in its first seconds.
+const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
+const FOUNDING_TIME: Duration = Duration::from_secs(5);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The node registry on this node's replica of the system shard. Empty until it was first written.
+pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
+    let Some(system) = router.local(ShardId::SYSTEM) else { return Vec::new() };
+    let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &Query::Nodes));
+    answer.ok().and_then(|answer| answer.try_into().ok()).unwrap_or_default()
+}
+
+/// The same without the nodes that were drained.
+pub(crate) fn member_records(router: &Router) -> Vec<NodeRecord> {
+    let layout = router.context.layout();
+    registry(router).into_iter().filter(|record| layout.nodes.contains_key(&record.entry.id)).collect()
+}
+
+/// Returns the members besides `without` that answer from the directory that the cluster knows, and that have all their
+/// votes. One whose replacement is pending may be emptied at any moment, so it doesn't count.
+pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without: NodeId) -> BTreeSet<NodeId> {
+    let (context, layout) = (&router.context, router.context.layout().with_registry(records));
+    let is_live = async |entry: &NodeEntry| {
+        let is_in_service = match records.iter().find(|record| record.entry.id == entry.id) {
+            Some(record) if record.replace == ReplaceState::Filling => is_filled(router, &layout, record).await,
+            record => record.is_none_or(|record| record.replace == ReplaceState::No),
+        };
+        let answers = async || {
+            let probed = wire::probe(context.links.as_ref(), entry.id).await;
+            probed.is_some_and(|probed| probed.incarnation == entry.incarnation)
+        };
+        (is_in_service && (entry.id == context.me.node || answers().await)).then_some(entry.id)
+    };
+    let others = layout.nodes.values().map(|node| &node.entry).filter(|entry| entry.id != without);
+    join_all(Vec::from_iter(others).into_iter().map(is_live)).await.into_iter().flatten().collect()
+}
+
+/// Fails unless the `live` nodes are a majority in each shard in which `node` votes.
+pub(crate) fn expect_majorities(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
+    let layout = router.context.layout();
+    let shards = layout.shards_that_need(node, live);
+    if shards.is_empty() {
+        return Ok(());
+    }
+    let absent = layout.nodes.keys().filter(|other| **other != node && !live.contains(other));
+    let absent = absent.map(|other| format!("; node {other} is down or being replaced")).join("");
+    Err(format!("shards {} have no majority without node {node}{absent}", shards.iter().join(", ")))
+}
+
+/// Fails if `node` still serves, and has the only copy of a shard that is neither damaged nor down.
+fn expect_other_sound_copy(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
+    let map = router.context.mesh.map.load();
+    let sound = live.iter().copied().filter(|other| !map.says(*other, |health| health.damaged_file.is_some()));
+    let shards = router.context.layout().shards_only_on(node, &sound.collect());
+    if shards.is_empty() || !map.0.contains_key(&node) {
+        return Ok(());
+    }
+    Err(format!("the other replicas of shards {} are damaged or down", shards.iter().join(", ")))
+}
+
+/// An operator reports that the node lost its disk. The inner error says why the cluster can't do without the node.
+pub(crate) async fn begin(
+    router: &Router,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<Result<NodeReply, String>, ServiceError> {
+    // The registry also has the nodes that were drained.
+    if !router.context.layout().nodes.contains_key(&node) {
+        return Ok(Ok(NodeReply::NotFound));
+    }
+    let live = timeout_at(deadline, live_nodes(router, &registry(router), node)).await;
+    let late = |_| ServiceError::Unavailable {
+        reason: "the other nodes did not answer in time".to_owned(),
+        retry_after_ms: 1_000,
+    };
+    let live = live.map_err(late)?;
+    match expect_majorities(router, node, &live).and_then(|()| expect_other_sound_copy(router, node, &live)) {
+        Ok(()) => await_empty_directory(router, node, deadline).await.map(Ok),
+        Err(why) => Ok(Err(why)),
+    }
+}
+
+async fn await_empty_directory(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
+    let manifest = &router.context.manifest;
+    let reply = ask(router, SystemCommand::BeginReplace { node }, deadline).await?;
+    if reply != NodeReply::NotFound {
+        return Ok(reply);
+    }
+    // The cluster is so new that its manifest isn't in the registry yet.
+    let record = SystemCommand::RecordManifest { manifest: manifest.clone() };
+    router.submit(ShardId::SYSTEM, record, deadline).await.into_result()?;
+    ask(router, SystemCommand::BeginReplace { node }, deadline).await
+}
+
+/// Lets the node keep the directory that the cluster knows, unless another one was admitted already.
+pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
+    let records: Vec<NodeRecord> = router.query(ShardId::SYSTEM, Query::Nodes, deadline).await.into_result()?;
+    let layout = router.context.layout().with_registry(&records);
+    let found = records.into_iter().find(|record| record.entry.id == node && layout.nodes.contains_key(&node));
+    let Some(mut record) = found else { return Ok(NodeReply::NotFound) };
+    if record.replace == ReplaceState::Awaited {
+        record = match ask(router, SystemCommand::AdmitReplacement { entry: record.entry }, deadline).await? {
+            NodeReply::Recorded(record) => record,
+            other => return Ok(other),
+        };
+    } else if record.replace == ReplaceState::Filling {
+        return Ok(NodeReply::NotAwaited(record));
+    }
+    // If this can't be told now, the leader of the system shard finishes later.
+    if record.replace == ReplaceState::Filling
+        && timeout_at(deadline, is_filled(router, &layout, &record)).await == Ok(true)
+    {
+        return ask(router, SystemCommand::FinishReplace { node, generation: record.entry.generation }, deadline).await;
+    }
+    Ok(NodeReply::Recorded(record))
+}
+
+async fn ask(router: &Router, command: SystemCommand, deadline: Instant) -> Result<NodeReply, ServiceError> {
+    router.submit(ShardId::SYSTEM, command, deadline).await.answer().into_result()
+}
+
+/// Admits nodes that join or come back, until this node stops.
+pub(crate) async fn take_care(router: Arc<Router>) {
+    let start = Instant::now();
+    // Sending a shard's state can take long, and nodes that wait to be adopted must not wait for it.
+    let mut placing = JoinSet::new();
+    loop {
+        let mut records = registry(&router);
+        let layout = router.context.layout().with_registry(&records);
+        records.retain(|record| layout.nodes.contains_key(&record.entry.id));
+        founding::adopt_known(&router.context, &layout, router.cluster_format()).await;
+        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
+        if leads_system && records.is_empty() {
+            let manifest = router.context.manifest.clone();
+            submit(&router, SystemCommand::RecordManifest { manifest }).await;
+        }
+        for record in records.iter().filter(|record| leads_system && record.replace == ReplaceState::Awaited) {
+            admit(&router, record).await;
+        }
+        while placing.try_join_next().is_some() {}
+        if placing.is_empty() {
+            placing.spawn(place(router.clone(), layout, records));
+        }
+        sleep(if start.elapsed() < FOUNDING_TIME { FOUNDING_INTERVAL } else { CARE_INTERVAL }).await;
+    }
+}
+
+/// Adds every node to the shards led here that it should hold, and records replacements that are complete. Once the
+/// layout is stored, [`reshaping`](crate::cluster::layout::reshaping) adds them.
+async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
+    for node in layout.nodes.values().filter(|node| !layout.is_stored() && is_here(&router.context, &node.entry)) {
+        fill_led_shards(&router, &layout, &node.entry).await;
+    }
+    for record in records.iter().filter(|record| record.replace == ReplaceState::Filling) {
+        let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
+        if leads_system && is_filled(&router, &layout, record).await {
+            let (node, generation) = (record.entry.id, record.entry.generation);
+            info!(%node, "the replacement votes in all its shards");
+            submit(&router, SystemCommand::FinishReplace { node, generation }).await;
+        }
+    }
+}
+
+/// Whether the node is connected as a member, with the data directory that the cluster expects. This node counts too,
+/// because a replacement may be elected before its predecessor is removed.
+fn is_here(context: &MemberContext, entry: &NodeEntry) -> bool {
+    let hello = context.links.peer_hello(entry.id);
+    context.me == MemberId::new(entry.id, entry.generation)
+        || hello.is_some_and(|hello| hello.cluster_id.is_some() && hello.incarnation == entry.incarnation)
+}
+
+async fn submit(router: &Router, command: SystemCommand) -> Outcome<SystemReply> {
+    router.submit(ShardId::SYSTEM, command, Instant::now() + STEP_TIMEOUT).await
+}
+
+/// Admits the node's new, empty data directory if it is connected.
+async fn admit(router: &Router, record: &NodeRecord) {
+    let node = record.entry.id;
+    let Some(probed) = wire::probe(router.context.links.as_ref(), node).await else { return };
+    if probed.cluster_id.is_some() {
+        return;
+    }
+    let MemberContext { tuning, me, links, stats, .. } = router.context.as_ref();
+    if let Err(why) = tuning.common.expect_of(me.node, links.as_ref(), node).await {
+        return stats.stalls.note(node, format!("Node {node} is not let in: {why}."));
+    }
+    // The registry assigns the next generation and ignores this one.
+    let entry = probed.entry(node, record.entry.generation);
+    let admitted = submit(router, SystemCommand::AdmitReplacement { entry }).await.answer();
+    if let Outcome::Applied(NodeReply::Recorded(record)) = admitted {
+        info!(%node, generation = record.entry.generation.0, "an empty directory becomes the node's next generation");
+    }
+}
+
+/// For every shard led here that the node should hold: replaces an older generation of the node by the present one, or
+/// adds it as a learner if the shard has none.
+async fn fill_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) {
+    let new = MemberId::new(entry.id, entry.generation);
+    for shard in router.local_shards() {
+        if layout.shard(shard.id).on(new.node).is_none() || shard.leads().is_err() {
+            continue;
+        }
+        let status = shard.group.status();
+        let mut present = status.voters.iter().chain(&status.learners).filter(|member| member.node == new.node);
+        let changed = match present.clone().copied().find(|member| is_older(*member, new)) {
+            Some(old) => shard.group.replace_member(old, new).await,
+            None if present.next().is_none() => shard.group.add_learner(new).await,
+            None => continue,
+        };
+        match changed {
+            Ok(()) => info!(shard = %shard.id, %new, "the node took its place in the shard"),
+            Err(error) => warn!(shard = %shard.id, %new, %error, "the node is not in its place yet"),
+        }
+    }
+}
+
+fn is_older(member: MemberId, new: MemberId) -> bool {
+    member.node == new.node && member.generation < new.generation
+}
+
+/// Whether, in every shard that the node should hold, the new generation is a member and no old one is.
+async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> bool {
+    for shard in layout.shard_ids() {
+        let Some(replica) = layout.shard(shard).on(record.entry.id) else { continue };
+        let new = MemberId::new(replica.node, record.entry.generation).with_serial(replica.serial);
+        let Some(members) = members(router, shard).await else { return false };
+        let place = if replica.role.will_vote() { &members.voters } else { &members.learners };
+        let mut all = members.voters.iter().chain(&members.learners);
+        if !place.contains(&new.to_u64()) || all.any(|member| is_older(MemberId::from_u64(*member), new)) {
+            return false;
+        }
+    }
+    true
+}
+
+/// The members of a shard, from its leader. Asks every voter if the leader isn't known.
+async fn members(router: &Router, shard: ShardId) -> Option<Members> {
+    let believed = router.believed_leader(shard);
+    for node in believed.into_iter().chain(router.context.layout().voters(shard)) {
+        let members = if node == router.context.me.node {
+            router.local(shard).map(|shard| members_here(&shard))
+        } else {
+            ask_for_members(router, shard, node).await
+        };
+        if let Some(members) = members.filter(|members| members.led_here) {
+            return Some(members);
+        }
+    }
+    None
+}
+
+pub(crate) async fn ask_for_members(router: &Router, shard: ShardId, node: NodeId) -> Option<Members> {
+    let request = Request {
+        lane: Lane::Control,
+        method: Method::Members.code(),
+        shard,
+        body: Bytes::new(),
+        timeout: STEP_TIMEOUT,
+    };
+    wire::decode(&router.context.links.call(node, request).await.ok()?).ok()
+}
+
+pub(crate) fn members_here(shard: &Shard) -> Members {
+    let status = shard.group.status();
+    Members {
+        led_here: shard.leads().is_ok() && !status.joint,
+        voters: status.voters.iter().map(|member| member.to_u64()).collect(),
+        learners: status.learners.iter().map(|member| member.to_u64()).collect(),
+    }
+}

@@ -1,0 +1,207 @@
+//! Makes the first node of a new cluster from old rows, while no node runs. The rows come from a backup, or from
+//! [`remains`](super::remains).
+//!
+//! The node becomes the only voter of every shard. The other nodes join by themselves, and get their replicas by
+//! ordinary moves.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use onceward_consensus::{ConsensusError, restore::found_alone};
+use onceward_core::{
+    cluster::{Generation, Manifest, MemberId, NodeEntry, NodeId, ShardId},
+    format::{Capability, Format},
+    layout::Layout,
+    placement::Seat,
+    restore::{DataRewrite, Restored, Revisions, rewrite_system},
+    rows::RowsError,
+    seams::Entropy,
+    system::{Gate, gates_newer},
+    webhooks::{ConfidentialPage, EndpointKey, confidential},
+};
+use onceward_storage::{Install, Room, ShardState, StateHash, StorageError, Store};
+
+use crate::{
+    cluster::membership::{
+        identity::{Identity, Membership},
+        known_layout,
+    },
+    config::PeerConfig,
+};
+
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error("{0}")]
+    Refused(String),
+    #[error("corrupt data in {place}: {detail}")]
+    Damaged { place: String, detail: String },
+    #[error(transparent)]
+    Storage(StorageError),
+    #[error(transparent)]
+    Consensus(#[from] ConsensusError),
+    #[error(transparent)]
+    Rows(#[from] RowsError),
+}
+
+impl From<StorageError> for RestoreError {
+    /// Some errors advise what to do about a running node, which doesn't help here.
+    fn from(error: StorageError) -> RestoreError {
+        match error {
+            StorageError::NoRoom { place, free_bytes, wanted_bytes } => RestoreError::Refused(format!(
+                "the disk of {place} is too full: {free_bytes} bytes are free, and the next rows need {wanted_bytes} including twice \
+                 storage.min_free_bytes. Make room, and repeat the command"
+            )),
+            StorageError::Corrupt { place, detail } => RestoreError::Damaged { place, detail },
+            other => RestoreError::Storage(other),
+        }
+    }
+}
+
+/// The cluster that a restore makes.
+#[derive(Debug, Clone)]
+pub struct NewCluster {
+    /// This node has the rows at first.
+    pub node: NodeId,
+    /// All nodes, that one included.
+    pub peers: BTreeMap<NodeId, PeerConfig>,
+    pub replicas: u8,
+    /// The shards rise to this format once they run.
+    pub format: Format,
+}
+
+/// A new store that is being filled with the shards of an old cluster.
+pub struct Restoration {
+    store: Arc<dyn Store>,
+    room: Room,
+    pub(super) data_shards: u16,
+}
+
+/// A shard whose snapshot is being loaded.
+pub struct Loading {
+    state: ShardState,
+    install: Install,
+}
+
+impl Loading {
+    pub fn take(&mut self, piece: &Bytes) -> Result<(), RestoreError> {
+        Ok(self.install.take(piece)?)
+    }
+
+    /// Returns the hash of the rows as the store gives them back.
+    pub fn finish(mut self) -> Result<StateHash, RestoreError> {
+        self.state.flip(self.install.finish()?)?;
+        Ok(self.state.rows().freeze()?.hash()?)
+    }
+}
+
+impl Restoration {
+    pub fn begin(store: Arc<dyn Store>, data_shards: u16, min_free_bytes: u64) -> Result<Restoration, RestoreError> {
+        store.raise_format(Capability::Backups.format())?;
+        Ok(Restoration { room: Room::new(store.clone(), min_free_bytes), store, data_shards })
+    }
+
+    pub fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..=self.data_shards).map(ShardId)
+    }
+
+    pub fn load(&self, shard: ShardId) -> Result<Loading, RestoreError> {
+        let mut state = self.open(shard)?;
+        Ok(Loading { install: state.begin_install(self.room.clone()), state })
+    }
+
+    /// Returns the confidential values of a loaded shard's next endpoints.
+    pub fn confidential(&self, shard: ShardId, after: Option<EndpointKey>) -> Result<ConfidentialPage, RestoreError> {
+        Ok(confidential(&self.open(shard)?, after)?)
+    }
+
+    /// Returns the gates of the loaded system shard.
+    pub fn gates(&self) -> Result<Vec<Gate>, RestoreError> {
+        Ok(gates_newer(&self.open(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
+    }
+
+    /// Rewrites the rows, and makes the store that of a member. A shard that was not loaded begins empty. Returns the
+    /// id of the new cluster, and what its system shard remembers.
+    pub fn finish(
+        self,
+        cluster: &NewCluster,
+        mut restored: Restored,
+        entropy: &dyn Entropy,
+    ) -> Result<(u128, Restored), RestoreError> {
+        for shard in self.shards() {
+            let format = Format::of(&self.open(shard)?)?;
+            cluster.expect_support(format)?;
+            self.store.raise_format(format)?;
+        }
+        let mut system = self.open(ShardId::SYSTEM)?;
+        follow_earlier(&mut restored, Restored::of(&system)?)?;
+        let mut identity = Identity::new(cluster.node, Membership::Empty, entropy);
+        let (manifest, layout) = cluster.plan(identity.incarnation, self.data_shards, entropy.nonce());
+        let me = MemberId::new(cluster.node, Generation(0));
+
+        let mut copied = Revisions::default();
+        for shard in self.shards().skip(1) {
+            copied.include(&self.open(shard)?)?;
+        }
+        let copies = rewrite_system(&mut system, &manifest, &layout, copied, &restored)?;
+        for shard in self.shards().skip(1) {
+            let (mut state, seat) = (self.open(shard)?, Seat { shard, data_shards: self.data_shards });
+            let mut rewrite = DataRewrite::begin(&mut state, seat, &restored, &copies)?;
+            restored.indeterminate += loop {
+                match rewrite.piece(&mut state)? {
+                    Some(done) => break done.indeterminate,
+                    None => state.flush()?,
+                }
+            };
+            found_alone(&mut state, me)?;
+        }
+        restored.store(&mut system);
+        found_alone(&mut system, me)?;
+
+        known_layout::save(self.store.as_ref(), &layout)?;
+        let cluster_id = manifest.cluster_id;
+        identity.membership = Membership::Member { manifest };
+        identity.save(self.store.as_ref())?;
+        Ok((cluster_id, restored))
+    }
+
+    pub(super) fn open(&self, shard: ShardId) -> Result<ShardState, StorageError> {
+        ShardState::open(self.store.clone(), shard)
+    }
+}
+
+impl NewCluster {
+    /// Refuses data of a format that the cluster would not have.
+    pub fn expect_support(&self, format: Format) -> Result<(), RestoreError> {
+        let format = format.max(Capability::Backups.format());
+        if format <= self.format {
+            return Ok(());
+        }
+        let advice = if format > Format::NEWEST { "use a newer version" } else { "remove node.max_format" };
+        Err(RestoreError::Refused(format!("a restored cluster has format {format}: {advice}")))
+    }
+
+    fn plan(&self, incarnation: u128, data_shards: u16, cluster_id: u128) -> (Manifest, Layout) {
+        let PeerConfig { peer_address, http_address } = self.peers[&self.node].clone();
+        let own = NodeEntry { id: self.node, generation: Generation(0), incarnation, http_address, peer_address };
+        let manifest = Manifest { cluster_id, data_shards, nodes: vec![own], format: self.format };
+        let others = self.peers.iter().filter(|(id, _)| **id != self.node);
+        let others = others.map(|(id, peer)| (*id, peer.peer_address.clone())).collect();
+        let layout = Layout::restored(&manifest, self.replicas, others);
+        (manifest, layout)
+    }
+}
+
+/// The old cluster may itself have been restored. Its doubt about keys then lasts, and its floor must lie below the new
+/// one.
+fn follow_earlier(restored: &mut Restored, earlier: Option<Restored>) -> Result<(), RestoreError> {
+    let Some(earlier) = earlier else { return Ok(()) };
+    if earlier.floor() >= restored.floor() {
+        let why = "this machine's clock is behind that of the old cluster's own restore, so fencing tokens could be given twice";
+        return Err(RestoreError::Refused(why.to_owned()));
+    }
+    if earlier.doubts_keys {
+        restored.doubts_keys = true;
+        restored.lost_from_wall_ms = restored.lost_from_wall_ms.min(earlier.lost_from_wall_ms);
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! A node that is a member of its cluster: its shards, and what answers requests with them.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use onceward_core::cluster::{Generation, MemberId, ShardId};
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::{
+    actor::replicas::Replicas,
+    cluster::membership::replacing,
+    config::{NodeConfig, StartError},
+    context::MemberContext,
+    routing::router::Router,
+    services::{
+        export::Exports,
+        fallback::LocalBuckets,
+        gates::GateView,
+        idempotency::Idempotency,
+        limits::{Limits, date, overdue},
+        policies::PolicyView,
+        reconcile::reconcile,
+        webhooks::Webhooks,
+    },
+};
+
+/// How long a stopping node tries to hand its leaderships over.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) struct Serving {
+    pub router: Arc<Router>,
+    pub limits: Arc<Limits>,
+    pub idempotency: Idempotency,
+    pub webhooks: Webhooks,
+    pub gates: Arc<GateView>,
+    pub exports: Arc<Exports>,
+    pub replicas: Replicas,
+}
+
+impl Serving {
+    /// Opens the shards that this node holds. Their groups run once [`Serving::run`] is called.
+    pub(crate) async fn start(config: &NodeConfig, context: Arc<MemberContext>) -> Result<Serving, StartError> {
+        let replicas = Replicas::open(config, context.clone()).await?;
+        let router = Arc::new(Router::new(context.clone(), replicas.slots.clone()));
+        let (policies, gates) = (Arc::new(PolicyView::default()), Arc::new(GateView::default()));
+        let limits = Arc::new(Limits {
+            router: router.clone(),
+            context: context.clone(),
+            local: LocalBuckets::new(context.clock.clone(), context.entropy.nonce()),
+            policies: policies.clone(),
+        });
+        if let Some(system) = router.local(ShardId::SYSTEM) {
+            context.background.spawn(policies.follow(system.clone()));
+            context.background.spawn(gates.clone().follow(system));
+        }
+        context.background.spawn(reconcile(router.clone()));
+        context.background.spawn(date::keep(router.clone()));
+        context.background.spawn(overdue::finish(router.clone()));
+        Ok(Serving {
+            limits,
+            idempotency: Idempotency::new(router.clone(), context.clone()),
+            webhooks: Webhooks::new(router.clone(), context.clone()),
+            gates,
+            exports: Arc::default(),
+            router,
+            replicas,
+        })
+    }
+
+    /// Lets the groups run; those that begin here are initialised.
+    pub(crate) async fn run(&self) -> Result<(), StartError> {
+        let MemberContext { me, manifest, background, .. } = self.router.context.as_ref();
+        let is_as_founded = !self.router.context.layout().is_stored();
+        for shard in self.router.local_shards() {
+            shard.group.run();
+            // A node that joins or is replaced never founds a group: whatever it should hold exists already, elsewhere.
+            if is_as_founded && me.generation == Generation(0) && manifest.voters(shard.id)[0] == me.node {
+                let members =
+                    manifest.voters(shard.id).iter().map(|node| MemberId::new(*node, Generation(0))).collect();
+                shard.group.initialize(members).await?;
+            }
+        }
+        background.spawn(replacing::take_care(self.router.clone()));
+        info!(shards = self.router.local_shards().count(), "the node is a member of the cluster");
+        Ok(())
+    }
+
+    /// Logs what was answered from memory and hands leaderships over, then stops the shards.
+    pub(crate) async fn stop(&self) {
+        // The shards that others lead stay closed, too, in case they are handed to this node.
+        let shards: Vec<_> = self.router.local_shards().collect();
+        let _closed = join_all(shards.iter().map(|shard| shard.close())).await;
+        let others = &self.router.context.others().into_iter().collect();
+        // A single node has nobody to hand anything over to.
+        let led = shards.iter().filter(|shard| shard.leads().is_ok() && shard.group.status().voters.len() > 1);
+        join_all(led.map(|shard| async move {
+            match timeout(HANDOVER_TIMEOUT, shard.hand_over_closed(others)).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => warn!(shard = %shard.id, %error, "leadership was not handed over"),
+                Err(_) => warn!(shard = %shard.id, "leadership was not handed over in {HANDOVER_TIMEOUT:?}"),
+            }
+        }))
+        .await;
+        self.replicas.stop().await;
+    }
+}

@@ -1,0 +1,203 @@
+//! Times a call on each lane to each other member, again and again, and draws the map from that.
+//!
+//! The probe on the control lane asks for gossip. The one on the snapshot lane may be larger than a packet, so if
+//! large packets vanish, it blocks no lane that calls need. The peers get such a probe in turn, so that idle traffic
+//! doesn't grow with the square of the nodes.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use onceward_core::cluster::{NodeId, ShardId};
+use onceward_tasks::stderr;
+use onceward_transport::{CallError, Lane, RefusalCode, Request};
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    LOOK_EVERY,
+    gossip::Rumour,
+    map::{Health, Link, NEVER_MS, SLOW_MS},
+    window::{Look, Window},
+};
+use crate::{
+    cluster::membership::local_node::LocalNode,
+    context::MemberContext,
+    protocol::wire::{self, Method},
+    routing::liveness::delay_by_load,
+};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// More than a jumbo frame, and less than TCP's first window.
+static PADDING: [u8; 9_216] = [0; _];
+/// While no link stalls, one peer gets a large probe at one of this many looks.
+const LOOKS_PER_LARGE_PROBE: u64 = 3;
+/// The connections to a node are closed when this many probes wait on its control lane. If only its answers are lost,
+/// heartbeats would otherwise go on arriving there, and prevent an election.
+const UNANSWERED_MAX: usize = 8;
+/// A lane that has finished this much work since the last look is busy, and a probe that queues there shows no fault.
+const BUSY_BYTES: u64 = 256 << 10;
+/// For how many looks a node counts as starting, and for how many it is on probation then.
+const STARTING_LOOKS: u64 = 9;
+const PROBATION_LOOKS: u64 = 20;
+
+struct Prober {
+    node: Arc<LocalNode>,
+    context: Arc<MemberContext>,
+    peers: BTreeMap<NodeId, Peer>,
+    probes: FuturesUnordered<BoxFuture<'static, Probed>>,
+    looks: u64,
+}
+
+struct Probed {
+    to: NodeId,
+    lane: Lane,
+    sent: Instant,
+    answer: Result<Bytes, CallError>,
+}
+
+#[derive(Default)]
+struct Peer {
+    lanes: BTreeMap<Lane, LaneProbes>,
+    window: Window,
+}
+
+#[derive(Default)]
+struct LaneProbes {
+    /// When the unanswered probes were sent.
+    waiting: VecDeque<Instant>,
+    last_ms: u16,
+    work_done: u64,
+}
+
+impl LaneProbes {
+    /// Returns the last round trip, or the age of an unanswered probe if that is more.
+    fn ms(&self) -> u16 {
+        self.last_ms.max(self.waiting.front().map_or(0, |sent| millis(sent.elapsed())))
+    }
+}
+
+fn millis(time: Duration) -> u16 {
+    time.as_millis().try_into().unwrap_or(NEVER_MS)
+}
+
+/// Probes until the node stops.
+pub(crate) async fn run(node: Arc<LocalNode>, context: Arc<MemberContext>) {
+    let mut prober = Prober { node, context, peers: BTreeMap::new(), probes: FuturesUnordered::new(), looks: 0 };
+    let mut due = Instant::now();
+    loop {
+        tokio::select! {
+            biased;
+            Some(probed) = prober.probes.next() => prober.note(probed),
+            () = sleep_until(due) => {
+                prober.look(millis(delay_by_load(due.elapsed())));
+                prober.send();
+                due = Instant::now() + LOOK_EVERY;
+            }
+        }
+    }
+}
+
+impl Prober {
+    fn look(&mut self, load_ms: u16) {
+        let (context, others) = (self.context.clone(), self.context.others());
+        let (me, mesh) = (context.me.node, &context.mesh);
+        self.looks += 1;
+        self.peers.retain(|node, _| others.contains(node));
+        let links: BTreeMap<_, _> = others.into_iter().map(|to| (to, self.look_at(to, load_ms))).collect();
+        let damaged_file = self.node.config.store.integrity().damaged_file();
+        if damaged_file.is_some() || !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
+            mesh.note_unfit();
+        }
+        let health = Health {
+            links,
+            load_ms,
+            is_starting: self.looks <= STARTING_LOOKS,
+            is_slow: context.speeds.is_slow_now(),
+            declines_shards: context.disk.is_low() || self.node.is_stopping(),
+            is_on_probation: self.looks <= PROBATION_LOOKS || mesh.was_unfit_lately() || context.is_slow(),
+            drops_log_lines: stderr::is_stalled(),
+            damaged_file,
+        };
+        mesh.gossip.note(me, vec![Rumour { node: me, hops: 0, health }]);
+        mesh.redraw(me);
+    }
+
+    fn look_at(&mut self, to: NodeId, own_load_ms: u16) -> Link {
+        let (peer, links) = (self.peers.entry(to).or_default(), self.node.direct_links());
+        let its_load_ms = self.context.mesh.map.load().0.get(&to).map_or(0, |health| health.load_ms);
+        let mut look = Look { load_ms: own_load_ms.saturating_add(its_load_ms), ..Look::default() };
+        for lane in Lane::ALL {
+            let (probes, work_done) = (peer.lanes.entry(lane).or_default(), links.work_done(to, lane));
+            let is_busy = work_done >= std::mem::replace(&mut probes.work_done, work_done) + BUSY_BYTES;
+            if lane == Lane::Control {
+                look.control_ms = probes.ms();
+            }
+            if lane == Lane::Control || !is_busy {
+                look.slowest_ms = look.slowest_ms.max(probes.ms());
+            }
+            if probes.waiting.len() >= UNANSWERED_MAX {
+                links.drop_connections_of(to);
+            }
+        }
+        peer.window.note(look)
+    }
+
+    /// Probes the control lanes, and each other lane at every second look unless it was slow.
+    fn send(&mut self) {
+        let unheard = self.peers.iter().filter(|(_, peer)| peer.lanes[&Lane::Control].ms() >= millis(LOOK_EVERY));
+        let wanted = wire::encode(&unheard.map(|(node, _)| *node).collect::<Vec<_>>());
+        let turn = self.looks % (LOOKS_PER_LARGE_PROBE * self.peers.len().max(1) as u64);
+        // A detour or a new leader may have to use any link, so all must be known then.
+        let are_all_large = self.context.mesh.map.load().has_stalled_link();
+        for (index, (&to, peer)) in (0..).zip(&mut self.peers) {
+            let control_ms = peer.lanes[&Lane::Control].last_ms;
+            for (&lane, probes) in &mut peer.lanes {
+                let has_turn = lane == Lane::Snapshot && turn == index * LOOKS_PER_LARGE_PROBE;
+                let is_due = probes.waiting.is_empty()
+                    && (has_turn || self.looks.is_multiple_of(2) || probes.last_ms >= SLOW_MS);
+                // A small probe must not hide what a large one has found.
+                let is_large = has_turn || are_all_large || probes.last_ms >= control_ms.saturating_add(SLOW_MS);
+                let (method, body) = match lane {
+                    Lane::Control => (Method::Gossip, wanted.clone()),
+                    _ if !is_due => continue,
+                    Lane::Snapshot if is_large => (Method::Ping, Bytes::from_static(&PADDING)),
+                    Lane::Snapshot | Lane::Data | Lane::Log => (Method::Ping, Bytes::new()),
+                };
+                let request =
+                    Request { lane, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
+                let (sent, call) = (Instant::now(), self.node.direct_links().call(to, request));
+                probes.waiting.push_back(sent);
+                self.probes.push(call.map(move |answer| Probed { to, lane, sent, answer }).boxed());
+            }
+        }
+    }
+
+    fn note(&mut self, Probed { to, lane, sent, answer }: Probed) {
+        let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.lanes.get_mut(&lane)) else { return };
+        let MemberContext { mesh, speeds, .. } = self.context.as_ref();
+        if answer == Err(CallError::TimedOut) && probes.last_ms < NEVER_MS && mesh.relay_to(to).is_some() {
+            // The calls that hang on this link can be repeated through the relay.
+            self.node.direct_links().drop_connections_of(to);
+        }
+        probes.waiting.retain(|at| *at != sent);
+        probes.last_ms = match answer {
+            Ok(_) | Err(CallError::Refused { .. }) => millis(sent.elapsed()),
+            Err(_) => NEVER_MS,
+        };
+        match answer {
+            _ if lane != Lane::Control => {}
+            Ok(body) => mesh.gossip.note(to, wire::decode(&body).unwrap_or_default()),
+            // An earlier release doesn't know the question.
+            Err(CallError::Refused { code: RefusalCode::Invalid, .. }) => {
+                let is_slow = speeds.slow().contains(&to);
+                let health = Health { is_slow, is_on_probation: is_slow, ..Health::default() };
+                mesh.gossip.note(to, vec![Rumour { node: to, hops: 1, health }]);
+            }
+            Err(_) => {}
+        }
+    }
+}

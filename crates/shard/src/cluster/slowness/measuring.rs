@@ -1,0 +1,127 @@
+//! Times a sync and the round trips to the other nodes, and exchanges the results with them. An idle cluster in which
+//! no node is slow measures nothing.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::{join, join_all};
+use onceward_core::{
+    cluster::{NodeId, ShardId},
+    seams::Clock,
+};
+use onceward_storage::{Family, LogWrite, LogWriter, WriteSet, keys};
+use onceward_transport::{Lane, Request};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until, timeout},
+};
+use tracing::{info, warn};
+
+use super::verdict::{Finding, Verdict};
+use crate::{
+    cluster::{
+        mesh::{LOOK_EVERY, WELL_FOR},
+        speeds::{Part, Speed},
+    },
+    context::MemberContext,
+    protocol::wire::{self, Method},
+    routing::liveness::delay_by_load,
+};
+
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Measures until the node stops. `place` names its disk.
+pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: String) {
+    let mut probe = Probe { writer, clock: context.clock.clone(), under_way: None, last: Duration::ZERO, submitted: 0 };
+    let (me, mut verdict, mut due) = (context.me.node, Verdict::default(), Instant::now());
+    loop {
+        due = Instant::now().max(due + LOOK_EVERY);
+        sleep_until(due).await;
+        let (lateness, nodes) = (due.elapsed(), context.others());
+        let is_at_rest = (probe.is_idle() || nodes.is_empty()) && context.speeds.slow().is_empty();
+        if is_at_rest && !verdict.is_open() {
+            continue;
+        }
+        let (sync, answers) = join(probe.time(), join_all(nodes.iter().map(|node| exchange(&context, *node)))).await;
+        let (round_trips, others): (Vec<Duration>, Vec<Speed>) = answers.into_iter().flatten().unzip();
+        let round_trip = round_trips.into_iter().min().unwrap_or_default();
+        // The node's own load is no reason to give shards away, because the load would follow them.
+        let of_load = delay_by_load(lateness);
+        let was_slow = verdict.slow.is_some();
+        verdict.note(
+            &Speed { sync, round_trip: round_trip.saturating_sub(of_load), slow: None },
+            &others,
+            Instant::now(),
+        );
+        let slow = verdict.slow.map(|finding| (finding.part, sentence(me, &place, finding)));
+        match (was_slow, &slow) {
+            (false, Some((_, sentence))) => warn!("{sentence}"),
+            (true, None) => info!("the node is no longer slower than the others"),
+            _ => {}
+        }
+        context.speeds.set_slow_now(verdict.is_slow_now());
+        context.speeds.note(me, Speed { sync, round_trip, slow });
+    }
+}
+
+fn sentence(node: NodeId, place: &str, Finding { part, own, others, .. }: Finding) -> String {
+    let what = match part {
+        Part::Disk => format!("The disk of node {node} ({place}) is slow: a write"),
+        Part::Links => format!("The links of node {node} are slow: a round trip"),
+    };
+    let (own, others, well) = (own.as_millis(), others.as_millis().max(1), WELL_FOR.as_secs());
+    format!(
+        "{what} took {own} ms, and {others} ms on other nodes. \
+         It leaves leading to them until it has been well for {well} s."
+    )
+}
+
+/// Tells a node this node's speed. Returns the round trip, and that node's speed.
+async fn exchange(context: &MemberContext, node: NodeId) -> Option<(Duration, Speed)> {
+    let (method, body) = (Method::Speed.code(), wire::encode(&context.speeds.last(context.me.node)));
+    let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: EXCHANGE_TIMEOUT };
+    let began = Instant::now();
+    let speed: Speed = wire::decode(&context.links.call(node, request).await.ok()?).ok()?;
+    context.speeds.note(node, speed.clone());
+    Some((began.elapsed(), speed))
+}
+
+/// Sends one small write at a time through the log writer. The writer's thread stops the clock, so that tasks which
+/// wait for a processor don't count.
+struct Probe {
+    writer: LogWriter,
+    clock: Arc<dyn Clock>,
+    /// When the write began, and where it tells when it has ended.
+    under_way: Option<(u64, oneshot::Receiver<u64>)>,
+    last: Duration,
+    /// The count of the writer after the probe's last write.
+    submitted: u64,
+}
+
+impl Probe {
+    fn is_idle(&self) -> bool {
+        self.under_way.is_none() && self.writer.submitted() == self.submitted
+    }
+
+    /// Returns how long a write takes. It waits for one look at most, and then answers with what it knows.
+    async fn time(&mut self) -> Duration {
+        let (began_us, mut ended) = self.under_way.take().unwrap_or_else(|| self.write());
+        let until = |us: u64| Duration::from_micros(us.saturating_sub(began_us));
+        if let Ok(ended_us) = timeout(LOOK_EVERY, &mut ended).await {
+            self.last = ended_us.map_or(self.last, until);
+            return self.last;
+        }
+        self.under_way = Some((began_us, ended));
+        self.last.max(until(self.clock.monotonic_us()))
+    }
+
+    fn write(&mut self) -> (u64, oneshot::Receiver<u64>) {
+        let (began_us, clock, (tell, ended)) = (self.clock.monotonic_us(), self.clock.clone(), oneshot::channel());
+        let mut set = WriteSet::new();
+        set.delete(Family::RaftMeta, keys::probe());
+        // The writer reports its errors itself, and nobody listens once the node stops.
+        let done = Box::new(move |_| _ = tell.send(clock.monotonic_us()));
+        self.writer.submit(LogWrite { set, synced: true, done: Some(done) });
+        self.submitted = self.writer.submitted();
+        (began_us, ended)
+    }
+}

@@ -1,0 +1,109 @@
+//! Decides whether this node is far slower than the others. It says so within seconds, and takes it back only slowly.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::cluster::{
+    mesh::WELL_FOR,
+    speeds::{Part, Speed},
+};
+
+/// A node is far slower if it takes at least this long, and [`SLOWER`] times as long as most others. Once it is slow,
+/// half of that keeps it so.
+const SLOW_MIN: Duration = Duration::from_millis(50);
+const SLOWER: u32 = 5;
+/// It becomes slow if it was far slower at this many of the last eight looks.
+const LOOKS_TO_BECOME: u32 = 6;
+/// This many keep it slow. Every disk has a single slow sync now and then.
+const LOOKS_TO_STAY: u32 = 2;
+
+/// What was far slower here than on most other nodes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Finding {
+    pub part: Part,
+    pub own: Duration,
+    pub others: Duration,
+    at: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Verdict {
+    /// A bit for each of the last looks, which is set if this node was far slower.
+    looks: u8,
+    /// The last finding, while the node is slow.
+    pub slow: Option<Finding>,
+}
+
+impl Verdict {
+    /// Returns whether further looks are needed even if the node is idle.
+    pub(super) fn is_open(&self) -> bool {
+        self.looks != 0 || self.slow.is_some()
+    }
+
+    /// Returns whether the node is slow, and not just waiting until it has been well for long enough.
+    pub(super) fn is_slow_now(&self) -> bool {
+        self.slow.is_some() && self.looks.count_ones() >= LOOKS_TO_STAY
+    }
+
+    pub(super) fn note(&mut self, own: &Speed, others: &[Speed], now: Instant) {
+        let (weight, looks_min) = if self.slow.is_some() { (2, LOOKS_TO_STAY) } else { (1, LOOKS_TO_BECOME) };
+        let compare = |part, time: fn(&Speed) -> Duration| {
+            let mut times: Vec<Duration> = others.iter().map(time).collect();
+            times.sort();
+            let (own, others) = (time(own), *times.get(times.len() / 2)?);
+            (own * weight >= SLOW_MIN.max(others.saturating_mul(SLOWER))).then_some(Finding {
+                part,
+                own,
+                others,
+                at: now,
+            })
+        };
+        let found = compare(Part::Disk, |speed| speed.sync).or_else(|| compare(Part::Links, |speed| speed.round_trip));
+        self.looks = self.looks << 1 | u8::from(found.is_some());
+        let found = found.filter(|_| self.looks.count_ones() >= looks_min);
+        self.slow = found.or(self.slow).filter(|finding| now < finding.at + WELL_FOR);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::mesh::LOOK_EVERY;
+
+    /// Returns the looks at which the verdict changes, within two minutes. The numbers are times of syncs in ms.
+    fn changes(own: impl Fn(u32) -> u64, others: &[u64]) -> Vec<u32> {
+        let speed = |ms| Speed { sync: Duration::from_millis(ms), ..Speed::default() };
+        let (mut verdict, began, others) =
+            (Verdict::default(), Instant::now(), Vec::from_iter(others.iter().copied().map(speed)));
+        let changes = |look: &u32| {
+            let was_slow = verdict.slow.is_some();
+            verdict.note(&speed(own(*look)), &others, began + LOOK_EVERY * *look);
+            verdict.slow.is_some() != was_slow
+        };
+        (1..=240).filter(changes).collect()
+    }
+
+    #[test]
+    fn a_node_is_slow_only_if_most_others_are_far_faster() {
+        for others in [&[2, 2][..], &[2], &[2, 2, 300, 60]] {
+            assert_eq!(changes(|_| 300, others), [6], "{others:?}");
+        }
+        for others in [&[300, 300][..], &[2, 300], &[70, 70], &[]] {
+            assert!(changes(|_| 300, others).is_empty(), "{others:?}");
+        }
+        assert!(changes(|_| 40, &[1, 1]).is_empty());
+    }
+
+    #[test]
+    fn short_stalls_neither_make_a_node_slow_nor_keep_it_so() {
+        assert!(changes(|look| if look % 10 < 4 { 2_000 } else { 2 }, &[2, 2]).is_empty());
+        assert_eq!(changes(|look| if look <= 10 || look % 20 == 0 { 300 } else { 2 }, &[2, 2]), [6, 70]);
+    }
+
+    #[test]
+    fn a_disk_that_comes_and_goes_or_stays_near_the_limit_does_not_flap() {
+        assert_eq!(changes(|look| if look % 50 < 10 { 300 } else { 2 }, &[2, 2]), [6]);
+        assert_eq!(changes(|look| if look % 100 < 10 { 55 } else { 45 }, &[2, 2]), [6]);
+    }
+}
