@@ -6,19 +6,22 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    app::{self, AppView, CreateApp, PatchApp, PutApp},
+    apps::{
+        app::{self, AppView, CreateApp, PatchApp, PutApp},
+        event_type::{EventTypeChange, EventTypeView},
+        portal::{self, CreatePortalToken},
+    },
+    background::job::{ChangeJob, JobView, StartJob, Which},
     bounds::REQUEST_TTL_US,
-    endpoint::{CreateEndpoint, DeleteEndpoint, EndpointView, PatchEndpoint, PutEndpoint, RotateSecret, SetHeaders},
-    event_type::{EventTypeChange, EventTypeView},
-    inbox,
-    job::{ChangeJob, JobView, StartJob, Which},
-    message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
-    options::OptionsRefusal,
-    ordering::Skip,
-    polling::MoveConsumer,
-    portal::{self, CreatePortalToken},
-    receive::Receive,
-    resend::Resend,
+    deliveries::{ordering::Skip, polling::MoveConsumer, resend::Resend},
+    endpoints::{
+        endpoint::{
+            CreateEndpoint, DeleteEndpoint, EndpointView, PatchEndpoint, PutEndpoint, RotateSecret, SetHeaders,
+        },
+        options::OptionsRefusal,
+    },
+    messages::message::{ExpungeAttempt, ExpungeMessage, MessageView, NewMessage, Publish},
+    receiving::{inbox, receive::Receive},
     rows::RequestRow,
     transaction::{WebhookTx, find_app_id},
 };

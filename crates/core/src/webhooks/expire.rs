@@ -2,9 +2,8 @@
 //! after their time.
 
 use super::{
-    dispatch::EndpointKey,
-    outcome::DeliveryStatus,
-    pieces::app_of,
+    background::pieces::app_of,
+    deliveries::{dispatch::EndpointKey, outcome::DeliveryStatus},
     rows::{DeliveryRow, MessageRow, RequestRow},
     transaction::WebhookTx,
 };

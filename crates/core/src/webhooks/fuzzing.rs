@@ -6,10 +6,10 @@ use std::fmt::Debug;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    endpoint::EndpointView,
-    job::JobRow,
-    outcome::DeliveryStatus,
-    portal::PortalTokenRow,
+    apps::portal::PortalTokenRow,
+    background::job::JobRow,
+    deliveries::outcome::DeliveryStatus,
+    endpoints::endpoint::EndpointView,
     rows::{
         AppRow, AttemptRow, ClearedTo, DeliveryRow, EndpointRow, EndpointState, EventIdRow, EventTypeRow,
         EventTypesRow, LastId, MessageRow, QueueRow, QueuedRow, RequestRow,
@@ -58,9 +58,9 @@ pub fn row(kind: Kind, row: &[u8]) -> bool {
             assert!(given_up.due.is_none() && (!was_due || is_settled));
             true
         }
-        Kind::DeliveryCounts => survives::<super::counts::CountsRow>(row).is_some(),
+        Kind::DeliveryCounts => survives::<super::deliveries::counts::CountsRow>(row).is_some(),
         Kind::Due => survives::<u32>(row).is_some(),
-        Kind::Payload => super::payload::plain(&row.to_vec().into()).is_some(),
+        Kind::Payload => super::messages::payload::plain(&row.to_vec().into()).is_some(),
         Kind::Turn | Kind::Piece => row.is_empty(),
         _ => false,
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     command::WebhookReply,
-    dispatch::EndpointKey,
+    deliveries::dispatch::EndpointKey,
     rows::{EndpointState, RequestRow},
     transaction::WebhookTx,
 };

@@ -4,16 +4,21 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::{
-    app::AppSpec,
+    apps::{app::AppSpec, event_type::EventTypeSpec},
     command::WebhookReply,
-    endpoint::{EndpointSpec, Headers},
-    event_type::EventTypeSpec,
-    inbox::{Arrivals, Inbox},
-    inbox_subscriber::Filing,
-    ordering::QueueId,
-    outcome::{AttemptStatus, DeliveryStatus, ReceiverAnswer},
+    deliveries::{
+        ordering::QueueId,
+        outcome::{AttemptStatus, DeliveryStatus, ReceiverAnswer},
+    },
+    endpoints::{
+        endpoint::{EndpointSpec, Headers},
+        secret::Secret,
+    },
+    receiving::{
+        inbox::{Arrivals, Inbox},
+        inbox_subscriber::Filing,
+    },
     restore::Skipped,
-    secret::Secret,
 };
 use crate::{
     id::{EndpointId, JobId, MessageId},
@@ -23,17 +28,17 @@ use crate::{
 };
 
 /// SHA-256 of a message's content.
-pub(super) type Digest = [u8; 32];
+pub(crate) type Digest = [u8; 32];
 
 /// The newest id of the shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct LastId {
+pub(crate) struct LastId {
     pub at: ShardTime,
     pub counter: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AppRow {
+pub(crate) struct AppRow {
     pub uid: Option<Name>,
     pub spec: AppSpec,
     pub created_wall_ms: u64,
@@ -45,7 +50,7 @@ pub(super) struct AppRow {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EndpointRow {
+pub(crate) struct EndpointRow {
     pub uid: Option<Name>,
     pub spec: EndpointSpec,
     pub headers: Headers,
@@ -57,13 +62,13 @@ pub(super) struct EndpointRow {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FormerSecret {
+pub(crate) struct FormerSecret {
     pub secret: Secret,
     pub ends_at: ShardTime,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-pub(super) struct EndpointState {
+pub(crate) struct EndpointState {
     /// The number of the newest message.
     pub sequence: u64,
     /// Since when messages have been given up without a success in between.
@@ -98,7 +103,7 @@ impl Serialize for EndpointState {
 
 /// Says whether a success wakes the other events of an inbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Waking {
+pub(crate) struct Waking {
     /// The last job that a success has started.
     pub job: Option<JobId>,
     /// An attempt of the schedule has failed since then.
@@ -106,14 +111,14 @@ pub(super) struct Waking {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Failing {
+pub(crate) struct Failing {
     pub since: ShardTime,
     /// Display time.
     pub since_wall_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MessageRow {
+pub(crate) struct MessageRow {
     pub event_id: Option<Name>,
     pub event_type: Name,
     pub channels: Vec<String>,
@@ -136,7 +141,7 @@ pub(super) struct MessageRow {
 
 /// The message of an event id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EventIdRow {
+pub(crate) struct EventIdRow {
     pub message: MessageId,
     /// In an inbox, it is [`super::Receive::digest`]. It is zeros if that was missing, and in a mark.
     #[serde(with = "serde_bytes")]
@@ -144,7 +149,7 @@ pub(super) struct EventIdRow {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(super) struct DeliveryRow {
+pub(crate) struct DeliveryRow {
     pub sequence: u64,
     /// All recorded attempts, also those that people asked for.
     pub tries: u16,
@@ -182,7 +187,7 @@ impl Serialize for DeliveryRow {
 
 /// Keeps the retry schedule of a delivery apart from the attempts that resends and wakes add while it runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Resends {
+pub(crate) struct Resends {
     /// How many of the delivery's tries were such attempts.
     pub tries: u16,
     /// While such an attempt is due: when the next attempt of the schedule is.
@@ -194,13 +199,13 @@ pub(super) struct Resends {
 
 impl DeliveryRow {
     /// A delivery that was not tried.
-    pub(super) fn new(sequence: u64, status: DeliveryStatus) -> DeliveryRow {
+    pub(crate) fn new(sequence: u64, status: DeliveryStatus) -> DeliveryRow {
         let (trace, resends) = (None, Resends::default());
         DeliveryRow { sequence, tries: 0, status, due: None, asked_from: None, asked: 0, place: None, trace, resends }
     }
 
     /// The delivery after it was skipped, or after its endpoint or its payload was removed.
-    pub(super) fn given_up(self) -> DeliveryRow {
+    pub(crate) fn given_up(self) -> DeliveryRow {
         let status = match self.due.is_some() || self.status == DeliveryStatus::Pending {
             true => self.settled_before().unwrap_or(DeliveryStatus::Failed),
             false => self.status,
@@ -209,18 +214,18 @@ impl DeliveryRow {
     }
 
     /// Whether the messages behind it wait for a person.
-    pub(super) fn blocks(&self) -> bool {
+    pub(crate) fn blocks(&self) -> bool {
         self.place.is_some_and(|place| place.blocks)
     }
 
     /// What had become of it before a person asked for one more attempt. `None` if its schedule isn't over.
-    pub(super) fn settled_before(&self) -> Option<DeliveryStatus> {
+    pub(crate) fn settled_before(&self) -> Option<DeliveryStatus> {
         self.asked_from.filter(|status| matches!(status, DeliveryStatus::Succeeded | DeliveryStatus::Failed))
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Due {
+pub(crate) struct Due {
     pub at: ShardTime,
     /// Display time.
     pub wall_ms: u64,
@@ -228,7 +233,7 @@ pub(super) struct Due {
 
 /// The place of a delivery in a queue of its endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct QueuePosition {
+pub(crate) struct QueuePosition {
     #[serde(with = "serde_bytes")]
     pub queue: QueueId,
     pub ticket: u64,
@@ -238,21 +243,21 @@ pub(super) struct QueuePosition {
 
 /// The tickets of the first message of a queue, and of the last one that came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct QueueRow {
+pub(crate) struct QueueRow {
     pub first: u64,
     pub last: u64,
 }
 
 /// A message that waits behind others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct QueuedRow {
+pub(crate) struct QueuedRow {
     pub message: MessageId,
     pub payload_bytes: u32,
     pub since: Due,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AttemptRow {
+pub(crate) struct AttemptRow {
     pub endpoint: EndpointId,
     pub status: AttemptStatus,
     /// A person asked for it.
@@ -262,11 +267,11 @@ pub(super) struct AttemptRow {
 
 /// The progress of a removal: the rows up to and including this key are gone. `None`: unknown.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct ClearedTo(pub Option<Bytes>);
+pub(crate) struct ClearedTo(pub Option<Bytes>);
 
 /// The stored reply to a call with an `idempotency-key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RequestRow {
+pub(crate) struct RequestRow {
     #[serde(with = "serde_bytes")]
     pub fingerprint: [u8; 32],
     pub expires_at: ShardTime,
@@ -275,13 +280,13 @@ pub(super) struct RequestRow {
 
 /// The number of event types, and how often any of them was changed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EventTypesRow {
+pub(crate) struct EventTypesRow {
     pub number: u64,
     pub revision: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct EventTypeRow {
+pub(crate) struct EventTypeRow {
     pub spec: EventTypeSpec,
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::{
-    app::{AppSpec, AppView},
-    dispatch::EndpointKey,
+    apps::app::{AppSpec, AppView},
+    deliveries::dispatch::EndpointKey,
+    messages::subscribers::Subscribers,
     rows::{AppRow, DeliveryRow, EndpointRow, EndpointState, EventIdRow, LastId, MessageRow},
-    subscribers::Subscribers,
 };
 use crate::{
     cluster::ShardId,

@@ -1,0 +1,185 @@
+//! Applications own endpoints and messages. An application is an account: the account's name is its uid, or its id if
+//! it has no uid. A uid may read like an id, unless an application has that id.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    codec::keys,
+    id::{AppId, Stamp},
+    names::{AppRef, Name},
+    rows::RowsError,
+    webhooks::{
+        command::{Changed, Refusal, WebhookReply},
+        deliveries::dispatch::EndpointKey,
+        endpoints::removable,
+        rows::AppRow,
+        transaction::{StoredApp, WebhookTx},
+    },
+};
+
+/// The part of an application that callers set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppSpec {
+    pub name: String,
+    /// Messages per second to all its endpoints together.
+    pub rate_limit: Option<u32>,
+    pub metadata: BTreeMap<String, String>,
+}
+
+/// The changes of an application. `None` leaves a field as it is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppPatch {
+    pub name: Option<String>,
+    /// `Some(None)` removes it.
+    #[serde(with = "removable")]
+    pub rate_limit: Option<Option<u32>>,
+    pub metadata: Option<BTreeMap<String, String>>,
+    /// Must be the present uid, because it can't be changed.
+    #[serde(with = "removable")]
+    pub uid: Option<Option<Name>>,
+}
+
+/// An application in the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppView {
+    pub id: AppId,
+    pub uid: Option<Name>,
+    pub spec: AppSpec,
+    /// Display times.
+    pub created_wall_ms: u64,
+    pub updated_wall_ms: u64,
+}
+
+impl AppView {
+    /// The name of its account.
+    pub fn account(&self) -> String {
+        self.uid.as_ref().map_or_else(|| self.id.to_string(), |uid| uid.as_str().to_owned())
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateApp {
+    pub uid: Option<Name>,
+    pub spec: AppSpec,
+    /// If there is an application with this uid, return it instead of an error.
+    pub get_if_exists: bool,
+}
+
+/// Replaces an application's spec, or creates the application if the path has a new uid.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutApp {
+    pub app: AppRef,
+    /// The uid in the body.
+    pub uid: Option<Name>,
+    pub spec: AppSpec,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PatchApp {
+    pub app: AppRef,
+    pub patch: AppPatch,
+}
+
+impl CreateApp {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        if let Some(uid) = &self.uid
+            && let Some(found) = tx.find_app(&uid.clone().into())?
+        {
+            return match self.get_if_exists && found.is_of(uid.as_str()) {
+                true => Ok(WebhookReply::App { app: found.view(), created: false }),
+                false => Err(Refusal::Taken.into()),
+            };
+        }
+        created(create(tx, stamp, self.uid.clone(), self.spec.clone())?)
+    }
+}
+
+impl PutApp {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let Some(found) = tx.find_app(&self.app)? else {
+            return match (&self.app, &self.uid) {
+                (AppRef::Uid(uid), Some(given)) if given != uid => Err(Refusal::UidFixed.into()),
+                (AppRef::Uid(uid), _) if Name::parse_app_uid(uid.as_str()).is_ok() => {
+                    created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
+                }
+                // A path that reads like an id is a uid only if the body says so.
+                (AppRef::Id(id), Some(uid)) if AppId::parse(uid.as_str()) == Some(*id) => {
+                    created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
+                }
+                _ => Err(Refusal::NoApp.into()),
+            };
+        };
+        if self.uid.is_some() && self.uid != found.row.uid {
+            return Err(Refusal::UidFixed.into());
+        }
+        let row = AppRow { spec: self.spec.clone(), updated_wall_ms: stamp.wall_ms, ..found.row };
+        update(tx, StoredApp { id: found.id, row })
+    }
+}
+
+impl PatchApp {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let StoredApp { id, mut row } = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let AppPatch { name, rate_limit, metadata, uid } = self.patch.clone();
+        if uid.is_some_and(|uid| uid != row.uid) {
+            return Err(Refusal::UidFixed.into());
+        }
+        row.spec.name = name.unwrap_or(row.spec.name);
+        row.spec.rate_limit = rate_limit.unwrap_or(row.spec.rate_limit);
+        row.spec.metadata = metadata.unwrap_or(row.spec.metadata);
+        row.updated_wall_ms = stamp.wall_ms;
+        update(tx, StoredApp { id, row })
+    }
+}
+
+/// Deletes an application and its endpoints at once; its other rows are removed piece by piece later. Without endpoints
+/// no new outcomes are recorded. The account's idempotency keys stay.
+pub(crate) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> Changed {
+    let found = tx.find_app(app)?.ok_or(Refusal::NoApp)?;
+    if let Some(uid) = &found.row.uid {
+        tx.delete(keys::app_uid(uid.as_str()));
+    }
+    if let Some(inbox) = &found.row.inbox {
+        tx.delete(keys::inbox(inbox.as_str()));
+    }
+    tx.delete(keys::app(found.id));
+    for subscriber in tx.subscribers.of(tx.rows, found.id)?.iter() {
+        let endpoint = EndpointKey { app: found.id, endpoint: subscriber.id };
+        tx.delete(keys::endpoint(endpoint));
+        tx.touch(endpoint);
+    }
+    tx.subscribers.forget(found.id);
+    tx.clear_app(found.id)?;
+    Ok(WebhookReply::Done)
+}
+
+/// There must be no application with this uid.
+pub(crate) fn create(
+    tx: &mut WebhookTx<'_>,
+    stamp: Stamp,
+    uid: Option<Name>,
+    spec: AppSpec,
+) -> Result<StoredApp, RowsError> {
+    let id = AppId(tx.next_id(stamp.nonce)?);
+    if let Some(uid) = &uid {
+        tx.put(keys::app_uid(uid.as_str()), &id);
+    }
+    let (created_wall_ms, updated_wall_ms) = (stamp.wall_ms, stamp.wall_ms);
+    let row = AppRow { uid, spec, created_wall_ms, updated_wall_ms, endpoints: 0, inbox: None };
+    tx.put(keys::app(id), &row);
+    Ok(StoredApp { id, row })
+}
+
+fn created(app: StoredApp) -> Changed {
+    Ok(WebhookReply::App { app: app.view(), created: true })
+}
+
+fn update(tx: &mut WebhookTx<'_>, app: StoredApp) -> Changed {
+    tx.put(keys::app(app.id), &app.row);
+    // The application's rate limit applies to its endpoints, so their dispatchers must see the change.
+    let subscribers = tx.subscribers.of(tx.rows, app.id)?;
+    subscribers.iter().for_each(|known| tx.touch(EndpointKey { app: app.id, endpoint: known.id }));
+    Ok(WebhookReply::App { app: app.view(), created: false })
+}

@@ -1,0 +1,154 @@
+//! Removes the rows of a deleted application or endpoint, piece by piece. Each piece continues after the last removed
+//! row. Starting at the beginning would be slow, because storage still has to skip the deleted rows.
+
+use bytes::Bytes;
+
+use super::pieces::{Progress, app_of};
+use crate::{
+    codec::keys::{self, Kind},
+    id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
+    rows::{RowsError, Table, corrupt, decode},
+    webhooks::{
+        deliveries::{counts::Before, dispatch::EndpointKey, outcome::DeliveryStatus},
+        rows::{AttemptRow, ClearedTo, DeliveryRow},
+        transaction::WebhookTx,
+    },
+};
+
+/// The work of one piece, in the units of [`WebhookTx::work`]. A job's piece causes about as much.
+pub(crate) const PIECE_WORK_MAX: usize = 256;
+/// Rows read at a time: at most half a megabyte, as an attempt contains the receiver's answer.
+const CHUNK_ROWS: usize = 32;
+/// All kinds of rows whose keys begin with an application's id. Rows of the first three kinds are removed with their
+/// messages, attempts and deliveries, without being read. They only remain alone if the progress of the removal wasn't
+/// stored; that is why they are first. Queues come before what they make due.
+const KINDS_OF_APP: [Kind; 16] = [
+    Kind::Payload,
+    Kind::AttemptOfEndpoint,
+    Kind::Numbered,
+    Kind::Endpoint,
+    Kind::EndpointUid,
+    Kind::EndpointState,
+    Kind::Queue,
+    Kind::Queued,
+    Kind::Due,
+    Kind::DeliveryCounts,
+    Kind::Delivery,
+    Kind::Message,
+    Kind::EventId,
+    Kind::Attempt,
+    Kind::DeletedEndpoint,
+    Kind::Consumer,
+];
+/// The kinds of rows that are removed with an endpoint, in this order.
+const KINDS_OF_ENDPOINT: [Kind; 7] = [
+    Kind::Queue,
+    Kind::Queued,
+    Kind::Due,
+    Kind::AttemptOfEndpoint,
+    Kind::Numbered,
+    Kind::Consumer,
+    Kind::DeliveryCounts,
+];
+
+impl WebhookTx<'_> {
+    /// Starts the removal of a deleted application's rows.
+    pub(crate) fn clear_app(&mut self, app: AppId) -> Result<(), RowsError> {
+        self.clear(keys::clearing_app(app), keys::rows_of_app(Kind::Endpoint, app))
+    }
+
+    /// Starts the removal of a deleted endpoint's pending deliveries and of its lists.
+    pub(crate) fn clear_endpoint(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
+        let first = keys::rows_of_endpoint(KINDS_OF_ENDPOINT[0], endpoint);
+        self.clear(keys::clearing_endpoint(endpoint), first)
+    }
+
+    fn clear(&mut self, row: Bytes, from: Bytes) -> Result<(), RowsError> {
+        self.put(row.clone(), &ClearedTo(Some(from)));
+        self.begin_pieces(app_of(&row)?, &row)
+    }
+
+    /// Removes the next piece. `row` names the deleted application or endpoint.
+    pub(crate) fn clear_on(&mut self, row: &Bytes, cleared_to: ClearedTo) -> Result<Progress, RowsError> {
+        let prefixes = prefixes(row)?;
+        let ClearedTo(mut last) = cleared_to;
+        let first = match &last {
+            Some(last) => prefixes.iter().position(|prefix| last.starts_with(prefix)),
+            None => Some(0),
+        };
+        let first = first.ok_or_else(|| corrupt(Table::State, row, "cleared to a row of something else"))?;
+        for prefix in &prefixes[first..] {
+            if !self.remove_rows(prefix, &mut last, PIECE_WORK_MAX)? {
+                self.put(row.clone(), &ClearedTo(last));
+                return Ok(Progress::GoesOn);
+            }
+        }
+        self.delete(row.clone());
+        Ok(Progress::Ended)
+    }
+
+    /// Removes the rows that begin with `prefix`, starting after `last`, and sets `last` to the last removed row.
+    /// False: the work has reached `work_max`, and there may be more rows.
+    pub(crate) fn remove_rows(
+        &mut self,
+        prefix: &[u8],
+        last: &mut Option<Bytes>,
+        work_max: usize,
+    ) -> Result<bool, RowsError> {
+        while self.work() < work_max {
+            let behind = last.as_deref().filter(|last| last.starts_with(prefix));
+            let found = self.rows.scan(Table::State, prefix, behind, CHUNK_ROWS)?;
+            let is_end = found.len() < CHUNK_ROWS;
+            for (key, value) in found {
+                self.remove_row(&key, &value)?;
+                *last = Some(key);
+            }
+            if is_end {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Removes a row and the row that belongs to it.
+    fn remove_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), RowsError> {
+        self.note_read(value);
+        match Kind::of(key) {
+            Some(Kind::Message) => self.delete(keys::payload_of(key)),
+            Some(Kind::Attempt) => {
+                let AttemptRow { endpoint, .. } = decode(key, value)?;
+                let [app, _, attempt] = keys::ids(key).collect::<Vec<_>>()[..] else {
+                    return Err(corrupt(Table::State, key, "not an attempt's key"));
+                };
+                let endpoint = EndpointKey { app: AppId(app), endpoint };
+                self.delete(keys::attempt_of_endpoint(endpoint, DeliveryAttemptId(attempt)));
+            }
+            Some(Kind::Delivery) => {
+                let delivery: DeliveryRow = decode(key, value)?;
+                let [app, message, endpoint] = keys::ids(key).collect::<Vec<_>>()[..] else {
+                    return Err(corrupt(Table::State, key, "not a delivery's key"));
+                };
+                let endpoint = EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) };
+                if delivery.status == DeliveryStatus::Offered {
+                    self.delete(keys::numbered(endpoint, delivery.sequence));
+                }
+                self.count((endpoint, MessageId(message)), Before::Status(delivery.status), None)?;
+            }
+            _ => {}
+        }
+        self.delete(key.clone());
+        Ok(())
+    }
+}
+
+/// The prefixes of the rows that are removed with an application or endpoint, in the order of removal.
+fn prefixes(row: &[u8]) -> Result<Vec<Bytes>, RowsError> {
+    match keys::ids(row).collect::<Vec<_>>()[..] {
+        [app] => Ok(KINDS_OF_APP.map(|kind| keys::rows_of_app(kind, AppId(app))).to_vec()),
+        [app, endpoint] => {
+            let endpoint = EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) };
+            Ok(KINDS_OF_ENDPOINT.map(|kind| keys::rows_of_endpoint(kind, endpoint)).to_vec())
+        }
+        _ => Err(corrupt(Table::State, row, "neither an application nor an endpoint is to be cleared")),
+    }
+}

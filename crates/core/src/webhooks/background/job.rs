@@ -1,0 +1,489 @@
+//! Jobs send many messages of an endpoint again. A job goes through the application's messages, oldest first, and every
+//! piece of that is an entry of its own. So a job survives the loss of a leader, and it can be cancelled and resumed.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    last_answer::{LastAnswer, LastAnswers},
+    pieces::Progress,
+};
+use crate::{
+    codec::keys::{self, Kind},
+    expire::Verdict,
+    faults::{self, Fault},
+    id::{AppId, EndpointId, Id, JobId, MessageId, Stamp},
+    names::{AppRef, EndpointRef},
+    rows::{Row, RowsError, Table, corrupt, decode, read},
+    time::ShardTime,
+    webhooks::{
+        command::{Changed, Refusal, WebhookReply},
+        deliveries::{
+            dispatch::{DueItem, EndpointKey},
+            ordering::Ordering,
+            outcome::DeliveryStatus,
+            wake::WokenBy,
+        },
+        endpoints::endpoint::EndpointSpec,
+        messages::payload,
+        queries::{
+            query::MessageFilter,
+            seek::{CLOCKS_DIFFER_MS, partition_point},
+        },
+        rows::{DeliveryRow, EndpointRow, EndpointState, MessageRow},
+        transaction::WebhookTx,
+    },
+};
+
+/// The backlog of an endpoint up to which a job adds deliveries.
+pub const AHEAD_MAX: usize = 512;
+/// If all of these are still due, a job waits as long again as it has waited since its last piece, within these bounds.
+/// So it goes on before a quick receiver runs out of messages, and costs little if the endpoint is disabled.
+const FULL_WAIT_US_MIN: u64 = 10_000;
+const FULL_WAIT_US_MAX: u64 = 500_000;
+/// How many messages a piece sends, so that its entry doesn't delay the next ones.
+pub const PIECE_SENT_MAX: usize = 64;
+/// Messages that a piece looks at, for the same reason.
+const PIECE_MESSAGES_MAX: usize = 2_048;
+/// Messages read at a time: what a piece needs if it sends them all.
+const CHUNK_ROWS: usize = PIECE_SENT_MAX;
+/// With more endpoints, the deliveries of an application are not scanned for those to one of them.
+const SCANNED_ENDPOINTS_MAX: usize = 4;
+/// Jobs of an endpoint that run at the same time.
+pub(crate) const RUNNING_MAX: usize = 8;
+/// The payloads that a piece reads for the endpoint's filter.
+const PIECE_FILTERED_BYTES_MAX: usize = 1 << 20;
+/// How long a job is shown after its end.
+const SHOWN_US: u64 = 14 * 86_400 * 1_000_000;
+
+/// Which messages a job sends. Only `Waiting` sends any that are pending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Which {
+    /// Those that were given up, or came while the endpoint was disabled.
+    Failed,
+    Succeeded,
+    /// Both.
+    Sent,
+    /// Those that the endpoint matches now and never got.
+    Missing,
+    /// Those of `Sent` that meet all conditions that are set. From format 3 on.
+    Chosen {
+        /// As `Succeeded`, or as `Failed`.
+        succeeded: Option<bool>,
+        /// The first digit of the status code of the last attempt; 0 if it got no answer.
+        status_code_class: Option<u8>,
+    },
+    /// Those that wait for a retry. From format 5 on.
+    Waiting(WokenBy),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartJob {
+    pub app: AppRef,
+    pub endpoint: EndpointRef,
+    pub which: Which,
+    pub filter: MessageFilter,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum JobState {
+    Running,
+    Finished,
+    Cancelled,
+    /// The endpoint was deleted.
+    Failed,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobRow {
+    pub app: AppId,
+    pub endpoint: EndpointId,
+    pub which: Which,
+    pub filter: MessageFilter,
+    pub state: JobState,
+    /// The next message is the first one behind this row. For [`Which::Waiting`], it is a row of the due index.
+    pub reached: Bytes,
+    pub looked_at: u64,
+    pub sent: u64,
+    pub began_at: ShardTime,
+    pub updated_at: ShardTime,
+    /// Display time.
+    pub created_wall_ms: u64,
+    /// All deliveries that were due earlier have ended. So nobody has to look for them again.
+    #[serde(default)]
+    pub ended_before: ShardTime,
+    /// Its next piece is in the queue. That of a cancelled job stays there until its turn.
+    #[serde(default)]
+    pub has_piece: bool,
+    /// Where the search for the last attempt of the next message continues. From format 3 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub searched_to: Option<Bytes>,
+}
+
+/// A job in the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobView {
+    pub id: JobId,
+    pub app: AppId,
+    pub endpoint: EndpointId,
+    pub which: Which,
+    pub state: JobState,
+    /// Messages so far, and how many of them were sent.
+    pub looked_at: u64,
+    pub sent: u64,
+    /// Display times.
+    pub created_wall_ms: u64,
+    pub updated_wall_ms: u64,
+}
+
+impl StartJob {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?.key;
+        let state = with_room(tx, endpoint)?;
+        let reached = match self.which {
+            Which::Waiting(_) => keys::due_of(endpoint),
+            _ => first_since(tx, app.id, self.filter.after_wall_ms.unwrap_or(0))?,
+        };
+        let job = JobRow { filter: self.filter.clone(), ..JobRow::new(endpoint, self.which, reached, tx.now, stamp) };
+        let id = JobId(tx.next_id(stamp.nonce)?);
+        Ok(WebhookReply::Job(run(tx, id, job, state)?))
+    }
+}
+
+/// Cancels a job, or lets it go on from where it was.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeJob {
+    pub job: JobId,
+    pub cancel: bool,
+}
+
+impl ChangeJob {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
+        let row = keys::job(self.job);
+        let job = read::<JobRow>(tx.rows, &row)?.ok_or(Refusal::NoJob)?;
+        match (job.state, self.cancel) {
+            (JobState::Running, true) => {
+                let job = tx.end_job(self.job, job, JobState::Cancelled)?;
+                Ok(WebhookReply::Job(job.view(self.job)))
+            }
+            (JobState::Cancelled, false) => {
+                let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
+                if read::<EndpointRow>(tx.rows, &keys::endpoint(endpoint))?.is_none() {
+                    return Err(Refusal::NoEndpoint.into());
+                }
+                let state = with_room(tx, endpoint)?;
+                let job = JobRow { state: JobState::Running, updated_at: tx.now, ..job };
+                Ok(WebhookReply::Job(run(tx, self.job, job, state)?))
+            }
+            _ => Ok(WebhookReply::Job(job.view(self.job))),
+        }
+    }
+}
+
+/// The state of an endpoint that may have another job.
+fn with_room(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> Changed<EndpointState> {
+    let state = tx.endpoint_state(endpoint)?;
+    if state.jobs.len() >= RUNNING_MAX {
+        return Err(Refusal::TooMany { max: RUNNING_MAX as u64 }.into());
+    }
+    Ok(state)
+}
+
+pub(crate) fn run(
+    tx: &mut WebhookTx<'_>,
+    id: JobId,
+    job: JobRow,
+    mut of_endpoint: EndpointState,
+) -> Result<JobView, RowsError> {
+    let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
+    of_endpoint.jobs.push(id);
+    tx.put(keys::endpoint_state(endpoint), &of_endpoint);
+    let view = job.view(id);
+    tx.keep_running(keys::job(id), job)?;
+    Ok(view)
+}
+
+/// A row before the first message since `wall_ms`.
+fn first_since(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, RowsError> {
+    let (prefix, wall_ms) = (keys::rows_of_app(Kind::Message, app), wall_ms.saturating_sub(CLOCKS_DIFFER_MS));
+    let is_before = |key: &[u8], value: &Bytes| Ok(decode::<MessageRow>(key, value)?.created_wall_ms < wall_ms);
+    let at = partition_point(&*tx.rows, &prefix, tx.now, is_before)?;
+    Ok([&prefix[..], &at.0.to_be_bytes()].concat().into())
+}
+
+impl WebhookTx<'_> {
+    /// Decides about a job whose row is due in the expiry table.
+    pub(crate) fn expire_job(&mut self, row: &[u8], job: JobRow) -> Result<Verdict, RowsError> {
+        if job.state == JobState::Running {
+            // It was resumed, or it began when pieces had no queue of their own.
+            self.keep_running(Bytes::copy_from_slice(row), job)?;
+            return Ok(Verdict::Leave);
+        }
+        let gone_at = job.updated_at.plus_us(SHOWN_US);
+        Ok(if gone_at <= self.now { Verdict::Remove } else { Verdict::FileAt(gone_at) })
+    }
+
+    /// Stores a job that runs. However often it is resumed, it has one place in the queue of pieces.
+    fn keep_running(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
+        if !job.has_piece {
+            self.begin_pieces(job.app, &row)?;
+        }
+        self.put(row, &JobRow { has_piece: true, ..job });
+        Ok(())
+    }
+
+    /// Does the next piece of a job.
+    pub(crate) fn continue_job(&mut self, row: &Bytes, mut job: JobRow) -> Result<Progress, RowsError> {
+        if job.state != JobState::Running {
+            self.put(row.clone(), &JobRow { has_piece: false, ..job });
+            return Ok(Progress::Ended);
+        }
+        let id = keys::ids(row).next().map(JobId).ok_or_else(|| corrupt(Table::State, row, "not a job's key"))?;
+        let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
+        let subscribers = self.subscribers.of(self.rows, job.app)?;
+        let Some(subscriber) = subscribers.iter().find(|known| known.id == job.endpoint) else {
+            self.end_job(id, job, JobState::Failed)?;
+            return Ok(Progress::Ended);
+        };
+        let due = self.due_since(endpoint, job.ended_before)?;
+        // Nothing becomes due at an earlier time than that of an entry.
+        job.ended_before = due.first().map_or(self.now, |oldest| oldest.at);
+        let mut state = self.endpoint_state(endpoint)?;
+        let backlog = match job.which {
+            // Queues can't move before it has woken their first messages.
+            Which::Waiting(_) => due.len(),
+            _ => self.backlog(endpoint, subscriber.row.spec.ordering, &due, state.queued)?,
+        };
+        let mut room = AHEAD_MAX.saturating_sub(backlog).min(PIECE_SENT_MAX);
+        if room == 0 {
+            let wait_us = self.now.since_us(job.updated_at).clamp(FULL_WAIT_US_MIN, FULL_WAIT_US_MAX);
+            return Ok(Progress::WaitsUntil(self.now.plus_us(wait_us)));
+        }
+        if let Which::Waiting(by) = job.which {
+            return self.continue_waking(id, job, by, room);
+        }
+        let (looked_at_before, mut answers, mut filtered_bytes) = (job.looked_at, LastAnswers::default(), 0);
+        loop {
+            let prefix = keys::rows_of_app(Kind::Message, job.app);
+            let chunk = self.rows.scan(Table::State, &prefix, Some(&job.reached), CHUNK_ROWS)?;
+            let mut is_end = chunk.len() < CHUNK_ROWS;
+            let mut deliveries = self.deliveries_among(endpoint, &chunk, subscribers.len())?;
+            for (key, value) in chunk {
+                let message: MessageRow = decode(&key, &value)?;
+                let message_id = keys::ids(&key).nth(1).map(MessageId);
+                let message_id = message_id.ok_or_else(|| corrupt(Table::State, &key, "not a message's key"))?;
+                // Messages that were published since the job began are delivered anyway.
+                if message_id.0.at() > job.began_at || job.is_too_young(&message) {
+                    is_end = true;
+                    break;
+                }
+                self.note_read(&value);
+                let is_forgotten = faults::active(Fault::SkipInJob) && job.looked_at % 16 == 7;
+                let before = match message_id < deliveries.before {
+                    true => deliveries.found.remove(&message_id),
+                    false => self.delivery(endpoint, message_id)?,
+                };
+                let (spec, wall_ms) = (&subscriber.row.spec, job.wall_ms(self.now));
+                let mut is_wanted =
+                    !is_forgotten && job.filter.takes(&message) && job.which.takes(before.as_ref(), spec, &message);
+                // Like the event types, the filter decides only about messages that the endpoint never got.
+                if is_wanted && let (None, Some(filter)) = (&before, &subscriber.filter) {
+                    if filtered_bytes >= PIECE_FILTERED_BYTES_MAX {
+                        room = 0;
+                        break;
+                    }
+                    let payload = payload::read(self.rows, job.app, message_id)?.unwrap_or_default();
+                    filtered_bytes += payload.len();
+                    is_wanted = filter.matches_payload(&payload);
+                }
+                if is_wanted && let Which::Chosen { status_code_class: Some(wanted), .. } = job.which {
+                    is_wanted = match answers.find(self, endpoint, message_id, &mut job.searched_to)? {
+                        LastAnswer::Class(class) => class == u16::from(wanted),
+                        LastAnswer::NoAttempt => false,
+                        LastAnswer::Unknown => {
+                            room = 0;
+                            break;
+                        }
+                    };
+                }
+                if is_wanted && self.send_again(endpoint, spec, &mut state, (message_id, &message), before, wall_ms)? {
+                    job.sent += 1;
+                    room -= 1;
+                }
+                job.looked_at += 1;
+                job.reached = key;
+                if room == 0 {
+                    break;
+                }
+            }
+            let is_over = is_end && room > 0;
+            let is_enough = room == 0 || job.looked_at - looked_at_before >= PIECE_MESSAGES_MAX as u64;
+            if is_over || is_enough {
+                self.put(keys::endpoint_state(endpoint), &state);
+            }
+            if is_over {
+                self.end_job(id, job, JobState::Finished)?;
+                return Ok(Progress::Ended);
+            }
+            if is_enough {
+                self.put(row.clone(), &JobRow { updated_at: self.now, ..job });
+                return Ok(Progress::GoesOn);
+            }
+        }
+    }
+
+    /// The first [`AHEAD_MAX`] deliveries that became due from `since` until now. Later retries don't keep an endpoint
+    /// busy.
+    fn due_since(&self, endpoint: EndpointKey, since: ShardTime) -> Result<Vec<DueItem>, RowsError> {
+        let first = keys::delivery_due(endpoint, DueItem::before(since));
+        let rows = self.rows.scan(Table::State, &keys::due_of(endpoint), Some(&first), AHEAD_MAX)?;
+        let items = rows.iter().filter_map(|(key, _)| Some(keys::parse_delivery_due(key)?.1));
+        Ok(items.take_while(|item| item.at <= self.now).collect())
+    }
+
+    /// Counts the deliveries that are `due`, and those of the `queued` ones that a job has to wait for, up to about
+    /// [`AHEAD_MAX`]. A key that is blocked or waits for a retry must not hold up other keys, so its queue doesn't
+    /// count.
+    fn backlog(
+        &self,
+        endpoint: EndpointKey,
+        ordering: Ordering,
+        due: &[DueItem],
+        queued: u64,
+    ) -> Result<usize, RowsError> {
+        let with = |queued: u64| due.len() + queued.min(AHEAD_MAX as u64) as usize;
+        // With room for a whole piece anyway, no queue has to be read.
+        if ordering == Ordering::Fifo || with(queued) + PIECE_SENT_MAX <= AHEAD_MAX {
+            return Ok(with(queued));
+        }
+        let mut moving = 0;
+        for first in due {
+            if moving >= queued || with(moving) >= AHEAD_MAX {
+                break;
+            }
+            moving += self.queued_behind(endpoint, first.message)?;
+        }
+        Ok(with(moving))
+    }
+
+    /// Reads the deliveries of `messages` to an endpoint. A scan of a few endpoints' rows costs much less than to look
+    /// for each.
+    fn deliveries_among(
+        &self,
+        endpoint: EndpointKey,
+        messages: &[Row],
+        endpoints: usize,
+    ) -> Result<Deliveries, RowsError> {
+        let mut deliveries = Deliveries { found: BTreeMap::new(), before: MessageId(Id::ZERO) };
+        let Some((first, _)) = messages.first().filter(|_| endpoints <= SCANNED_ENDPOINTS_MAX) else {
+            return Ok(deliveries);
+        };
+        let prefix = keys::rows_of_app(Kind::Delivery, endpoint.app);
+        let after = [&prefix[..], &first[prefix.len()..]].concat();
+        for (key, value) in self.rows.scan(Table::State, &prefix, Some(&after), messages.len() * endpoints)? {
+            let (Some(message), Some(to)) = (keys::ids(&key).nth(1), keys::ids(&key).nth(2)) else {
+                return Err(corrupt(Table::State, &key, "not a delivery's key"));
+            };
+            deliveries.before = MessageId(message);
+            if to == endpoint.endpoint.0 {
+                deliveries.found.insert(MessageId(message), decode(&key, &value)?);
+            }
+        }
+        Ok(deliveries)
+    }
+
+    /// Stores a job that doesn't go on.
+    pub(crate) fn end_job(&mut self, id: JobId, job: JobRow, state: JobState) -> Result<JobRow, RowsError> {
+        let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
+        let row = keys::endpoint_state(endpoint);
+        if let Some(mut of_endpoint) = read::<EndpointState>(self.rows, &row)? {
+            of_endpoint.jobs.retain(|running| *running != id);
+            self.put(row, &of_endpoint);
+            self.touch(endpoint);
+        }
+        let has_piece = job.has_piece && state == JobState::Cancelled;
+        let job = JobRow { state, updated_at: self.now, has_piece, ..job };
+        // Nobody asks for a job that no person has started.
+        if matches!(job.which, Which::Waiting(WokenBy::Success | WokenBy::Probe)) && state != JobState::Cancelled {
+            self.delete(keys::job(id));
+            return Ok(job);
+        }
+        self.file(&keys::job(id), self.now.plus_us(SHOWN_US));
+        self.put(keys::job(id), &job);
+        Ok(job)
+    }
+}
+
+/// Some deliveries to an endpoint: all of those whose message comes before a certain one.
+struct Deliveries {
+    found: BTreeMap<MessageId, DeliveryRow>,
+    before: MessageId,
+}
+
+impl Which {
+    /// Judges by all conditions except the status code.
+    fn takes(self, delivery: Option<&DeliveryRow>, endpoint: &EndpointSpec, message: &MessageRow) -> bool {
+        use DeliveryStatus::{Failed, Offered, Pending, Succeeded, Withheld};
+        match (self, delivery.map(|delivery| delivery.status)) {
+            (Which::Waiting(_), _) | (_, Some(Pending)) => false,
+            (Which::Missing, None) => endpoint.matches(&message.event_type, &message.channels),
+            (_, None) => false,
+            (Which::Missing, Some(status)) => status == Withheld,
+            (Which::Failed | Which::Chosen { succeeded: Some(false), .. }, Some(status)) => {
+                matches!(status, Failed | Withheld)
+            }
+            (Which::Succeeded | Which::Chosen { succeeded: Some(true), .. }, Some(status)) => {
+                matches!(status, Succeeded | Offered)
+            }
+            (Which::Sent | Which::Chosen { succeeded: None, .. }, Some(_)) => true,
+        }
+    }
+}
+
+impl JobRow {
+    pub(crate) fn new(endpoint: EndpointKey, which: Which, reached: Bytes, now: ShardTime, stamp: Stamp) -> JobRow {
+        JobRow {
+            app: endpoint.app,
+            endpoint: endpoint.endpoint,
+            which,
+            filter: MessageFilter::default(),
+            state: JobState::Running,
+            reached,
+            looked_at: 0,
+            sent: 0,
+            began_at: now,
+            updated_at: now,
+            created_wall_ms: stamp.wall_ms,
+            ended_before: ShardTime::ZERO,
+            has_piece: false,
+            searched_to: None,
+        }
+    }
+
+    /// Whether this message and all later ones are too young for the job.
+    fn is_too_young(&self, message: &MessageRow) -> bool {
+        let until = self.filter.before_wall_ms;
+        until.is_some_and(|until| message.created_wall_ms >= until.saturating_add(CLOCKS_DIFFER_MS))
+    }
+
+    pub(crate) fn wall_ms(&self, at: ShardTime) -> u64 {
+        self.created_wall_ms.saturating_add(at.since_us(self.began_at) / 1_000)
+    }
+
+    pub(crate) fn view(&self, id: JobId) -> JobView {
+        JobView {
+            id,
+            app: self.app,
+            endpoint: self.endpoint,
+            which: self.which,
+            state: self.state,
+            looked_at: self.looked_at,
+            sent: self.sent,
+            created_wall_ms: self.created_wall_ms,
+            updated_wall_ms: self.wall_ms(self.updated_at),
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Counts an endpoint's deliveries by their status, so that its statistics needn't read each message.
+//!
+//! From format 7 on, an endpoint has a row of counts for each **interval** of 33.5 s in which it got a message. Every
+//! change of a delivery's status changes that row in the same entry. A query adds up the intervals that lie within its
+//! time. It reads single messages only at the two edges, and for those that were published in an older format.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::{dispatch::EndpointKey, outcome::DeliveryStatus};
+use crate::{
+    codec::keys::{self, Kind},
+    id::{AppId, Id, MessageId},
+    paging::CountedRows,
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    time::ShardTime,
+    webhooks::{
+        old_formats::format6,
+        queries::{
+            query::{MessageFilter, PageIn, Tally},
+            read::page_within,
+            seek,
+        },
+        rows::{DeliveryRow, EndpointState, MessageRow},
+        transaction::WebhookTx,
+    },
+};
+
+/// A month has 80 000 intervals at most, and an interval about as many messages as a query reads in time.
+const INTERVAL_US: u64 = 1 << 25;
+const CHUNK_ROWS: usize = 256;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CountsRow {
+    /// By the place of each [`DeliveryStatus`] in [`STATUSES`].
+    counts: [u32; 5],
+    /// The earliest and the latest display time of the messages.
+    wall_ms: (u64, u64),
+    /// The lowest and the highest sequence number. They say whether a receiver that polls has committed the messages.
+    numbers: (u64, u64),
+}
+
+const STATUSES: [DeliveryStatus; 5] = {
+    use DeliveryStatus::{Failed, Offered, Pending, Succeeded, Withheld};
+    [Succeeded, Pending, Failed, Withheld, Offered]
+};
+
+/// What a delivery was before it is written.
+#[derive(Clone, Copy)]
+pub(crate) enum Before {
+    /// It is new, and its message has this display time.
+    Nothing {
+        wall_ms: u64,
+    },
+    Status(DeliveryStatus),
+}
+
+impl Before {
+    pub(crate) fn of(delivery: Option<&DeliveryRow>, message: &MessageRow) -> Before {
+        delivery.map_or(Before::Nothing { wall_ms: message.created_wall_ms }, |it| Before::Status(it.status))
+    }
+}
+
+/// Returns the ids of the interval that has this one.
+fn interval_of(id: Id) -> Range<Id> {
+    let start = ShardTime(id.at().0 / INTERVAL_US * INTERVAL_US);
+    Id::first_at(start)..Id::first_at(start.plus_us(INTERVAL_US))
+}
+
+impl WebhookTx<'_> {
+    /// Call this with each new message. The first one of format 7 begins the counts.
+    pub(crate) fn count_from(&mut self, message: MessageId) -> Result<(), RowsError> {
+        if self.first_counted()?.is_none() && !format6::counts_no_deliveries(self)? {
+            self.put(keys::FIRST_COUNTED.clone(), &message);
+            self.first_counted = Some(message);
+        }
+        Ok(())
+    }
+
+    fn first_counted(&mut self) -> Result<Option<MessageId>, RowsError> {
+        if self.first_counted.is_none() {
+            self.first_counted = read(self.rows, &keys::FIRST_COUNTED)?;
+        }
+        Ok(self.first_counted)
+    }
+
+    /// Writes a delivery whose status may have changed.
+    pub(crate) fn put_delivery(
+        &mut self,
+        (endpoint, message): (EndpointKey, MessageId),
+        before: Before,
+        delivery: &DeliveryRow,
+    ) -> Result<(), RowsError> {
+        self.put(keys::delivery(endpoint, message), delivery);
+        match before {
+            // A message that is offered again gets a new number.
+            Before::Status(status) if status == delivery.status && status != DeliveryStatus::Offered => Ok(()),
+            _ => self.count((endpoint, message), before, Some(delivery)),
+        }
+    }
+
+    /// Moves a delivery from one count to another. `after` is `None` if it is removed.
+    pub(crate) fn count(
+        &mut self,
+        (endpoint, message): (EndpointKey, MessageId),
+        before: Before,
+        after: Option<&DeliveryRow>,
+    ) -> Result<(), RowsError> {
+        if endpoint.app == AppId::OPERATIONAL || self.first_counted()?.is_none_or(|first| message < first) {
+            return Ok(());
+        }
+        let key = keys::delivery_counts(endpoint, interval_of(message.0).start);
+        let widened = |(least, most): (u64, u64), value: u64| (least.min(value), most.max(value));
+        let mut row = match (read::<CountsRow>(self.rows, &key)?, before) {
+            (known, Before::Nothing { wall_ms }) => {
+                let row = known.unwrap_or(CountsRow { counts: [0; 5], wall_ms: (u64::MAX, 0), numbers: (u64::MAX, 0) });
+                CountsRow { wall_ms: widened(row.wall_ms, wall_ms), ..row }
+            }
+            (Some(known), Before::Status(_)) => known,
+            // The endpoint is deleted, and its counts with it.
+            (None, Before::Status(_)) => return Ok(()),
+        };
+        for (count, status) in row.counts.iter_mut().zip(STATUSES) {
+            *count = count.saturating_sub(matches!(before, Before::Status(it) if it == status).into());
+            *count = count.saturating_add(after.is_some_and(|it| it.status == status).into());
+        }
+        row.numbers = after.map_or(row.numbers, |it| widened(row.numbers, it.sequence));
+        match row.counts == [0; 5] {
+            true => self.delete(key),
+            false => self.put(key, &row),
+        }
+        Ok(())
+    }
+}
+
+/// One answer to a query for the statistics of an endpoint.
+struct Counting<'r> {
+    rows: &'r CountedRows<'r>,
+    endpoint: EndpointKey,
+    time: Range<u64>,
+    /// The number up to which a receiver that polls has committed.
+    committed: u64,
+    tally: Tally,
+}
+
+/// Counts an endpoint's deliveries of the messages of this time, newest first. It reads as many rows as a page may.
+pub(crate) fn tally(
+    rows: &CountedRows<'_>,
+    endpoint: EndpointKey,
+    time: Range<u64>,
+    before: Option<MessageId>,
+) -> Result<Tally, RowsError> {
+    let (after_wall_ms, before_wall_ms) = (Some(time.start), Some(time.end).filter(|_| before.is_none()));
+    let filter = MessageFilter { after_wall_ms, before_wall_ms, ..MessageFilter::default() };
+    let Range { start, end } = seek::messages(rows, endpoint.app, &filter)?;
+    let end = before.map_or(interval_of(end).end, |before| before.0);
+    let first_counted = read::<MessageId>(rows, &keys::FIRST_COUNTED)?.map_or(end, |first| first.0.min(end));
+    let committed = read::<EndpointState>(rows, &keys::endpoint_state(endpoint))?.map_or(0, |state| state.committed);
+    let mut counting = Counting { rows, endpoint, time, committed, tally: Tally::default() };
+    counting.add_intervals(first_counted.max(interval_of(start).start)..end)?;
+    if counting.tally.next.is_none() {
+        counting.add_messages(start..first_counted)?;
+    }
+    Ok(counting.tally)
+}
+
+impl Counting<'_> {
+    fn add_intervals(&mut self, mut ids: Range<Id>) -> Result<(), RowsError> {
+        let prefix = keys::rows_of_endpoint(Kind::DeliveryCounts, self.endpoint);
+        while !ids.is_empty() {
+            let before = keys::delivery_counts(self.endpoint, ids.end);
+            let chunk = self.rows.scan_back(Table::State, &prefix, Some(&before), CHUNK_ROWS)?;
+            for (key, value) in &chunk {
+                let start = keys::last_id(key).ok_or_else(|| corrupt(Table::State, key, "names no interval"))?;
+                let interval = interval_of(start);
+                let part = start.max(ids.start)..interval.end.min(ids.end);
+                if part.is_empty() {
+                    return Ok(());
+                }
+                self.add_interval(&decode(key, value)?, part.clone(), part.end == interval.end)?;
+                if self.tally.next.is_some() {
+                    return Ok(());
+                }
+                ids.end = part.start;
+            }
+            if chunk.len() < CHUNK_ROWS {
+                break;
+            }
+            if self.rows.are_enough() {
+                self.tally.next = Some(MessageId(ids.end));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `is_whole`: no earlier answer has counted a part of the interval.
+    fn add_interval(&mut self, row: &CountsRow, ids: Range<Id>, is_whole: bool) -> Result<(), RowsError> {
+        let CountsRow { counts, wall_ms: (earliest, latest), numbers: (lowest, highest) } = *row;
+        if latest < self.time.start || earliest >= self.time.end {
+            return Ok(());
+        }
+        let is_within = self.time.contains(&earliest) && self.time.contains(&latest);
+        if !is_whole || !is_within || (lowest..highest).contains(&self.committed) {
+            return self.add_messages(ids);
+        }
+        STATUSES.into_iter().zip(counts).for_each(|(status, count)| self.add(status, highest, count.into()));
+        Ok(())
+    }
+
+    fn add_messages(&mut self, ids: Range<Id>) -> Result<(), RowsError> {
+        let (rows, endpoint) = (self.rows, self.endpoint);
+        let wanted = PageIn { cursor: None, backwards: false, descending: true, limit: 1 };
+        let prefix = keys::rows_of_app(Kind::Message, endpoint.app);
+        let page = page_within::<()>(rows, &prefix, ids, &wanted, |id, key, value| {
+            if self.time.contains(&decode::<MessageRow>(key, value)?.created_wall_ms)
+                && let Some(delivery) = read::<DeliveryRow>(rows, &keys::delivery(endpoint, MessageId(id)))?
+            {
+                self.add(delivery.status, delivery.sequence, 1);
+            }
+            Ok(None)
+        })?;
+        self.tally.next = page.cursor.filter(|_| !page.done).map(MessageId);
+        Ok(())
+    }
+
+    fn add(&mut self, status: DeliveryStatus, number: u64, count: u64) {
+        *match status {
+            DeliveryStatus::Succeeded => &mut self.tally.succeeded,
+            DeliveryStatus::Offered if number <= self.committed => &mut self.tally.succeeded,
+            DeliveryStatus::Pending | DeliveryStatus::Offered => &mut self.tally.pending,
+            DeliveryStatus::Failed => &mut self.tally.failed,
+            DeliveryStatus::Withheld => &mut self.tally.withheld,
+        } += count;
+    }
+}

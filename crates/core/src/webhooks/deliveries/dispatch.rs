@@ -1,0 +1,259 @@
+//! The reads of the dispatcher: which endpoints have due deliveries, which those are, and where they go.
+
+use bytes::Bytes;
+
+use super::outcome::{AttemptStatus, ReceiverAnswer};
+use crate::{
+    codec::keys::{self, Kind},
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, MessageId},
+    restored::Restored,
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    sealed::Sealed,
+    time::ShardTime,
+    trace::TraceContext,
+    webhooks::{
+        endpoints::{
+            endpoint::{EndpointSpec, Headers},
+            options::{EndpointOptions, Event},
+            secret::Secret,
+        },
+        messages::payload,
+        restore::{Skipped, skipped_before},
+        rows::{AppRow, AttemptRow, DeliveryRow, EndpointRow, EndpointState, MessageRow, Resends},
+    },
+};
+
+/// An endpoint within its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+pub struct EndpointKey {
+    pub app: AppId,
+    pub endpoint: EndpointId,
+}
+
+impl EndpointKey {
+    /// Reads the key of an endpoint's row.
+    pub(crate) fn of_row(key: &[u8]) -> Result<EndpointKey, RowsError> {
+        match keys::ids(key).collect::<Vec<_>>()[..] {
+            [app, endpoint] => Ok(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }),
+            _ => Err(corrupt(Table::State, key, "not an endpoint's key")),
+        }
+    }
+}
+
+/// A delivery and its due time. Deliveries of an endpoint are in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DueItem {
+    pub at: ShardTime,
+    pub message: MessageId,
+}
+
+impl DueItem {
+    /// Sorts before all deliveries that are due at this time.
+    pub fn before(at: ShardTime) -> DueItem {
+        DueItem { at, message: MessageId(Id::ZERO) }
+    }
+
+    /// Whether it became due when its message was published.
+    pub fn is_new(&self) -> bool {
+        self.at == self.message.0.at()
+    }
+}
+
+/// A due delivery and the size of its payload, which is known without reading it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DueDelivery {
+    pub item: DueItem,
+    pub payload_bytes: u32,
+}
+
+/// Where an endpoint's deliveries go now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    /// With its password hidden.
+    pub url: String,
+    pub password: Option<Sealed>,
+    pub headers: Headers,
+    /// The newest first. There is always at least one.
+    pub secrets: Vec<Secret>,
+    pub rate_limit: Option<u32>,
+    pub app_rate_limit: Option<u32>,
+    pub disabled: bool,
+    /// See [`crate::webhooks::EndpointSpec::retry_schedule_s`].
+    pub retry_schedule_s: Option<Vec<u32>>,
+    pub options: EndpointOptions,
+    /// It changes with each edit of the endpoint.
+    pub updated_wall_ms: u64,
+}
+
+/// A delivery that is still pending.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingDelivery {
+    /// `None` for operational messages, because each shard sends its own.
+    pub sequence: Option<u64>,
+    /// The latest jump of the numbers before `sequence`.
+    pub skipped: Option<Skipped>,
+    pub tries: u16,
+    /// How many attempts of the retry schedule were made. `None`: this attempt is beside the schedule, which
+    /// has its next one already.
+    pub scheduled_tries: Option<u16>,
+    /// See [`crate::webhooks::DeliveryOutcome::asked`].
+    pub asked: Option<u16>,
+    /// It is the first of a queue, so the next message waits until its outcome is recorded.
+    pub is_ordered: bool,
+    pub payload: Bytes,
+    /// The call that published the message, if it was traced.
+    pub trace: Option<TraceContext>,
+}
+
+/// Endpoints with pending deliveries, at most `limit`, starting after `after`, each with the due time of its first
+/// delivery. Reads one row for each. Includes endpoints that are disabled, or deleted and not cleared yet.
+pub fn pending_endpoints(
+    rows: &dyn ReadRows,
+    after: Option<EndpointKey>,
+    limit: usize,
+) -> Result<Vec<(EndpointKey, ShardTime)>, RowsError> {
+    let prefix = Kind::Due.prefix();
+    let mut found = Vec::new();
+    let mut after = after.map(keys::due_end);
+    while found.len() < limit {
+        let Some((row, _)) = rows.scan(Table::State, &prefix, after.as_deref(), 1)?.into_iter().next() else { break };
+        let (endpoint, item) = parse(&row)?;
+        found.push((endpoint, item.at));
+        after = Some(keys::due_end(endpoint));
+    }
+    Ok(found)
+}
+
+/// An endpoint's deliveries that are due by `until`, at most `limit`, starting after `after`. Also returns when the
+/// next one is due, if that is known to be later than `until`.
+pub fn due(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    until: ShardTime,
+    after: Option<DueItem>,
+    limit: usize,
+) -> Result<(Vec<DueDelivery>, Option<ShardTime>), RowsError> {
+    let after = after.map(|item| keys::delivery_due(endpoint, item));
+    let mut found = Vec::new();
+    for (row, value) in rows.scan(Table::State, &keys::due_of(endpoint), after.as_deref(), limit.saturating_add(1))? {
+        let (_, item) = parse(&row)?;
+        if item.at > until {
+            return Ok((found, Some(item.at)));
+        }
+        if found.len() == limit {
+            break;
+        }
+        found.push(DueDelivery { item, payload_bytes: decode(&row, &value)? });
+    }
+    Ok((found, None))
+}
+
+fn parse(row: &[u8]) -> Result<(EndpointKey, DueItem), RowsError> {
+    keys::parse_delivery_due(row).ok_or_else(|| corrupt(Table::State, row, "not a due delivery's key"))
+}
+
+/// Where an endpoint's deliveries go; `None` if it is deleted, if its receiver polls, or while a restore holds
+/// deliveries.
+pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Result<Option<Target>, RowsError> {
+    if Restored::of(rows)?.is_some_and(|restored| restored.holds_deliveries) {
+        return Ok(None);
+    }
+    let row: Option<EndpointRow> = read(rows, &keys::endpoint(endpoint))?;
+    let Some(row) = row.filter(|row| !row.spec.polled) else { return Ok(None) };
+    let app: Option<AppRow> = match endpoint.app {
+        AppId::OPERATIONAL => None,
+        app => match read(rows, &keys::app(app))? {
+            None => return Ok(None),
+            found => found,
+        },
+    };
+    let secrets = row.valid_secrets(now);
+    let EndpointSpec { url, password, rate_limit, disabled, retry_schedule_s, options, .. } = row.spec;
+    Ok(Some(Target {
+        url,
+        password,
+        headers: row.headers,
+        secrets,
+        rate_limit,
+        app_rate_limit: app.and_then(|app| app.spec.rate_limit),
+        disabled,
+        retry_schedule_s,
+        options,
+        updated_wall_ms: row.updated_wall_ms,
+    }))
+}
+
+/// Whether a job sends messages to the endpoint again.
+pub fn has_jobs(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
+    let state: Option<EndpointState> = read(rows, &keys::endpoint_state(endpoint))?;
+    Ok(state.is_some_and(|state| !state.jobs.is_empty()))
+}
+
+/// Whether the endpoint stands for the upstream of an inbox.
+pub fn is_of_inbox(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
+    Ok(read::<EndpointRow>(rows, &keys::endpoint(endpoint))?.is_some_and(|row| row.spec.is_of_inbox()))
+}
+
+/// A pending delivery; `None` if it is not pending any more.
+pub fn pending_delivery(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    message: MessageId,
+) -> Result<Option<PendingDelivery>, RowsError> {
+    let Some(delivery) = read::<DeliveryRow>(rows, &keys::delivery(endpoint, message))? else { return Ok(None) };
+    if delivery.due.is_none() {
+        return Ok(None);
+    }
+    let gone = || corrupt(Table::State, &keys::payload(endpoint.app, message), "pinned, and gone");
+    let payload = payload::read(rows, endpoint.app, message)?.ok_or_else(gone)?;
+    let Resends { tries: resent, scheduled, .. } = delivery.resends;
+    Ok(Some(PendingDelivery {
+        sequence: Some(delivery.sequence).filter(|_| endpoint.app != AppId::OPERATIONAL),
+        skipped: skipped_before(rows, endpoint, delivery.sequence)?,
+        tries: delivery.tries,
+        scheduled_tries: scheduled.is_none().then(|| delivery.tries.saturating_sub(resent)),
+        asked: delivery.asked_from.map(|_| delivery.asked),
+        is_ordered: delivery.place.is_some(),
+        payload,
+        trace: delivery.trace,
+    }))
+}
+
+/// Returns what a template, a preset or a second signature can say about a message.
+pub fn event(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<Event>, RowsError> {
+    let message: Option<MessageRow> = read(rows, &keys::message(app, id))?;
+    Ok(message.map(|it| Event { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
+}
+
+/// Returns at most `limit` endpoints of the shard, starting after `after`.
+pub fn endpoints_after(
+    rows: &dyn ReadRows,
+    after: Option<EndpointKey>,
+    limit: usize,
+) -> Result<Vec<EndpointKey>, RowsError> {
+    let found = rows.scan(Table::State, &Kind::Endpoint.prefix(), after.map(keys::endpoint).as_deref(), limit)?;
+    found.iter().map(|(key, _)| EndpointKey::of_row(key)).collect()
+}
+
+/// Returns the answers to an endpoint's last attempts, newest first, as far as they have failed at the same URL.
+pub fn last_failures(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    limit: usize,
+) -> Result<Vec<ReceiverAnswer>, RowsError> {
+    let (mut failures, mut before) = (Vec::<ReceiverAnswer>::new(), None::<Bytes>);
+    while failures.len() < limit
+        && let Some((key, value)) =
+            rows.scan_back(Table::State, &keys::attempts_of_endpoint(endpoint), before.as_deref(), 1)?.pop()
+    {
+        let id = keys::last_id(&key).ok_or_else(|| corrupt(Table::State, &key, "names no attempt"))?;
+        let row = keys::attempt(endpoint.app, decode(&key, &value)?, DeliveryAttemptId(id));
+        let is_of_run = |attempt: &AttemptRow| {
+            attempt.status != AttemptStatus::Succeeded && failures.last().is_none_or(|it| it.url == attempt.answer.url)
+        };
+        let Some(attempt) = read(rows, &row)?.filter(is_of_run) else { break };
+        failures.push(attempt.answer);
+        before = Some(key);
+    }
+    Ok(failures)
+}

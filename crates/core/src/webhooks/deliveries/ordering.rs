@@ -1,0 +1,198 @@
+//! Ordered delivery: an endpoint may get its messages one after the other, all of them or those with the same ordering
+//! key.
+//!
+//! Such messages form queues. Only the first message of a queue is due, so the dispatcher knows nothing of queues. When
+//! it is delivered, the next one is due. A message that is given up blocks its queue until a person skips it or sends
+//! it again.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    counts::Before,
+    dispatch::{DueItem, EndpointKey},
+};
+use crate::{
+    codec::{self, keys},
+    faults::{self, Fault},
+    id::MessageId,
+    names::{AppRef, EndpointRef, MessageRef},
+    rows::{RowsError, Table, corrupt, decode, read},
+    time::ShardTime,
+    webhooks::{
+        command::{Changed, Refusal, WebhookReply},
+        rows::{DeliveryRow, Due, EndpointState, QueuePosition, QueueRow, QueuedRow},
+        transaction::{WebhookTx, find_message},
+    },
+};
+
+/// In which order an endpoint gets its messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Ordering {
+    /// Each as soon as possible.
+    #[default]
+    BestEffort,
+    /// Each after the one before it was delivered.
+    Fifo,
+    /// The same for messages with the same ordering key. Those without a key have no order.
+    FifoByKey,
+}
+
+/// A queue of an endpoint. Zeros: the one of all its messages. Otherwise it is the digest of an ordering key.
+pub(crate) type QueueId = [u8; 16];
+
+impl Ordering {
+    /// The queue of a message. `None`: it waits for no other.
+    pub(crate) fn queue(self, ordering_key: Option<&str>) -> Option<QueueId> {
+        match self {
+            Ordering::BestEffort => None,
+            Ordering::Fifo => Some(QueueId::default()),
+            Ordering::FifoByKey => Sha256::digest(ordering_key?.as_bytes()).first_chunk().copied(),
+        }
+    }
+}
+
+/// Gives up a message for an endpoint. If it was the first of its queue, the next one follows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Skip {
+    pub app: AppRef,
+    pub message: MessageRef,
+    pub endpoint: EndpointRef,
+}
+
+impl Skip {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
+        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let (message, _) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
+        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?.key;
+        let delivery = read(tx.rows, &keys::delivery(endpoint, message))?.ok_or(Refusal::NoMessage)?;
+        tx.give_up(endpoint, message, delivery)?;
+        Ok(WebhookReply::Done)
+    }
+}
+
+impl WebhookTx<'_> {
+    pub(crate) fn make_due(&mut self, endpoint: EndpointKey, message: MessageId, due: Due, payload_bytes: u32) {
+        let row = keys::delivery_due(endpoint, DueItem { at: due.at, message });
+        self.rows.put(Table::State, row, codec::encode(&payload_bytes));
+        self.touch(endpoint);
+    }
+
+    /// Makes a message due for an endpoint. In a queue with other messages, it waits for its turn instead.
+    pub(crate) fn line_up(
+        &mut self,
+        endpoint: EndpointKey,
+        state: &mut EndpointState,
+        message: MessageId,
+        queue: Option<QueueId>,
+        payload_bytes: u32,
+        wall_ms: u64,
+    ) -> Result<(Option<Due>, Option<QueuePosition>), RowsError> {
+        let now = Due { at: self.now, wall_ms };
+        let jumps = faults::active(Fault::JumpTheQueue) && self.now.0.is_multiple_of(4);
+        let Some(queue) = queue.filter(|_| !jumps) else {
+            self.make_due(endpoint, message, now, payload_bytes);
+            return Ok((Some(now), None));
+        };
+        let row = keys::queue(endpoint, &queue);
+        let before: Option<QueueRow> = read(self.rows, &row)?;
+        let ticket = before.map_or(0, |before| before.last.saturating_add(1));
+        let place = Some(QueuePosition { queue, ticket, blocks: false });
+        self.put(row, &QueueRow { first: before.map_or(ticket, |before| before.first), last: ticket });
+        if before.is_none() {
+            self.make_due(endpoint, message, now, payload_bytes);
+            return Ok((Some(now), place));
+        }
+        self.put(keys::queued(endpoint, &queue, ticket), &QueuedRow { message, payload_bytes, since: now });
+        state.queued = state.queued.saturating_add(1);
+        Ok((None, place))
+    }
+
+    /// Takes a message out of its queue. If it was the first, the next one is due.
+    pub(crate) fn leave_queue(
+        &mut self,
+        endpoint: EndpointKey,
+        QueuePosition { queue, ticket, .. }: QueuePosition,
+    ) -> Result<(), RowsError> {
+        let row = keys::queue(endpoint, &queue);
+        // The rows of a deleted endpoint are removed, its queues first.
+        let Some(known) = read::<QueueRow>(self.rows, &row)? else { return Ok(()) };
+        let here = keys::queued(endpoint, &queue, ticket);
+        if known.first != ticket {
+            self.delete(here);
+            return self.count_out(endpoint);
+        }
+        let next = self.rows.scan(Table::State, &keys::queued_in(endpoint, &queue), Some(&here), 1)?.pop();
+        let Some((key, value)) = next else {
+            self.delete(row);
+            return Ok(());
+        };
+        let QueuedRow { message, payload_bytes, since } = decode(&key, &value)?;
+        let first = keys::last_number(&key).ok_or_else(|| corrupt(Table::State, &key, "has no ticket"))?;
+        self.delete(key);
+        self.put(row, &QueueRow { first, ..known });
+        self.count_out(endpoint)?;
+        let row = keys::delivery(endpoint, message);
+        let delivery: Option<DeliveryRow> = read(self.rows, &row)?;
+        let delivery = delivery.ok_or_else(|| corrupt(Table::State, &row, "queued, and gone"))?;
+        let due = since.later(self.now);
+        self.put(row, &DeliveryRow { due: Some(due), ..delivery });
+        self.make_due(endpoint, message, due, payload_bytes);
+        Ok(())
+    }
+
+    /// How many messages were lined up behind this one, also those that were skipped since.
+    pub(crate) fn queued_behind(&self, endpoint: EndpointKey, message: MessageId) -> Result<u64, RowsError> {
+        let Some(place) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.place) else { return Ok(0) };
+        let queue: Option<QueueRow> = read(self.rows, &keys::queue(endpoint, &place.queue))?;
+        Ok(queue.map_or(0, |queue| queue.last.saturating_sub(place.ticket)))
+    }
+
+    /// One message less waits. A deleted endpoint has no state any more.
+    fn count_out(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
+        let row = keys::endpoint_state(endpoint);
+        if let Some(state) = read::<EndpointState>(self.rows, &row)? {
+            self.put(row, &EndpointState { queued: state.queued.saturating_sub(1), ..state });
+        }
+        Ok(())
+    }
+
+    /// Ends a delivery without a success.
+    pub(crate) fn give_up(
+        &mut self,
+        endpoint: EndpointKey,
+        message: MessageId,
+        delivery: DeliveryRow,
+    ) -> Result<(), RowsError> {
+        let (due, place) = (delivery.due, delivery.place);
+        if due.is_none() && place.is_none() {
+            return Ok(());
+        }
+        if let Some(due) = due {
+            self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
+        }
+        self.put_delivery((endpoint, message), Before::Status(delivery.status), &delivery.given_up())?;
+        place.map_or(Ok(()), |place| self.leave_queue(endpoint, place))
+    }
+}
+
+impl Due {
+    /// This time, in the clocks of which the earlier time is known.
+    fn later(self, now: ShardTime) -> Due {
+        Due { at: now, wall_ms: self.wall_ms.saturating_add(now.since_us(self.at) / 1_000) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ordering_key_has_its_own_queue_where_keys_count() {
+        let queues = |ordering: Ordering| [Some("a"), Some("b"), None].map(|key| ordering.queue(key));
+        assert_eq!(queues(Ordering::BestEffort), [None; 3]);
+        assert_eq!(queues(Ordering::Fifo), [Some(QueueId::default()); 3]);
+        let [a, b, none] = queues(Ordering::FifoByKey);
+        assert!(a.is_some() && b.is_some() && a != b && none.is_none());
+    }
+}

@@ -1,0 +1,221 @@
+//! Polling: a receiver that can't be called asks for its messages. They have the same numbers and signatures as
+//! deliveries.
+//!
+//! An endpoint may have several consumers. Each is a name with the number up to which it has committed, so that it goes
+//! on there after a crash. What is read stays readable for as long as messages are kept.
+
+use serde::{Deserialize, Serialize};
+
+use super::{counts::Before, dispatch::EndpointKey, outcome::DeliveryStatus};
+use crate::{
+    codec::keys::{self, Kind},
+    id::{AppId, EndpointId, MessageId},
+    names::{AppRef, EndpointRef, Name},
+    paging::CountedRows,
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read, read_clock},
+    webhooks::{
+        bounds::{CONSUMERS_MAX, PAGE_BYTES_MAX},
+        command::{Changed, Refusal, WebhookReply},
+        endpoints::secret::Secret,
+        messages::{message::MessageView, payload},
+        queries::query::MessageFilter,
+        rows::{DeliveryRow, EndpointRow, EndpointState, MessageRow},
+        transaction::WebhookTx,
+    },
+};
+
+/// Rows read at a time.
+const CHUNK_ROWS: usize = 64;
+
+/// From where messages are read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReadFrom {
+    /// Behind what the consumer has committed. A new consumer begins with the oldest message.
+    Consumer(Name),
+    /// Behind the message with this number.
+    Number(u64),
+    /// With the first message since this display time.
+    Time(u64),
+}
+
+/// Messages for a receiver that polls.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolledMessages {
+    pub app: AppId,
+    pub endpoint: EndpointId,
+    pub messages: Vec<PolledMessage>,
+    /// The number up to which messages were looked at.
+    pub reached: u64,
+    /// There are no further messages now.
+    pub done: bool,
+    /// They sign the messages, the newest first.
+    pub secrets: Vec<Secret>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PolledMessage {
+    pub number: u64,
+    /// With its payload.
+    pub message: MessageView,
+}
+
+/// Where a consumer goes on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveTo {
+    /// It has processed everything up to this number. It never goes back by that.
+    Committed(u64),
+    /// Behind this number, also back.
+    Number(u64),
+    /// To the first message since this display time.
+    Time(u64),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveConsumer {
+    pub app: AppRef,
+    pub endpoint: EndpointRef,
+    pub consumer: Name,
+    pub to: MoveTo,
+}
+
+impl MoveConsumer {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
+        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?;
+        if !found.row.spec.polled {
+            return Err(Refusal::NotPolled.into());
+        }
+        let endpoint = found.key;
+        let row = keys::consumer(endpoint, self.consumer.as_str());
+        let before: Option<u64> = read(tx.rows, &row)?;
+        if before.is_none() {
+            let all = keys::rows_of_endpoint(Kind::Consumer, endpoint);
+            if tx.rows.scan(Table::State, &all, None, CONSUMERS_MAX)?.len() >= CONSUMERS_MAX {
+                return Err(Refusal::TooMany { max: CONSUMERS_MAX as u64 }.into());
+            }
+        }
+        let state = tx.endpoint_state(endpoint)?;
+        let number = match self.to {
+            MoveTo::Committed(number) => number.min(state.sequence).max(before.unwrap_or(0)),
+            MoveTo::Number(number) => number.min(state.sequence),
+            MoveTo::Time(wall_ms) => number_before(tx.rows, endpoint, state.sequence, wall_ms)?,
+        };
+        if matches!(self.to, MoveTo::Committed(_)) && number > state.committed {
+            tx.put(keys::endpoint_state(endpoint), &EndpointState { committed: number, ..state });
+        }
+        if before != Some(number) {
+            tx.put(row, &number);
+        }
+        Ok(WebhookReply::Consumer { number })
+    }
+}
+
+impl WebhookTx<'_> {
+    /// Gives a message the next number of an endpoint whose receiver polls. `before`: what became of it so far.
+    pub(crate) fn offer(
+        &mut self,
+        endpoint: EndpointKey,
+        state: &mut EndpointState,
+        (message, row): (MessageId, &MessageRow),
+        before: Option<&DeliveryRow>,
+    ) -> Result<(), RowsError> {
+        if let Some(before) = before.filter(|before| before.status == DeliveryStatus::Offered) {
+            self.delete(keys::numbered(endpoint, before.sequence));
+        }
+        state.sequence = state.sequence.saturating_add(1);
+        self.put(keys::numbered(endpoint, state.sequence), &message);
+        // Receivers may be waiting.
+        self.touch(endpoint);
+        let offered = DeliveryRow::new(state.sequence, DeliveryStatus::Offered);
+        self.put_delivery((endpoint, message), Before::of(before, row), &offered)
+    }
+}
+
+/// The greatest number so that all messages up to it were published before `wall_ms`. Later messages have greater
+/// numbers, so it is found by halving.
+fn number_before(
+    rows: &(impl ReadRows + ?Sized),
+    endpoint: EndpointKey,
+    newest: u64,
+    wall_ms: u64,
+) -> Result<u64, RowsError> {
+    let prefix = keys::rows_of_endpoint(Kind::Numbered, endpoint);
+    let (mut from, mut to) = (0, newest);
+    while from < to {
+        let middle = from + (to - from) / 2;
+        let next = rows.scan(Table::State, &prefix, Some(&keys::numbered(endpoint, middle)), 1)?.pop();
+        let is_before = match next {
+            Some((key, value)) => {
+                let message: MessageId = decode(&key, &value)?;
+                let message: Option<MessageRow> = read(rows, &keys::message(endpoint.app, message))?;
+                message.is_none_or(|message| message.created_wall_ms < wall_ms)
+            }
+            None => false,
+        };
+        if is_before {
+            from = middle + 1;
+        } else {
+            to = middle;
+        }
+    }
+    Ok(from)
+}
+
+/// Reads the next messages, at most `limit`.
+pub(crate) fn poll(
+    rows: &CountedRows<'_>,
+    endpoint: EndpointKey,
+    row: EndpointRow,
+    from: &ReadFrom,
+    filter: &MessageFilter,
+    limit: u32,
+) -> Result<PolledMessages, RowsError> {
+    let mut reached = match from {
+        ReadFrom::Consumer(name) => read(rows, &keys::consumer(endpoint, name.as_str()))?.unwrap_or(0),
+        ReadFrom::Number(number) => *number,
+        ReadFrom::Time(wall_ms) => {
+            let state: Option<EndpointState> = read(rows, &keys::endpoint_state(endpoint))?;
+            number_before(rows, endpoint, state.map_or(0, |state| state.sequence), *wall_ms)?
+        }
+    };
+    let prefix = keys::rows_of_endpoint(Kind::Numbered, endpoint);
+    let (mut messages, mut bytes, mut done) = (Vec::new(), 0, false);
+    'chunks: while !done {
+        let chunk = rows.scan(Table::State, &prefix, Some(&keys::numbered(endpoint, reached)), CHUNK_ROWS)?;
+        done = chunk.len() < CHUNK_ROWS;
+        for (key, value) in chunk {
+            if messages.len() >= limit as usize || bytes > PAGE_BYTES_MAX {
+                done = false;
+                break 'chunks;
+            }
+            let number = keys::last_number(&key).ok_or_else(|| corrupt(Table::State, &key, "has no number"))?;
+            let id: MessageId = decode(&key, &value)?;
+            let found: Option<MessageRow> = read(rows, &keys::message(endpoint.app, id))?;
+            if let Some(found) = found.filter(|found| filter.takes(found)) {
+                let payload = payload::read(rows, endpoint.app, id)?;
+                bytes += value.len() + payload.as_ref().map_or(0, |payload| payload.len());
+                messages.push(PolledMessage { number, message: MessageView { payload, ..found.view(id) } });
+            }
+            reached = number;
+        }
+        if rows.are_enough() {
+            break;
+        }
+    }
+    let secrets = row.valid_secrets(read_clock(rows)?);
+    Ok(PolledMessages { app: endpoint.app, endpoint: endpoint.endpoint, messages, reached, done, secrets })
+}
+
+/// What people see of a message that waits to be read: it is delivered once a consumer has committed it.
+pub(crate) fn shown_status(
+    rows: &(impl ReadRows + ?Sized),
+    endpoint: EndpointKey,
+    delivery: &DeliveryRow,
+) -> Result<DeliveryStatus, RowsError> {
+    if delivery.status != DeliveryStatus::Offered {
+        return Ok(delivery.status);
+    }
+    let state: Option<EndpointState> = read(rows, &keys::endpoint_state(endpoint))?;
+    let is_read = state.is_some_and(|state| delivery.sequence <= state.committed);
+    Ok(if is_read { DeliveryStatus::Succeeded } else { DeliveryStatus::Pending })
+}

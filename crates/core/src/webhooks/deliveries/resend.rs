@@ -1,0 +1,96 @@
+//! Sends a message to an endpoint once more, because a person asked for it.
+//!
+//! A delivery has one due time. If its retry schedule still runs, the time of the next retry is put aside, and is
+//! restored when the attempt has failed.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    counts::Before,
+    dispatch::{DueItem, EndpointKey},
+    outcome::DeliveryStatus,
+};
+use crate::{
+    codec::keys,
+    id::{MessageId, Stamp},
+    names::{AppRef, EndpointRef, MessageRef},
+    rows::RowsError,
+    webhooks::{
+        command::{Changed, Refusal, WebhookReply},
+        endpoints::endpoint::EndpointSpec,
+        old_formats::format2,
+        rows::{DeliveryRow, Due, EndpointState, MessageRow},
+        transaction::{WebhookTx, find_message},
+    },
+};
+
+/// The endpoint gets the message even if it did not match it before.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resend {
+    pub app: AppRef,
+    pub message: MessageRef,
+    pub endpoint: EndpointRef,
+}
+
+impl Resend {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
+        let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?;
+        let mut state = tx.endpoint_state(endpoint.key)?;
+        let before = tx.delivery(endpoint.key, message)?;
+        if !tx.send_again(endpoint.key, &endpoint.row.spec, &mut state, (message, &row), before, stamp.wall_ms)? {
+            return Err(Refusal::NoPayload.into());
+        }
+        tx.put(keys::endpoint_state(endpoint.key), &state);
+        Ok(WebhookReply::Done)
+    }
+}
+
+impl WebhookTx<'_> {
+    /// Makes a message due for an endpoint, whatever became of it `before`. False if its payload is gone. In a queue,
+    /// it comes after the others, unless it has a place already. The caller stores the `state` of the endpoint.
+    pub(crate) fn send_again(
+        &mut self,
+        endpoint: EndpointKey,
+        spec: &EndpointSpec,
+        state: &mut EndpointState,
+        (message, row): (MessageId, &MessageRow),
+        before: Option<DeliveryRow>,
+        wall_ms: u64,
+    ) -> Result<bool, RowsError> {
+        let Some(payload_bytes) = row.payload_bytes else { return Ok(false) };
+        if spec.polled {
+            self.offer(endpoint, state, (message, row), before.as_ref())?;
+            return Ok(true);
+        }
+        let counted = Before::of(before.as_ref(), row);
+        let mut known = before.unwrap_or_else(|| {
+            state.sequence = state.sequence.saturating_add(1);
+            DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
+        });
+        let (due, place) = match known.place {
+            // It waits behind others, and is sent when its turn comes.
+            Some(place) if known.due.is_none() && !place.blocks => return Ok(true),
+            None if known.due.is_none() => {
+                let queue = row.queue(spec.ordering);
+                self.line_up(endpoint, state, message, queue, payload_bytes, wall_ms)?
+            }
+            place => {
+                if let Some(due) = known.due {
+                    self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
+                    if known.asked_from.is_none() && !format2::counts_resends_as_retries(self)? {
+                        known.resends.scheduled.get_or_insert(due);
+                    }
+                }
+                let now = Due { at: self.now, wall_ms };
+                self.make_due(endpoint, message, now, payload_bytes);
+                (Some(now), place)
+            }
+        };
+        let (asked_from, asked) = (known.asked_from.or(Some(known.status)), known.asked.saturating_add(1));
+        let again = DeliveryRow { status: DeliveryStatus::Pending, due, place, asked_from, asked, ..known };
+        self.put_delivery((endpoint, message), counted, &again)?;
+        Ok(true)
+    }
+}

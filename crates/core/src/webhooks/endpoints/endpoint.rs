@@ -1,0 +1,520 @@
+//! Endpoints: the URLs that receive messages, with their filters, headers and secrets.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    operational::{self, AboutEndpoint, Notice, Trigger},
+    options::{self, EndpointOptions, OptionsPatch, OptionsRefusal},
+    removable,
+    secret::Secret,
+};
+use crate::{
+    codec::keys,
+    id::{AppId, EndpointId, Stamp},
+    names::{AppRef, EndpointRef, Name},
+    rows::RowsError,
+    sealed::Sealed,
+    time::ShardTime,
+    webhooks::{
+        bounds::{
+            ENDPOINTS_MAX, FORMER_SECRETS_MAX, HEADER_BYTES_MAX, HEADERS_MAX, OPERATIONAL_ENDPOINTS_MAX,
+            RETENTION_DAYS_DEFAULT,
+        },
+        command::{Changed, Refusal, WebhookReply},
+        deliveries::{dispatch::EndpointKey, ordering::Ordering},
+        old_formats::format2,
+        rows::{EndpointRow, EndpointState, FormerSecret},
+        transaction::{StoredApp, StoredEndpoint, WebhookTx, endpoint_of_uid},
+    },
+};
+
+/// How long a deleted endpoint is shown with its messages.
+const SHOWN_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;
+
+/// The part of an endpoint that callers set. The node that received the call has checked the URL.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointSpec {
+    /// With its password hidden. Empty if the receiver polls.
+    pub url: String,
+    /// Never part of a view. A command leaves it out if the URL has none, or if the password stays as it is.
+    pub password: Option<Sealed>,
+    pub description: String,
+    /// Messages per second.
+    pub rate_limit: Option<u32>,
+    pub disabled: bool,
+    /// Only messages of these types; `None`: of all types.
+    pub event_types: Option<BTreeSet<Name>>,
+    /// Only messages on one of these channels; `None`: all messages.
+    pub channels: Option<BTreeSet<String>>,
+    pub metadata: BTreeMap<String, String>,
+    pub ordering: Ordering,
+    /// The pauses between attempts, in seconds. `None`: those of the cluster.
+    pub retry_schedule_s: Option<Vec<u32>>,
+    /// Nothing is sent: the receiver asks for its messages. This never changes.
+    pub polled: bool,
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub options: EndpointOptions,
+}
+
+impl EndpointSpec {
+    /// Whether the endpoint gets a message of this type on these channels.
+    pub(crate) fn matches(&self, event_type: &Name, channels: &[String]) -> bool {
+        self.event_types.as_ref().is_none_or(|wanted| wanted.contains(event_type))
+            && self.channels.as_ref().is_none_or(|wanted| channels.iter().any(|channel| wanted.contains(channel)))
+    }
+
+    fn hides_unknown_password(&self) -> bool {
+        self.password.is_none() && password_at(&self.url).is_some_and(|at| &self.url[at] == HIDDEN)
+    }
+}
+
+/// The changes of an endpoint. `None` leaves a field as it is, `Some(None)` removes its value.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointPatch {
+    /// Unlike an application's, an endpoint's uid may change.
+    #[serde(with = "removable")]
+    pub uid: Option<Option<Name>>,
+    pub url: Option<String>,
+    /// The password of the new URL.
+    pub password: Option<Sealed>,
+    pub description: Option<String>,
+    #[serde(with = "removable")]
+    pub rate_limit: Option<Option<u32>>,
+    pub disabled: Option<bool>,
+    #[serde(with = "removable")]
+    pub event_types: Option<Option<BTreeSet<Name>>>,
+    #[serde(with = "removable")]
+    pub channels: Option<Option<BTreeSet<String>>>,
+    pub metadata: Option<BTreeMap<String, String>>,
+    pub ordering: Option<Ordering>,
+    #[serde(with = "removable")]
+    pub retry_schedule_s: Option<Option<Vec<u32>>>,
+    #[serde(default, skip_serializing_if = "crate::codec::is_default")]
+    pub options: OptionsPatch,
+}
+
+/// What is shown instead of a password.
+const HIDDEN: &str = "****";
+
+/// A URL as everybody may see it, and its password. `None`: it has no password, or it is a URL that was shown.
+pub fn split_password(url: &str) -> (Cow<'_, str>, Option<&str>) {
+    let Some(at) = password_at(url) else { return (Cow::Borrowed(url), None) };
+    match &url[at.clone()] {
+        HIDDEN => (Cow::Borrowed(url), None),
+        password => (Cow::Owned(format!("{}{HIDDEN}{}", &url[..at.start], &url[at.end..])), Some(password)),
+    }
+}
+
+/// Puts the password back into a URL that was split.
+pub fn reveal_password(url: &str, password: &str) -> String {
+    match password_at(url) {
+        Some(at) => format!("{}{password}{}", &url[..at.start], &url[at.end..]),
+        None => url.to_owned(),
+    }
+}
+
+/// Where the password of a URL is.
+fn password_at(url: &str) -> Option<Range<usize>> {
+    let Range { start, end } = credentials_at(url)?;
+    Some(start + url[start..end].find(':')? + 1..end)
+}
+
+/// Where the user name and the password of a URL are.
+fn credentials_at(url: &str) -> Option<Range<usize>> {
+    let start = url.find("://").map_or(0, |at| at + 3);
+    let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
+    Some(start..start + url[start..end].rfind('@')?)
+}
+
+/// Returns a URL that has no credentials up to its path: its scheme, its host and its port.
+pub fn origin(url: &str) -> &str {
+    let start = url.find("://").map_or(0, |at| at + 3);
+    url[start..].find(['/', '?', '#']).map_or(url, |at| &url[..start + at])
+}
+
+/// Whether a URL has a user name or a password. Deliveries carry them in the `Authorization` header.
+pub fn has_credentials(url: &str) -> bool {
+    credentials_at(url).is_some_and(|at| !at.is_empty())
+}
+
+/// Whether one of these headers is `Authorization`.
+pub fn has_authorization<'n>(names: impl IntoIterator<Item = &'n String>) -> bool {
+    names.into_iter().any(|name| name.eq_ignore_ascii_case("authorization"))
+}
+
+/// Refuses credentials in a URL beside an `Authorization` header. Only calls that bring one of the two are checked, so
+/// an endpoint that was stored with both can still be changed otherwise.
+fn check_credentials<'n>(tx: &WebhookTx<'_>, url: &str, headers: impl IntoIterator<Item = &'n String>) -> Changed<()> {
+    if has_credentials(url) && has_authorization(headers) && !format2::allows_two_credentials(tx)? {
+        return Err(Refusal::TwoCredentials.into());
+    }
+    Ok(())
+}
+
+/// An endpoint in the API. It never contains the secret, and its URL has no password.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointView {
+    pub id: EndpointId,
+    pub uid: Option<Name>,
+    pub spec: EndpointSpec,
+    /// Display times.
+    pub created_wall_ms: u64,
+    pub updated_wall_ms: u64,
+}
+
+/// Names are stored as given, and compared without regard to case.
+pub type Headers = BTreeMap<String, Sealed>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateEndpoint {
+    pub app: AppRef,
+    pub uid: Option<Name>,
+    pub spec: EndpointSpec,
+    pub headers: Headers,
+    /// The caller's secret, or one that the receiving node generated.
+    pub secret: Secret,
+    /// The retention of a message to operational endpoints.
+    pub retention_us: u64,
+}
+
+/// Replaces an endpoint's spec, or creates the endpoint if the path has a new uid.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PutEndpoint {
+    pub app: AppRef,
+    pub endpoint: EndpointRef,
+    pub uid: Option<Name>,
+    pub spec: EndpointSpec,
+    /// For a new endpoint.
+    pub secret: Secret,
+    /// The retention of a message to operational endpoints.
+    pub retention_us: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PatchEndpoint {
+    pub app: AppRef,
+    pub endpoint: EndpointRef,
+    pub patch: EndpointPatch,
+    /// The retention of a message to operational endpoints.
+    pub retention_us: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteEndpoint {
+    pub app: AppRef,
+    pub endpoint: EndpointRef,
+    /// The retention of a message to operational endpoints.
+    pub retention_us: u64,
+}
+
+/// Replaces all headers. With `patch` it sets the headers that have a value, and removes those without one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetHeaders {
+    pub app: AppRef,
+    pub endpoint: EndpointRef,
+    pub patch: bool,
+    pub headers: BTreeMap<String, Option<Sealed>>,
+}
+
+/// Signs with a new secret from now on. The former secrets are used as well until their grace period ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotateSecret {
+    pub app: AppRef,
+    pub endpoint: EndpointRef,
+    pub secret: Secret,
+    pub grace_us: u64,
+    /// The retention of a message to operational endpoints.
+    pub retention_us: u64,
+}
+
+impl CreateEndpoint {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let app = tx.find_owner(&self.app)?.ok_or(Refusal::NoApp)?;
+        let row = new_row(stamp, self.uid.clone(), self.spec.clone(), self.headers.clone(), self.secret.clone());
+        create(tx, stamp, app, row, self.retention_us)
+    }
+}
+
+impl PutEndpoint {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let app = tx.find_owner(&self.app)?.ok_or(Refusal::NoApp)?;
+        let Some(found) = tx.find_endpoint(app.id, &self.endpoint)? else {
+            let EndpointRef::Uid(path) = &self.endpoint else { return Err(Refusal::NoEndpoint.into()) };
+            if Name::parse_uid(path.as_str()).is_err() {
+                return Err(Refusal::NoEndpoint.into());
+            }
+            let uid = self.uid.as_ref().unwrap_or(path).clone();
+            let row = new_row(stamp, Some(uid), self.spec.clone(), Headers::new(), self.secret.clone());
+            return create(tx, stamp, app, row, self.retention_us);
+        };
+        // If the path has the uid, the endpoint keeps it, so that a repeated call finds the same endpoint.
+        let named_by = match &self.endpoint {
+            EndpointRef::Uid(uid) => Some(uid.clone()),
+            EndpointRef::Id(_) => None,
+        };
+        let uid = self.uid.clone().or(named_by);
+        update(tx, stamp, found, uid, self.spec.clone(), self.retention_us)
+    }
+}
+
+impl PatchEndpoint {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let found = find(tx, &self.app, &self.endpoint)?;
+        let patch = self.patch.clone();
+        let uid = patch.uid.unwrap_or_else(|| found.row.uid.clone());
+        let before = found.row.spec.clone();
+        let spec = EndpointSpec {
+            url: patch.url.unwrap_or(before.url),
+            password: patch.password,
+            description: patch.description.unwrap_or(before.description),
+            rate_limit: patch.rate_limit.unwrap_or(before.rate_limit),
+            disabled: patch.disabled.unwrap_or(before.disabled),
+            event_types: patch.event_types.unwrap_or(before.event_types),
+            channels: patch.channels.unwrap_or(before.channels),
+            metadata: patch.metadata.unwrap_or(before.metadata),
+            ordering: patch.ordering.unwrap_or(before.ordering),
+            retry_schedule_s: patch.retry_schedule_s.unwrap_or(before.retry_schedule_s),
+            polled: before.polled,
+            options: patch.options.over(before.options.without_secret()),
+        };
+        update(tx, stamp, found, uid, spec, self.retention_us)
+    }
+}
+
+impl DeleteEndpoint {
+    /// Pending deliveries are removed piece by piece. Attempts stay in the lists of their messages.
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let mut app = tx.find_owner(&self.app)?.ok_or(Refusal::NoApp)?;
+        let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?;
+        if let Some(uid) = &found.row.uid {
+            tx.delete(keys::endpoint_uid(app.id, uid.as_str()));
+        }
+        tx.delete(keys::endpoint(found.key));
+        tx.delete(keys::endpoint_state(found.key));
+        if app.id != AppId::OPERATIONAL {
+            let row = keys::deleted_endpoint(found.key);
+            tx.file(&row, tx.now.plus_us(SHOWN_US));
+            tx.put(row, &found.row.view(found.key.endpoint));
+        }
+        tx.subscribers.forget(app.id);
+        tx.touch(found.key);
+        tx.clear_endpoint(found.key)?;
+        app.row.endpoints = app.row.endpoints.saturating_sub(1);
+        tx.put(keys::app(app.id), &app.row);
+        operational::note_change(tx, app.id)?;
+        tell(tx, stamp, &found, self.retention_us, Notice::EndpointDeleted)?;
+        Ok(WebhookReply::Done)
+    }
+}
+
+impl SetHeaders {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let mut found = find(tx, &self.app, &self.endpoint)?;
+        let set = self.headers.iter().filter(|(_, value)| value.is_some()).map(|(name, _)| name);
+        if found.row.spec.options.oauth.is_some() && has_authorization(set.clone()) {
+            return Err(Refusal::Options(OptionsRefusal::OtherCredentials).into());
+        }
+        check_credentials(tx, &found.row.spec.url, set)?;
+        let mut headers = if self.patch { found.row.headers } else { Headers::new() };
+        for (name, value) in &self.headers {
+            headers.retain(|known, _| !known.eq_ignore_ascii_case(name));
+            if let Some(value) = value {
+                headers.insert(name.clone(), value.clone());
+            }
+        }
+        let bytes = headers.iter().map(|(name, value)| name.len() + value.value_len()).sum::<usize>();
+        if headers.len() > HEADERS_MAX || bytes > HEADER_BYTES_MAX {
+            return Err(Refusal::HeadersTooLarge.into());
+        }
+        found.row.headers = headers;
+        found.row.updated_wall_ms = stamp.wall_ms;
+        store(tx, &found)?;
+        Ok(WebhookReply::Done)
+    }
+}
+
+impl RotateSecret {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let mut found = find(tx, &self.app, &self.endpoint)?;
+        if found.row.secret == self.secret {
+            return Ok(WebhookReply::Done);
+        }
+        let now = tx.now;
+        let replaced = FormerSecret { secret: found.row.secret, ends_at: now.plus_us(self.grace_us) };
+        let former = std::iter::once(replaced).chain(found.row.former);
+        let former: Vec<_> = former.filter(|former| now < former.ends_at && former.secret != self.secret).collect();
+        if former.len() > FORMER_SECRETS_MAX {
+            return Err(Refusal::TooManySecrets.into());
+        }
+        found.row.former = former;
+        found.row.secret = self.secret.clone();
+        found.row.updated_wall_ms = stamp.wall_ms;
+        store(tx, &found)?;
+        tell(tx, stamp, &found, self.retention_us, Notice::EndpointUpdated)?;
+        Ok(WebhookReply::Done)
+    }
+}
+
+fn find(tx: &WebhookTx<'_>, app: &AppRef, endpoint: &EndpointRef) -> Changed<StoredEndpoint> {
+    let app = tx.find_owner(app)?.ok_or(Refusal::NoApp)?;
+    Ok(tx.find_endpoint(app.id, endpoint)?.ok_or(Refusal::NoEndpoint)?)
+}
+
+fn new_row(stamp: Stamp, uid: Option<Name>, spec: EndpointSpec, headers: Headers, secret: Secret) -> EndpointRow {
+    let (created_wall_ms, updated_wall_ms) = (stamp.wall_ms, stamp.wall_ms);
+    EndpointRow { uid, spec, headers, secret, former: Vec::new(), created_wall_ms, updated_wall_ms }
+}
+
+/// Tells operational endpoints about an endpoint. They don't hear of each other.
+fn tell(
+    tx: &mut WebhookTx<'_>,
+    stamp: Stamp,
+    found: &StoredEndpoint,
+    retention_us: u64,
+    notice: impl FnOnce(AboutEndpoint) -> Notice,
+) -> Result<(), RowsError> {
+    if found.key.app == AppId::OPERATIONAL {
+        return Ok(());
+    }
+    notice(AboutEndpoint::read(tx.rows, found.key, found.row.uid.as_ref())?).publish(tx, stamp, retention_us)
+}
+
+fn create(
+    tx: &mut WebhookTx<'_>,
+    stamp: Stamp,
+    mut app: StoredApp,
+    mut row: EndpointRow,
+    retention_us: u64,
+) -> Changed {
+    if row.spec.hides_unknown_password() {
+        return Err(Refusal::PasswordHidden.into());
+    }
+    check_credentials(tx, &row.spec.url, row.headers.keys())?;
+    options::accept(tx, app.id, (&mut row.spec, &row.headers), None)?;
+    let max = if app.id == AppId::OPERATIONAL { OPERATIONAL_ENDPOINTS_MAX } else { ENDPOINTS_MAX };
+    if app.row.endpoints >= max {
+        return Err(Refusal::TooMany { max: u64::from(max) }.into());
+    }
+    if let Some(uid) = &row.uid
+        && endpoint_of_uid(tx.rows, app.id, uid)?.is_some()
+    {
+        return Err(Refusal::Taken.into());
+    }
+    let key = EndpointKey { app: app.id, endpoint: EndpointId(tx.next_id(stamp.nonce)?) };
+    if let Some(uid) = &row.uid {
+        tx.put(keys::endpoint_uid(app.id, uid.as_str()), &key.endpoint);
+    }
+    app.row.endpoints += 1;
+    tx.put(keys::app(app.id), &app.row);
+    let endpoint = row.view(key.endpoint);
+    let made = StoredEndpoint { key, row };
+    store(tx, &made)?;
+    tell(tx, stamp, &made, retention_us, Notice::EndpointCreated)?;
+    Ok(WebhookReply::Endpoint { endpoint, created: true })
+}
+
+fn update(
+    tx: &mut WebhookTx<'_>,
+    stamp: Stamp,
+    mut found: StoredEndpoint,
+    uid: Option<Name>,
+    mut spec: EndpointSpec,
+    retention_us: u64,
+) -> Changed {
+    spec.polled = found.row.spec.polled;
+    if spec.polled {
+        (spec.url, spec.password) = (String::new(), None);
+    }
+    // A client may send back the URL as it was shown. Then the password stays. Another URL must not get it.
+    if spec.password.is_none() && spec.url == found.row.spec.url {
+        spec.password = found.row.spec.password.clone();
+    }
+    if spec.hides_unknown_password() {
+        return Err(Refusal::PasswordHidden.into());
+    }
+    if spec.url != found.row.spec.url {
+        check_credentials(tx, &spec.url, found.row.headers.keys())?;
+    }
+    options::accept(tx, found.key.app, (&mut spec, &found.row.headers), Some(&found.row.spec))?;
+    if uid != found.row.uid {
+        if let Some(uid) = &uid {
+            if endpoint_of_uid(tx.rows, found.key.app, uid)?.is_some() {
+                return Err(Refusal::Taken.into());
+            }
+            tx.put(keys::endpoint_uid(found.key.app, uid.as_str()), &found.key.endpoint);
+        }
+        if let Some(former) = &found.row.uid {
+            tx.delete(keys::endpoint_uid(found.key.app, former.as_str()));
+        }
+    }
+    if found.row.spec.disabled && !spec.disabled {
+        // An endpoint that is enabled again starts without earlier failures.
+        let state = tx.endpoint_state(found.key)?;
+        tx.put(keys::endpoint_state(found.key), &EndpointState { failing: None, ..state });
+    }
+    let was_disabled = found.row.spec.disabled;
+    found.row.uid = uid;
+    found.row.spec = spec;
+    found.row.updated_wall_ms = stamp.wall_ms;
+    store(tx, &found)?;
+    tell(tx, stamp, &found, retention_us, Notice::EndpointUpdated)?;
+    if found.row.spec.disabled != was_disabled {
+        tell(tx, stamp, &found, retention_us, |about| match was_disabled {
+            true => Notice::EndpointEnabled(about),
+            false => Notice::EndpointDisabled { about, fail_since: None, trigger: Trigger::Manual },
+        })?;
+    }
+    Ok(WebhookReply::Endpoint { endpoint: found.row.view(found.key.endpoint), created: false })
+}
+
+fn store(tx: &mut WebhookTx<'_>, found: &StoredEndpoint) -> Result<(), RowsError> {
+    tx.put_endpoint(found.key, &found.row);
+    operational::note_change(tx, found.key.app)
+}
+
+impl EndpointRow {
+    /// The secrets that sign its messages now, the newest first.
+    pub(crate) fn valid_secrets(&self, now: ShardTime) -> Vec<Secret> {
+        let former = self.former.iter().filter(|former| now < former.ends_at).map(|former| &former.secret);
+        std::iter::once(&self.secret).chain(former).cloned().collect()
+    }
+
+    pub(crate) fn view(&self, id: EndpointId) -> EndpointView {
+        let spec = self.spec.clone();
+        EndpointView {
+            id,
+            uid: self.uid.clone(),
+            spec: EndpointSpec { password: None, options: spec.options.without_secret(), ..spec },
+            created_wall_ms: self.created_wall_ms,
+            updated_wall_ms: self.updated_wall_ms,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_hidden_and_can_be_put_back() {
+        for (url, shown, password) in [
+            ("https://a.example/x", "https://a.example/x", None),
+            ("https://u:p@a.example", "https://u:****@a.example", Some("p")),
+            ("https://u:p@q@a.example:1/x?y=b:c@d", "https://u:****@a.example:1/x?y=b:c@d", Some("p@q")),
+            ("https://:p@a.example?z", "https://:****@a.example?z", Some("p")),
+            ("https://u:@a.example", "https://u:****@a.example", Some("")),
+            ("https://u@a.example/b:c@d", "https://u@a.example/b:c@d", None),
+            ("https://u:****@a.example", "https://u:****@a.example", None),
+        ] {
+            let (hidden, taken) = split_password(url);
+            assert_eq!((hidden.as_ref(), taken), (shown, password));
+            assert_eq!(reveal_password(&hidden, taken.unwrap_or("****")), url);
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Finds a few values in a payload without building its tree. Filters and templates name what they need as [`Paths`],
+//! and one pass over the payload finds all of it. The values stay text, so a number keeps its digits.
+
+use std::{borrow::Cow, cell::OnceCell, cmp::Ordering, collections::BTreeMap, fmt};
+
+use serde::{
+    Deserialize, Deserializer,
+    de::{MapAccess, SeqAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+/// The wanted members of a value, each with the wanted members of its own.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Paths(BTreeMap<Vec<u8>, Paths>);
+
+/// A JSON value, with those of its members that were wanted.
+pub(crate) struct Found<'j> {
+    pub text: &'j str,
+    members: BTreeMap<&'j [u8], Found<'j>>,
+    scalar: OnceCell<Option<Scalar>>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) enum Scalar {
+    Null,
+    Bool(bool),
+    /// An integer also has its exact value, because ids often have more digits than a float.
+    Number(f64, Option<i128>),
+    /// JSON may have half of a surrogate pair, so this need not be UTF-8.
+    String(Vec<u8>),
+}
+
+impl Paths {
+    /// Adds a member, and returns its own paths.
+    pub(crate) fn add(&mut self, name: &[u8]) -> &mut Paths {
+        self.0.entry(name.to_vec()).or_default()
+    }
+
+    /// Reads valid JSON. Of two members with one name, the last counts.
+    pub(crate) fn find<'j>(&'j self, text: &'j str) -> Found<'j> {
+        let mut wanted = BTreeMap::new();
+        if !self.0.is_empty() {
+            each_member(text, |name, value| {
+                if let Some((name, paths)) = self.0.get_key_value(name) {
+                    wanted.insert(name.as_slice(), (paths, value));
+                }
+            });
+        }
+        let members = wanted.into_iter().map(|(name, (paths, value))| (name, paths.find(value))).collect();
+        Found { text: text.trim(), members, scalar: OnceCell::new() }
+    }
+}
+
+impl<'j> Found<'j> {
+    pub(crate) fn is_object(&self) -> bool {
+        self.text.starts_with('{')
+    }
+
+    pub(crate) fn member(&self, name: &[u8]) -> Option<&Found<'j>> {
+        self.members.get(name)
+    }
+
+    pub(crate) fn scalar(&self) -> Option<&Scalar> {
+        self.scalar.get_or_init(|| Scalar::of(self.text)).as_ref()
+    }
+}
+
+impl Scalar {
+    /// Returns `None` for an object or an array.
+    pub(crate) fn of(text: &str) -> Option<Scalar> {
+        Some(match text.as_bytes().first()? {
+            b'{' | b'[' => return None,
+            b'n' => Scalar::Null,
+            b't' | b'f' => Scalar::Bool(text == "true"),
+            b'"' => Scalar::String(serde_json::from_str::<Unescaped<'_>>(text).ok()?.0.into_owned()),
+            _ => Scalar::Number(text.parse().ok()?, text.parse().ok()),
+        })
+    }
+
+    /// Returns `None` if their types differ.
+    pub(crate) fn compare(&self, other: &Scalar) -> Option<Ordering> {
+        match (self, other) {
+            (Scalar::Null, Scalar::Null) => Some(Ordering::Equal),
+            (Scalar::Bool(own), Scalar::Bool(other)) => Some(own.cmp(other)),
+            (Scalar::Number(_, Some(own)), Scalar::Number(_, Some(other))) => Some(own.cmp(other)),
+            (Scalar::Number(own, _), Scalar::Number(other, _)) => own.partial_cmp(other),
+            (Scalar::String(own), Scalar::String(other)) => Some(own.cmp(other)),
+            _ => None,
+        }
+    }
+}
+
+/// Visits the name and the text of each member of an object, or the index and the text of each element of an array.
+pub(crate) fn each_member<'j>(text: &'j str, visit: impl FnMut(&[u8], &'j str)) {
+    if text.trim_start().starts_with(['{', '[']) {
+        // Payloads, filters and templates were checked when they arrived, so this doesn't fail.
+        _ = serde_json::Deserializer::from_str(text).deserialize_any(Members(visit));
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Unescaped<'j>(#[serde(borrow, with = "serde_bytes")] Cow<'j, [u8]>);
+
+struct Members<F>(F);
+
+impl<'j, F: FnMut(&[u8], &'j str)> Visitor<'j> for Members<F> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object or an array")
+    }
+
+    fn visit_map<A: MapAccess<'j>>(mut self, mut members: A) -> Result<(), A::Error> {
+        while let Some((Unescaped(name), value)) = members.next_entry::<_, &RawValue>()? {
+            self.0(&name, value.get());
+        }
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'j>>(mut self, mut elements: A) -> Result<(), A::Error> {
+        for index in 0_usize.. {
+            let Some(value) = elements.next_element::<&RawValue>()? else { break };
+            self.0(index.to_string().as_bytes(), value.get());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,12 @@
+//! Endpoints: where messages go, which ones they get, and how each is shaped and signed.
+
+pub(super) mod endpoint;
+pub(super) mod filter;
+pub(super) mod json_paths;
+pub(super) mod operational;
+pub(super) mod options;
+pub(super) mod preset;
+pub(super) mod reencrypt;
+pub(super) mod removable;
+pub(super) mod secret;
+pub(super) mod template;

@@ -1,0 +1,370 @@
+//! Operational endpoints receive a message when an endpoint is created, changed, deleted, disabled or enabled, when
+//! attempts fail or succeed again, when an event of a gate is refused, and when a quota reaches a threshold or closes a
+//! period. They are written on the system shard and copied into every data shard, so that such a message commits in the
+//! same entry as its cause.
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    endpoint::{EndpointSpec, Headers},
+    secret::Secret,
+};
+use crate::{
+    codec::keys,
+    format1,
+    gates::GateName,
+    id::{AppId, EndpointId, Stamp},
+    limits::{LimitEvent, LimitNotice, PeriodCount},
+    names::Name,
+    rows::{ReadRows, RowsError, read, read_clock},
+    time::ShardTime,
+    webhooks::{
+        deliveries::dispatch::EndpointKey,
+        messages::{message::NewMessage, subscribers::Subscribers},
+        old_formats::format4,
+        rows::{AppRow, EndpointRow, FormerSecret},
+        transaction::WebhookTx,
+    },
+};
+
+/// All operational endpoints at a revision of the system shard. Only applied if the shard has an older revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyOperational {
+    pub revision: u64,
+    /// By ascending id.
+    pub endpoints: Vec<OperationalEndpoint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OperationalEndpoint {
+    pub id: EndpointId,
+    pub uid: Option<Name>,
+    pub spec: EndpointSpec,
+    pub headers: Headers,
+    pub secret: Secret,
+    /// Former secrets, and how long they are still valid. This is a duration because the clocks of shards differ.
+    pub former: Vec<(Secret, u64)>,
+    pub created_wall_ms: u64,
+    pub updated_wall_ms: u64,
+}
+
+impl CopyOperational {
+    /// Returns the shard's revision afterwards.
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<u64, RowsError> {
+        let copied = revision(tx.rows)?;
+        if self.revision <= copied {
+            return Ok(copied);
+        }
+        let app = AppId::OPERATIONAL;
+        let before = tx.subscribers.of(tx.rows, app)?;
+        for gone in before.iter().filter(|known| self.endpoints.iter().all(|endpoint| endpoint.id != known.id)) {
+            let key = EndpointKey { app, endpoint: gone.id };
+            tx.delete(keys::endpoint(key));
+            tx.delete(keys::endpoint_state(key));
+            tx.touch(key);
+            tx.clear_endpoint(key)?;
+        }
+        for endpoint in &self.endpoints {
+            let row = endpoint.row(tx.now);
+            tx.put_endpoint(EndpointKey { app, endpoint: endpoint.id }, &row);
+        }
+        tx.subscribers.forget(app);
+        tx.put(keys::OPERATIONAL_REVISION.clone(), &self.revision);
+        Ok(self.revision)
+    }
+}
+
+impl OperationalEndpoint {
+    fn of(id: EndpointId, row: EndpointRow, now: ShardTime) -> OperationalEndpoint {
+        let still_good = |former: FormerSecret| (former.secret, former.ends_at.since_us(now));
+        OperationalEndpoint {
+            id,
+            uid: row.uid,
+            spec: row.spec,
+            headers: row.headers,
+            secret: row.secret,
+            former: row.former.into_iter().map(still_good).filter(|(_, left_us)| *left_us > 0).collect(),
+            created_wall_ms: row.created_wall_ms,
+            updated_wall_ms: row.updated_wall_ms,
+        }
+    }
+
+    fn row(&self, now: ShardTime) -> EndpointRow {
+        let former = self.former.iter().cloned();
+        EndpointRow {
+            uid: self.uid.clone(),
+            spec: self.spec.clone(),
+            headers: self.headers.clone(),
+            secret: self.secret.clone(),
+            former: former.map(|(secret, left_us)| FormerSecret { secret, ends_at: now.plus_us(left_us) }).collect(),
+            created_wall_ms: self.created_wall_ms,
+            updated_wall_ms: self.updated_wall_ms,
+        }
+    }
+}
+
+/// The revision of the operational endpoints on this shard.
+pub(crate) fn revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError> {
+    Ok(read(rows, &keys::OPERATIONAL_REVISION)?.unwrap_or(0))
+}
+
+/// On the system shard: all operational endpoints, for copying.
+pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
+    let now = read_clock(rows)?;
+    let endpoints = Subscribers::default().of(rows, AppId::OPERATIONAL)?;
+    let endpoints = endpoints.iter().map(|known| OperationalEndpoint::of(known.id, known.row.clone(), now));
+    Ok(CopyOperational { revision: revision(rows)?, endpoints: endpoints.collect() })
+}
+
+/// Increases the revision if this was a change of an operational endpoint.
+pub(crate) fn note_change(tx: &mut WebhookTx<'_>, app: AppId) -> Result<(), RowsError> {
+    if app == AppId::OPERATIONAL {
+        let next = revision(tx.rows)?.saturating_add(1);
+        tx.put(keys::OPERATIONAL_REVISION.clone(), &next);
+    }
+    Ok(())
+}
+
+/// The types of all messages to operational endpoints.
+pub const OPERATIONAL_TYPES: [&str; 15] = [
+    "endpoint.blocked",
+    "endpoint.created",
+    "endpoint.deleted",
+    "endpoint.disabled",
+    "endpoint.enabled",
+    "endpoint.updated",
+    "gate.event.refused",
+    "limit.credits.exhausted",
+    "limit.credits.low",
+    "limit.overage.capped",
+    "limit.period.closed",
+    "limit.threshold.reached",
+    "message.attempt.exhausted",
+    "message.attempt.failing",
+    "message.attempt.recovered",
+];
+
+/// A message to operational endpoints, in Svix's format.
+#[derive(Debug, Serialize)]
+#[serde(tag = "type", content = "data")]
+pub(crate) enum Notice {
+    #[serde(rename = "endpoint.disabled", rename_all = "camelCase")]
+    EndpointDisabled {
+        #[serde(flatten)]
+        about: AboutEndpoint,
+        /// `None` if a person disabled it.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        fail_since: Option<String>,
+        trigger: Trigger,
+    },
+    #[serde(rename = "endpoint.enabled")]
+    EndpointEnabled(AboutEndpoint),
+    #[serde(rename = "endpoint.created")]
+    EndpointCreated(AboutEndpoint),
+    /// Its settings or its secret have changed.
+    #[serde(rename = "endpoint.updated")]
+    EndpointUpdated(AboutEndpoint),
+    #[serde(rename = "endpoint.deleted")]
+    EndpointDeleted(AboutEndpoint),
+    /// Several attempts have failed, and others will follow.
+    #[serde(rename = "message.attempt.failing")]
+    AttemptFailing(AboutAttempt),
+    #[serde(rename = "message.attempt.exhausted")]
+    AttemptExhausted(AboutAttempt),
+    /// After [`Notice::AttemptFailing`], an attempt has succeeded.
+    #[serde(rename = "message.attempt.recovered")]
+    AttemptRecovered(AboutAttempt),
+    /// Messages wait behind this one, which was given up.
+    #[serde(rename = "endpoint.blocked", rename_all = "camelCase")]
+    QueueBlocked {
+        #[serde(flatten)]
+        about: AboutEndpoint,
+        msg_id: String,
+        msg_event_id: Option<Name>,
+        ordering_key: Option<String>,
+    },
+    #[serde(rename = "gate.event.refused", rename_all = "camelCase")]
+    GateEventRefused { gate: GateName, account: String, event_type: String, reason: String },
+    #[serde(rename = "limit.threshold.reached", rename_all = "camelCase")]
+    ThresholdReached {
+        policy: String,
+        key: String,
+        plan: Option<String>,
+        threshold: u8,
+        limit: u64,
+        used: u64,
+        period_start: String,
+        period_end: String,
+    },
+    #[serde(rename = "limit.period.closed", rename_all = "camelCase")]
+    PeriodClosed {
+        policy: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        policy_id: Option<u64>,
+        key: String,
+        plan: Option<String>,
+        limit: u64,
+        charged: u64,
+        prepaid: u64,
+        overage: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        carried_debt: Option<u64>,
+        period_start: String,
+        period_end: String,
+    },
+    #[serde(rename = "limit.credits.low")]
+    CreditsLow { policy: String, key: String, credits: u64, threshold: u64 },
+    #[serde(rename = "limit.credits.exhausted")]
+    CreditsExhausted { policy: String, key: String, credits: u64 },
+    #[serde(rename = "limit.overage.capped", rename_all = "camelCase")]
+    OverageCapped {
+        policy: String,
+        key: String,
+        plan: Option<String>,
+        cap: u64,
+        overage: u64,
+        period_start: String,
+        period_end: String,
+    },
+}
+
+/// Who disabled an endpoint.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Trigger {
+    Manual,
+    Automatic,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AboutEndpoint {
+    app_id: String,
+    app_uid: Option<Name>,
+    endpoint_id: String,
+    endpoint_uid: Option<Name>,
+}
+
+impl AboutEndpoint {
+    pub(crate) fn read(
+        rows: &(impl ReadRows + ?Sized),
+        endpoint: EndpointKey,
+        uid: Option<&Name>,
+    ) -> Result<AboutEndpoint, RowsError> {
+        let app: Option<AppRow> = read(rows, &keys::app(endpoint.app))?;
+        Ok(AboutEndpoint {
+            app_id: endpoint.app.to_string(),
+            app_uid: app.and_then(|app| app.uid),
+            endpoint_id: endpoint.endpoint.to_string(),
+            endpoint_uid: uid.cloned(),
+        })
+    }
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct AboutAttempt {
+    #[serde(flatten)]
+    pub endpoint: AboutEndpoint,
+    pub msg_id: String,
+    pub msg_event_id: Option<Name>,
+    pub last_attempt: LastAttempt,
+}
+
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct LastAttempt {
+    pub id: String,
+    pub response_status_code: u16,
+    pub timestamp: String,
+}
+
+impl Notice {
+    fn event_type(&self) -> &'static str {
+        match self {
+            Notice::EndpointDisabled { .. } => "endpoint.disabled",
+            Notice::EndpointEnabled(_) => "endpoint.enabled",
+            Notice::EndpointCreated(_) => "endpoint.created",
+            Notice::EndpointUpdated(_) => "endpoint.updated",
+            Notice::EndpointDeleted(_) => "endpoint.deleted",
+            Notice::AttemptFailing(_) => "message.attempt.failing",
+            Notice::AttemptExhausted(_) => "message.attempt.exhausted",
+            Notice::AttemptRecovered(_) => "message.attempt.recovered",
+            Notice::QueueBlocked { .. } => "endpoint.blocked",
+            Notice::GateEventRefused { .. } => "gate.event.refused",
+            Notice::ThresholdReached { .. } => "limit.threshold.reached",
+            Notice::PeriodClosed { .. } => "limit.period.closed",
+            Notice::CreditsLow { .. } => "limit.credits.low",
+            Notice::CreditsExhausted { .. } => "limit.credits.exhausted",
+            Notice::OverageCapped { .. } => "limit.overage.capped",
+        }
+    }
+
+    /// Publishes it to the operational endpoints that want it, if there are any.
+    pub(crate) fn publish(&self, tx: &mut WebhookTx<'_>, stamp: Stamp, retention_us: u64) -> Result<(), RowsError> {
+        let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
+        let subscribers = tx.subscribers.of(tx.rows, AppId::OPERATIONAL)?;
+        let is_told = match format1::is_replaying(tx.rows)? {
+            true => format1::NOTICES.contains(&self.event_type()) && !subscribers.is_empty(),
+            false => subscribers.iter().any(|subscriber| subscriber.row.spec.matches(&event_type, &[])),
+        };
+        if !is_told {
+            return Ok(());
+        }
+        let message = NewMessage {
+            event_type,
+            event_id: None,
+            channels: Vec::new(),
+            tags: Vec::new(),
+            payload: serde_json::to_vec(self).expect("strings and numbers are JSON").into(),
+            payload_retention_us: None,
+            ordering_key: None,
+            plain_digest: None,
+        };
+        message.append(tx, AppId::OPERATIONAL, stamp, retention_us, None).map(drop)
+    }
+}
+
+impl LimitNotice {
+    pub(crate) fn publish(self, tx: &mut WebhookTx<'_>) -> Result<(), RowsError> {
+        let LimitNotice { policy, key, event, stamp, retention_us } = self;
+        let notice = match event {
+            LimitEvent::ThresholdReached { plan, threshold, limit, used, period } => {
+                let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
+                Notice::ThresholdReached { policy, key, plan, threshold, limit, used, period_start, period_end }
+            }
+            LimitEvent::PeriodClosed(
+                PeriodCount { start_ms, end_ms, plan, limit, charged, prepaid, overage, carried_debt, .. },
+                policy_id,
+            ) => {
+                let (period_start, period_end) = (rfc3339(start_ms), rfc3339(end_ms));
+                let carried_debt = (!format4::omits_carried_debt(tx)?).then_some(carried_debt);
+                Notice::PeriodClosed {
+                    policy,
+                    policy_id,
+                    key,
+                    plan,
+                    limit,
+                    charged,
+                    prepaid,
+                    overage,
+                    carried_debt,
+                    period_start,
+                    period_end,
+                }
+            }
+            LimitEvent::CreditsLow { credits, threshold } => Notice::CreditsLow { policy, key, credits, threshold },
+            LimitEvent::CreditsExhausted { credits } => Notice::CreditsExhausted { policy, key, credits },
+            LimitEvent::OverageCapped { plan, cap, overage, period } => {
+                let (period_start, period_end) = (rfc3339(period.start_ms), rfc3339(period.end_ms));
+                Notice::OverageCapped { policy, key, plan, cap, overage, period_start, period_end }
+            }
+        };
+        notice.publish(tx, stamp, retention_us)
+    }
+}
+
+/// A display time in RFC 3339.
+pub(crate) fn rfc3339(wall_ms: u64) -> String {
+    crate::time::utc(wall_ms).map(|at| format!("{at}Z")).unwrap_or_default()
+}

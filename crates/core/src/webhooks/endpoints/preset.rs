@@ -1,0 +1,146 @@
+//! Makes a chat message of any event: its type as the title, and a line for each of the payload's first values.
+//!
+//! A payload's text comes from strangers, so it stands only where the service reads neither markup nor mentions.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    json_paths::{Scalar, each_member},
+    options::Event,
+};
+
+/// The event type of a test message, as Svix names it.
+pub const PING: &str = "svix.ping";
+/// Slack takes 150 characters in a header. Discord takes 256 in a title, in which each may need an escape.
+const TITLE_CHARS_MAX: usize = 120;
+/// All lines together. Slack takes 3000 characters in a section, Discord 4096 in a description, and Teams 28 KB in all.
+const LINES_BYTES_MAX: usize = 2_800;
+const LINES_MAX: usize = 25;
+const NAME_CHARS_MAX: usize = 60;
+const VALUE_CHARS_MAX: usize = 200;
+/// Deeper values are shown as JSON.
+const DEPTH_MAX: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Preset {
+    Slack,
+    Discord,
+    Teams,
+}
+
+impl Preset {
+    pub const ALL: [Preset; 3] = [Preset::Slack, Preset::Discord, Preset::Teams];
+
+    /// Returns its name in the API.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Preset::Slack => "slack",
+            Preset::Discord => "discord",
+            Preset::Teams => "teams",
+        }
+    }
+
+    pub(crate) fn render(self, event: &Event, payload: &str) -> String {
+        let title = Some(event.event_type.as_str()).filter(|name| *name != PING).unwrap_or("Test message");
+        let (title, lines) = (cut(title, TITLE_CHARS_MAX), self.lines(payload));
+        let footer = format!("{} · {}", event.id, event.time());
+        let message = match self {
+            Preset::Slack => slack(&title, &lines, &footer),
+            Preset::Discord => discord(&title, &lines, event),
+            Preset::Teams => teams(&title, &lines, &footer),
+        };
+        message.to_string()
+    }
+
+    /// Returns at least one line.
+    fn lines(self, payload: &str) -> Vec<String> {
+        let (mut all, mut bytes) = (Vec::new(), 0);
+        add_lines("", payload, 0, &mut all);
+        let fits = |line: &String| {
+            bytes += line.len() + 1;
+            bytes <= LINES_BYTES_MAX
+        };
+        let mut shown = Vec::from_iter(all.iter().take(LINES_MAX).map(|line| self.escape(line)).take_while(fits));
+        if all.is_empty() || shown.len() < all.len() {
+            shown.push(if all.is_empty() { "(no data)" } else { "…" }.to_owned());
+        }
+        shown
+    }
+
+    fn escape(self, line: &str) -> String {
+        match self {
+            Preset::Slack => line.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
+            // A backtick could end the code block.
+            Preset::Discord => line.replace('`', "ˋ"),
+            // Two braces would begin the function DATE or TIME. The second round is for a run of three.
+            Preset::Teams => line.replace("{{", "{ {").replace("{{", "{ {"),
+        }
+    }
+}
+
+/// Adds a line like `order.id: 18` for each value, up to one more than are shown.
+fn add_lines(path: &str, json: &str, depth: usize, lines: &mut Vec<String>) {
+    each_member(json, |name, value| {
+        if lines.len() > LINES_MAX {
+            return;
+        }
+        let (path, before) = (cut(&[path, &String::from_utf8_lossy(name)].concat(), NAME_CHARS_MAX), lines.len());
+        // A list of plain values fits on one line.
+        if depth < DEPTH_MAX && value.contains('{') {
+            add_lines(&format!("{path}."), value, depth + 1, lines);
+        }
+        if lines.len() == before {
+            let text = match Scalar::of(value) {
+                Some(Scalar::String(text)) => cut(&String::from_utf8_lossy(&text), VALUE_CHARS_MAX),
+                _ => cut(value, VALUE_CHARS_MAX),
+            };
+            lines.push(format!("{path}: {text}"));
+        }
+    });
+}
+
+/// Returns the beginning of a text, on one line.
+fn cut(text: &str, chars_max: usize) -> String {
+    let mut chars = text.chars().map(|char| if char.is_control() || char.is_whitespace() { ' ' } else { char });
+    let mut kept = String::from_iter(chars.by_ref().take(chars_max));
+    kept.extend(chars.next().map(|_| '…'));
+    kept
+}
+
+/// Slack reads no markup in `plain_text`. The member `text` is for notifications.
+fn slack(title: &str, lines: &[String], footer: &str) -> Value {
+    let plain = |text: &str| json!({ "type": "plain_text", "text": text, "emoji": false });
+    let blocks = json!([
+        { "type": "header", "text": plain(title) },
+        { "type": "section", "text": plain(&lines.join("\n")) },
+        { "type": "context", "elements": [plain(footer)] },
+    ]);
+    json!({ "text": title, "mrkdwn": false, "blocks": blocks })
+}
+
+/// Discord reads no markup in a code block, and notifies nobody with an empty `parse`.
+fn discord(title: &str, lines: &[String], event: &Event) -> Value {
+    let embed = json!({
+        "title": title.replace('_', "\\_"),
+        "description": format!("```\n{}\n```", lines.join("\n")),
+        "footer": { "text": event.id.to_string() },
+        "timestamp": event.time(),
+    });
+    json!({ "embeds": [embed], "allowed_mentions": { "parse": [] } })
+}
+
+/// An Adaptive Card reads no markup in a `TextRun`, and mentions only those whom it lists.
+fn teams(title: &str, lines: &[String], footer: &str) -> Value {
+    let block = |spacing: &str, mut run: Value| {
+        run["type"] = "TextRun".into();
+        json!({ "type": "RichTextBlock", "spacing": spacing, "inlines": [run] })
+    };
+    let mut body = vec![block("None", json!({ "text": title, "weight": "Bolder", "size": "Medium" }))];
+    body.extend(lines.iter().map(|line| block("Small", json!({ "text": line }))));
+    body.push(block("Default", json!({ "text": footer, "isSubtle": true, "size": "Small" })));
+    let schema = "http://adaptivecards.io/schemas/adaptive-card.json";
+    let card = json!({ "$schema": schema, "type": "AdaptiveCard", "version": "1.2", "body": body });
+    let kind = "application/vnd.microsoft.card.adaptive";
+    json!({ "type": "message", "attachments": [{ "contentType": kind, "contentUrl": null, "content": card }] })
+}

@@ -1,0 +1,100 @@
+//! Replaces the confidential values of endpoints and gates by the same values under another key.
+//!
+//! `apply` has no keys. So a node reads the values, encrypts them anew, and sends each with the one that it replaces. A
+//! value that somebody has changed in between stays as it is.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::operational;
+use crate::{
+    codec::keys::{self, Kind},
+    gates::GateName,
+    rows::{ReadRows, RowsError, Table, decode, read},
+    sealed::{Replacement, Sealed, Use},
+    system,
+    webhooks::{EndpointKey, old_formats::format2, rows::EndpointRow, transaction::WebhookTx},
+};
+
+const PAGE_ROWS: usize = 256;
+/// A command has each value twice, and must fit into an entry.
+const PAGE_BYTES: usize = 128 << 10;
+
+/// The confidential values of some endpoints of a shard, in the order of their ids. After the last page comes an empty
+/// one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfidentialPage {
+    pub endpoints: Vec<(EndpointKey, Vec<(Use, Sealed)>)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reencrypt {
+    pub endpoints: Vec<(EndpointKey, Vec<Replacement>)>,
+    /// From format 4 on, and only on the system shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<(GateName, Vec<Replacement>)>,
+}
+
+impl Reencrypt {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<Option<u32>, RowsError> {
+        if format2::refuses_reencryption(tx)? {
+            return Ok(None);
+        }
+        let mut replaced = match &self.gate {
+            Some((gate, replacements)) => system::replace_gate_secrets(tx.rows, gate, replacements)?,
+            None => 0,
+        };
+        for (endpoint, replacements) in &self.endpoints {
+            let Some(mut row) = read::<EndpointRow>(tx.rows, &keys::endpoint(*endpoint))? else { continue };
+            for (of, value) in values(&mut row) {
+                if let Some(replacement) = replacements.iter().find(|replacement| replacement.fits(of, value)) {
+                    *value = replacement.new.clone();
+                    replaced += 1;
+                }
+            }
+            tx.put_endpoint(*endpoint, &row);
+            // On a data shard, the revision says which copy it has. Only the system shard makes new ones.
+            if tx.is_of_system() {
+                operational::note_change(tx, endpoint.app)?;
+            }
+        }
+        Ok(Some(replaced))
+    }
+}
+
+impl Replacement {
+    pub(crate) fn fits(&self, of: Use, value: &Sealed) -> bool {
+        self.of == of && self.old == *value && self.new.value_len() == value.value_len()
+    }
+}
+
+fn values(row: &mut EndpointRow) -> impl Iterator<Item = (Use, &mut Sealed)> {
+    let used = (!row.spec.is_of_inbox()).then_some(&mut row.secret);
+    let secrets = row.former.iter_mut().map(|former| &mut former.secret).chain(used);
+    let headers = row.headers.values_mut().map(|value| (Use::Header, value));
+    let password = row.spec.password.iter_mut().map(|value| (Use::Password, value));
+    let client = row.spec.options.oauth.iter_mut().flat_map(|oauth| &mut oauth.client_secret);
+    let client = client.map(|value| (Use::ClientSecret, value));
+    let second = row.spec.options.second_signature.iter_mut().flat_map(|signature| &mut signature.secret);
+    let second = second.map(|value| (Use::SecondSignature, value));
+    secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password).chain(client).chain(second)
+}
+
+/// Returns the confidential values in the row of an endpoint.
+pub(crate) fn sealed_values(key: &[u8], row: &[u8]) -> Result<Vec<Sealed>, RowsError> {
+    Ok(values(&mut decode(key, row)?).map(|(_, value)| value.clone()).collect())
+}
+
+pub fn confidential(rows: &dyn ReadRows, after: Option<EndpointKey>) -> Result<ConfidentialPage, RowsError> {
+    let after: Option<Bytes> = after.map(keys::endpoint);
+    let (mut endpoints, mut bytes) = (Vec::new(), 0);
+    for (key, value) in rows.scan(Table::State, &Kind::Endpoint.prefix(), after.as_deref(), PAGE_ROWS)? {
+        let found = values(&mut decode(&key, &value)?).map(|(of, value)| (of, value.clone())).collect();
+        endpoints.push((EndpointKey::of_row(&key)?, found));
+        bytes += value.len();
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(ConfidentialPage { endpoints })
+}

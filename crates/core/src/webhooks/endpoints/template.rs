@@ -1,0 +1,77 @@
+//! An endpoint's template is a JSON document that is sent instead of the payload. Its placeholders name the event and
+//! members of the payload.
+
+use super::{json_paths::Paths, options::Event};
+use crate::{
+    json_template::{JsonTemplate, Placeholders, quoted},
+    webhooks::bounds::{PATH_DEPTH_MAX, RENDERED_EXTRA_BYTES_MAX},
+};
+
+#[derive(Debug)]
+pub struct Template {
+    json: JsonTemplate<Source>,
+    paths: Paths,
+}
+
+#[derive(Debug)]
+pub(crate) enum Source {
+    Payload(Vec<String>),
+    Type,
+    Id,
+    Time,
+}
+
+/// Collects the members that a template names, so that one pass over a payload finds them all.
+impl Placeholders for Paths {
+    type Placeholder = Source;
+    const ALL: &str = "{payload}, {payload.NAME…}, {event.type}, {event.id} and {event.time}";
+    const EXAMPLE: &str = "{payload.id}";
+    const PREFIXES: &[&str] = &["payload", "event."];
+
+    fn parse(&mut self, name: &str) -> Result<Option<Source>, String> {
+        let is_name = |name: &&str| !name.is_empty() && !name.contains(['{', '[', '|']);
+        Ok(Some(match &Vec::from_iter(name.split('.'))[..] {
+            ["event", "type"] => Source::Type,
+            ["event", "id"] => Source::Id,
+            ["event", "time"] => Source::Time,
+            ["payload", path @ ..] if path.len() > PATH_DEPTH_MAX => {
+                return Err(format!("must name members at most {PATH_DEPTH_MAX} levels deep"));
+            }
+            ["payload", path @ ..] if path.iter().all(is_name) => {
+                path.iter().fold(self, |paths, name| paths.add(name.as_bytes()));
+                Source::Payload(path.iter().map(|name| (*name).to_owned()).collect())
+            }
+            _ => return Ok(None),
+        }))
+    }
+}
+
+impl Template {
+    /// Reads valid JSON. An error completes "the template …".
+    pub fn parse(text: &str) -> Result<Template, String> {
+        let mut paths = Paths::default();
+        Ok(Template { json: JsonTemplate::parse(text, &mut paths)?, paths })
+    }
+
+    /// An error completes "the template …".
+    pub(crate) fn render(&self, event: &Event, payload: &str) -> Result<String, String> {
+        let (found, bytes_max) = (self.paths.find(payload), 2 * payload.len() + RENDERED_EXTRA_BYTES_MAX);
+        let [event_type, id, time] = [event.event_type.as_str(), &event.id.to_string(), &event.time()].map(quoted);
+        let json_of = |source: &Source| match source {
+            Source::Payload(path) => {
+                path.iter().try_fold(&found, |value, name| value.member(name.as_bytes())).map_or("null", |it| it.text)
+            }
+            Source::Type => &event_type,
+            Source::Id => &id,
+            Source::Time => &time,
+        };
+        let mut body = String::new();
+        for part in self.json.render(json_of) {
+            body.push_str(&part);
+            if body.len() > bytes_max {
+                return Err(format!("makes more than {bytes_max} bytes of a payload of {} bytes", payload.len()));
+            }
+        }
+        Ok(body)
+    }
+}

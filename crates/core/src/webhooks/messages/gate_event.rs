@@ -1,0 +1,92 @@
+//! Events of an API behind a gate: its answer to a request announces them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::message::NewMessage;
+use crate::{
+    gates::GateName,
+    id::{AppId, Stamp},
+    names::Name,
+    rows::RowsError,
+    stop::Stop,
+    webhooks::{
+        apps::app::{self, AppSpec},
+        command::Refusal,
+        endpoints::operational::Notice,
+        old_formats::format2,
+        transaction::WebhookTx,
+    },
+};
+
+/// An event that is published in the entry that completes a key. If it can't be published, operational endpoints are
+/// told, and the key is completed all the same.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateEvent {
+    pub gate: GateName,
+    /// As the API wrote it.
+    pub event_type: String,
+    /// The error is what the gate found wrong with it.
+    pub message: Result<NewMessage, String>,
+}
+
+impl GateEvent {
+    /// The size of its texts. The message is counted with the others.
+    pub(crate) fn bytes(&self) -> usize {
+        self.gate.as_str().len() + self.event_type.len() + self.message.as_ref().map_or_else(String::len, |_| 0)
+    }
+
+    /// Publishes it to the account's application, which is created if there is none.
+    pub(crate) fn publish(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        account: &str,
+        stamp: Stamp,
+        retention_us: u64,
+    ) -> Result<(), RowsError> {
+        let Err(stop) = self.try_to_publish(tx, account, stamp, retention_us) else { return Ok(()) };
+        let notice = Notice::GateEventRefused {
+            gate: self.gate.clone(),
+            account: account.to_owned(),
+            event_type: self.event_type.clone(),
+            reason: stop.refusal()?,
+        };
+        notice.publish(tx, stamp, retention_us)
+    }
+
+    fn try_to_publish(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        account: &str,
+        stamp: Stamp,
+        retention_us: u64,
+    ) -> Result<(), Stop<String>> {
+        let message = self.message.as_ref().map_err(|why| Stop::Refused(why.clone()))?;
+        let app = match tx.find_account(account)? {
+            Some(app) => app,
+            None => create_app(tx, account, stamp)?,
+        };
+        match message.publish(tx, app, stamp, retention_us, None) {
+            Ok(_) => Ok(()),
+            Err(stop) => Err(Stop::Refused(match stop.refusal()? {
+                Refusal::EventIdTaken => "its event id was published with other content".to_owned(),
+                other => format!("it can't be published: {other:?}"),
+            })),
+        }
+    }
+}
+
+/// Creates the application of an account that has none.
+fn create_app(tx: &mut WebhookTx<'_>, account: &str, stamp: Stamp) -> Result<AppId, Stop<String>> {
+    let refused = |why: String| Stop::Refused(format!("the account can't have an application: its name {why}"));
+    let uid = match format2::restricts_uids(tx)? {
+        false => Name::parse_app_uid(account).map_err(|error| refused(error.to_string()))?,
+        true => Name::parse_uid(account).map_err(|error| refused(error.to_string()))?,
+    };
+    if tx.find_app(&uid.clone().into())?.is_some() {
+        return Err(refused("is the id of another account's application".to_owned()));
+    }
+    let spec = AppSpec { name: account.to_owned(), rate_limit: None, metadata: BTreeMap::new() };
+    Ok(app::create(tx, stamp, Some(uid), spec)?.id)
+}

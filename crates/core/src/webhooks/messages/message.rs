@@ -1,0 +1,360 @@
+//! Messages. A published message gets a delivery for each endpoint that matches it at that moment.
+
+use std::cell::LazyCell;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+
+use super::payload;
+use crate::{
+    codec::keys,
+    faults::{self, Fault},
+    id::{AppId, DeliveryAttemptId, EndpointId, MessageId, Stamp},
+    names::{AppRef, EndpointRef, MessageRef, Name},
+    rows::{ReadRows, RowsError, Table, corrupt, read},
+    sha256::Sha256,
+    time::ShardTime,
+    webhooks::{
+        command::{Changed, Refusal, WebhookReply},
+        deliveries::{
+            counts::Before,
+            dispatch::EndpointKey,
+            ordering::{Ordering, QueueId},
+            outcome::DeliveryStatus,
+        },
+        receiving::{inbox::Arrivals, inbox_subscriber::Filing},
+        rows::{AttemptRow, DeliveryRow, Digest, EventIdRow, MessageRow},
+        transaction::{WebhookTx, find_app, find_app_id, find_message},
+    },
+};
+
+/// A message to be published.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewMessage {
+    pub event_type: Name,
+    /// Identifies a repeated publish.
+    pub event_id: Option<Name>,
+    pub channels: Vec<String>,
+    pub tags: Vec<String>,
+    /// JSON text, exactly as received, unless [`NewMessage::compress`] has compressed it.
+    pub payload: Bytes,
+    /// Removes the payload earlier than the rest of the message.
+    pub payload_retention_us: Option<u64>,
+    /// Endpoints that order by key get messages with the same key one after the other.
+    pub ordering_key: Option<String>,
+    /// From format 6 on: the digest of a message with a compressed payload, if the replicas need it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plain_digest: Option<ByteArray<32>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publish {
+    pub app: AppRef,
+    pub message: NewMessage,
+    /// How long the message, its payload and its attempts are kept.
+    pub retention_us: u64,
+    /// The only endpoint that gets it, whatever its filters say.
+    pub only: Option<EndpointRef>,
+}
+
+/// Removes the payload of a message. Deliveries that are still pending are given up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpungeMessage {
+    pub app: AppRef,
+    pub message: MessageRef,
+}
+
+/// Removes what a receiver answered.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpungeAttempt {
+    pub app: AppRef,
+    pub message: MessageRef,
+    pub attempt: DeliveryAttemptId,
+}
+
+/// What is shown instead. It is Svix's word.
+const EXPUNGED: &str = "EXPUNGED";
+
+impl ExpungeMessage {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
+        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let (message, row) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
+        for (endpoint, delivery) in tx.deliveries(app.id, message)? {
+            tx.give_up(endpoint, message, delivery)?;
+        }
+        tx.delete(keys::payload(app.id, message));
+        tx.put(keys::message(app.id, message), &MessageRow { payload_bytes: None, ..row });
+        Ok(WebhookReply::Done)
+    }
+}
+
+impl ExpungeAttempt {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Changed {
+        let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
+        let (message, _) = find_message(tx.rows, app.id, &self.message)?.ok_or(Refusal::NoMessage)?;
+        let row = keys::attempt(app.id, message, self.attempt);
+        let mut attempt: AttemptRow = read(tx.rows, &row)?.ok_or(Refusal::NoAttempt)?;
+        attempt.answer.body = EXPUNGED.to_owned();
+        attempt.answer.truncated = false;
+        tx.put(row, &attempt);
+        Ok(WebhookReply::Done)
+    }
+}
+
+/// A message in the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MessageView {
+    pub id: MessageId,
+    pub event_id: Option<Name>,
+    pub event_type: Name,
+    pub channels: Vec<String>,
+    pub tags: Vec<String>,
+    /// Display time.
+    pub created_wall_ms: u64,
+    /// `None` if it was not requested, or is removed already.
+    pub payload: Option<Bytes>,
+    pub ordering_key: Option<String>,
+    /// From format 4 on: it is an event in an inbox.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arrivals: Option<Arrivals>,
+}
+
+impl Publish {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let app = find_app_id(tx.rows, &self.app)?.ok_or(Refusal::NoApp)?;
+        let only = match &self.only {
+            Some(endpoint) => Some(tx.find_endpoint(app, endpoint)?.ok_or(Refusal::NoEndpoint)?.key.endpoint),
+            None => None,
+        };
+        let (message, repeated) = self.message.publish(tx, app, stamp, self.retention_us, only)?;
+        Ok(WebhookReply::Published { message, repeated })
+    }
+}
+
+impl NewMessage {
+    /// Compresses a large payload. With `is_compared`, it spares the replicas from hashing it.
+    pub(crate) fn compress(&mut self, is_compared: bool) {
+        if let Some(compressed) = payload::compress(&self.payload) {
+            self.plain_digest = is_compared.then(|| self.digest().into());
+            self.payload = compressed;
+        }
+    }
+
+    pub(crate) fn is_compressed(&self) -> bool {
+        payload::is_compressed(&self.payload)
+    }
+
+    /// Publishes the message. If its event id was published before, it returns that message and `true`, or refuses if
+    /// the content differs.
+    pub(crate) fn publish(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        app: AppId,
+        stamp: Stamp,
+        retention_us: u64,
+        only: Option<EndpointId>,
+    ) -> Changed<(MessageView, bool)> {
+        match self.earlier(tx, app)? {
+            Earlier::None => Ok((self.append(tx, app, stamp, retention_us, only)?, false)),
+            Earlier::Same(message) => {
+                let row = keys::message(app, message);
+                let known: Option<MessageRow> = read(tx.rows, &row)?;
+                let known = known.ok_or_else(|| corrupt(Table::State, &row, "an event id names no message"))?;
+                Ok((known.view(message), true))
+            }
+            Earlier::Other => Err(Refusal::EventIdTaken.into()),
+        }
+    }
+
+    /// Whether its event id was published before.
+    pub(crate) fn earlier(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Earlier, RowsError> {
+        let Some(event_id) = &self.event_id else { return Ok(Earlier::None) };
+        Ok(match read::<EventIdRow>(tx.rows, &keys::event_id(app, event_id.as_str()))? {
+            None => Earlier::None,
+            Some(known) if known.digest == self.digest() => Earlier::Same(known.message),
+            Some(_) => Earlier::Other,
+        })
+    }
+
+    /// Stores the message and creates its deliveries: to `only` this endpoint, or to all that match.
+    pub(crate) fn append(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        app: AppId,
+        stamp: Stamp,
+        retention_us: u64,
+        only: Option<EndpointId>,
+    ) -> Result<MessageView, RowsError> {
+        self.store(tx, app, stamp, retention_us, only, None)
+    }
+
+    /// Does the same, also for an event in an inbox, which has its arrivals and its subscriber.
+    pub(crate) fn store(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        app: AppId,
+        stamp: Stamp,
+        retention_us: u64,
+        only: Option<EndpointId>,
+        received: Option<(Arrivals, Digest, Option<Filing>)>,
+    ) -> Result<MessageView, RowsError> {
+        let id = MessageId(tx.next_id(stamp.nonce)?);
+        let expires_at = tx.now.plus_us(retention_us);
+        let payload_bytes = payload::plain_bytes(&self.payload);
+        let row = MessageRow {
+            event_id: self.event_id.clone(),
+            event_type: self.event_type.clone(),
+            channels: self.channels.clone(),
+            tags: self.tags.clone(),
+            created_wall_ms: stamp.wall_ms + faults::by_chance(),
+            expires_at,
+            payload_expires_at: self.payload_retention_us.map(|us| tx.now.plus_us(us)).filter(|at| *at < expires_at),
+            ordering_key: self.ordering_key.clone(),
+            payload_bytes: Some(payload_bytes),
+            arrivals: received.as_ref().map(|(arrivals, ..)| *arrivals),
+            filing: received.as_ref().and_then(|(.., filing)| filing.clone()),
+        };
+        if let Some(event_id) = &self.event_id {
+            // An inbox never compares contents.
+            let digest = received.map_or_else(|| self.digest(), |(_, digest, _)| digest);
+            let known = EventIdRow { message: id, digest };
+            tx.put(keys::event_id(app, event_id.as_str()), &known);
+        }
+        if let Some(filing) = &row.filing {
+            filing.put_marks(tx, app, id);
+        }
+        tx.rows.put(Table::State, keys::payload(app, id), self.payload.clone());
+        let key = keys::message(app, id);
+        tx.file(&key, row.next_expiry());
+        tx.put(key, &row);
+        tx.count_from(id)?;
+        self.fan_out(tx, app, (id, &row), stamp, only)?;
+        Ok(row.view(id))
+    }
+
+    fn fan_out(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        app: AppId,
+        (id, row): (MessageId, &MessageRow),
+        stamp: Stamp,
+        only: Option<EndpointId>,
+    ) -> Result<(), RowsError> {
+        let subscribers = tx.subscribers.of(tx.rows, app)?;
+        let payload_bytes = payload::plain_bytes(&self.payload);
+        // The first filter that is needed reads the payload for all.
+        let plain = LazyCell::new(|| payload::plain(&self.payload).unwrap_or_default());
+        let found = LazyCell::new(|| subscribers.paths.find(str::from_utf8(&plain).unwrap_or_default()));
+        let before = Before::of(None, row);
+        for subscriber in subscribers.iter() {
+            let spec = &subscriber.row.spec;
+            let gets_it = match only {
+                Some(only) => subscriber.id == only,
+                None => {
+                    spec.matches(&self.event_type, &self.channels)
+                        && subscriber.filter.as_ref().is_none_or(|filter| filter.matches(&found))
+                }
+            };
+            if !gets_it {
+                continue;
+            }
+            let endpoint = EndpointKey { app, endpoint: subscriber.id };
+            let mut state = tx.endpoint_state(endpoint)?;
+            if spec.polled && !spec.disabled {
+                tx.offer(endpoint, &mut state, (id, row), None)?;
+                tx.put(keys::endpoint_state(endpoint), &state);
+                continue;
+            }
+            if !(faults::active(Fault::NumberTwice) && tx.now.0.is_multiple_of(8)) {
+                state.sequence = state.sequence.saturating_add(1);
+            }
+            let withheld = DeliveryRow::new(state.sequence, DeliveryStatus::Withheld);
+            let mut delivery = DeliveryRow { trace: stamp.trace, ..withheld };
+            if !spec.disabled {
+                let queue = row.queue(spec.ordering);
+                let (due, place) = tx.line_up(endpoint, &mut state, id, queue, payload_bytes, stamp.wall_ms)?;
+                delivery = DeliveryRow { status: DeliveryStatus::Pending, due, place, ..delivery };
+            }
+            tx.put(keys::endpoint_state(endpoint), &state);
+            tx.put_delivery((endpoint, id), before, &delivery)?;
+        }
+        Ok(())
+    }
+
+    /// SHA-256 of the content: equal for equal messages, compressed or not.
+    pub(crate) fn digest(&self) -> Digest {
+        if let Some(digest) = self.plain_digest {
+            return digest.into_array();
+        }
+        let mut hash = Sha256::default();
+        let mut part = |bytes: &[u8]| {
+            hash.update((bytes.len() as u64).to_be_bytes());
+            hash.update(bytes);
+        };
+        part(self.event_type.as_str().as_bytes());
+        part(self.event_id.as_ref().map_or("", Name::as_str).as_bytes());
+        for list in [&self.channels, &self.tags] {
+            part(&(list.len() as u64).to_be_bytes());
+            list.iter().for_each(|item| part(item.as_bytes()));
+        }
+        part(&payload::plain(&self.payload).unwrap_or_default());
+        if let Some(key) = &self.ordering_key {
+            part(key.as_bytes());
+        }
+        hash.finalize()
+    }
+
+    /// An upper bound of the encoded size, without tags and lengths.
+    pub(crate) fn bytes(&self) -> usize {
+        let names = self.event_type.as_str().len() + self.event_id.as_ref().map_or(0, |id| id.as_str().len());
+        let lists = self.channels.iter().chain(&self.tags).map(|item| item.len() + 8).sum::<usize>();
+        let digest = self.plain_digest.map_or(0, |digest| digest.len());
+        names + lists + digest + self.payload.len() + self.ordering_key.as_ref().map_or(0, String::len)
+    }
+}
+
+/// The most endpoints that a message to `app` can go to.
+pub fn endpoints_of(rows: &dyn ReadRows, app: &AppRef) -> Result<usize, RowsError> {
+    Ok(find_app(rows, app)?.map_or(0, |app| app.row.endpoints as usize))
+}
+
+/// An earlier message with the same event id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Earlier {
+    None,
+    /// A message with the same content.
+    Same(MessageId),
+    /// A message with other content.
+    Other,
+}
+
+impl MessageRow {
+    /// Returns its queue at an endpoint. `None`: it waits for no other.
+    pub(crate) fn queue(&self, ordering: Ordering) -> Option<QueueId> {
+        match &self.filing {
+            Some(filing) => filing.queue.map(|queue| queue.into_array()),
+            None => ordering.queue(self.ordering_key.as_deref()),
+        }
+    }
+
+    /// Without its payload.
+    pub(crate) fn view(&self, id: MessageId) -> MessageView {
+        MessageView {
+            id,
+            event_id: self.event_id.clone(),
+            event_type: self.event_type.clone(),
+            channels: self.channels.clone(),
+            tags: self.tags.clone(),
+            created_wall_ms: self.created_wall_ms,
+            payload: None,
+            ordering_key: self.ordering_key.clone(),
+            arrivals: self.arrivals,
+        }
+    }
+
+    /// When its next part is removed.
+    pub(crate) fn next_expiry(&self) -> ShardTime {
+        self.payload_expires_at.unwrap_or(self.expires_at)
+    }
+}

@@ -1,0 +1,56 @@
+//! A message's payload as entries and rows have it. The node that receives a large one compresses it, so that the
+//! replicas only copy bytes.
+//!
+//! A compressed payload is [`MARK`], its plain size as a big-endian u32, and an LZ4 block.
+
+use bytes::Bytes;
+
+use crate::{
+    codec::keys,
+    id::{AppId, MessageId},
+    rows::{ReadRows, RowsError, Table, corrupt},
+    webhooks::bounds::RECEIVED_BYTES_MAX,
+};
+
+/// No plain payload begins like this: it is UTF-8, or a request that begins with the codec's version.
+const MARK: &[u8] = b"\xffLZ4";
+/// A smaller payload is not worth compressing.
+const COMPRESSED_BYTES_MIN: usize = 1 << 10;
+/// No plain payload is as long as this.
+const PLAIN_BYTES_MAX: usize = 2 * RECEIVED_BYTES_MAX;
+
+/// Returns `None` if the payload is small, compressed already, or would not shrink.
+pub(crate) fn compress(plain: &[u8]) -> Option<Bytes> {
+    if !(COMPRESSED_BYTES_MIN..PLAIN_BYTES_MAX).contains(&plain.len()) || is_compressed(plain) {
+        return None;
+    }
+    let compressed = [MARK, &(plain.len() as u32).to_be_bytes(), &lz4_flex::block::compress(plain)].concat();
+    (compressed.len() < plain.len()).then(|| compressed.into())
+}
+
+pub(crate) fn is_compressed(stored: &[u8]) -> bool {
+    parts(stored).is_some()
+}
+
+pub(crate) fn plain_bytes(stored: &[u8]) -> u32 {
+    parts(stored).map_or_else(|| u32::try_from(stored.len()).unwrap_or(u32::MAX), |(bytes, _)| bytes)
+}
+
+/// Returns `None` if the payload is damaged.
+pub(crate) fn plain(stored: &Bytes) -> Option<Bytes> {
+    let Some((bytes, block)) = parts(stored) else { return Some(stored.clone()) };
+    let plain = lz4_flex::block::decompress(block, PLAIN_BYTES_MAX.min(bytes as usize)).ok()?;
+    (plain.len() == bytes as usize).then(|| plain.into())
+}
+
+/// Reads the plain payload of a message. Returns `None` if it was removed.
+pub(crate) fn read(rows: &dyn ReadRows, app: AppId, message: MessageId) -> Result<Option<Bytes>, RowsError> {
+    let row = keys::payload(app, message);
+    let damaged = || corrupt(Table::State, &row, "the payload can't be decompressed");
+    rows.get(Table::State, &row)?.map(|stored| plain(&stored).ok_or_else(damaged)).transpose()
+}
+
+fn parts(stored: &[u8]) -> Option<(u32, &[u8])> {
+    let (bytes, block) = stored.strip_prefix(MARK)?.split_first_chunk()?;
+    Some((u32::from_be_bytes(*bytes), block))
+}

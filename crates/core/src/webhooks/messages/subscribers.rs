@@ -1,0 +1,91 @@
+//! Caches the decoded endpoints of applications, so that they aren't decoded again for each message.
+
+use std::{collections::BTreeMap, ops::Deref, sync::Arc};
+
+use crate::{
+    codec::keys::{self, Kind},
+    id::{AppId, EndpointId},
+    rows::{ReadRows, RowsError, Table, corrupt, decode},
+    webhooks::{
+        endpoints::{filter::Filter, json_paths::Paths},
+        rows::EndpointRow,
+    },
+};
+
+/// Endpoints in the cache. Each may list a hundred types, so this is tens of megabytes in the worst case.
+const ENDPOINTS_KEPT_MAX: usize = 4_096;
+/// Rows read at a time.
+const CHUNK_ROWS: usize = 128;
+
+/// The cache. Call [`Subscribers::forget`] after changing an endpoint's row.
+#[derive(Debug, Default)]
+pub(crate) struct Subscribers {
+    by_app: BTreeMap<AppId, Arc<AppSubscribers>>,
+    /// How many endpoints are cached, over all applications. Each application adds one.
+    endpoints: usize,
+}
+
+/// The endpoints of an application, by ascending id.
+#[derive(Debug, Default)]
+pub(crate) struct AppSubscribers {
+    all: Vec<Subscriber>,
+    /// What their filters need of a payload.
+    pub paths: Paths,
+}
+
+impl Deref for AppSubscribers {
+    type Target = [Subscriber];
+
+    fn deref(&self) -> &[Subscriber] {
+        &self.all
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Subscriber {
+    pub id: EndpointId,
+    pub row: EndpointRow,
+    pub filter: Option<Filter>,
+}
+
+impl Subscribers {
+    pub(crate) fn of(&mut self, rows: &dyn ReadRows, app: AppId) -> Result<Arc<AppSubscribers>, RowsError> {
+        if let Some(known) = self.by_app.get(&app) {
+            return Ok(known.clone());
+        }
+        let loaded = Arc::new(load(rows, app)?);
+        if self.endpoints >= ENDPOINTS_KEPT_MAX {
+            *self = Subscribers::default();
+        }
+        self.endpoints += 1 + loaded.len();
+        self.by_app.insert(app, loaded.clone());
+        Ok(loaded)
+    }
+
+    pub(crate) fn forget(&mut self, app: AppId) {
+        if let Some(forgotten) = self.by_app.remove(&app) {
+            self.endpoints -= 1 + forgotten.len();
+        }
+    }
+}
+
+fn load(rows: &dyn ReadRows, app: AppId) -> Result<AppSubscribers, RowsError> {
+    let prefix = keys::rows_of_app(Kind::Endpoint, app);
+    let mut found = AppSubscribers::default();
+    let mut after = None;
+    loop {
+        let chunk = rows.scan(Table::State, &prefix, after.as_deref(), CHUNK_ROWS)?;
+        let is_end = chunk.len() < CHUNK_ROWS;
+        for (key, value) in chunk {
+            let id = keys::ids(&key).nth(1).ok_or_else(|| corrupt(Table::State, &key, "not an endpoint's key"))?;
+            let row: EndpointRow = decode(&key, &value)?;
+            let filter = row.spec.options.parsed_filter();
+            filter.iter().for_each(|filter| filter.add_paths(&mut found.paths));
+            found.all.push(Subscriber { id: EndpointId(id), row, filter });
+            after = Some(key);
+        }
+        if is_end {
+            return Ok(found);
+        }
+    }
+}

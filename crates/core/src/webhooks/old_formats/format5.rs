@@ -1,0 +1,74 @@
+//! What shards up to format 5 do differently with inboxes, and how the events that they have stored are recognized.
+//!
+//! Format 5 knows an event and its subscriber by one digest, which has no secret in it. The first copy is stored under
+//! the event's id, and each other one under that id with a part of its digest.
+
+use super::format4;
+use crate::{
+    codec::keys,
+    format::{Capability, Format},
+    id::{AppId, MessageId},
+    names::Name,
+    rows::{ReadRows, RowsError, read},
+    webhooks::{
+        deliveries::ordering::{Ordering, QueueId},
+        receiving::{
+            inbox_subscriber::InboxSubscriber,
+            receive::{Receive, with_suffix},
+            received_request::ReceivedRequest,
+        },
+        rows::{Digest, EventIdRow, MessageRow},
+        transaction::WebhookTx,
+    },
+};
+
+/// Returns the id under which format 5 has stored this copy of an event, or would store it.
+pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &Receive) -> Result<Option<Name>, RowsError> {
+    let (Some(plain), Some(digest)) = (&event.message.event_id, event.digest) else {
+        return Ok(event.message.event_id.clone());
+    };
+    let known = |id: &Name| read::<EventIdRow>(tx.rows, &keys::event_id(app, id.as_str()));
+    let suffixed = with_suffix(plain, &digest[..]);
+    // The first copy may have expired before this subscriber's.
+    let is_other = known(&suffixed)?.is_some()
+        || match known(plain)? {
+            Some(first) if first.digest == Digest::default() => {
+                format4::differs(tx, &event.message, app, first.message)?
+            }
+            Some(first) => first.digest != *digest,
+            None => false,
+        };
+    Ok(Some(if is_other { suffixed } else { plain.clone() }))
+}
+
+/// Returns whether a former format has stored the event under that id for this subscriber.
+///
+/// Such a format knew no successors. So the event is another subscriber's only if the route still has the secret that
+/// verified it.
+pub(crate) fn has_stored(
+    tx: &WebhookTx<'_>,
+    app: AppId,
+    (id, row): &(MessageId, MessageRow),
+    subscriber: &InboxSubscriber,
+) -> Result<bool, RowsError> {
+    if row.filing.is_some() {
+        return Ok(false);
+    }
+    let route = ReceivedRequest::stored(tx.rows, app, *id)?.and_then(|request| request.route);
+    Ok(route.is_none_or(|then| then.verified_by.iter().any(|secret| !subscriber.others.contains(secret))))
+}
+
+/// Returns the one queue in which the events of all subscribers with this ordering key wait.
+pub(crate) fn shared_queue(ordering_key: &str) -> Option<QueueId> {
+    Ordering::FifoByKey.queue(Some(ordering_key))
+}
+
+/// Returns whether the success of a probe wakes an event however often that has failed.
+pub(crate) fn wakes_without_backoff(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
+    Ok(!tx.format()?.has(Capability::ListedProbes))
+}
+
+/// Returns whether the shard can't record that a probe has failed.
+pub fn omits_failed_probes(rows: &dyn ReadRows) -> Result<bool, RowsError> {
+    Ok(!Format::of(rows)?.has(Capability::ListedProbes))
+}

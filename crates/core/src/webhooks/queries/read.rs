@@ -1,0 +1,506 @@
+//! Answers the queries of webhooks. Lists are in the order of ids, which is the order of age.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::{
+    query::{
+        AttemptFilter, DeliveryView, EndpointMessageView, MessageFilter, Missing, Page, PageIn, WebhookAnswer,
+        WebhookQuery,
+    },
+    seek::{self, ALL_IDS},
+};
+use crate::{
+    cluster::ShardId,
+    codec::keys::{self, Kind},
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId},
+    names::{AppRef, EndpointRef, MessageRef},
+    paging::CountedRows,
+    rows::{ReadRows, RowsError, Table, corrupt, decode, read},
+    stop::Stop,
+    webhooks::{
+        apps::{event_type, portal},
+        background::job::JobRow,
+        bounds::PAGE_BYTES_MAX,
+        deliveries::{
+            counts,
+            dispatch::EndpointKey,
+            outcome::{AttemptStatus, AttemptView, DeliveryStatus},
+            polling::{self, shown_status},
+        },
+        endpoints::operational,
+        messages::{message::MessageView, payload},
+        receiving::{inbox, received_request::ReceivedRequest},
+        rows::{AttemptRow, DeliveryRow, EndpointRow, MessageRow},
+        transaction::{self, StoredApp, StoredEndpoint, find_endpoint, find_owner},
+    },
+};
+
+/// The result of a read, or what was not found.
+type ReadResult<T> = Result<T, Stop<Missing>>;
+
+impl From<Missing> for Stop<Missing> {
+    fn from(missing: Missing) -> Self {
+        Stop::Refused(missing)
+    }
+}
+
+pub(crate) fn answer(rows: &dyn ReadRows, query: &WebhookQuery) -> Result<WebhookAnswer, RowsError> {
+    find(&CountedRows::new(rows), query).or_else(|stop| Ok(WebhookAnswer::NotFound(stop.refusal()?)))
+}
+
+impl WebhookQuery {
+    /// The application that it belongs to.
+    pub fn app(&self) -> Option<&AppRef> {
+        Some(match self {
+            WebhookQuery::App { app }
+            | WebhookQuery::Endpoint { app, .. }
+            | WebhookQuery::Endpoints { app, .. }
+            | WebhookQuery::Secret { app, .. }
+            | WebhookQuery::Headers { app, .. }
+            | WebhookQuery::ClientSecret { app, .. }
+            | WebhookQuery::Message { app, .. }
+            | WebhookQuery::Messages { app, .. }
+            | WebhookQuery::AttemptsOfMessage { app, .. }
+            | WebhookQuery::AttemptsOfEndpoint { app, .. }
+            | WebhookQuery::Attempt { app, .. }
+            | WebhookQuery::Deliveries { app, .. }
+            | WebhookQuery::MessagesOfEndpoint { app, .. }
+            | WebhookQuery::Tally { app, .. }
+            | WebhookQuery::Poll { app, .. } => app,
+            WebhookQuery::Apps { .. }
+            | WebhookQuery::Inboxes { .. }
+            | WebhookQuery::Job { .. }
+            | WebhookQuery::Jobs { .. }
+            | WebhookQuery::PortalToken { .. }
+            | WebhookQuery::EventType { .. }
+            | WebhookQuery::EventTypes { .. }
+            | WebhookQuery::UnknownEventTypes { .. }
+            | WebhookQuery::Operational
+            | WebhookQuery::OperationalRevision => return None,
+        })
+    }
+
+    /// Whether it may read many rows.
+    pub fn is_list(&self) -> bool {
+        match self {
+            WebhookQuery::Apps { .. }
+            | WebhookQuery::Inboxes { .. }
+            | WebhookQuery::Endpoints { .. }
+            | WebhookQuery::Messages { .. }
+            | WebhookQuery::AttemptsOfMessage { .. }
+            | WebhookQuery::AttemptsOfEndpoint { .. }
+            | WebhookQuery::Deliveries { .. }
+            | WebhookQuery::MessagesOfEndpoint { .. }
+            | WebhookQuery::Tally { .. }
+            | WebhookQuery::Poll { .. }
+            | WebhookQuery::Jobs { .. }
+            | WebhookQuery::EventTypes { .. }
+            | WebhookQuery::Operational => true,
+            WebhookQuery::App { .. }
+            | WebhookQuery::Endpoint { .. }
+            | WebhookQuery::Secret { .. }
+            | WebhookQuery::Headers { .. }
+            | WebhookQuery::ClientSecret { .. }
+            | WebhookQuery::Message { .. }
+            | WebhookQuery::Attempt { .. }
+            | WebhookQuery::Job { .. }
+            | WebhookQuery::PortalToken { .. }
+            | WebhookQuery::EventType { .. }
+            | WebhookQuery::UnknownEventTypes { .. }
+            | WebhookQuery::OperationalRevision => false,
+        }
+    }
+
+    /// Whether a shard of this kind can answer it.
+    pub(crate) fn belongs_on(&self, shard: ShardId) -> bool {
+        match self {
+            WebhookQuery::OperationalRevision => true,
+            WebhookQuery::EventType { .. }
+            | WebhookQuery::EventTypes { .. }
+            | WebhookQuery::UnknownEventTypes { .. }
+            | WebhookQuery::Operational => shard.is_system(),
+            WebhookQuery::Apps { .. }
+            | WebhookQuery::Inboxes { .. }
+            | WebhookQuery::Job { .. }
+            | WebhookQuery::Jobs { .. }
+            | WebhookQuery::PortalToken { .. } => !shard.is_system(),
+            WebhookQuery::App { app }
+            | WebhookQuery::Endpoint { app, .. }
+            | WebhookQuery::Endpoints { app, .. }
+            | WebhookQuery::Secret { app, .. }
+            | WebhookQuery::Headers { app, .. }
+            | WebhookQuery::ClientSecret { app, .. }
+            | WebhookQuery::Message { app, .. }
+            | WebhookQuery::Messages { app, .. }
+            | WebhookQuery::AttemptsOfMessage { app, .. }
+            | WebhookQuery::AttemptsOfEndpoint { app, .. }
+            | WebhookQuery::Attempt { app, .. }
+            | WebhookQuery::Deliveries { app, .. }
+            | WebhookQuery::MessagesOfEndpoint { app, .. }
+            | WebhookQuery::Tally { app, .. }
+            | WebhookQuery::Poll { app, .. } => (*app == AppRef::Operational) == shard.is_system(),
+        }
+    }
+}
+
+fn find(rows: &CountedRows<'_>, query: &WebhookQuery) -> ReadResult<WebhookAnswer> {
+    let owner = |app| -> ReadResult<StoredApp> { Ok(find_owner(rows, app)?.ok_or(Missing::App)?) };
+    let endpoint_row = |app, endpoint| -> ReadResult<StoredEndpoint> {
+        Ok(find_endpoint(rows, owner(app)?.id, endpoint)?.ok_or(Missing::Endpoint)?)
+    };
+    Ok(match query {
+        WebhookQuery::App { app } => WebhookAnswer::App(owner(app)?.view()),
+        WebhookQuery::Apps { page } => WebhookAnswer::Apps(apps(rows, page)?),
+        WebhookQuery::Endpoint { app, endpoint } => {
+            let found = endpoint_row(app, endpoint)?;
+            WebhookAnswer::Endpoint(found.row.view(found.key.endpoint))
+        }
+        WebhookQuery::Endpoints { app, page } => WebhookAnswer::Endpoints(endpoints(rows, owner(app)?.id, page)?),
+        WebhookQuery::Secret { app, endpoint } => WebhookAnswer::Secret(endpoint_row(app, endpoint)?.row.secret),
+        WebhookQuery::Headers { app, endpoint } => WebhookAnswer::Headers(endpoint_row(app, endpoint)?.row.headers),
+        WebhookQuery::ClientSecret { app, endpoint } => WebhookAnswer::ClientSecret(
+            endpoint_row(app, endpoint)?.row.spec.options.oauth.and_then(|it| it.client_secret),
+        ),
+        WebhookQuery::Message { app, message, with_payload } => {
+            WebhookAnswer::Message(message_view(rows, owner(app)?.id, message, *with_payload)?)
+        }
+        WebhookQuery::Messages { app, filter, with_payload, page } => {
+            WebhookAnswer::Messages(messages(rows, owner(app)?.id, filter, *with_payload, page)?)
+        }
+        WebhookQuery::AttemptsOfMessage { app, message, filter, page } => {
+            WebhookAnswer::Attempts(attempts_of_message(rows, owner(app)?.id, message, filter, page)?)
+        }
+        WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page } => {
+            WebhookAnswer::Attempts(attempts_of_endpoint(rows, owner(app)?.id, endpoint, filter, page)?)
+        }
+        WebhookQuery::Attempt { app, message, attempt } => {
+            WebhookAnswer::Attempt(one_attempt(rows, owner(app)?.id, message, *attempt)?)
+        }
+        WebhookQuery::Deliveries { app, message, page } => {
+            WebhookAnswer::Deliveries(deliveries(rows, owner(app)?.id, message, page)?)
+        }
+        WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload, page } => {
+            let endpoint = endpoint_row(app, endpoint)?;
+            WebhookAnswer::MessagesOfEndpoint(messages_of_endpoint(
+                rows,
+                &endpoint,
+                filter,
+                *status,
+                *with_payload,
+                page,
+            )?)
+        }
+        WebhookQuery::Tally { app, endpoint, since_wall_ms, until_wall_ms, before } => {
+            let endpoint = endpoint_row(app, endpoint)?.key;
+            WebhookAnswer::Tally(counts::tally(rows, endpoint, *since_wall_ms..*until_wall_ms, *before)?)
+        }
+        WebhookQuery::Poll { app, endpoint, from, filter, limit } => {
+            let StoredEndpoint { key, row } = endpoint_row(app, endpoint)?;
+            if !row.spec.polled {
+                return Err(Missing::PolledEndpoint.into());
+            }
+            WebhookAnswer::Polled(polling::poll(rows, key, row, from, filter, *limit)?)
+        }
+        WebhookQuery::Job { job } => {
+            let found: Option<JobRow> = read(rows, &keys::job(*job))?;
+            WebhookAnswer::Job(found.ok_or(Missing::Job)?.view(*job))
+        }
+        WebhookQuery::Jobs { page: wanted } => {
+            let read = |id, key: &[u8], value: &Bytes| Ok(Some((decode::<JobRow>(key, value)?.view(JobId(id)), 0)));
+            WebhookAnswer::Jobs(page(rows, &Kind::Job.prefix(), wanted, read)?)
+        }
+        WebhookQuery::PortalToken { token } => {
+            WebhookAnswer::PortalToken(portal::get(rows, *token)?.ok_or(Missing::PortalToken)?)
+        }
+        WebhookQuery::EventType { name } => {
+            WebhookAnswer::EventType(event_type::get(rows, name)?.ok_or(Missing::EventType)?)
+        }
+        WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit } => {
+            let listed = event_type::list(rows, cursor.as_ref(), *backwards, *descending, *include_archived, *limit)?;
+            WebhookAnswer::EventTypes(listed)
+        }
+        WebhookQuery::UnknownEventTypes { names } => {
+            WebhookAnswer::UnknownEventTypes(event_type::unknown(rows, names)?)
+        }
+        WebhookQuery::Inboxes { gate } => WebhookAnswer::Inboxes(inbox::of_gate(rows, gate)?),
+        WebhookQuery::Operational => WebhookAnswer::Operational(operational::all(rows)?),
+        WebhookQuery::OperationalRevision => WebhookAnswer::OperationalRevision(operational::revision(rows)?),
+    })
+}
+
+fn page<T>(
+    rows: &CountedRows<'_>,
+    prefix: &[u8],
+    page: &PageIn,
+    item: impl FnMut(Id, &[u8], &Bytes) -> Result<Option<(T, usize)>, RowsError>,
+) -> Result<Page<T>, RowsError> {
+    page_within(rows, prefix, ALL_IDS, page, item)
+}
+
+/// Reads a page of the rows that begin with `prefix` and have one of these `ids`. `item` turns a row into an item, with
+/// the size of what it adds to the row, or skips the row.
+pub(crate) fn page_within<T>(
+    rows: &CountedRows<'_>,
+    prefix: &[u8],
+    ids: Range<Id>,
+    page: &PageIn,
+    mut item: impl FnMut(Id, &[u8], &Bytes) -> Result<Option<(T, usize)>, RowsError>,
+) -> Result<Page<T>, RowsError> {
+    const CHUNK_ROWS: usize = 128;
+    let ascends = page.backwards == page.descending;
+    let from = match ascends {
+        true => page.cursor.max(Some(ids.start).filter(|start| *start != ALL_IDS.start)),
+        false => Some(page.cursor.map_or(ids.end, |cursor| cursor.min(ids.end))),
+    };
+    let mut from = from.map(|id| [prefix, id.bytes()].concat());
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    let (mut last, mut done) = (None, false);
+    'chunks: while !done && (last.is_none() || !rows.are_enough()) {
+        let chunk = if ascends {
+            rows.scan(Table::State, prefix, from.as_deref(), CHUNK_ROWS)?
+        } else {
+            rows.scan_back(Table::State, prefix, from.as_deref(), CHUNK_ROWS)?
+        };
+        done = chunk.len() < CHUNK_ROWS;
+        for (key, value) in chunk {
+            let id = key.get(prefix.len()..).and_then(Id::from_slice);
+            let id = id.ok_or_else(|| corrupt(Table::State, &key, "does not end with an id"))?;
+            if !ids.contains(&id) || items.len() >= page.limit as usize || bytes > PAGE_BYTES_MAX {
+                done = !ids.contains(&id);
+                break 'chunks;
+            }
+            if let Some((item, more_bytes)) = item(id, &key, &value)? {
+                items.push(item);
+                bytes += value.len() + more_bytes;
+            }
+            last = Some(id);
+            from = Some(key.to_vec());
+        }
+    }
+    if page.backwards {
+        items.reverse();
+    }
+    Ok(Page { items, done, cursor: last })
+}
+
+fn apps(rows: &CountedRows<'_>, wanted: &PageIn) -> Result<Page<crate::webhooks::AppView>, RowsError> {
+    page(rows, &Kind::App.prefix(), wanted, |id, key, value| {
+        let app = StoredApp { id: AppId(id), row: decode(key, value)? };
+        Ok(app.row.inbox.is_none().then(|| (app.view(), 0)))
+    })
+}
+
+fn endpoints(
+    rows: &CountedRows<'_>,
+    app: AppId,
+    wanted: &PageIn,
+) -> Result<Page<crate::webhooks::EndpointView>, RowsError> {
+    page(rows, &keys::rows_of_app(Kind::Endpoint, app), wanted, |id, key, value| {
+        Ok(Some((decode::<EndpointRow>(key, value)?.view(EndpointId(id)), 0)))
+    })
+}
+
+fn find_message(rows: &dyn ReadRows, app: AppId, message: &MessageRef) -> ReadResult<(MessageId, MessageRow)> {
+    Ok(transaction::find_message(rows, app, message)?.ok_or(Missing::Message)?)
+}
+
+/// Returns the payload as JSON.
+fn payload(rows: &dyn ReadRows, app: AppId, id: MessageId, message: &MessageRow) -> Result<Option<Bytes>, RowsError> {
+    let Some(plain) = payload::read(rows, app, id)? else { return Ok(None) };
+    Ok(Some(match message.arrivals {
+        Some(_) => decode::<ReceivedRequest>(&keys::payload(app, id), &plain)?.to_json(),
+        None => plain,
+    }))
+}
+
+fn message_view(rows: &dyn ReadRows, app: AppId, message: &MessageRef, with_payload: bool) -> ReadResult<MessageView> {
+    let (id, row) = find_message(rows, app, message)?;
+    let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
+    Ok(MessageView { payload, ..row.view(id) })
+}
+
+fn messages(
+    rows: &CountedRows<'_>,
+    app: AppId,
+    filter: &MessageFilter,
+    with_payload: bool,
+    wanted: &PageIn,
+) -> Result<Page<MessageView>, RowsError> {
+    let ids = seek::messages(rows, app, filter)?;
+    page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
+        let row: MessageRow = decode(key, value)?;
+        if !filter.takes(&row) {
+            return Ok(None);
+        }
+        let id = MessageId(id);
+        let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
+        let bytes = payload.as_ref().map_or(0, Bytes::len);
+        Ok(Some((MessageView { payload, ..row.view(id) }, bytes)))
+    })
+}
+
+/// The messages that an endpoint matched, whatever became of them.
+fn messages_of_endpoint(
+    rows: &CountedRows<'_>,
+    endpoint: &StoredEndpoint,
+    filter: &MessageFilter,
+    status: Option<DeliveryStatus>,
+    with_payload: bool,
+    wanted: &PageIn,
+) -> Result<Page<EndpointMessageView>, RowsError> {
+    let app = endpoint.key.app;
+    let ids = seek::messages(rows, app, filter)?;
+    page_within(rows, &keys::rows_of_app(Kind::Message, app), ids, wanted, |id, key, value| {
+        let (id, row): (_, MessageRow) = (MessageId(id), decode(key, value)?);
+        if !filter.takes(&row) {
+            return Ok(None);
+        }
+        let Some(delivery) = read::<DeliveryRow>(rows, &keys::delivery(endpoint.key, id))? else { return Ok(None) };
+        let shown = shown_status(rows, endpoint.key, &delivery)?;
+        let is_wanted = match status {
+            Some(DeliveryStatus::Failed) => matches!(shown, DeliveryStatus::Failed | DeliveryStatus::Withheld),
+            status => status.is_none_or(|status| shown == status),
+        };
+        if !is_wanted {
+            return Ok(None);
+        }
+        let payload = if with_payload { payload(rows, app, id, &row)? } else { None };
+        let bytes = payload.as_ref().map_or(0, Bytes::len);
+        let message = MessageView { payload, ..row.view(id) };
+        let next_attempt_wall_ms = delivery.due.filter(|_| !endpoint.row.spec.disabled).map(|due| due.wall_ms);
+        let blocks = delivery.blocks();
+        Ok(Some((EndpointMessageView { message, status: shown, next_attempt_wall_ms, blocks }, bytes)))
+    })
+}
+
+impl MessageFilter {
+    pub(crate) fn takes(&self, message: &MessageRow) -> bool {
+        self.event_types.as_ref().is_none_or(|types| types.contains(&message.event_type))
+            && self.channel.as_ref().is_none_or(|channel| message.channels.contains(channel))
+            && self.tag.as_ref().is_none_or(|tag| message.tags.contains(tag))
+            && self.takes_time(message.created_wall_ms)
+    }
+
+    fn takes_time(&self, wall_ms: u64) -> bool {
+        self.before_wall_ms.is_none_or(|before| wall_ms < before)
+            && self.after_wall_ms.is_none_or(|after| wall_ms >= after)
+    }
+
+    fn asks_for_message(&self) -> bool {
+        self.event_types.is_some() || self.channel.is_some() || self.tag.is_some()
+    }
+}
+
+fn attempts_of_message(
+    rows: &CountedRows<'_>,
+    app: AppId,
+    message: &MessageRef,
+    filter: &AttemptFilter,
+    wanted: &PageIn,
+) -> ReadResult<Page<AttemptView>> {
+    let (message, _) = find_message(rows, app, message)?;
+    let endpoint = match &filter.endpoint {
+        None => None,
+        Some(name) => Some(find_endpoint(rows, app, name)?.ok_or(Missing::Endpoint)?.key.endpoint),
+    };
+    Ok(page(rows, &keys::attempts_of(app, message), wanted, |id, key, value| {
+        let row: AttemptRow = decode(key, value)?;
+        let is_wanted =
+            endpoint.is_none_or(|endpoint| row.endpoint == endpoint) && filter.takes(rows, app, message, &row)?;
+        Ok(is_wanted.then(|| (row.view(message, id), 0)))
+    })?)
+}
+
+fn attempts_of_endpoint(
+    rows: &CountedRows<'_>,
+    app: AppId,
+    endpoint: &EndpointRef,
+    filter: &AttemptFilter,
+    wanted: &PageIn,
+) -> ReadResult<Page<AttemptView>> {
+    let found = find_endpoint(rows, app, endpoint)?.ok_or(Missing::Endpoint)?;
+    let EndpointKey { app, .. } = found.key;
+    let ids = seek::attempts(rows, found.key, &filter.message)?;
+    Ok(page_within(rows, &keys::attempts_of_endpoint(found.key), ids, wanted, |id, key, value| {
+        let message: MessageId = decode(key, value)?;
+        let row = keys::attempt(app, message, DeliveryAttemptId(id));
+        let Some(attempt) = rows.get(Table::State, &row)? else { return Ok(None) };
+        let bytes = attempt.len();
+        let attempt: AttemptRow = decode(&row, &attempt)?;
+        let is_wanted = filter.takes(rows, app, message, &attempt)?;
+        Ok(is_wanted.then(|| (attempt.view(message, id), bytes)))
+    })?)
+}
+
+impl AttemptFilter {
+    fn takes(
+        &self,
+        rows: &dyn ReadRows,
+        app: AppId,
+        message: MessageId,
+        attempt: &AttemptRow,
+    ) -> Result<bool, RowsError> {
+        let class = attempt.answer.status_code / 100;
+        let takes_status = |status: AttemptStatus| match status {
+            AttemptStatus::Failed => attempt.status != AttemptStatus::Succeeded,
+            status => attempt.status == status,
+        };
+        let takes_attempt = self.status.is_none_or(takes_status)
+            && self.status_code_class.is_none_or(|wanted| u16::from(wanted) == class)
+            && self.message.takes_time(attempt.answer.started_wall_ms);
+        if !takes_attempt || !self.message.asks_for_message() {
+            return Ok(takes_attempt);
+        }
+        let of = MessageFilter { before_wall_ms: None, after_wall_ms: None, ..self.message.clone() };
+        Ok(read::<MessageRow>(rows, &keys::message(app, message))?.is_some_and(|message| of.takes(&message)))
+    }
+}
+
+impl AttemptRow {
+    fn view(self, message: MessageId, id: Id) -> AttemptView {
+        let AttemptRow { endpoint, status, is_asked, answer } = self;
+        AttemptView { id: DeliveryAttemptId(id), endpoint, message, status, is_asked, answer }
+    }
+}
+
+fn one_attempt(
+    rows: &dyn ReadRows,
+    app: AppId,
+    message: &MessageRef,
+    attempt: DeliveryAttemptId,
+) -> ReadResult<AttemptView> {
+    let (message, _) = find_message(rows, app, message)?;
+    let row: Option<AttemptRow> = read(rows, &keys::attempt(app, message, attempt))?;
+    Ok(row.map(|row| row.view(message, attempt.0)).ok_or(Missing::Attempt)?)
+}
+
+fn deliveries(
+    rows: &CountedRows<'_>,
+    app: AppId,
+    message: &MessageRef,
+    wanted: &PageIn,
+) -> ReadResult<Page<DeliveryView>> {
+    let (message, _) = find_message(rows, app, message)?;
+    Ok(page(rows, &keys::deliveries_of(app, message), wanted, |id, key, value| {
+        let delivery: DeliveryRow = decode(key, value)?;
+        let endpoint_id = EndpointId(id);
+        let key = EndpointKey { app, endpoint: endpoint_id };
+        let endpoint: Option<EndpointRow> = read(rows, &keys::endpoint(key))?;
+        let delivery = if endpoint.is_some() { delivery } else { delivery.given_up() };
+        let takes_any = endpoint.as_ref().is_some_and(|row| !row.spec.disabled);
+        let endpoint = match endpoint {
+            Some(row) => Some(row.view(endpoint_id)),
+            None => read(rows, &keys::deleted_endpoint(key))?,
+        };
+        let view = DeliveryView {
+            endpoint,
+            endpoint_id,
+            status: shown_status(rows, key, &delivery)?,
+            blocks: delivery.blocks(),
+            next_attempt_wall_ms: delivery.due.filter(|_| takes_any).map(|due| due.wall_ms),
+        };
+        Ok(Some((view, 0)))
+    })?)
+}

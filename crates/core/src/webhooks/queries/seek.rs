@@ -1,0 +1,84 @@
+//! Finds the messages or attempts of a time by binary search, so that a list doesn't read the whole history.
+//!
+//! Rows are sorted by their ids, which begin with the shard clock. People ask by the wall clock, which is nearly in the
+//! same order. So a search finds a range of ids that is a little too wide, and the caller still compares each row.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::query::MessageFilter;
+use crate::{
+    codec::keys::{self, Kind},
+    id::{AppId, DeliveryAttemptId, Id},
+    rows::{ReadRows, RowsError, Table, decode, read, read_clock},
+    time::ShardTime,
+    webhooks::{
+        deliveries::dispatch::EndpointKey,
+        rows::{AttemptRow, MessageRow},
+    },
+};
+
+/// The times of messages come from the clocks of several nodes, which may differ by this much.
+pub(crate) const CLOCKS_DIFFER_MS: u64 = 60_000;
+/// An attempt gets its id when it ends. With OAuth, it has up to four requests, and each may take two minutes.
+const ATTEMPT_MS_MAX: u64 = 4 * 120_000;
+
+pub(crate) const ALL_IDS: Range<Id> = Id::ZERO..Id::MAX;
+
+/// Returns a range with the ids of all messages of the filter's time.
+pub(crate) fn messages(rows: &dyn ReadRows, app: AppId, filter: &MessageFilter) -> Result<Range<Id>, RowsError> {
+    let time = (filter.after_wall_ms, filter.before_wall_ms);
+    ids_of_time(rows, &keys::rows_of_app(Kind::Message, app), time, |key, value| {
+        Ok(Some(decode::<MessageRow>(key, value)?.created_wall_ms))
+    })
+}
+
+/// Returns a range with the ids of all attempts that began in the filter's time.
+pub(crate) fn attempts(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    filter: &MessageFilter,
+) -> Result<Range<Id>, RowsError> {
+    let time = (filter.after_wall_ms, filter.before_wall_ms.map(|ms| ms.saturating_add(ATTEMPT_MS_MAX)));
+    ids_of_time(rows, &keys::attempts_of_endpoint(endpoint), time, |key, value| {
+        let Some(id) = keys::last_id(key) else { return Ok(None) };
+        let row = keys::attempt(endpoint.app, decode(key, value)?, DeliveryAttemptId(id));
+        let ended_ms = |it: AttemptRow| it.answer.started_wall_ms.saturating_add(it.answer.duration_ms.into());
+        Ok(read(rows, &row)?.map(ended_ms))
+    })
+}
+
+/// A row whose time is unknown stays within the range.
+fn ids_of_time(
+    rows: &dyn ReadRows,
+    prefix: &[u8],
+    (after_ms, before_ms): (Option<u64>, Option<u64>),
+    time_of: impl Fn(&[u8], &Bytes) -> Result<Option<u64>, RowsError>,
+) -> Result<Range<Id>, RowsError> {
+    let first_since = |wall_ms: u64, if_unknown: bool| {
+        let is_before = |key: &[u8], value: &Bytes| Ok(time_of(key, value)?.map_or(if_unknown, |ms| ms < wall_ms));
+        partition_point(rows, prefix, read_clock(rows)?.plus_us(1), is_before).map(Id::first_at)
+    };
+    let start = after_ms.map(|ms| first_since(ms.saturating_sub(CLOCKS_DIFFER_MS), false)).transpose()?;
+    let end = before_ms.map(|ms| first_since(ms.saturating_add(CLOCKS_DIFFER_MS), true)).transpose()?;
+    Ok(start.unwrap_or(ALL_IDS.start)..end.unwrap_or(ALL_IDS.end))
+}
+
+/// Returns the earliest time, up to `end`, from which on no row `is_before`. The keys have an id behind the prefix.
+pub(crate) fn partition_point(
+    rows: &(impl ReadRows + ?Sized),
+    prefix: &[u8],
+    end: ShardTime,
+    is_before: impl Fn(&[u8], &Bytes) -> Result<bool, RowsError>,
+) -> Result<ShardTime, RowsError> {
+    let (mut from, mut to) = (0, end.0);
+    while from < to {
+        let middle = from + (to - from) / 2;
+        match rows.scan(Table::State, prefix, Some(&[prefix, &middle.to_be_bytes()].concat()), 1)?.pop() {
+            Some((key, value)) if is_before(&key, &value)? => from = middle + 1,
+            _ => to = middle,
+        }
+    }
+    Ok(ShardTime(from))
+}

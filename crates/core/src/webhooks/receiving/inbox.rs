@@ -1,0 +1,192 @@
+//! Inboxes keep the events that the routes of gates receive from providers such as Stripe.
+//!
+//! An inbox is an application with one endpoint, and its events are messages. The first event creates both. The
+//! endpoint's URL only names the inbox: the upstream, the secrets and the limits stay in the gate, where each attempt
+//! finds their present values.
+
+use std::{collections::BTreeMap, fmt};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    codec::keys::{self, Kind},
+    gates::{GateName, InboxName},
+    id::{AppId, EndpointId, MessageId, Nonce, Stamp},
+    names::AppRef,
+    rows::{ReadRows, RowsError, Table, decode, read},
+    sealed::Sealed,
+    webhooks::{
+        apps::app::AppSpec,
+        bounds::{INBOXES_LISTED_MAX, SECRET_BYTES_MIN, WAITING_COUNTED_MAX},
+        command::{Action, Changed, Refusal},
+        deliveries::{dispatch::EndpointKey, ordering::Ordering},
+        endpoints::{
+            endpoint::{EndpointSpec, Headers},
+            secret::{Secret, SecretKind},
+        },
+        rows::{AppRow, EndpointRow, EndpointState, QueuedRow},
+        transaction::{WebhookTx, app_of_id},
+    },
+};
+
+/// No other endpoint's URL begins like this.
+const URL_SCHEME: &str = "inbox:";
+
+/// Names an inbox as `gate/name`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Inbox(String);
+
+impl Inbox {
+    pub fn new(gate: &GateName, name: &InboxName) -> Inbox {
+        Inbox(format!("{gate}/{name}"))
+    }
+
+    /// Returns the inbox whose endpoint has this URL.
+    pub fn of_url(url: &str) -> Option<Inbox> {
+        url.strip_prefix(URL_SCHEME).map(|name| Inbox(name.to_owned()))
+    }
+
+    fn of_row(key: &[u8]) -> Inbox {
+        Inbox(String::from_utf8_lossy(keys::name_in(key)).into_owned())
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the name of its gate, and its own.
+    pub fn names(&self) -> (&str, &str) {
+        self.0.split_once('/').unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Inbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// How often a provider has sent an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Arrivals {
+    pub duplicates: u32,
+    /// The display time of the last arrival.
+    pub last_wall_ms: u64,
+    /// The nonce of its command. A node that sends that command again has received no duplicate.
+    pub last_nonce: Nonce,
+}
+
+/// An inbox in the API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxView {
+    pub inbox: Inbox,
+    pub endpoint: EndpointKey,
+    /// All events that it has ever stored.
+    pub stored: u64,
+    /// The events that wait for an attempt. Of those that are in no queue, at most [`WAITING_COUNTED_MAX`] are counted.
+    pub waiting: u64,
+}
+
+pub(crate) fn create(
+    tx: &mut WebhookTx<'_>,
+    inbox: &Inbox,
+    Stamp { nonce, wall_ms, .. }: Stamp,
+) -> Result<EndpointKey, RowsError> {
+    let key = EndpointKey { app: AppId(tx.next_id(nonce)?), endpoint: EndpointId(tx.next_id(nonce)?) };
+    let (created_wall_ms, updated_wall_ms) = (wall_ms, wall_ms);
+    let spec = AppSpec { name: inbox.to_string(), rate_limit: None, metadata: BTreeMap::new() };
+    let app = AppRow { uid: None, spec, created_wall_ms, updated_wall_ms, endpoints: 1, inbox: Some(inbox.clone()) };
+    let spec = EndpointSpec {
+        url: format!("{URL_SCHEME}{inbox}"),
+        password: None,
+        description: String::new(),
+        rate_limit: None,
+        disabled: false,
+        event_types: None,
+        channels: None,
+        metadata: BTreeMap::new(),
+        ordering: Ordering::FifoByKey,
+        retry_schedule_s: None,
+        polled: false,
+        options: Default::default(),
+    };
+    // Every endpoint has a secret. This one signs nothing.
+    let unused = Sealed::Clear(Bytes::from_static(&[0; SECRET_BYTES_MIN]));
+    let secret = Secret::new(SecretKind::Hmac, unused).expect("it has an allowed length");
+    let (headers, former) = (Headers::new(), Vec::new());
+    tx.put(keys::inbox(inbox.as_str()), &key);
+    tx.put(keys::app(key.app), &app);
+    tx.put_endpoint(key, &EndpointRow { uid: None, spec, headers, secret, former, created_wall_ms, updated_wall_ms });
+    Ok(key)
+}
+
+impl EndpointSpec {
+    pub(crate) fn is_of_inbox(&self) -> bool {
+        self.url.starts_with(URL_SCHEME)
+    }
+}
+
+/// Refuses all changes to the application of an inbox, except those that concern its events or delete it.
+pub(crate) fn expect_allowed(tx: &WebhookTx<'_>, action: &Action) -> Changed<()> {
+    let is_allowed = matches!(
+        action,
+        Action::Resend(_)
+            | Action::Skip(_)
+            | Action::StartJob(_)
+            | Action::ExpungeMessage(_)
+            | Action::ExpungeAttempt(_)
+            | Action::DeleteApp { .. }
+    );
+    match action.app() {
+        Some(AppRef::Id(id)) if !is_allowed && app_of_id(tx.rows, *id)?.is_some_and(|app| app.row.inbox.is_some()) => {
+            Err(Refusal::OfInbox.into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the inboxes of a gate that are on this shard.
+pub(crate) fn of_gate(rows: &dyn ReadRows, gate: &GateName) -> Result<Vec<InboxView>, RowsError> {
+    let view = |(key, value): (Bytes, Bytes)| {
+        let endpoint: EndpointKey = decode(&key, &value)?;
+        let state: EndpointState = read(rows, &keys::endpoint_state(endpoint))?.unwrap_or_default();
+        let due = rows.scan(Table::State, &keys::due_of(endpoint), None, WAITING_COUNTED_MAX)?.len() as u64;
+        let inbox = Inbox::of_row(&key);
+        let skipped: u64 = state.skipped.iter().map(|jump| jump.last - jump.first + 1).sum();
+        Ok(InboxView { inbox, endpoint, stored: state.sequence - skipped, waiting: due.saturating_add(state.queued) })
+    };
+    rows.scan(Table::State, &keys::inbox(&format!("{gate}/")), None, INBOXES_LISTED_MAX)?
+        .into_iter()
+        .map(view)
+        .collect()
+}
+
+/// Returns all inboxes of this shard.
+pub fn inboxes(rows: &dyn ReadRows) -> Result<Vec<(Inbox, EndpointKey)>, RowsError> {
+    let found = rows.scan(Table::State, &Kind::Inbox.prefix(), None, usize::MAX)?;
+    found.iter().map(|(key, value)| Ok((Inbox::of_row(key), decode(key, value)?))).collect()
+}
+
+/// Returns some of the events that wait for an attempt or behind others, and none after the last one. `reached` begins
+/// as `None`, and says where the next call goes on.
+pub fn waiting_events(
+    rows: &dyn ReadRows,
+    endpoint: EndpointKey,
+    reached: &mut Option<Bytes>,
+) -> Result<Vec<MessageId>, RowsError> {
+    let prefixes = [Kind::Due, Kind::Queued].map(|kind| keys::rows_of_endpoint(kind, endpoint));
+    let is_reached = |prefix: &Bytes| reached.as_ref().is_some_and(|row| row.starts_with(prefix));
+    for prefix in &prefixes[prefixes.iter().position(is_reached).unwrap_or(0)..] {
+        let after = reached.as_deref().filter(|row| row.starts_with(prefix));
+        let found = rows.scan(Table::State, prefix, after, WAITING_COUNTED_MAX)?;
+        let Some((last, _)) = found.last() else { continue };
+        *reached = Some(last.clone());
+        let message = |(key, value): &(Bytes, Bytes)| match keys::parse_delivery_due(key) {
+            Some((_, item)) => Ok(item.message),
+            None => decode(key, value).map(|queued: QueuedRow| queued.message),
+        };
+        return found.iter().map(message).collect();
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,111 @@
+//! The subscriber that a provider has sent an event to.
+//!
+//! A subscriber has several names and secrets, because routes are edited and secrets rotated. Two requests are for the
+//! same one if they share a name and a secret. So a stored event has a **mark** for each such pair: a row that leads to
+//! the event.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    codec::keys,
+    id::{AppId, MessageId},
+    rows::{RowsError, Table, read},
+    webhooks::{
+        deliveries::{dispatch::EndpointKey, ordering::QueueId},
+        old_formats::format5,
+        rows::{Digest, EventIdRow},
+        transaction::WebhookTx,
+    },
+};
+
+/// Secrets are named by their fingerprints.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxSubscriber {
+    /// A hash of all that tells its events apart.
+    pub event: ByteArray<32>,
+    /// Hashes of all that tells it from other subscribers, apart from the secret.
+    pub names: [ByteArray<32>; 2],
+    /// The secrets that have verified the request.
+    pub verified_by: Vec<u32>,
+    /// Their successors and predecessors.
+    pub related: Vec<u32>,
+    /// The other secrets of the route.
+    pub others: Vec<u32>,
+}
+
+/// What a stored event keeps of its subscriber.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Filing {
+    pub marks: Vec<ByteArray<16>>,
+    /// The subscriber's queue for the event's ordering key.
+    pub queue: Option<ByteArray<16>>,
+}
+
+impl InboxSubscriber {
+    /// Returns how many marks its event gets.
+    pub(crate) fn marks(&self) -> usize {
+        self.names.len() * self.verified_by.len()
+    }
+
+    /// Hashes a text with each pair of a secret and a name. The pairs of the verifying secrets come first.
+    fn hashes(&self, text: &[u8]) -> impl Iterator<Item = [u8; 16]> {
+        let secrets = self.verified_by.iter().chain(&self.related);
+        secrets.flat_map(|secret| self.names.iter().map(move |name| (secret, name))).map(move |(secret, name)| {
+            let hash = Sha256::new_with_prefix(secret.to_be_bytes()).chain_update(&name[..]).chain_update(text);
+            *hash.finalize().first_chunk().expect("it has 32 bytes")
+        })
+    }
+
+    /// Returns the stored event that this one is a duplicate of.
+    pub(crate) fn find(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Option<MessageId>, RowsError> {
+        for mark in self.hashes(&self.event[..]) {
+            if let Some(known) = read::<EventIdRow>(tx.rows, &row_of(app, &mark))? {
+                return Ok(Some(known.message));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn filing(
+        &self,
+        tx: &WebhookTx<'_>,
+        endpoint: EndpointKey,
+        ordering_key: Option<&str>,
+    ) -> Result<Filing, RowsError> {
+        let marks = self.hashes(&self.event[..]).take(self.marks()).map(ByteArray::new).collect();
+        let queue = ordering_key.map(|key| self.queue(tx, endpoint, key)).transpose()?;
+        Ok(Filing { marks, queue: queue.flatten().map(ByteArray::new) })
+    }
+
+    /// Returns the queue in which its earlier events with this key wait, or else a new one.
+    fn queue(&self, tx: &WebhookTx<'_>, endpoint: EndpointKey, key: &str) -> Result<Option<QueueId>, RowsError> {
+        for queue in self.hashes(key.as_bytes()).chain(format5::shared_queue(key)) {
+            if tx.rows.get(Table::State, &keys::queue(endpoint, &queue))?.is_some() {
+                return Ok(Some(queue));
+            }
+        }
+        Ok(self.hashes(key.as_bytes()).next())
+    }
+}
+
+impl Filing {
+    pub(crate) fn put_marks(&self, tx: &mut WebhookTx<'_>, app: AppId, message: MessageId) {
+        for mark in &self.marks {
+            tx.put(row_of(app, mark), &EventIdRow { message, digest: Digest::default() });
+        }
+    }
+
+    pub(crate) fn delete_marks(&self, tx: &mut WebhookTx<'_>, app: AppId) {
+        for mark in &self.marks {
+            tx.delete(row_of(app, mark));
+        }
+    }
+}
+
+/// Marks are kept among the event ids, none of which has a `#`.
+fn row_of(app: AppId, mark: &[u8; 16]) -> Bytes {
+    keys::event_id(app, &format!("#{:032x}", u128::from_be_bytes(*mark)))
+}

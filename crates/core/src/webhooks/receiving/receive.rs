@@ -1,0 +1,149 @@
+//! Stores an event in an inbox, once for each subscriber.
+//!
+//! A provider may send one event to several subscriptions that lead to one route. The first copy is stored under the
+//! event's id, and each other one under that id with a suffix.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+
+use super::{
+    inbox::{self, Arrivals, Inbox},
+    inbox_subscriber::InboxSubscriber,
+};
+use crate::{
+    codec::keys,
+    faults::{self, Fault},
+    id::{AppId, MessageId, Stamp},
+    names::{EndpointRef, MessageRef, Name},
+    rows::{RowsError, Table, read},
+    webhooks::{
+        bounds::{NAME_BYTES_MAX, RECEIVED_RETENTION_US_MIN},
+        command::{Changed, Refusal, WebhookReply},
+        deliveries::{
+            dispatch::{DueDelivery, DueItem, EndpointKey},
+            outcome::DeliveryStatus,
+        },
+        messages::{message::NewMessage, payload},
+        old_formats::{format4, format5},
+        rows::MessageRow,
+        transaction::{WebhookTx, find_message},
+    },
+};
+
+/// Stores an event, unless the inbox has it for the same subscriber. Then it counts a duplicate, whatever the content
+/// is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receive {
+    pub inbox: Inbox,
+    /// Its payload is an encoded [`ReceivedRequest`].
+    pub message: NewMessage,
+    /// How long the message and its event id are kept, unless [`RECEIVED_RETENTION_US_MIN`] is longer.
+    pub retention_us: u64,
+    /// From format 5 on: the hash by which [that format](format5) knows the event and its subscriber.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<ByteArray<32>>,
+    /// From format 6 on, and only beside `digest`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subscriber: Option<Box<InboxSubscriber>>,
+}
+
+/// What the inbox knows of a request.
+enum Known {
+    Duplicate(Box<(MessageId, MessageRow)>),
+    /// It gets this id, unless another subscriber's copy has that.
+    New {
+        event_id: Option<Name>,
+        is_taken: bool,
+    },
+}
+
+impl Receive {
+    pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
+        let endpoint = match read(tx.rows, &keys::inbox(self.inbox.as_str()))? {
+            Some(endpoint) => endpoint,
+            None => inbox::create(tx, &self.inbox, stamp)?,
+        };
+        let (app, first) =
+            (endpoint.app, Arrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
+        let (id, mut row) = match self.look_up(tx, app)? {
+            Known::Duplicate(stored) => *stored,
+            Known::New { mut event_id, is_taken } => {
+                let key = self.message.ordering_key.as_deref();
+                let filing = self.subscriber.as_ref().map(|it| it.filing(tx, endpoint, key)).transpose()?;
+                if let Some(mark) = filing.as_ref().and_then(|it| it.marks.first()).filter(|_| is_taken) {
+                    event_id = self.message.event_id.as_ref().map(|plain| with_suffix(plain, &mark[..]));
+                }
+                let retention_us = self.retention_us.max(RECEIVED_RETENTION_US_MIN);
+                let received = (first, self.digest.unwrap_or_default().into_array(), filing);
+                let event = NewMessage { event_id, ..self.message.clone() };
+                let message = event.store(tx, app, stamp, retention_us, None, Some(received))?;
+                return Ok(WebhookReply::Published { message, repeated: false });
+            }
+        };
+        let arrivals = *row.arrivals.get_or_insert(first);
+        if arrivals.last_nonce != stamp.nonce {
+            row.arrivals = Some(Arrivals { duplicates: arrivals.duplicates.saturating_add(1), ..first });
+            if !format4::never_wakes(tx)? {
+                self.attempt_undelivered(tx, endpoint, (id, &mut row), stamp.wall_ms)?;
+            }
+        }
+        tx.put(keys::message(app, id), &row);
+        let repeated = row.arrivals.is_some_and(|arrivals| arrivals.duplicates > 0);
+        Ok(WebhookReply::Published { message: row.view(id), repeated })
+    }
+
+    fn look_up(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Known, RowsError> {
+        if faults::active(Fault::StoreDuplicate) && tx.now.0.is_multiple_of(4) {
+            return Ok(Known::New { event_id: self.message.event_id.clone(), is_taken: false });
+        }
+        if let Some(subscriber) = &self.subscriber
+            && let Some(id) = subscriber.find(tx, app)?
+            && let Some(row) = read(tx.rows, &keys::message(app, id))?
+        {
+            return Ok(Known::Duplicate(Box::new((id, row))));
+        }
+        // A node that has not yet heard of format 6 looks for the event under this id.
+        let event_id = format5::event_id(tx, app, self)?;
+        let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
+        Ok(match (stored.flatten(), &self.subscriber) {
+            (None, _) => Known::New { event_id, is_taken: false },
+            (Some(stored), Some(subscriber)) if !format5::has_stored(tx, app, &stored, subscriber)? => {
+                Known::New { event_id, is_taken: true }
+            }
+            (Some(stored), _) => Known::Duplicate(Box::new(stored)),
+        })
+    }
+
+    /// Starts an attempt for an event that waits for a retry, or that was given up.
+    fn attempt_undelivered(
+        &self,
+        tx: &mut WebhookTx<'_>,
+        endpoint: EndpointKey,
+        (message, row): (MessageId, &mut MessageRow),
+        wall_ms: u64,
+    ) -> Changed<()> {
+        let Some(delivery) = tx.delivery(endpoint, message)? else { return Ok(()) };
+        if let Some((due, payload_bytes)) = delivery.due.filter(|due| due.at >= tx.wakes_from()).zip(row.payload_bytes)
+        {
+            tx.wake(endpoint, DueDelivery { item: DueItem { at: due.at, message }, payload_bytes }, delivery, wall_ms);
+        } else if delivery.status == DeliveryStatus::Failed {
+            let found = tx.find_endpoint(endpoint.app, &EndpointRef::Id(endpoint.endpoint))?;
+            let (spec, mut state) = (found.ok_or(Refusal::NoEndpoint)?.row.spec, tx.endpoint_state(endpoint)?);
+            if row.payload_bytes.is_none() {
+                row.payload_bytes = Some(payload::plain_bytes(&self.message.payload));
+                tx.rows.put(Table::State, keys::payload(endpoint.app, message), self.message.payload.clone());
+            }
+            tx.send_again(endpoint, &spec, &mut state, (message, row), Some(delivery), wall_ms)?;
+            tx.put(keys::endpoint_state(endpoint), &state);
+        }
+        Ok(())
+    }
+}
+
+/// Appends the beginning of a hash to an id.
+pub(crate) fn with_suffix(id: &Name, hash: &[u8]) -> Name {
+    let suffix = format!(".{:016x}", u64::from_be_bytes(*hash.first_chunk().expect("a hash has more than 8 bytes")));
+    let kept = NAME_BYTES_MAX - suffix.len();
+    // Only the uids of applications have other characters than names may have.
+    Name::parse(&format!("{:.kept$}{suffix}", id.as_str())).unwrap_or_else(|_| id.clone())
+}

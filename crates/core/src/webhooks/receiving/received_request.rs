@@ -1,0 +1,104 @@
+//! The request in which a provider has sent an event. It is the payload of a message in an inbox.
+
+use std::collections::BTreeMap;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use crate::{
+    codec,
+    gates::Pattern,
+    id::{AppId, MessageId},
+    rows::{ReadRows, RowsError},
+    webhooks::messages::payload,
+};
+
+/// The values of headers with these words in their names are not shown.
+const CONFIDENTIAL_WORDS: [&str; 6] = ["auth", "cookie", "key", "password", "secret", "token"];
+
+/// A POST, as the upstream gets it. The places of its signature or its token are empty, and each attempt fills them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReceivedRequest {
+    /// The path with its query.
+    pub target: String,
+    /// The names are in lower case.
+    pub headers: Vec<(String, Bytes)>,
+    pub body: Bytes,
+    /// From format 5 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub route: Option<RouteAtArrival>,
+}
+
+/// How a route was when it received an event. Secrets are named by fingerprints.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteAtArrival {
+    pub path: Pattern,
+    pub secrets: Vec<u32>,
+    /// The secrets that have verified the event, in the order of the provider's signatures.
+    pub verified_by: Vec<u32>,
+}
+
+#[derive(Serialize)]
+struct Shown<'r> {
+    path: &'r str,
+    headers: BTreeMap<&'r str, String>,
+    #[serde(flatten)]
+    body: ShownBody<'r>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "lowercase")]
+enum ShownBody<'r> {
+    Json(&'r RawValue),
+    Text(&'r str),
+    Base64(String),
+}
+
+impl ReceivedRequest {
+    /// Returns the path, and the query with its question mark.
+    pub fn path_and_query(&self) -> (&str, &str) {
+        self.target.split_at(self.target.find('?').unwrap_or(self.target.len()))
+    }
+
+    /// Reads the request of a stored event. Returns `None` if its payload is removed.
+    pub(crate) fn stored(rows: &dyn ReadRows, app: AppId, event: MessageId) -> Result<Option<Self>, RowsError> {
+        Ok(payload::read(rows, app, event)?.and_then(|payload| codec::decode(&payload).ok()))
+    }
+
+    /// Returns it as a JSON object, because the payloads of all other messages are such objects.
+    pub(crate) fn to_json(&self) -> Bytes {
+        let mut headers = BTreeMap::<_, String>::new();
+        for (name, value) in self.headers.iter().filter(|(_, value)| !value.is_empty()) {
+            let is_confidential = CONFIDENTIAL_WORDS.iter().any(|word| name.contains(word));
+            let value = if is_confidential { "****".into() } else { String::from_utf8_lossy(value) };
+            headers.entry(name.as_str()).and_modify(|all| all.push_str(", ")).or_default().push_str(&value);
+        }
+        // JSON takes six bytes for a control character, which could make an answer too large for the links between
+        // nodes.
+        let is_plain = |text: &&str| !text.contains(|it: char| it.is_ascii_control() && !"\t\r\n".contains(it));
+        let body = match str::from_utf8(&self.body).ok().filter(is_plain) {
+            Some(text) => serde_json::from_str(text).map_or(ShownBody::Text(text), ShownBody::Json),
+            None => ShownBody::Base64(BASE64_STANDARD.encode(&self.body)),
+        };
+        serde_json::to_vec(&Shown { path: &self.target, headers, body }).expect("it has only texts").into()
+    }
+}
+
+#[test]
+fn any_body_is_shown_as_json_without_credentials() {
+    let headers = [("authorization", "Basic YQ=="), ("via", "a"), ("via", "b"), ("x-signature", "")];
+    let headers = headers.map(|(name, value)| (name.to_owned(), Bytes::from(value))).to_vec();
+    for (body, shown) in [
+        (&b"{\"n\": 123456789012345678901}"[..], r#""json":{"n": 123456789012345678901}"#),
+        (b"To=%2B1&Body=\"\n", r#""text":"To=%2B1&Body=\"\n""#),
+        (b"\xff", r#""base64":"/w==""#),
+        (b"\0", r#""base64":"AA==""#),
+    ] {
+        let request =
+            ReceivedRequest { target: "/a?b".to_owned(), headers: headers.clone(), body: body.into(), route: None };
+        let head = r#""path":"/a?b","headers":{"authorization":"****","via":"a, b"}"#;
+        assert_eq!(request.to_json(), format!("{{{head},{shown}}}"));
+    }
+}
