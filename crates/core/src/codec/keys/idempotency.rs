@@ -1,0 +1,46 @@
+//! The keys of idempotency records.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{Kind, open};
+
+pub fn record(account: &str, key: &str) -> Bytes {
+    let mut bytes = open_records(account, key.len());
+    bytes.put_slice(key.as_bytes());
+    bytes.freeze()
+}
+
+/// The account and the key of a record, out of its row's key.
+pub fn parse_record(row: &[u8]) -> Option<(&str, &str)> {
+    let (account_len, rest) = row.strip_prefix(&[Kind::Record as u8])?.split_first()?;
+    let (account, key) = rest.split_at_checked(usize::from(*account_len))?;
+    Some((str::from_utf8(account).ok()?, str::from_utf8(key).ok()?))
+}
+
+/// The prefix of all records of an account.
+pub fn records_of(account: &str) -> Bytes {
+    open_records(account, 0).freeze()
+}
+
+/// The row that marks a record as indeterminate. `record` is the record's key, or a prefix of it.
+pub fn indeterminate(record: &[u8]) -> Bytes {
+    of_record(Kind::Indeterminate, record)
+}
+
+/// The row of a record's response. `record` is the record's key.
+pub fn response(record: &[u8]) -> Bytes {
+    of_record(Kind::Response, record)
+}
+
+fn of_record(kind: Kind, record: &[u8]) -> Bytes {
+    let mut bytes = open(kind, record.len());
+    bytes.put_slice(record);
+    bytes.freeze()
+}
+
+fn open_records(account: &str, capacity: usize) -> BytesMut {
+    let mut bytes = open(Kind::Record, 1 + account.len() + capacity);
+    bytes.put_u8(u8::try_from(account.len()).expect("an account's name has 255 bytes at most"));
+    bytes.put_slice(account.as_bytes());
+    bytes
+}

@@ -1,0 +1,148 @@
+//! The keys of policies on data shards, and of buckets, slots, holds and leases.
+
+use bytes::{BufMut, Bytes};
+
+use super::{HOLD_LEN, Kind, named, of_policy, open, put_policy};
+use crate::limits::HoldId;
+
+pub fn policy_chain(name: &str) -> Bytes {
+    named(Kind::PolicyChain, name)
+}
+
+pub fn bucket(policy: &str, key: &str) -> Bytes {
+    let mut bytes = Vec::with_capacity(2 + policy.len() + key.len());
+    write_bucket(&mut bytes, policy, key);
+    bytes.into()
+}
+
+/// Appends [`bucket`] to a buffer.
+pub fn write_bucket(bytes: &mut Vec<u8>, policy: &str, key: &str) {
+    bytes.push(Kind::Bucket as u8);
+    put_policy(bytes, policy);
+    bytes.put_slice(key.as_bytes());
+}
+
+pub fn default_bucket(policy: &str, plan: Option<&str>) -> Bytes {
+    match plan {
+        None => named(Kind::DefaultBucket, policy),
+        Some(plan) => named(Kind::DefaultBucket, &format!("{policy}/{plan}")),
+    }
+}
+
+/// With an empty key, this is the prefix of the policy's bans.
+pub fn ban(policy: &str, key: &str) -> Bytes {
+    of_policy(Kind::Ban, policy, key)
+}
+
+pub fn slots(policy: &str, key: &str) -> Bytes {
+    of_policy(Kind::Slots, policy, key)
+}
+
+/// With an empty key, this is the prefix of the policy's assignments.
+pub fn assignment(policy: &str, created_revision: u64, key: &str) -> Bytes {
+    of_creation(Kind::Assignment, policy, created_revision, &[key.as_bytes()])
+}
+
+/// A row that belongs to a policy as this revision has created it.
+pub fn of_creation(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u8]]) -> Bytes {
+    let mut bytes = open(kind, 9 + policy.len() + parts.iter().map(|part| part.len()).sum::<usize>());
+    put_policy(&mut bytes, policy);
+    bytes.put_u64(created_revision);
+    parts.iter().for_each(|part| bytes.put_slice(part));
+    bytes.freeze()
+}
+
+/// The prefix of the rows of this kind that belong to any policy of this name.
+pub fn of_any_creation(kind: Kind, policy: &str) -> Bytes {
+    of_policy(kind, policy, "")
+}
+
+/// Returns the name of the policy in an [`of_creation`].
+pub fn policy_of_creation(row: &[u8]) -> Option<&str> {
+    str::from_utf8(row.get(2..2 + usize::from(*row.get(1)?))?).ok()
+}
+
+pub fn deleted_chain(policy: &str, created_revision: u64) -> Bytes {
+    of_creation(Kind::DeletedChain, policy, created_revision, &[])
+}
+
+/// The prefix that such a row has in common with the others of its kind and its policy.
+pub fn creation_of(row: &[u8]) -> Option<&[u8]> {
+    row.get(..2 + usize::from(*row.get(1)?) + size_of::<u64>())
+}
+
+pub fn leases(key: &str, request_id: &str) -> Bytes {
+    let mut bytes = open(Kind::Leases, 4 + key.len() + request_id.len());
+    bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
+    bytes.put_slice(key.as_bytes());
+    bytes.put_slice(request_id.as_bytes());
+    bytes.freeze()
+}
+
+/// Returns the key whose [`leases`] a row has.
+pub fn parse_leases(row: &[u8]) -> Option<&str> {
+    let (len, rest) = row.get(1..)?.split_first_chunk()?;
+    str::from_utf8(rest.get(..u32::from_be_bytes(*len) as usize)?).ok()
+}
+
+pub fn admitted_id(policy: &str, key: &str, request_id: &str) -> Bytes {
+    id_on_counter(Kind::AdmittedId, policy, key, request_id)
+}
+
+pub fn held_id(policy: &str, key: &str, request_id: &str) -> Bytes {
+    id_on_counter(Kind::HeldId, policy, key, request_id)
+}
+
+fn id_on_counter(kind: Kind, policy: &str, key: &str, request_id: &str) -> Bytes {
+    let mut bytes = open(kind, 5 + policy.len() + key.len() + request_id.len());
+    put_policy(&mut bytes, policy);
+    bytes.put_u32(u32::try_from(key.len()).expect("a log entry is far smaller than 4 GiB"));
+    bytes.put_slice(key.as_bytes());
+    bytes.put_slice(request_id.as_bytes());
+    bytes.freeze()
+}
+
+pub fn lapsing_hold(id: HoldId) -> Bytes {
+    with_number(Kind::LapsingHold, id.0)
+}
+
+pub fn hold(id: HoldId) -> Bytes {
+    with_number(Kind::Hold, id.0)
+}
+
+pub fn outcome(attempt: u128) -> Bytes {
+    with_number(Kind::Outcome, attempt)
+}
+
+pub fn overdue(row: &[u8]) -> Bytes {
+    [&Kind::Overdue.prefix(), row].concat().into()
+}
+
+fn with_number(kind: Kind, number: u128) -> Bytes {
+    let mut bytes = open(kind, HOLD_LEN - 1);
+    bytes.put_u128(number);
+    bytes.freeze()
+}
+
+/// Returns the id of a [`hold`], or the attempt of an [`outcome`].
+pub fn parse_number(row: &[u8]) -> Option<u128> {
+    Some(u128::from_be_bytes(row.get(1..)?.try_into().ok()?))
+}
+
+/// The policy and the key of a bucket's row.
+pub fn parse_bucket(key: &[u8]) -> Option<(&str, &str)> {
+    parse_counter(key).filter(|_| Kind::of(key) == Some(Kind::Bucket))
+}
+
+/// The policy and the key of a bucket, a quota, slots or a ban.
+pub fn parse_counter(key: &[u8]) -> Option<(&str, &str)> {
+    let (&len, rest) = key.get(1..)?.split_first()?;
+    let (policy, key) = rest.split_at_checked(usize::from(len))?;
+    let policy = policy.split(|byte| *byte == b'#').next()?;
+    Some((str::from_utf8(policy).ok()?, str::from_utf8(key).ok()?))
+}
+
+/// The policy of a [`Kind::DefaultBucket`] row.
+pub fn parse_default_bucket(key: &[u8]) -> Option<&str> {
+    str::from_utf8(key.strip_prefix(&Kind::DefaultBucket.prefix())?).ok()?.split('/').next()
+}

@@ -1,0 +1,51 @@
+//! The keys of the system shard, and of the audit log.
+
+use bytes::{BufMut, Bytes};
+
+use super::{Kind, NODE_LEN, REVISION_LEN, named, of_creation, open};
+use crate::cluster::NodeId;
+
+pub fn policy(name: &str) -> Bytes {
+    named(Kind::Policy, name)
+}
+
+pub fn deleted_policy(policy: &str, created_revision: u64) -> Bytes {
+    of_creation(Kind::DeletedPolicy, policy, created_revision, &[])
+}
+
+pub fn owners(section: &str) -> Bytes {
+    named(Kind::Owners, section)
+}
+
+pub fn revision(revision: u64) -> Bytes {
+    let mut bytes = open(Kind::Revision, REVISION_LEN - 1);
+    bytes.put_u64(revision);
+    debug_assert_eq!(bytes.len(), REVISION_LEN);
+    bytes.freeze()
+}
+
+/// An event of the audit log, by its section and number.
+pub fn audit_event(section: u8, number: u64) -> Bytes {
+    [&[Kind::Audit as u8, section][..], &number.to_be_bytes()].concat().into()
+}
+
+pub fn node(id: NodeId) -> Bytes {
+    let mut bytes = open(Kind::Node, NODE_LEN - 1);
+    bytes.put_u16(id.0);
+    debug_assert_eq!(bytes.len(), NODE_LEN);
+    bytes.freeze()
+}
+
+pub fn domain(name: &str) -> Bytes {
+    named(Kind::Domain, name)
+}
+
+pub fn gate(name: &str) -> Bytes {
+    named(Kind::Gate, name)
+}
+
+/// The revision of a [`Kind::Revision`] row.
+pub fn parse_revision(key: &[u8]) -> Option<u64> {
+    let (&tag, rest) = key.split_first()?;
+    (tag == Kind::Revision as u8).then_some(u64::from_be_bytes(rest.try_into().ok()?))
+}

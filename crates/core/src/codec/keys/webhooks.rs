@@ -1,0 +1,208 @@
+//! The keys of applications, endpoints, messages and deliveries.
+
+use bytes::{BufMut, Bytes};
+
+use super::{DELIVERY_DUE_LEN, Kind, named, open};
+use crate::{
+    id::{AppId, DeliveryAttemptId, EndpointId, Id, JobId, MessageId, PortalTokenId},
+    time::ShardTime,
+    webhooks::{DueItem, EndpointKey},
+};
+
+pub fn app(app: AppId) -> Bytes {
+    of_ids(Kind::App, &[app.0], b"")
+}
+
+pub fn app_uid(uid: &str) -> Bytes {
+    named(Kind::AppUid, uid)
+}
+
+pub fn inbox(name: &str) -> Bytes {
+    named(Kind::Inbox, name)
+}
+
+/// The name in a key that has nothing else behind its tag.
+pub fn name_in(key: &[u8]) -> &[u8] {
+    key.get(1..).unwrap_or_default()
+}
+
+/// The prefix of an application's rows of this kind.
+pub fn rows_of_app(kind: Kind, app: AppId) -> Bytes {
+    of_ids(kind, &[app.0], b"")
+}
+
+pub fn endpoint(endpoint: EndpointKey) -> Bytes {
+    of_ids(Kind::Endpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
+}
+
+pub fn endpoint_uid(app: AppId, uid: &str) -> Bytes {
+    of_ids(Kind::EndpointUid, &[app.0], uid.as_bytes())
+}
+
+pub fn endpoint_state(endpoint: EndpointKey) -> Bytes {
+    of_ids(Kind::EndpointState, &[endpoint.app.0, endpoint.endpoint.0], b"")
+}
+
+pub fn message(app: AppId, message: MessageId) -> Bytes {
+    of_ids(Kind::Message, &[app.0, message.0], b"")
+}
+
+pub fn payload(app: AppId, message: MessageId) -> Bytes {
+    of_ids(Kind::Payload, &[app.0, message.0], b"")
+}
+
+/// The row of a message's payload. `message` is the message's key.
+pub fn payload_of(message: &[u8]) -> Bytes {
+    of_ids(Kind::Payload, &[], message.get(1..).unwrap_or_default())
+}
+
+pub fn event_id(app: AppId, event_id: &str) -> Bytes {
+    of_ids(Kind::EventId, &[app.0], event_id.as_bytes())
+}
+
+pub fn delivery(endpoint: EndpointKey, message: MessageId) -> Bytes {
+    of_ids(Kind::Delivery, &[endpoint.app.0, message.0, endpoint.endpoint.0], b"")
+}
+
+pub fn delivery_counts(endpoint: EndpointKey, interval_start: Id) -> Bytes {
+    of_ids(Kind::DeliveryCounts, &[endpoint.app.0, endpoint.endpoint.0, interval_start], b"")
+}
+
+/// The prefix of a message's deliveries.
+pub fn deliveries_of(app: AppId, message: MessageId) -> Bytes {
+    of_ids(Kind::Delivery, &[app.0, message.0], b"")
+}
+
+pub fn delivery_due(endpoint: EndpointKey, item: DueItem) -> Bytes {
+    let mut bytes = open(Kind::Due, DELIVERY_DUE_LEN - 1);
+    bytes.put_slice(endpoint.app.0.bytes());
+    bytes.put_slice(endpoint.endpoint.0.bytes());
+    bytes.put_u64(item.at.0);
+    bytes.put_slice(item.message.0.bytes());
+    debug_assert_eq!(bytes.len(), DELIVERY_DUE_LEN);
+    bytes.freeze()
+}
+
+/// The prefix of an endpoint's pending deliveries.
+pub fn due_of(endpoint: EndpointKey) -> Bytes {
+    of_ids(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], b"")
+}
+
+/// Sorts after all pending deliveries of this endpoint, and before those of the next one.
+pub fn due_end(endpoint: EndpointKey) -> Bytes {
+    of_ids(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], &[0xff; DELIVERY_DUE_LEN])
+}
+
+/// A queue of an endpoint.
+pub fn queue(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
+    of_ids(Kind::Queue, &[endpoint.app.0, endpoint.endpoint.0], queue)
+}
+
+/// A message with this ticket in its queue.
+pub fn queued(endpoint: EndpointKey, queue: &[u8], ticket: u64) -> Bytes {
+    of_ids(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], &[queue, &ticket.to_be_bytes()].concat())
+}
+
+/// The prefix of the messages that wait in a queue.
+pub fn queued_in(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
+    of_ids(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], queue)
+}
+
+pub fn numbered(endpoint: EndpointKey, number: u64) -> Bytes {
+    of_ids(Kind::Numbered, &[endpoint.app.0, endpoint.endpoint.0], &number.to_be_bytes())
+}
+
+pub fn consumer(endpoint: EndpointKey, name: &str) -> Bytes {
+    of_ids(Kind::Consumer, &[endpoint.app.0, endpoint.endpoint.0], name.as_bytes())
+}
+
+/// The prefix of an endpoint's rows of this kind.
+pub fn rows_of_endpoint(kind: Kind, endpoint: EndpointKey) -> Bytes {
+    of_ids(kind, &[endpoint.app.0, endpoint.endpoint.0], b"")
+}
+
+/// The id at the end of a key.
+pub fn last_id(key: &[u8]) -> Option<Id> {
+    ids(key.get(key.len().checked_sub(1 + Id::LEN)?..)?).next()
+}
+
+/// The number at the end of a key: a ticket, or the number of a message.
+pub fn last_number(key: &[u8]) -> Option<u64> {
+    key.last_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes))
+}
+
+pub fn attempt(app: AppId, message: MessageId, attempt: DeliveryAttemptId) -> Bytes {
+    of_ids(Kind::Attempt, &[app.0, message.0, attempt.0], b"")
+}
+
+/// The prefix of a message's attempts.
+pub fn attempts_of(app: AppId, message: MessageId) -> Bytes {
+    of_ids(Kind::Attempt, &[app.0, message.0], b"")
+}
+
+pub fn attempt_of_endpoint(endpoint: EndpointKey, attempt: DeliveryAttemptId) -> Bytes {
+    of_ids(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0, attempt.0], b"")
+}
+
+/// The prefix of an endpoint's attempts.
+pub fn attempts_of_endpoint(endpoint: EndpointKey) -> Bytes {
+    of_ids(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
+}
+
+pub fn request(scope: &str, key: &str) -> Bytes {
+    let mut bytes = open(Kind::Request, 4 + scope.len() + key.len());
+    bytes.put_u32(u32::try_from(scope.len()).expect("a log entry is far smaller than 4 GiB"));
+    bytes.put_slice(scope.as_bytes());
+    bytes.put_slice(key.as_bytes());
+    bytes.freeze()
+}
+
+pub fn clearing_app(app: AppId) -> Bytes {
+    of_ids(Kind::Clearing, &[app.0], b"")
+}
+
+pub fn clearing_endpoint(endpoint: EndpointKey) -> Bytes {
+    of_ids(Kind::Clearing, &[endpoint.app.0, endpoint.endpoint.0], b"")
+}
+
+pub fn job(job: JobId) -> Bytes {
+    of_ids(Kind::Job, &[job.0], b"")
+}
+
+pub fn portal_token(token: PortalTokenId) -> Bytes {
+    of_ids(Kind::PortalToken, &[token.0], b"")
+}
+
+pub fn deleted_endpoint(endpoint: EndpointKey) -> Bytes {
+    of_ids(Kind::DeletedEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
+}
+
+pub fn event_type(name: &str) -> Bytes {
+    named(Kind::EventType, name)
+}
+
+/// The ids at the beginning of a row's key, in order.
+pub fn ids(key: &[u8]) -> impl Iterator<Item = Id> {
+    key.get(1..).unwrap_or_default().chunks_exact(Id::LEN).filter_map(Id::from_slice)
+}
+
+/// Decodes the key of a pending delivery.
+pub fn parse_delivery_due(key: &[u8]) -> Option<(EndpointKey, DueItem)> {
+    let (&tag, rest) = key.split_first()?;
+    if tag != Kind::Due as u8 || key.len() != DELIVERY_DUE_LEN {
+        return None;
+    }
+    let (app, rest) = rest.split_at(Id::LEN);
+    let (endpoint, rest) = rest.split_at(Id::LEN);
+    let (at, message) = rest.split_first_chunk::<8>()?;
+    let key = EndpointKey { app: AppId(Id::from_slice(app)?), endpoint: EndpointId(Id::from_slice(endpoint)?) };
+    let at = ShardTime(u64::from_be_bytes(*at));
+    Some((key, DueItem { at, message: MessageId(Id::from_slice(message)?) }))
+}
+
+fn of_ids(kind: Kind, ids: &[Id], rest: &[u8]) -> Bytes {
+    let mut bytes = open(kind, ids.len() * Id::LEN + rest.len());
+    ids.iter().for_each(|id| bytes.put_slice(id.bytes()));
+    bytes.put_slice(rest);
+    bytes.freeze()
+}
