@@ -144,5 +144,4 @@ async fn found_cluster(local: Arc<LocalNode>, cluster_id: u128, data_shards: u16
 }
 
 #[cfg(test)]
-#[path = "node_tests.rs"]
 mod tests;

@@ -358,5 +358,4 @@ fn jitter(most: Duration) -> Duration {
 }
 
 #[cfg(test)]
-#[path = "dial_tests.rs"]
 mod tests;

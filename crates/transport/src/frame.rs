@@ -204,5 +204,4 @@ fn check(computed: u32, told: u32) -> Result<(), FrameError> {
 }
 
 #[cfg(test)]
-#[path = "frame_tests.rs"]
 mod tests;

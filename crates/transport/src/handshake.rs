@@ -360,8 +360,6 @@ async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Hands
 const _: () = assert!(REFUSAL_TEXT_BYTES_MAX + 256 <= HANDSHAKE_FRAME_BYTES_MAX);
 
 #[cfg(any(test, fuzzing))]
-#[path = "handshake_fuzzing.rs"]
 pub mod fuzzing;
 #[cfg(test)]
-#[path = "handshake_tests.rs"]
 mod tests;

@@ -363,5 +363,4 @@ impl Outbox for Answers {
 }
 
 #[cfg(test)]
-#[path = "outbox_tests.rs"]
 mod tests;

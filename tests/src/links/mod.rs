@@ -6,8 +6,6 @@
 
 pub mod namespaces;
 mod proxies;
-#[cfg(test)]
-mod proxies_tests;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -450,3 +450,6 @@ impl Way {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,8 +1,6 @@
 //! A location keeps backups, each in a folder of its own. It is a directory, or a prefix in an S3 bucket.
 
 mod bucket;
-#[cfg(test)]
-mod bucket_tests;
 mod directory;
 mod http;
 

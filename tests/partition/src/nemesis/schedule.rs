@@ -233,5 +233,4 @@ impl fmt::Display for Plan {
 }
 
 #[cfg(test)]
-#[path = "schedule_tests.rs"]
 mod tests;

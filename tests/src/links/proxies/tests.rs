@@ -6,9 +6,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Condition, Flow, Proxies, Route};
+use super::{Proxies, Route};
+use crate::links::{Condition, Flow, Party};
 
-const THERE: Flow = Flow { from: super::Party::Node(1), to: super::Party::Node(2) };
+const THERE: Flow = Flow { from: Party::Node(1), to: Party::Node(2) };
 /// This is long enough for a few bytes over loopback on a loaded machine. It is not waited for when they arrive
 /// earlier.
 const WAIT_MAX: Duration = Duration::from_secs(20);

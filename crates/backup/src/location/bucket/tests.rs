@@ -8,6 +8,7 @@ use tokio::{
     net::TcpListener,
 };
 
+use super::Bucket;
 use crate::{Location, S3};
 
 /// Answers each request by its head in lower case, and closes the connection. Returns the place, and the heads so far.
@@ -85,4 +86,27 @@ async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
     let read = async |location: Location| location.files.read("", "file").await?.unwrap().try_collect::<Vec<_>>().await;
     assert_eq!(read(store(|head| two_bytes(head, 12)).await.0).await.unwrap().concat(), b"0123456789ab");
     assert!(read(store(|head| two_bytes(head, 4)).await.0).await.is_err());
+}
+
+/// Opening sends nothing, so a broken guard can't reach any address from here.
+#[test]
+fn a_bucket_is_refused_without_both_keys_and_with_values_that_fit_no_request() {
+    let text = |text: &str| Some(text.to_owned());
+    let good = S3 { access_key_id: text("id"), secret_access_key: text("secret"), ..S3::default() };
+    assert!(Bucket::open("bucket/a/b/", &good).is_ok());
+    for (location, s3, cause) in [
+        ("bucket", S3::default(), "there are no credentials"),
+        ("bucket", S3 { secret_access_key: None, role: true, ..good.clone() }, "there are no credentials"),
+        ("bucket", S3 { session_token: text("a\nb"), ..good.clone() }, "AWS_SESSION_TOKEN"),
+        ("bucket", S3 { region: text("a b"), ..good.clone() }, "region"),
+        ("bucket", S3 { endpoint: text("127.0.0.1:9000"), ..good.clone() }, "endpoint"),
+        ("bucket", S3 { ca: Some("no-such-file".into()), ..good.clone() }, "no-such-file"),
+        ("bucket", S3 { proxy: text("proxy.example:3128"), ..good.clone() }, "the proxy must be"),
+        ("bucket", S3 { endpoint: text("http://127.0.0.1"), virtual_hosted: true, ..good.clone() }, "with a name"),
+        ("/prefix", good.clone(), "s3://bucket/prefix"),
+        ("bucket/../other", good.clone(), "illegal"),
+    ] {
+        let refusal = Bucket::open(location, &s3).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(refusal.contains(cause), "{cause}: {refusal}");
+    }
 }

@@ -8,11 +8,11 @@ fn seconds(seconds: u64) -> Duration {
 #[test]
 fn a_seed_means_the_same_plan_for_ever() {
     let in_turn = plan(&[Kind::KillLeader, Kind::SlowLinks], Order::InTurn, seconds(60), 7).to_string();
-    assert_eq!(in_turn, include_str!("golden/in-turn.txt"));
+    assert_eq!(in_turn, include_str!("../golden/in-turn.txt"));
     // A list of names keeps its plan. `all` gets another one whenever a nemesis is added.
     let kinds = &Kind::ALL[..21];
     let combined = plan(kinds, Order::Combined, seconds(60), 7).to_string();
-    assert_eq!(combined, include_str!("golden/combined.txt"));
+    assert_eq!(combined, include_str!("../golden/combined.txt"));
     assert_ne!(plan(kinds, Order::Combined, seconds(60), 8).to_string(), combined);
 }
 
