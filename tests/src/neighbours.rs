@@ -5,12 +5,13 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr},
     sync::{
-        Arc, LazyLock, Mutex,
+        Arc, LazyLock,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
     net::{TcpSocket, TcpStream},
@@ -345,7 +346,7 @@ impl Hostile {
     /// Attacks for this long. Returns how often each status was answered, where 0 stands for no answer.
     pub async fn do_worst(&self, worst: Worst, length: Duration) -> BTreeMap<u16, usize> {
         let done = self.steadily(worst.rate(), length, |tools, number| tools.harm(worst, number)).await;
-        self.0.sockets.lock().expect("nobody panics with it").clear();
+        self.0.sockets.lock().clear();
         done
     }
 
@@ -425,10 +426,10 @@ impl Tools {
             Worst::CostlyEndpoints => status(api.try_publish(&self.costly, &DEEP_MESSAGE).await),
             Worst::WrongTokens => status(self.guessers[number % self.guessers.len()].try_get("/v1/policies").await),
             Worst::IdleSockets => {
-                if self.sockets.lock().expect("nobody panics with it").len() < self.apis.len() * (CONNECTIONS_MAX + 32)
+                if self.sockets.lock().len() < self.apis.len() * (CONNECTIONS_MAX + 32)
                     && let Some(socket) = idle_socket(&api.url).await
                 {
-                    self.sockets.lock().expect("nobody panics with it").push(socket);
+                    self.sockets.lock().push(socket);
                 }
                 0
             }

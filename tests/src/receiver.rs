@@ -9,12 +9,13 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use standardwebhooks::Webhook;
 use tokio::{
@@ -177,7 +178,7 @@ impl Receiver {
 
     /// For all paths without a behaviour of their own.
     pub fn behave_by_default(&self, behaviour: Behaviour) {
-        *self.shared.default.lock().expect("nobody panics with it") = Some(behaviour);
+        *self.shared.default.lock() = Some(behaviour);
     }
 
     /// From now on, this function says the status of each answer, whatever the behaviours are.
@@ -196,7 +197,7 @@ impl Receiver {
 
     /// All deliveries that aren't counted in `seen` yet, which has their number for each path. Counts them there.
     pub fn news(&self, seen: &mut BTreeMap<String, usize>) -> Vec<Delivery> {
-        let paths = self.shared.paths.lock().expect("nobody panics with it");
+        let paths = self.shared.paths.lock();
         let mut news = Vec::new();
         for (name, path) in paths.iter() {
             let seen = seen.entry(name.clone()).or_default();
@@ -242,7 +243,7 @@ impl Drop for Receiver {
 
 impl Shared {
     fn with<T>(&self, path: &str, change: impl FnOnce(&mut Path) -> T) -> T {
-        let mut paths = self.paths.lock().expect("nobody panics with it");
+        let mut paths = self.paths.lock();
         change(paths.entry(path.to_owned()).or_default())
     }
 
@@ -250,7 +251,7 @@ impl Shared {
     fn take(&self, path: String, headers: HeaderMap, body: Vec<u8>) -> (Behaviour, usize) {
         let at = Instant::now();
         self.received.fetch_add(1, Ordering::Relaxed);
-        let default = self.default.lock().expect("nobody panics with it").clone();
+        let default = self.default.lock().clone();
         self.with(&path.clone(), |of_path| {
             let behaviour = match of_path.script.len() {
                 0 => default.unwrap_or(Behaviour::Answer(200)),

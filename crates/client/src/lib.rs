@@ -223,6 +223,7 @@ pub fn new_id() -> String {
     format!("{:016x}{:016x}", random(), random())
 }
 
+/// Ignores poisoning, as parking_lot does in the server. The client spares its users that dependency.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,13 +2,13 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use tracing::warn;
 
-use crate::{Decision, Error, Limit, Onceward, calls::Call, leases::Lease, transport::CHECK};
+use crate::{Decision, Error, Limit, Onceward, calls::Call, leases::Lease, lock, transport::CHECK};
 
 const COST_MAX: u64 = 1_000_000_000_000;
 
@@ -137,6 +137,6 @@ impl Cost {
     }
 
     fn amounts(&self) -> MutexGuard<'_, Amounts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }

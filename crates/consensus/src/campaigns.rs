@@ -2,13 +2,11 @@
 //! is the only one that can win does win.
 
 use std::{
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::config::Timing;
@@ -44,6 +42,6 @@ impl Campaigns {
     }
 
     fn resigned(&self) -> MutexGuard<'_, Option<(u64, Instant)>> {
-        self.resigned.lock().expect("no code panics while it holds the term")
+        self.resigned.lock()
     }
 }

@@ -6,7 +6,7 @@
 //! that really passed between them. A clock that once ran slow therefore stays behind, and a member may stamp entries
 //! only with a clock that is no further ahead than the last stamp in its own log allows.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use onceward_core::{
     cluster::ShardId,
@@ -16,6 +16,7 @@ use onceward_core::{
     time::{ClockPair, Downtime, ShardClock, ShardTime, Uptime},
 };
 use onceward_storage::{Family, Store, WriteSet, keys};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::error::ConsensusError;
@@ -231,7 +232,7 @@ impl GroupClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, ClockState> {
-        self.state.lock().expect("no code panics while it holds the clock")
+        self.state.lock()
     }
 }
 

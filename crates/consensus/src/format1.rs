@@ -5,10 +5,7 @@
 //! snapshot. openraft installs one only if it is beyond what the member knows to be committed, so until then the leader
 //! tells that member of no commit. The member still stores entries, and counts for the majority.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
 use onceward_core::{
@@ -17,6 +14,7 @@ use onceward_core::{
 };
 use onceward_storage::{Family, Store, WriteSet, keys};
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     applied::Applied,
@@ -83,7 +81,7 @@ impl Equalizer {
     }
 
     fn equal(&self) -> MutexGuard<'_, BTreeSet<(u64, MemberId)>> {
-        self.equal.lock().expect("no code panics while it holds the members")
+        self.equal.lock()
     }
 
     /// Returns whether the leader of `term` has yet to send its state to a member.

@@ -7,7 +7,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 use onceward_core::cluster::MemberId;
 use onceward_storage::{Install, LoadedState, StorageError};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::SetOnce,
     time::{Instant, sleep},
@@ -54,7 +55,7 @@ struct Loading {
 
 impl Receiving {
     fn loading(&self) -> MutexGuard<'_, Loading> {
-        self.loading.lock().expect("no code panics while it loads a piece")
+        self.loading.lock()
     }
 
     fn take(&self, offset: u64, piece: &Bytes) -> Result<(), String> {
@@ -149,7 +150,7 @@ impl Incoming {
 }
 
 fn lock(transfer: &Mutex<Option<Arc<Receiving>>>) -> MutexGuard<'_, Option<Arc<Receiving>>> {
-    transfer.lock().expect("no code panics while it holds the transfer")
+    transfer.lock()
 }
 
 async fn forget_when_silent(current: Arc<Mutex<Option<Arc<Receiving>>>>, transfer: Transfer) {
@@ -158,7 +159,7 @@ async fn forget_when_silent(current: Arc<Mutex<Option<Arc<Receiving>>>>, transfe
         let receiving = lock(&current).clone().filter(|receiving| receiving.transfer == transfer);
         let Some(receiving) = receiving else { return };
         // If the lock is taken, a chunk is being loaded, so the leader isn't silent.
-        let is_silent = receiving.loading.try_lock().is_ok_and(|loading| loading.heard.elapsed() >= SILENCE_MAX);
+        let is_silent = receiving.loading.try_lock().is_some_and(|loading| loading.heard.elapsed() >= SILENCE_MAX);
         if is_silent {
             lock(&current).take_if(|receiving| receiving.transfer == transfer);
             return;

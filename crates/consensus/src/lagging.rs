@@ -7,13 +7,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use onceward_core::cluster::MemberId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 #[derive(Debug, Default)]
@@ -41,11 +39,11 @@ impl Lagging {
     }
 
     pub(crate) fn postpone(&self, member: MemberId, why: String, until: Instant) {
-        self.postponed.lock().expect("no code panics while it holds the reasons").insert(member, (why, until));
+        self.postponed.lock().insert(member, (why, until));
     }
 
     pub(crate) fn postponed(&self) -> Vec<(MemberId, String)> {
-        let mut postponed = self.postponed.lock().expect("no code panics while it holds the reasons");
+        let mut postponed = self.postponed.lock();
         postponed.retain(|_, (_, until)| *until > Instant::now());
         postponed.iter().map(|(member, (why, _))| (*member, why.clone())).collect()
     }
@@ -84,7 +82,7 @@ impl Lagging {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<MemberId, u64>> {
-        self.sent.lock().expect("no code panics while it holds the indexes")
+        self.sent.lock()
     }
 }
 

@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -17,6 +17,7 @@ use onceward_core::{
     limits::bounds::LEADER_LEASE_US,
     seams::Clock,
 };
+use parking_lot::Mutex;
 
 pub(crate) struct Lease {
     clock: Arc<dyn Clock>,
@@ -50,7 +51,7 @@ impl Lease {
 
     pub(crate) fn answered(&self, member: u64, term: u64, sent_us: u64) {
         let answer = AppendAck { term, sent_us };
-        let mut answered = self.answered.lock().expect("no code panics while it holds the answers");
+        let mut answered = self.answered.lock();
         let latest = answered.entry(member).or_insert(answer);
         *latest = answer.max(*latest);
     }
@@ -67,7 +68,7 @@ impl Lease {
         if faults::active(Fault::IgnoreLease) {
             return Some(now_us);
         }
-        let answered = self.answered.lock().expect("no code panics while it holds the answers");
+        let answered = self.answered.lock();
         let sent_us = |member: &u64| match *member == me {
             true => Some(now_us),
             false => answered.get(member).filter(|answer| answer.term == term).map(|answer| answer.sent_us),

@@ -2,14 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use onceward_core::cluster::MemberId;
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) struct Outgoing {
     move_bytes_per_s: AtomicU64,
@@ -41,7 +39,7 @@ impl Outgoing {
     }
 
     pub(crate) fn sent_bytes(&self) -> MutexGuard<'_, BTreeMap<MemberId, u64>> {
-        self.sent_bytes.lock().expect("no code panics while it holds the counts")
+        self.sent_bytes.lock()
     }
 }
 

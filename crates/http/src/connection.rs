@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     pin::{Pin, pin},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll},
@@ -29,6 +29,7 @@ use hyper::{
     upgrade::OnUpgrade,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy_bidirectional, join, split},
     net::TcpStream,
@@ -183,7 +184,7 @@ impl<F: Front> Connections<F> {
                     let other_side = hyper::upgrade::on(&mut response);
                     // What the front has put into the extensions lives as long as the tunnel.
                     let kept = response.extensions().clone();
-                    *upgraded.lock().unwrap_or_else(PoisonError::into_inner) = Some((other_side, kept));
+                    *upgraded.lock() = Some((other_side, kept));
                 }
                 Ok::<_, Infallible>(response.map(|body| holding(body, in_use)))
             })
@@ -206,7 +207,7 @@ impl<F: Front> Connections<F> {
             polled.map(Some)
         });
         let Some(ended) = ended.await else { return debug!(%client, "an idle connection has made room") };
-        let upgraded = upgraded.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let upgraded = upgraded.lock().take();
         let read_already = serving.into_parts().read_buf;
         if self.protocol == Protocol::Http1RefusingHttp2
             && slot.is_ok()

@@ -8,7 +8,7 @@ use std::{
     collections::HashMap,
     net::IpAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     task::Waker,
@@ -17,6 +17,7 @@ use std::{
 
 use futures::task::AtomicWaker;
 use onceward_dispatch::Cidr;
+use parking_lot::Mutex;
 
 use crate::{
     client::{is_trusted, network},
@@ -98,7 +99,7 @@ impl ConnectionSlots {
     pub fn take(&self, address: IpAddr) -> Result<ConnectionSlot, Full> {
         let is_proxy = is_trusted(&self.trusted_proxies, address);
         let client = if is_proxy { Client::Proxy(address) } else { Client::Network(network(address)) };
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         let own = held.clients.get(&client).map_or(0, HashMap::len);
         if !is_proxy && own >= self.each_max as usize {
             held.free_longest_idle(|owner, _| owner == client).ok_or(Full::Client { max: self.each_max })?;
@@ -150,7 +151,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).free(self.client, self.number);
+        self.held.lock().free(self.client, self.number);
     }
 }
 
@@ -174,7 +175,7 @@ mod tests {
         one.pop();
         assert_eq!(full(take("2001:db8::9")), None);
         drop((one, other, proxy));
-        let held = slots.held.lock().expect("nobody panicked");
+        let held = slots.held.lock();
         assert!(held.clients.is_empty(), "clients that are gone are forgotten");
         assert_eq!(held.count, 0);
     }

@@ -7,7 +7,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     thread,
     time::Duration,
 };
@@ -15,6 +15,7 @@ use std::{
 use onceward_core::seams::Clock;
 use onceward_shard::{ClockFaults, FaultyClock, SystemClock};
 use onceward_storage::{DiskFaults, FailingStore, Store};
+use parking_lot::Mutex;
 use serde::Deserialize;
 
 /// Tests rely on a change taking effect within 50 ms.
@@ -67,7 +68,7 @@ impl Failpoints {
     fn set(&self, faults: &Faults) {
         self.clock
             .set(ClockFaults { wall_offset_ms: faults.wall_offset_ms, monotonic_rate_ppm: faults.monotonic_rate_ppm });
-        *self.disk.lock().unwrap_or_else(PoisonError::into_inner) = DiskFaults {
+        *self.disk.lock() = DiskFaults {
             sync_delay: Duration::from_millis(faults.sync_delay_ms),
             sync_fails: faults.sync_fails,
             free_bytes: faults.free_bytes,

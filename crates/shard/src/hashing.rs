@@ -1,14 +1,10 @@
 //! Hashes this node's replicas. That reads all rows, so there is only one run at a time, one replica after the other.
 //! Everyone who asks during a run gets its result.
 
-use std::{
-    collections::BTreeMap,
-    future::Future,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use onceward_core::cluster::ShardId;
+use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -70,8 +66,8 @@ impl Hashing {
         last.insert(run).clone()
     }
 
-    fn last(&self) -> std::sync::MutexGuard<'_, Option<Run>> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    fn last(&self) -> parking_lot::MutexGuard<'_, Option<Run>> {
+        self.last.lock()
     }
 }
 

@@ -1,15 +1,12 @@
 //! This module, which is only for tests, wraps a store so that its disk can be made slow, failing or full. The faults
 //! can be changed while the store is in use.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use onceward_core::format::Format;
 use onceward_core::rows::Row;
+use parking_lot::Mutex;
 
 use crate::{Family, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet};
 
@@ -35,7 +32,7 @@ impl FailingStore {
     }
 
     fn faults(&self) -> DiskFaults {
-        *self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.faults.lock()
     }
 }
 
@@ -141,10 +138,10 @@ mod tests {
         let mut set = WriteSet::new();
         set.put(Family::State, b"row", b"value");
         store.write(&set).unwrap();
-        faults.lock().unwrap().sync_fails = true;
+        faults.lock().sync_fails = true;
         assert!(store.sync().is_err());
         assert_eq!(disk.crash().get(Family::State, b"row"), Ok(None));
-        *faults.lock().unwrap() = DiskFaults { free_bytes: Some(7), ..DiskFaults::default() };
+        *faults.lock() = DiskFaults { free_bytes: Some(7), ..DiskFaults::default() };
         assert_eq!((store.sync(), store.free_bytes()), (Ok(()), Ok(7)));
         assert_eq!(disk.crash().get(Family::State, b"row").unwrap().as_deref(), Some(&b"value"[..]));
     }

@@ -116,7 +116,9 @@ mod tests {
     #[cfg(feature = "faults")]
     #[test]
     fn a_disk_that_hangs_ends_the_process_which_says_so() {
-        use std::{env, os::unix::process::ExitStatusExt, process::Command, sync::Mutex};
+        use std::{env, os::unix::process::ExitStatusExt, process::Command};
+
+        use parking_lot::Mutex;
 
         use crate::{DiskFaults, FailingStore, Family, LogWrite, LogWriter, MemoryStore, WriteSet};
 

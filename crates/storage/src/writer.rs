@@ -12,13 +12,14 @@
 //! If a round never ends, the [`watchdog`](crate::watchdog) ends the process. The simulation has no threads, and does
 //! the same work step by step through [`Rounds`].
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use onceward_core::faults::{self, Fault};
+use parking_lot::Mutex;
 
 use crate::watchdog::Watchdog;
 use crate::{Durations, StorageError, Store, WriteSet};
@@ -183,7 +184,7 @@ impl Shared {
 
     fn stop(&self) {
         self.queue(Message::Stop);
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         // If a callback drops the last handle, this code runs on the writer thread, which can't wait for itself.
         if let Some(thread) = thread.filter(|thread| thread.thread().id() != thread::current().id()) {
             // If the thread has panicked, it has already reported that through `on_fatal`, so the result is ignored.

@@ -3,10 +3,12 @@
 use std::{
     collections::VecDeque,
     io::{self, Write},
-    sync::{Condvar, Mutex, MutexGuard, Once, PoisonError},
+    sync::Once,
     thread,
     time::{Duration, Instant},
 };
+
+use parking_lot::{Condvar, Mutex};
 
 /// Lines are dropped while this many bytes wait.
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -29,16 +31,12 @@ static QUEUE: Mutex<Queue> =
 static FILLED: Condvar = Condvar::new();
 static EMPTIED: Condvar = Condvar::new();
 
-fn queue() -> MutexGuard<'static, Queue> {
-    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Queues a line that ends with a newline, or drops it. It never waits.
 pub fn write(line: impl Into<Vec<u8>>) {
     static STARTED: Once = Once::new();
     // Without the thread, all lines are dropped and counted.
     STARTED.call_once(|| drop(thread::Builder::new().name("stderr".to_owned()).spawn(drain)));
-    let (line, mut queue) = (line.into(), queue());
+    let (line, mut queue) = (line.into(), QUEUE.lock());
     if queue.bytes >= WAITING_BYTES_MAX {
         queue.dropped += 1;
         return;
@@ -50,35 +48,35 @@ pub fn write(line: impl Into<Vec<u8>>) {
 
 /// Waits until all lines are written, for a second at most.
 pub fn flush() {
-    drop(EMPTIED.wait_timeout_while(queue(), FLUSH_MAX, |queue| queue.bytes > 0));
+    EMPTIED.wait_while_for(&mut QUEUE.lock(), |queue| queue.bytes > 0, FLUSH_MAX);
 }
 
 /// Returns whether lines wait, and standard error takes them.
 pub fn is_writing() -> bool {
-    !is_stalled() && queue().bytes > 0
+    !is_stalled() && QUEUE.lock().bytes > 0
 }
 
 /// Returns how many lines were dropped since the process started.
 pub fn dropped() -> u64 {
-    queue().dropped
+    QUEUE.lock().dropped
 }
 
 /// Returns whether a write hangs, or lines were dropped and standard error has not caught up since.
 pub fn is_stalled() -> bool {
-    let queue = queue();
+    let queue = QUEUE.lock();
     queue.dropped > queue.reported || queue.writing_since.is_some_and(|since| since.elapsed() > FLUSH_MAX)
 }
 
 fn drain() {
     loop {
         let line = {
-            let filled = FILLED.wait_while(queue(), |queue| queue.lines.is_empty());
-            let mut queue = filled.unwrap_or_else(PoisonError::into_inner);
+            let mut queue = QUEUE.lock();
+            FILLED.wait_while(&mut queue, |queue| queue.lines.is_empty());
             queue.writing_since = Some(Instant::now());
             queue.lines.pop_front().unwrap_or_default()
         };
         let is_written = io::stderr().write_all(&line).is_ok();
-        let mut queue = queue();
+        let mut queue = QUEUE.lock();
         queue.writing_since = None;
         queue.bytes -= line.len();
         queue.dropped += u64::from(!is_written);

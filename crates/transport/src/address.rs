@@ -5,11 +5,12 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, select_ok};
+use parking_lot::Mutex;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
@@ -38,7 +39,7 @@ impl Address {
     /// Returns at least one socket address.
     pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let (lookup, last_found) = {
-            let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.lock();
             if let Some(ended) = state.lookup.clone().and_then(FutureExt::now_or_never) {
                 *state = State { last_found: ended.ok().or(state.last_found.take()), lookup: None };
             }

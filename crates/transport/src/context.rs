@@ -1,11 +1,12 @@
 //! What the tasks that dial and those that listen have in common.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use onceward_core::cluster::NodeId;
 use onceward_tasks::vital;
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -74,14 +75,14 @@ impl ServedConnections {
     /// Adds a connection and ends the one before it. The peer has given that one up, even if this side doesn't know it
     /// yet.
     pub fn enter(&self, node: NodeId, lane: Lane, token: CancellationToken) {
-        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         if let Some(before) = connections.insert((node, lane), token) {
             before.cancel();
         }
     }
 
     pub fn close(&self, node: NodeId) {
-        let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         for lane in Lane::ALL {
             if let Some(token) = connections.remove(&(node, lane)) {
                 token.cancel();

@@ -3,11 +3,12 @@
 //! A connection that ends is dialled again after a pause, which grows with each failure. The snapshot lane is dialled
 //! only when a call needs it.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use onceward_core::cluster::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -89,21 +90,21 @@ impl PeerLinks {
     }
 
     pub fn refusal(&self) -> Option<String> {
-        self.refusal.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.refusal.lock().clone()
     }
 
     fn set_refusal(&self, text: Option<String>) {
-        *self.refusal.lock().unwrap_or_else(PoisonError::into_inner) = text;
+        *self.refusal.lock() = text;
     }
 
     fn address(&self) -> Arc<Address> {
-        self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.address.lock().clone()
     }
 
     /// Dials another address from now on.
     pub fn set_address(&self, address: String) {
         if address != self.address().text {
-            *self.address.lock().unwrap_or_else(PoisonError::into_inner) = Address::new(address);
+            *self.address.lock() = Address::new(address);
             self.close("its address changed");
         }
     }

@@ -4,11 +4,12 @@
 //! bytes, and answers that the peer doesn't read.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use onceward_core::cluster::ShardId;
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -225,7 +226,7 @@ struct RemoteCaller {
 
 impl RemoteCaller {
     fn take_place(&self) -> Option<Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.held.lock().take()
     }
 
     fn fits(&self, body: &Bytes) -> bool {

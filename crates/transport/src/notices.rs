@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 
 use onceward_core::cluster::NodeId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::limits::{LOG_EVERY, LOG_PEERS_MAX, REFUSAL_TEXT_BYTES_MAX};
@@ -32,7 +32,7 @@ impl Notices {
     }
 
     fn may_tell_at(&self, now: Instant, subject: Subject) -> bool {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         if last.len() >= LOG_PEERS_MAX {
             last.retain(|_, told| now - *told < LOG_EVERY);
         }
@@ -73,7 +73,7 @@ mod tests {
             let [third, fourth] = last_octets.to_be_bytes();
             notices.may_tell_at(now, Subject::Caller(IpAddr::from([10, 0, third, fourth])));
         }
-        assert_eq!(notices.last.lock().unwrap().len(), LOG_PEERS_MAX);
+        assert_eq!(notices.last.lock().len(), LOG_PEERS_MAX);
         assert!(notices.may_tell_at(now + LOG_EVERY, first));
     }
 

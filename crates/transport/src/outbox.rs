@@ -5,10 +5,11 @@
 //! tested without sockets.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use onceward_core::cluster::ShardId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
@@ -82,7 +83,7 @@ impl Calls {
 
     fn state(&self) -> MutexGuard<'_, CallsState> {
         // No code panics in the middle of changing this state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Queues a call and waits for its outcome, until `deadline` at the latest. Dropping the future forgets the call,
@@ -295,7 +296,7 @@ struct AnswersState {
 impl Answers {
     fn state(&self) -> MutexGuard<'_, AnswersState> {
         // See `Calls::state`.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn push(&self, frame: Frame, held: Option<Held>) {

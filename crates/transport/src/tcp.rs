@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use onceward_core::cluster::NodeId;
+use parking_lot::RwLock;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -88,7 +89,7 @@ impl TcpLinks {
     }
 
     fn peer(&self, node: NodeId) -> Option<Arc<PeerLinks>> {
-        self.peers.read().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.peers.read().get(&node).cloned()
     }
 }
 
@@ -135,7 +136,7 @@ impl NodeLinks for TcpLinks {
         if node == self.own {
             return;
         }
-        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut peers = self.peers.write();
         if let Some(peer) = peers.get(&node) {
             peer.set_address(address);
             return;
@@ -150,7 +151,7 @@ impl NodeLinks for TcpLinks {
 
     fn forget_peer(&self, node: NodeId) {
         self.drop_connections_of(node);
-        if let Some(peer) = self.peers.write().unwrap_or_else(PoisonError::into_inner).remove(&node) {
+        if let Some(peer) = self.peers.write().remove(&node) {
             peer.forgotten.cancel();
         }
     }

@@ -1,11 +1,6 @@
 //! A small API that calls no function of Onceward. `scripts/edge` puts it behind a gate.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use axum::{
@@ -15,6 +10,7 @@ use axum::{
     response::IntoResponse,
     routing::{get, post},
 };
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 /// How long a payment takes.
@@ -45,7 +41,7 @@ pub async fn serve(listen: SocketAddr) -> Result<()> {
 }
 
 fn count(shared: &Shared, what: &'static str) -> u64 {
-    let mut seen = shared.lock().expect("nobody panics with it");
+    let mut seen = shared.lock();
     let count = seen.counts.entry(what).or_default();
     *count += 1;
     *count
@@ -73,10 +69,10 @@ async fn pay(State(shared): State<Shared>, body: String) -> impl IntoResponse {
 async fn hook(State(shared): State<Shared>, headers: HeaderMap, body: String) {
     let headers: BTreeMap<&str, &str> =
         headers.iter().filter_map(|(name, value)| Some((name.as_str(), value.to_str().ok()?))).collect();
-    shared.lock().expect("nobody panics with it").hooks.push(json!({ "headers": headers, "body": body }));
+    shared.lock().hooks.push(json!({ "headers": headers, "body": body }));
 }
 
 async fn seen(State(shared): State<Shared>) -> Json<Value> {
-    let seen = shared.lock().expect("nobody panics with it");
+    let seen = shared.lock();
     Json(json!({ "counts": seen.counts, "hooks": seen.hooks }))
 }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use axum::{
     http::{HeaderMap, StatusCode},
     routing::post,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use standardwebhooks::Webhook;
 use tokio::{net::TcpListener, task::AbortHandle};
@@ -67,7 +68,7 @@ impl Receiver {
     }
 
     pub fn inbox(&self) -> MutexGuard<'_, Inbox> {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inbox.lock()
     }
 
     /// Waits until `came` is true for the received events. Returns how long that took.
@@ -91,7 +92,7 @@ impl Drop for Receiver {
 }
 
 async fn receive(State(inbox): State<Arc<Mutex<Inbox>>>, headers: HeaderMap, body: Bytes) -> StatusCode {
-    let mut inbox = inbox.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut inbox = inbox.lock();
     if inbox.down {
         inbox.failed += 1;
         return StatusCode::INTERNAL_SERVER_ERROR;

@@ -4,14 +4,11 @@
 //! Onceward: an attempt has an account, a key, the fingerprint of its request, and a token that grows with each
 //! attempt.
 
-use std::{
-    path::Path,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use axum::http::StatusCode;
 use onceward_client::StoredResponse;
+use parking_lot::Mutex;
 use rusqlite::{Connection, OptionalExtension, Row, Transaction, TransactionBehavior, named_params};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -159,7 +156,7 @@ impl Ledger {
         attempt: &Attempt,
         effect: impl FnOnce(&Transaction<'_>) -> rusqlite::Result<Settlement>,
     ) -> rusqlite::Result<Settlement> {
-        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut connection = self.connection.lock();
         // IMMEDIATE takes the lock for writing before the fence is read, so nobody can write between reading it and
         // `effect`.
         let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
@@ -173,13 +170,13 @@ impl Ledger {
 
     /// The payments of an account, with the oldest first.
     pub fn payments(&self, account: &str) -> rusqlite::Result<Vec<Payment>> {
-        let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let connection = self.connection.lock();
         let mut statement = connection.prepare("SELECT * FROM payments WHERE account = ?1 ORDER BY created_at, id")?;
         statement.query_map([account], payment_of_row)?.collect()
     }
 
     pub fn payment(&self, account: &str, id: &str) -> rusqlite::Result<Option<Payment>> {
-        let connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
+        let connection = self.connection.lock();
         let mut statement = connection.prepare("SELECT * FROM payments WHERE account = ?1 AND id = ?2")?;
         statement.query_row([account, id], payment_of_row).optional()
     }

@@ -1,9 +1,8 @@
 //! Remembers panics, even those that a task, an actor or openraft catches.
 
-use std::{
-    panic,
-    sync::{Mutex, PoisonError},
-};
+use std::panic;
+
+use parking_lot::Mutex;
 
 static FIRST: Mutex<Option<String>> = Mutex::new(None);
 
@@ -11,10 +10,10 @@ static FIRST: Mutex<Option<String>> = Mutex::new(None);
 pub fn watch() {
     panic::set_hook(Box::new(|what| {
         eprintln!("{what}");
-        FIRST.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| what.to_string());
+        FIRST.lock().get_or_insert_with(|| what.to_string());
     }));
 }
 
 pub fn first() -> Option<String> {
-    FIRST.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    FIRST.lock().clone()
 }

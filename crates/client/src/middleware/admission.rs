@@ -6,7 +6,7 @@
 use std::{
     panic::{AssertUnwindSafe, resume_unwind},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, Weak,
+        Arc, Mutex, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -21,7 +21,7 @@ use futures::{FutureExt, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 
 use super::{Next, RateLimit, run};
-use crate::{Cost, Error, leases::Lease};
+use crate::{Cost, Error, leases::Lease, lock};
 
 /// If it is dropped before its response has ended, the client has hung up.
 pub(super) struct Admission {
@@ -115,7 +115,7 @@ impl Admission {
                 cost => cost.max(estimate),
             }
         };
-        self.lease.lock().unwrap_or_else(PoisonError::into_inner).settle(&cost_of, *timeout)
+        lock(&self.lease).settle(&cost_of, *timeout)
     }
 }
 

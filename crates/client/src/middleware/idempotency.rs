@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     panic::{AssertUnwindSafe, resume_unwind},
-    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, Once},
     time::Duration,
 };
 
@@ -28,7 +28,7 @@ use super::{
 use crate::{
     Answer, Begin, Error, OnLeaseExpiry, Onceward,
     attempts::{Completed, Held, RENEW_MAX, not_kept},
-    multipart, new_id,
+    lock, multipart, new_id,
 };
 
 /// Runs the handler once for each `Idempotency-Key` of an account. Retries get the same response.
@@ -109,7 +109,7 @@ impl Attempt {
     }
 
     fn state(&self) -> MutexGuard<'_, AttemptState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

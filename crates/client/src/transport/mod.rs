@@ -15,7 +15,7 @@ mod queue;
 
 use std::{
     io,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
     thread,
     time::Duration,
 };
@@ -33,7 +33,7 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use crate::{Answer, Error};
+use crate::{Answer, Error, lock};
 
 /// The nodes of a cluster, and the requests that wait for them.
 pub(crate) struct Transport {
@@ -115,7 +115,7 @@ impl Transport {
 /// The runtime that all clients of a process share. Its thread starts with the first client.
 fn runtime() -> io::Result<Handle> {
     static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
-    let mut known = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = lock(&RUNTIME);
     if let Some(handle) = &*known {
         return Ok(handle.clone());
     }

@@ -85,7 +85,7 @@ impl Group {
 
     async fn append(&self, rpc: AppendRequest) -> Result<AppendResponse, String> {
         if leadership::hear(&self.inner.leadership, &rpc.vote) {
-            *self.inner.heard.lock().expect("no code panics while it holds the time") = Some(Instant::now());
+            *self.inner.heard.lock() = Some(Instant::now());
         }
         if !rpc.entries.is_empty() {
             self.wait_for_apply().await?;

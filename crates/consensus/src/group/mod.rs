@@ -30,7 +30,7 @@ mod answering;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -56,6 +56,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver,
     errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -163,7 +164,7 @@ impl Drop for Inner {
 
 impl Inner {
     fn abort_tasks(&self) {
-        let tasks = std::mem::take(&mut *self.tasks.lock().expect("no code panics while it holds the tasks"));
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         tasks.iter().for_each(JoinHandle::abort);
     }
 
@@ -291,7 +292,7 @@ impl Group {
             inner.config.clone(),
         );
         let behind = maintenance::write_behind(state, inner.config.flush_after);
-        let mut tasks = inner.tasks.lock().expect("no code panics while it holds the tasks");
+        let mut tasks = inner.tasks.lock();
         tasks.push(tokio::spawn(vital(follow)));
         tasks.push(tokio::spawn(vital({
             let fatal = fatal.clone();
@@ -484,7 +485,7 @@ impl Group {
                 metrics.last_quorum_acked.map(|acked| acked.elapsed())
             };
         }
-        let heard = *self.inner.heard.lock().expect("no code panics while it holds the time");
+        let heard = *self.inner.heard.lock();
         heard.map(|heard| heard.elapsed())
     }
 

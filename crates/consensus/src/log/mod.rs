@@ -8,10 +8,7 @@ mod reader;
 mod tail;
 pub(crate) mod value;
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard},
-};
+use std::{io, sync::Arc};
 
 use onceward_core::{
     cluster::{MemberId, ShardId},
@@ -22,6 +19,7 @@ use openraft::{
     OptionalSend,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::reader::LogReader;
@@ -215,7 +213,7 @@ impl Log {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, LogMemory> {
-        self.state.lock().expect("no code panics while it holds the log's state")
+        self.state.lock()
     }
 
     fn corrupt(&self, error: &io::Error) -> ConsensusError {

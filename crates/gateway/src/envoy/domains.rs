@@ -1,17 +1,13 @@
 //! Where the limits for Envoys come from: files on this node, and what the cluster has stored. A file goes first.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use onceward_core::{gates::bounds::DOMAIN_BYTES_MAX, system};
 use onceward_http::metrics::Metrics;
 use onceward_shard::Gates;
 use onceward_tasks::vital;
+use parking_lot::Mutex;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -55,7 +51,7 @@ impl Domains {
     /// Counts and logs that an Envoy asked about a domain without limits. Usually its name is misspelled.
     pub(super) fn report_unknown(&self, name: &str, metrics: &Metrics) {
         let domain: String = name.chars().take(DOMAIN_BYTES_MAX).collect();
-        let mut unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unknown = self.unknown.lock();
         let label = if unknown.len() < UNKNOWN_MAX || unknown.contains_key(&domain) { &domain } else { "" };
         metrics.asked_unknown_domain(label);
         if unknown.get(label).is_none_or(|told_at| told_at.elapsed() >= TELL_EVERY) {

@@ -1,13 +1,9 @@
 //! The servers of an upstream: whose turn it is, and which have failed lately. Each node knows this by itself.
 
-use std::{
-    collections::BTreeMap,
-    error::Error,
-    iter,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, error::Error, iter, sync::Arc};
 
 use onceward_core::gates::GateName;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
@@ -28,7 +24,7 @@ impl KnownServer {
     }
 
     pub fn note_unreachable(&self, error: &(dyn Error + 'static)) {
-        *self.unreachable_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.unreachable_at.lock() = Some(Instant::now());
         self.log("can't be reached", error);
     }
 
@@ -38,7 +34,7 @@ impl KnownServer {
 
     fn log(&self, what: &str, error: &(dyn Error + 'static)) {
         let (cause, server) = (causes(error), format!("{}://{}", self.server.0, self.server.1));
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if logged.as_ref().is_some_and(|(last, at)| *last == cause && at.elapsed() < SERVER_LOGGED_EVERY) {
             return debug!(server, cause, "an upstream {what}");
         }
@@ -47,7 +43,7 @@ impl KnownServer {
     }
 
     fn is_avoided(&self) -> bool {
-        let at = *self.unreachable_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let at = *self.unreachable_at.lock();
         at.is_some_and(|at| at.elapsed() < SERVER_AVOIDED_FOR)
     }
 }
@@ -64,7 +60,7 @@ impl Turns {
         }
         servers.sort_by_cached_key(|server| server.is_avoided());
         let reachable = servers.iter().take_while(|server| !server.is_avoided()).count();
-        let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.0.lock();
         let turn = turns.entry(gate.clone()).and_modify(|turn| *turn += 1).or_default();
         servers[..reachable].rotate_left(*turn % reachable.max(1));
     }

@@ -2,7 +2,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -10,6 +10,7 @@ use std::{
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
+use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// When something of a request was last sent.
@@ -28,7 +29,7 @@ impl Moved {
     pub async fn silence(&self, timeout: Duration) {
         let begun = Instant::now();
         loop {
-            let until = begun.max(*self.0.lock().unwrap_or_else(PoisonError::into_inner)) + timeout;
+            let until = begun.max(*self.0.lock()) + timeout;
             if Instant::now() >= until {
                 return;
             }
@@ -51,7 +52,7 @@ impl HttpBody for Watched {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        *self.moved.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.moved.0.lock() = Instant::now();
         Poll::Ready(frame)
     }
 

@@ -4,11 +4,11 @@ use std::{
     collections::BTreeMap,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     ops::AddAssign,
-    sync::{Mutex, PoisonError},
 };
 
 use axum::http::StatusCode;
 use onceward_core::gates::{GateName, RouteSpec};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 const SLOT_MS: u64 = 300_000;
@@ -51,7 +51,7 @@ pub struct Traffic(Mutex<BTreeMap<u64, ByRoute>>);
 
 impl Traffic {
     pub(super) fn note(&self, route: RouteId, status: StatusCode, wall_ms: u64) {
-        let (mut slots, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), wall_ms / SLOT_MS);
+        let (mut slots, now) = (self.0.lock(), wall_ms / SLOT_MS);
         if !slots.contains_key(&now) {
             slots.retain(|slot, _| slot.abs_diff(now) < SLOTS);
         }
@@ -60,7 +60,7 @@ impl Traffic {
     }
 
     pub fn last_hour(&self, wall_ms: u64) -> ByRoute {
-        let (slots, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), wall_ms / SLOT_MS);
+        let (slots, now) = (self.0.lock(), wall_ms / SLOT_MS);
         sum(slots.range(now.saturating_sub(SLOTS - 1)..=now).map(|(_, routes)| routes))
     }
 }

@@ -6,7 +6,7 @@ use std::{
     error::Error,
     io,
     net::SocketAddr,
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
     vec,
@@ -30,6 +30,7 @@ use onceward_pool::Pool;
 use onceward_settings::{Settings, Upstream, is_link_local, origin};
 use onceward_tls::Trust;
 use onceward_trace::{Span, SpanKind};
+use parking_lot::RwLock;
 use tokio::time::timeout;
 use tokio_rustls::rustls::ClientConfig;
 use tower::{Service, ServiceExt};
@@ -124,7 +125,7 @@ impl Upstreams {
 
     /// The server of a gate, as [`Self::read`] has read it.
     pub(super) fn server(&self, upstream: &str) -> Result<Arc<KnownServer>, String> {
-        let allowed = self.allowed.read().unwrap_or_else(PoisonError::into_inner).get(upstream).cloned();
+        let allowed = self.allowed.read().get(upstream).cloned();
         if let Some(server) = allowed {
             return Ok(server);
         }
@@ -132,7 +133,7 @@ impl Upstreams {
         let uri: Uri = upstream.parse().map_err(|_| "a URL")?;
         let parts = uri.into_parts();
         let server = parts.scheme.zip(parts.authority).ok_or("the URL of a server")?;
-        let mut allowed = self.allowed.write().unwrap_or_else(PoisonError::into_inner);
+        let mut allowed = self.allowed.write();
         Ok(allowed.entry(upstream.to_owned()).or_insert_with(|| Arc::new(KnownServer::new(server))).clone())
     }
 

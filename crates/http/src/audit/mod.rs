@@ -5,11 +5,7 @@
 
 mod recorder;
 
-use std::{
-    fmt::Display,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use axum::{
     extract::{Request, State},
@@ -22,6 +18,7 @@ use onceward_core::{
     audit::{Actor, Event},
     cluster::NodeId,
 };
+use parking_lot::{Mutex, MutexGuard};
 pub(crate) use recorder::Recorder;
 use recorder::Storing;
 
@@ -84,7 +81,7 @@ impl Call {
     }
 
     fn draft(&self) -> MutexGuard<'_, Draft> {
-        self.draft.lock().unwrap_or_else(PoisonError::into_inner)
+        self.draft.lock()
     }
 
     async fn record(&self, status: Option<StatusCode>) {

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::{
     blob_file::{self, Records},
@@ -38,14 +39,14 @@ impl BlobSizes {
 
     /// Returns the bytes of the generations that begin within `from..to`, including their garbage.
     pub(super) fn within(&self, from: &[u8], to: &[u8]) -> u64 {
-        let totals = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
+        let totals = self.totals.lock();
         totals.iter().filter(|(prefix, _)| (from..to).contains(&&prefix[..])).map(|(_, bytes)| bytes).sum()
     }
 
     /// Forgets the files that are gone, and reads new ones while `goes_on`.
     pub(super) fn refresh(&self, dir: &Path, goes_on: impl Fn() -> bool) {
         let Ok(present) = blob_file::numbers(dir) else { return };
-        let Files { by_number, unsaved } = &mut *self.files.lock().unwrap_or_else(PoisonError::into_inner);
+        let Files { by_number, unsaved } = &mut *self.files.lock();
         by_number.retain(|number, _| present.contains(number));
         for number in present {
             if !by_number.contains_key(&number)
@@ -57,7 +58,7 @@ impl BlobSizes {
             }
         }
         let sums = totals(by_number);
-        *self.totals.lock().unwrap_or_else(PoisonError::into_inner) = sums;
+        *self.totals.lock() = sums;
         if *unsaved > by_number.len() / SAVED_AT_ONE_IN {
             hint::write(&dir.join(FILE), by_number);
             *unsaved = 0;

@@ -1,8 +1,9 @@
 //! The open database, which the store shares with its background threads.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::OnceLock;
 
+use parking_lot::{Mutex, RwLock};
 use rocksdb::{ColumnFamily, DB, DBPinnableSlice, FlushOptions, Range, ReadOptions, WriteBatch, properties};
 
 use super::{blob_file::BlobFile, blob_sizes::BlobSizes, damaged_file, deleted::Deleted, errors::storage_error};
@@ -56,7 +57,7 @@ impl Database {
             && detail.to_lowercase().contains("blob")
         {
             // The search is slow, so its result is kept.
-            let mut found = self.damaged_blob.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut found = self.damaged_blob.lock();
             found.take_if(|file| !damaged_file::may_exist(file));
             let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir, damaged_file::SEARCH_MAX));
             *detail = format!("{detail} in {}", file.display());
@@ -74,12 +75,12 @@ impl Database {
 
     pub(super) fn mark_damaged(&self, file: &Path) {
         damaged_file::note(file);
-        *self.damaged.lock().unwrap_or_else(PoisonError::into_inner) = Some(file.to_owned());
+        *self.damaged.lock() = Some(file.to_owned());
     }
 
     /// Returns the last file in which damage was found, unless the engine has deleted it.
     pub(super) fn damaged_file(&self) -> Option<PathBuf> {
-        let file = self.damaged.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let file = self.damaged.lock().clone();
         file.filter(|file| damaged_file::may_exist(file))
     }
 
@@ -112,7 +113,7 @@ impl Database {
             };
             deleted[family.index()] += bytes * neighbours.len() as u64;
         }
-        let shared = self.writing.read().unwrap_or_else(PoisonError::into_inner);
+        let shared = self.writing.read();
         self.db.write(batch).map_err(|error| self.error(&error))?;
         drop(shared);
         self.deleted.add(deleted);
@@ -121,7 +122,7 @@ impl Database {
 
     /// Writes these rows again with the values that they have. Other writes wait meanwhile.
     pub(super) fn rewrite(&self, family: Family, keys: &[Vec<u8>]) -> Result<(), rocksdb::Error> {
-        let (_alone, mut batch) = (self.writing.write().unwrap_or_else(PoisonError::into_inner), WriteBatch::default());
+        let (_alone, mut batch) = (self.writing.write(), WriteBatch::default());
         for key in keys {
             if let Some(value) = self.get_uncached(family, key)? {
                 batch.put_cf(self.family(family), key, value);

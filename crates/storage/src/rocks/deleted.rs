@@ -2,7 +2,8 @@
 //! the counts across restarts.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::hint;
 use crate::{Family, limits::RECLAIM_BYTES_MIN};
@@ -51,6 +52,6 @@ impl Deleted {
     }
 
     fn lock(&self) -> MutexGuard<'_, ByFamily> {
-        self.bytes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bytes.lock()
     }
 }

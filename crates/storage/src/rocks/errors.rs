@@ -1,8 +1,9 @@
 //! Converts RocksDB's errors, and passes its warnings on.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rocksdb::{ErrorKind, InfoLogger, LogLevel};
 
 use super::damaged_file;
@@ -34,7 +35,7 @@ pub(super) fn logger(warnings: &Warnings) -> InfoLogger {
             LogLevel::Warn => tracing::warn!(target: "rocksdb", "{message}"),
             LogLevel::Debug | LogLevel::Info | LogLevel::Header => return,
         }
-        let mut warnings = warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = warnings.lock();
         if warnings.len() < WARNINGS_MAX {
             warnings.push(message.to_owned());
         }
@@ -43,7 +44,7 @@ pub(super) fn logger(warnings: &Warnings) -> InfoLogger {
 
 /// If the write-ahead log is damaged, RocksDB names the file only in a warning that it gives before the error.
 pub(super) fn open_error(dir: &Path, error: &rocksdb::Error, warnings: &Warnings) -> StorageError {
-    let warnings = warnings.lock().unwrap_or_else(PoisonError::into_inner);
+    let warnings = warnings.lock();
     match storage_error(dir, error) {
         StorageError::Corrupt { place, detail } if !warnings.is_empty() => {
             let table = damaged_file::named_in(&detail).is_none().then(|| damaged_file::find_table(dir, &detail));

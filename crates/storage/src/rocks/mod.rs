@@ -21,14 +21,15 @@ mod view;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use onceward_core::{
     format::{Capability, Format},
     rows::Row,
 };
+use parking_lot::Mutex;
 use rocksdb::{Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Options, ReadOptions, ReadTier, properties};
 
 pub use self::options::StoreOptions;
@@ -286,11 +287,11 @@ impl Store for RocksStore {
     }
 
     fn format(&self) -> Format {
-        *self.format.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.format.lock()
     }
 
     fn raise_format(&self, to: Format) -> Result<(), StorageError> {
-        let mut format = self.format.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut format = self.format.lock();
         if to > *format {
             version::write(&self.engine.dir, to)?;
             if to.has(Capability::BlobFiles) {

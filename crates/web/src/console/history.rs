@@ -2,14 +2,11 @@
 //!
 //! The node's counters only grow. A task reads them every second, and notes by how much.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use onceward_api::{App, now_ms};
 use onceward_tasks::vital;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Console;
@@ -55,7 +52,7 @@ struct Noted {
 impl History {
     fn note(&self, totals: Activity, now_ms: u64) {
         let now = now_ms / 1_000 / SLOT_S;
-        let mut noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut noted = self.0.lock();
         let before = std::mem::replace(&mut noted.totals, totals);
         // Slots lie in the future if the clock was set back.
         noted.slots.retain(|number, _| *number <= now && now - number <= SLOTS);
@@ -69,7 +66,7 @@ impl History {
     /// The last slots that are over, the oldest first.
     pub fn until(&self, now_ms: u64) -> Vec<Activity> {
         let now = now_ms / 1_000 / SLOT_S;
-        let noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let noted = self.0.lock();
         (now.saturating_sub(SLOTS)..now).map(|number| noted.slots.get(&number).copied().unwrap_or_default()).collect()
     }
 }
@@ -100,6 +97,6 @@ mod tests {
         let delivered: Vec<u64> = history.until(at_ms + 15_000).iter().map(|slot| slot.delivered).collect();
         assert_eq!(delivered[SLOTS as usize - 4..], [0, 3, 0, 7]);
         history.note(Activity::default(), at_ms + 3_600_000);
-        assert_eq!(history.0.lock().unwrap().slots.len(), 1);
+        assert_eq!(history.0.lock().slots.len(), 1);
     }
 }

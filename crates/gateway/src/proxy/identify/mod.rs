@@ -6,11 +6,7 @@ mod cache;
 mod call;
 mod guess;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use cache::{Cache, Digest};
 use futures::{
@@ -20,6 +16,7 @@ use futures::{
 use guess::Guess;
 use onceward_core::gates::{GateName, IdentifySpec, Identity};
 use onceward_http::problem::Problem;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout},
@@ -80,7 +77,7 @@ struct Question {
 
 impl Identities {
     fn directory(&self, context: &RequestContext<'_>, url: &str) -> Arc<Directory> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(directory) = all.get(&context.gate.name).filter(|directory| directory.url == url) {
             return directory.clone();
         }
@@ -151,7 +148,7 @@ fn unavailable() -> Problem {
 
 impl Directory {
     fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        self.memory.lock()
     }
 
     fn note(&self, digest: Digest, asked_at: Instant, outcome: &Outcome) {

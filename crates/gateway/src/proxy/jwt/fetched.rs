@@ -1,11 +1,7 @@
 //! The JWK Sets that gates name by URL. A fetch runs in a task of its own, and only tokens with unknown keys wait for
 //! it.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use axum::{
     body::Body,
@@ -13,6 +9,7 @@ use axum::{
 };
 use http_body_util::{BodyExt, Limited};
 use jsonwebtoken::Header;
+use parking_lot::Mutex;
 use tokio::{
     sync::OwnedMutexGuard,
     task::JoinHandle,
@@ -63,7 +60,7 @@ struct LastFetch {
 
 impl Source {
     fn state(&self) -> LastFetch {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.state.lock().clone()
     }
 }
 
@@ -80,8 +77,7 @@ impl FetchedKeys {
 
     /// The keys for a token with this header. `None` if its key isn't known, and the set can't be fetched.
     pub async fn get(&self, url: &str, header: &Header) -> Option<Arc<KeySet>> {
-        let source =
-            self.by_url.lock().unwrap_or_else(PoisonError::into_inner).entry(url.to_owned()).or_default().clone();
+        let source = self.by_url.lock().entry(url.to_owned()).or_default().clone();
         let has_key = |state: &LastFetch| state.keys.fitting(header).next().is_some();
         let state = source.state();
         if has_key(&state) {
@@ -107,7 +103,7 @@ impl FetchedKeys {
         let (upstreams, url) = (self.upstreams.clone(), url.to_owned());
         tokio::spawn(async move {
             let fetched = timeout(FETCH_TIMEOUT, fetch(&upstreams, &url)).await;
-            let mut state = source.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = source.state.lock();
             (state.at, state.has_failed) = (Some(Instant::now()), !matches!(fetched, Ok(Ok(_))));
             match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
                 Ok(keys) => {

@@ -5,7 +5,7 @@
 
 use std::{
     hash::{BuildHasher, RandomState},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use axum::{
@@ -15,6 +15,7 @@ use axum::{
 use http_body_util::{BodyExt, Collected};
 use onceward_core::{fair::Shares, idempotency::bounds::BODY_BYTES_MAX};
 use onceward_http::{bounds::BODY_BYTES_UNCOUNTED, call::counted};
+use parking_lot::{Mutex, MutexGuard};
 
 /// One account gets at most half of it, so that its slow clients don't stop the others.
 pub struct ResponseBudget {
@@ -43,7 +44,7 @@ impl ResponseBudget {
     }
 
     fn shares(&self) -> MutexGuard<'_, Shares<u64>> {
-        self.shares.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shares.lock()
     }
 }
 

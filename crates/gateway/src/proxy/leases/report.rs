@@ -1,9 +1,6 @@
 //! What is known about a call, and what it therefore costs under each of its limits.
 
-use std::{
-    borrow::Borrow,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::borrow::Borrow;
 
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use onceward_core::{
@@ -11,6 +8,7 @@ use onceward_core::{
     limits::{CheckItem, LeaseAction, LeaseItem, bounds::BURST_MAX},
 };
 use onceward_http::metrics::Metrics;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::proxy::usage::reader::{Reading, UsageReader};
 
@@ -46,7 +44,7 @@ impl Report {
     }
 
     pub fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock()
     }
 
     pub fn reads_body(&self) -> bool {

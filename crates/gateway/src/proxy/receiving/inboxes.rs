@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -12,6 +12,7 @@ use onceward_core::{
     limits::bounds::POLICY_NAME_BYTES_MAX,
     webhooks::{Inbox, bounds::RECEIVED_BYTES_MAX},
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
@@ -74,7 +75,7 @@ impl LocalInbox {
     }
 
     pub(super) fn note(&self, cause: Cause, detail: &str, wall_ms: u64) {
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.refusals.lock();
         let refused = refusals.entry(cause).or_default();
         *refused = Refused { count: refused.count + 1, last_wall_ms: wall_ms, last_detail: detail.to_owned() };
     }
@@ -105,21 +106,21 @@ impl LocalInboxes {
                 last_verified_wall_ms: 0.into(),
             })
         };
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).entry(inbox.clone()).or_insert_with(new).clone()
+        self.known.lock().entry(inbox.clone()).or_insert_with(new).clone()
     }
 
     pub fn verifications(&self) -> Vec<Verifications> {
         let of = |(inbox, local): (&Inbox, &Arc<LocalInbox>)| Verifications {
             inbox: inbox.clone(),
             last_verified_wall_ms: local.last_verified_wall_ms.load(Relaxed),
-            refusals: local.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            refusals: local.refusals.lock().clone(),
         };
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).iter().map(of).collect()
+        self.known.lock().iter().map(of).collect()
     }
 
     pub fn refusals(&self, inbox: &Inbox) -> Refusals {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(inbox).cloned();
-        known.map(|it| it.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()).unwrap_or_default()
+        let known = self.known.lock().get(inbox).cloned();
+        known.map(|it| it.refusals.lock().clone()).unwrap_or_default()
     }
 }
 
