@@ -1,8 +1,8 @@
 //! Deserialises each type only from the shape in which [`encode`](super::encode) writes it.
 //!
-//! rmp-serde's own deserializer offers every shape to every type: a struct may also be a map, or a string of bytes. So
-//! its parser and several ways to read a struct would be compiled for each of our hundreds of types, in megabytes of
-//! code that never runs.
+//! rmp-serde's own deserializer accepts several encodings for every type: a struct may also be a map or a byte string.
+//! With it, the parser and several ways to read a struct would be compiled for each of our hundreds of types, which
+//! adds megabytes of code that never runs.
 
 use rmp_serde::decode;
 use serde::{
@@ -19,11 +19,11 @@ use super::{
 
 pub(super) struct Decoder<'de> {
     parser: Parser<'de>,
-    /// The number of open arrays and maps.
+    /// The current nesting depth: the number of arrays and maps that are being read.
     depth: usize,
 }
 
-// What the generic code calls is never inlined, so that it exists once.
+// The methods that generic code calls are never inlined, so that they are compiled only once.
 impl<'de> Decoder<'de> {
     pub(super) fn new(bytes: &'de [u8]) -> Decoder<'de> {
         let mut parser = Parser::from_read_ref(bytes);
@@ -58,7 +58,7 @@ impl<'de> Decoder<'de> {
         self.open(length)
     }
 
-    /// Begins a variant, which is its name, or a map from its name to its content.
+    /// Reads the start of an enum variant, which is encoded as its name, or as a map from its name to its content.
     #[inline(never)]
     fn variant(&mut self) -> Result<Variant<'_, 'de>, Error> {
         let (name, has_content) = match parser::head(&mut self.parser)? {
@@ -85,7 +85,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         false
     }
 
-    // There are few visitors for these.
+    // These methods have only a few visitor types, so forwarding them to rmp-serde adds little code.
     forward_to_parser! {
         deserialize_bool deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_i128 deserialize_f32 deserialize_f64
@@ -136,14 +136,14 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 }
 
-/// An open array or map.
+/// An array or map that is being read.
 struct Items<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     unread: usize,
 }
 
 impl Items<'_, '_> {
-    /// Returns whether all items were read.
+    /// Leaves the array or map, and returns whether all its items were read.
     #[inline]
     fn close(self) -> bool {
         self.decoder.depth -= 1;

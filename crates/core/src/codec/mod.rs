@@ -16,16 +16,17 @@ use self::decoder::Decoder;
 
 /// The first byte of every encoded value.
 pub const FORMAT_VERSION: u8 = 1;
-/// The deepest nesting of a value. Our types need about half of it.
+/// The maximum nesting depth of an encoded value. Our types need about half of it.
 pub const DEPTH_MAX: usize = 32;
-/// Smaller values are copied to memory of their exact size. The buffer that they are written to is used again.
+/// The size up to which an encoded value is copied into an allocation of its exact size, so that the thread's encoding
+/// buffer can be reused.
 const BUFFER_BYTES: usize = 4 << 10;
 
 thread_local! {
     static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Why bytes are not a value of the wanted type.
+/// An error from decoding bytes as a value of the requested type.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum DecodeError {
     #[error("no bytes at all")]
@@ -43,7 +44,8 @@ pub enum DecodeError {
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Bytes {
     let mut bytes = BUFFER.take();
     bytes.push(FORMAT_VERSION);
-    // rmp-serde uses this very type for lists of unknown length, so any other writer would double the code.
+    // rmp-serde itself uses a `Vec<u8>` writer for lists of unknown length, so any other writer type would compile the
+    // serializer twice.
     let mut serializer = rmp_serde::Serializer::new(bytes);
     value.serialize(&mut serializer).expect("our types are plain data and a Vec takes every byte");
     let mut bytes = serializer.into_inner();
@@ -100,7 +102,7 @@ macro_rules! compile_codec_here {
 }
 pub(crate) use compile_codec_here;
 
-/// Returns whether a field at the end of a struct can be left out.
+/// Returns whether `value` is its type's default. Serde uses this to omit a field at the end of a struct.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -126,7 +128,7 @@ mod tests {
 
     #[test]
     fn deep_nesting_is_refused() {
-        // A list that holds itself is the cheapest way to make a reader recurse.
+        // A recursive list type is the cheapest way to make the decoder recurse.
         #[derive(Debug, serde::Deserialize)]
         struct Nested(#[allow(dead_code)] Vec<Nested>);
         let mut bytes = vec![0x91; 100_000];

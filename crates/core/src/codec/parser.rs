@@ -1,4 +1,4 @@
-//! Reads the beginnings of MessagePack values with rmp-serde, and leaves their content to the caller.
+//! Reads the headers of MessagePack values with rmp-serde, and leaves their content to the caller.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use serde::{
 
 pub(super) type Parser<'de> = rmp_serde::Deserializer<ReadRefReader<'de, [u8]>>;
 
-/// Why a value can't be read. The box keeps the many results that carry it small.
+/// A decoding error. It is boxed to keep the many `Result`s that carry it small.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(super) struct Error(Box<decode::Error>);
@@ -30,7 +30,7 @@ impl de::Error for Error {
     }
 }
 
-/// A string, or the length of the array or map whose items follow.
+/// The header of a MessagePack value: a string, or the length of an array or map whose items follow.
 pub(super) enum Head<'de> {
     Name(&'de str),
     Array(usize),
@@ -86,6 +86,7 @@ impl<'de> serde::Deserialize<'de> for Unread {
 
 /// Returns whether all bytes were read.
 pub(super) fn finish(mut parser: Parser<'_>) -> bool {
-    // A parser that borrows its input doesn't say where it is. It is at the end if no further value begins.
+    // A parser that borrows its input doesn't expose its position. It is at the end if it fails to read another value's
+    // marker byte.
     matches!(bool::deserialize(&mut parser), Err(decode::Error::InvalidMarkerRead(_)))
 }

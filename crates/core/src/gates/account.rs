@@ -4,20 +4,21 @@ use super::{GateSpec, HashSecret, IdentifySpec, KeyTemplate, Part, Parts, PlanEr
 use crate::idempotency::Account;
 
 impl GateSpec {
-    /// Returns the part of a request that says who calls.
+    /// Returns the part of a request that identifies the caller.
     pub fn credential_part(&self) -> Option<&Part> {
         let template = self.options.identify.as_ref().map(|identify| &identify.credential).or(self.account.as_ref())?;
         Some(&template.only_slot()?.part)
     }
 
-    /// Returns whether the account is not the credential itself, but its hash, a claim, or what `identify` says.
+    /// Returns whether the account differs from the raw credential: it is the credential's hash, a JWT claim, or the
+    /// result of `identify`.
     pub fn hides_credential(&self) -> bool {
         let slot = self.account.as_ref().and_then(KeyTemplate::only_slot);
         self.options.identify.is_some() || slot.is_some_and(|it| it.is_hashed() || matches!(it.part, Part::Claim(_)))
     }
 
-    /// Returns whom to ask who calls, and the request's credential. `None` if the gate asks nobody, or has nothing to
-    /// ask about.
+    /// Returns the gate's `identify` settings and the request's credential. Returns `None` if the gate has no
+    /// `identify`, or the request has no credential.
     pub fn credential(
         &self,
         parts: &impl Parts,
@@ -31,13 +32,13 @@ impl GateSpec {
         Ok(credential.map(|credential| (identify, credential.into_owned())))
     }
 
-    /// Returns the account that `identify` has named, or else the one that the template gives.
+    /// Returns the account that `identify` reported, or else the one from the gate's account template.
     pub fn account(&self, parts: &impl Parts, secret: &HashSecret) -> Result<Account, PlanError> {
         if let Some(identity) = parts.identity() {
             return Ok(identity.account.clone());
         }
         let slot = self.account_slot().ok_or(PlanError::NoAccount)?;
-        // A header that isn't secret is only true if the proxy has written it.
+        // Any client can forge a header that isn't a secret, so it counts only if a trusted proxy sent the request.
         if slot.is_told_by_proxy() && !parts.is_from_trusted_proxy() {
             return Err(PlanError::NoAccount);
         }

@@ -1,6 +1,6 @@
-//! What is wrong with the specification of a gate.
+//! Validates the specification of a gate.
 //!
-//! Only a write is checked. A gate that is stored keeps working if a rule becomes stricter.
+//! A gate is validated only when it is written, so a stored gate keeps working if a rule becomes stricter.
 
 use std::net::Ipv6Addr;
 
@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl GateSpec {
-    /// Everything that is wrong with the specification. URLs, origins and methods are not looked at.
+    /// Validates the specification and returns all errors. URLs, origins and methods are not validated here.
     pub fn check(&self) -> Vec<FieldError> {
         let mut errors = Errors(Vec::new());
         self.check_hosts(&mut errors);
@@ -62,7 +62,8 @@ impl GateSpec {
         if self.receiving().count() > INBOXES_MAX {
             errors.add("routes", format!("may have at most {INBOXES_MAX} entries with receive"));
         }
-        // What routes remember of former secrets has its own bounds, and their owner can't shorten it.
+        // The routes' records of removed secrets don't count toward the size. They have their own bounds, and the
+        // gate's owner can't shorten them.
         let remembered = self.receiving().map(|(_, it)| &it.succession).filter(|it| !it.is_empty());
         let bytes = codec::encode(self).len() - remembered.map(|it| codec::encode(it).len()).sum::<usize>();
         if bytes > SPEC_BYTES_MAX {
@@ -166,7 +167,8 @@ impl GateSpec {
 }
 
 impl RouteSpec {
-    /// Completes "the path …" if it has a parameter in the notation of another router.
+    /// Returns an error message, to follow "the path", if the path has a parameter in another router's notation, such
+    /// as `:id`.
     pub(super) fn foreign_parameter(&self) -> Option<String> {
         let (segment, name) = self.path.foreign_parameter()?;
         Some(format!("has the segment {segment}, which fits only that very text; write {{{name}}} for a parameter"))
@@ -305,7 +307,7 @@ impl KeyedSpec {
         let (timeout_ms, ttl_ms) = (format!("{at}.timeout_ms"), format!("{at}.ttl_ms"));
         errors.range(timeout_ms, self.timeout_ms, CALL_MS_MIN, CALL_MS_MAX);
         errors.range(ttl_ms, self.ttl_ms, TTL_MS_MIN, TTL_MS_MAX);
-        // After these, nobody knows whether the API did something.
+        // A 502 or 504 leaves it unknown whether the upstream did the work, so it must not free the key.
         let is_unclear = |status: &u16| matches!(status, 502 | 504) || !(STATUS_MIN..=STATUS_MAX).contains(status);
         if let Some(status) = self.frees.iter().find(|status| is_unclear(status)) {
             errors.add(
@@ -323,7 +325,7 @@ impl Errors {
         self.0.push(FieldError { field: field.into(), message: message.into() });
     }
 
-    /// Refuses names that no header can have (RFC 9110, 5.6.2).
+    /// Adds an error if the template reads a header whose name is not valid in HTTP (RFC 9110, 5.6.2).
     fn headers(&mut self, field: &str, template: &KeyTemplate) {
         let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if let Some(name) = template.headers().find(|name| !name.bytes().all(is_token)) {

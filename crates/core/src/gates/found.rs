@@ -1,4 +1,4 @@
-//! The route of a request, and the other routes whose handlers an API may run for it.
+//! Matches a request to its route, and to the other routes whose handlers the upstream's framework may run for it.
 
 use std::{iter, ptr};
 
@@ -9,45 +9,46 @@ use super::{
     path::RequestPath,
 };
 
-/// Says whether the policy with this name is a shadow.
+/// A lookup of whether a policy is a shadow, which counts requests but never denies them.
 pub trait Shadows: Sync {
     fn is_shadow(&self, policy: &str) -> bool;
 }
 
-/// A route that fits a request.
+/// The route that matches a request, with the guesses of how else the upstream may interpret the request.
 pub struct Found<'g, 'r> {
     pub(super) gate: &'g GateSpec,
     pub route: &'g RouteSpec,
     pub(super) path: RequestPath<'r>,
     guessed_paths: Vec<GuessedPath>,
     pub(super) guesses: Vec<Guess<'g>>,
-    /// Whether the parts of its keys have further readings.
+    /// Whether the gate also counts the other values that frameworks may read for the parts of its keys.
     pub(super) guesses_values: bool,
     pub(super) has_other_method: bool,
-    /// The other methods that its headers name.
+    /// The other methods that the request's method-override headers name.
     pub overrides: Vec<String>,
-    /// Without this, all limits are enforced.
+    /// The lookup of shadow policies. With `None`, all limits are enforced.
     pub shadows: Option<&'r dyn Shadows>,
-    /// The plan gets the whole body in a form that it can read. Otherwise it leaves out the shadows that need the body.
+    /// Whether the whole body is available in a readable form. If not, the plan skips the shadow limits that need the
+    /// body.
     pub has_body_for_shadows: bool,
 }
 
-/// Another reading of a request. It adds the limits of its route, and honours a key.
+/// Another way in which the upstream may route a request. The limits and the idempotency of that route apply too.
 #[derive(Debug)]
 pub(super) struct Guess<'g> {
     pub route: &'g RouteSpec,
     pub method: String,
-    /// The index in [`Found::guessed_paths`]. `None` for the request's own path.
+    /// The index in [`RouteMatch::guessed_paths`], or `None` for the request's own path.
     path: Option<usize>,
-    /// See [`GuessedPath::is_weak`].
+    /// Whether an ordinary request for another handler can look like this. See [`GuessedPath::is_weak`].
     pub is_weak: bool,
 }
 
 impl GateSpec {
-    /// Finds the first route that fits.
+    /// Finds the first route that matches the method and the path.
     pub fn find<'r>(&self, method: &str, path: &'r str) -> Result<Option<Found<'_, 'r>>, PathError> {
         let path = RequestPath::read(path, self.paths)?;
-        // Another spelling of an exempt path may be another path to the API.
+        // An exempt route must match exactly, because the upstream may treat another spelling as a different path.
         let fits = |route: &RouteSpec| match self.paths == Spelling::Exact || route.exempt {
             true => route.path.fits_exactly(&path),
             false => route.path.fits(&path),
@@ -58,7 +59,7 @@ impl GateSpec {
             let segments: Vec<&str> = found.path.segments.iter().map(AsRef::as_ref).collect();
             found.guessed_paths = self.guess_paths(&route.path, &segments);
             found.guesses = (0..found.guessed_paths.len()).filter_map(|at| found.guess(method, Some(at))).collect();
-            // Django takes `post` for `POST`.
+            // Django treats `post` as `POST`.
             if method.contains(char::is_lowercase) {
                 found.add_method(&method.to_uppercase());
             }
@@ -83,7 +84,8 @@ impl<'g, 'r> Found<'g, 'r> {
         }
     }
 
-    /// Returns the request as its own route alone reads it. A refusal that this would not get comes from a guess.
+    /// Returns the match with only the request's own route. If a request is refused and this match would not be, a
+    /// guess is the cause.
     pub fn without_guesses(&self) -> Found<'g, 'r> {
         Found { shadows: self.shadows, ..Found::literal(self.gate, self.route, self.path.clone()) }
     }
@@ -106,13 +108,14 @@ impl<'g, 'r> Found<'g, 'r> {
         (!route.exempt && route.receive.is_none()).then(|| Guess { route, method: method.to_owned(), path, is_weak })
     }
 
-    /// Returns the methods that the routes of this path name.
+    /// Returns the methods that are listed by the routes that match this path or a guessed one.
     fn named_methods(&self) -> impl Iterator<Item = &'g str> {
         let named = self.gate.routes.iter().filter(|route| !route.methods.is_empty());
         named.filter(|it| self.paths().any(|path| self.fits(it, path))).flat_map(|it| &it.methods).map(String::as_str)
     }
 
-    /// Returns whether another method has a route that asks for more, or could clear a key without a login.
+    /// Returns whether a method override would matter: another method's route adds a limit or idempotency, or a limit
+    /// with `resets` could be cleared without a successful login.
     pub fn depends_on_method(&self) -> bool {
         let is_of_route = |slot: &Slot| matches!(slot.part, Part::Route | Part::Path(_) | Part::Method);
         let is_new = |limit: &LimitSpec| {
@@ -124,16 +127,16 @@ impl<'g, 'r> Found<'g, 'r> {
         };
         let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(asks_more);
         let resets = |limit: &LimitSpec| !limit.options.resets.is_empty();
-        // The empty method stands for all that no route names.
+        // The empty method stands for all methods that no route lists.
         self.may_guess() && (self.limits().any(resets) || self.named_methods().chain([""]).any(adds_route))
     }
 
-    /// Returns whether another method has other keys on the same route.
+    /// Returns whether a limit has the method in its key, so that a method override would count against another key.
     pub fn counts_by_method(&self) -> bool {
         self.may_guess() && self.limits().any(|limit| limit.key.has(&Part::Method))
     }
 
-    /// Notes that the API may take the request for one with this method.
+    /// Records that the upstream may treat the request as having this method, and adds that method's routes as guesses.
     pub fn add_method(&mut self, method: &str) {
         self.has_other_method = true;
         for path in self.paths() {
@@ -141,7 +144,8 @@ impl<'g, 'r> Found<'g, 'r> {
         }
     }
 
-    /// Notes a method that a header names. Returns false unless it has the same route in every reading.
+    /// Records a method from a method-override header. Returns false, and records nothing, unless that method leads to
+    /// the same routes, guesses included.
     pub fn add_override(&mut self, method: &str) -> bool {
         let Ok(Some(other)) = self.gate.find(method, self.path.raw) else { return false };
         let is_same =
@@ -153,7 +157,7 @@ impl<'g, 'r> Found<'g, 'r> {
         is_same
     }
 
-    /// Returns a named segment of the path, as the request's own route or a guess reads it.
+    /// Returns the value of a path parameter, under the request's own route or under a guess.
     pub(super) fn segment(&self, guess: Option<&Guess<'_>>, name: &str) -> Option<&str> {
         let at = guess.map_or(self.route, |guess| guess.route).path.position(name)?;
         let Some(path) = guess.and_then(|guess| guess.path) else { return Some(self.path.segments.get(at)?) };
@@ -173,7 +177,8 @@ impl<'g, 'r> Found<'g, 'r> {
         self.shadows.is_some_and(|shadows| shadows.is_shadow(limit.policy.as_str()))
     }
 
-    /// Returns the enforced limits. Only they decide how much of a request is read, and whether it is refused for that.
+    /// Returns the enforced limits, without shadows. Only these decide how much of a request is read, and whether an
+    /// unreadable request is refused.
     pub fn limits(&self) -> impl Iterator<Item = &'g LimitSpec> {
         self.routes().flat_map(|route| &route.limits).filter(|limit| !self.is_shadow(limit))
     }
@@ -194,7 +199,8 @@ impl<'g, 'r> Found<'g, 'r> {
         self.routes().any(RouteSpec::needs_account)
     }
 
-    /// Those of shadows are among them, so that no edit of a policy opens a route to callers without credentials.
+    /// Returns the key templates of all limits. Shadows are included, so that making a policy a shadow never opens a
+    /// route to callers without credentials.
     fn templates(&self) -> impl Iterator<Item = &'g KeyTemplate> {
         self.routes().flat_map(|route| &route.limits).flat_map(LimitSpec::templates)
     }
@@ -204,21 +210,21 @@ impl<'g, 'r> Found<'g, 'r> {
         account.chain(self.templates()).flat_map(KeyTemplate::slots)
     }
 
-    /// Whether the plan depends on the request's body.
+    /// Returns whether the request's body is needed to plan its checks.
     pub fn reads_body(&self) -> bool {
         self.refuses_background()
             || self.limits().any(LimitSpec::reads_body)
             || (self.needs_account() && self.gate.account.iter().any(KeyTemplate::reads_body))
     }
 
-    /// The names of the parameters in its keys. Many frameworks also look for them in the body.
+    /// Returns the names of the query parameters in the limits' keys. Many frameworks also look for them in the body.
     pub fn parameters(&self) -> impl Iterator<Item = &'g str> {
         let limits = self.limits().filter(|_| self.guesses_values);
         let parts = limits.flat_map(|limit| limit.key.slots()).map(|slot| &slot.part);
         parts.filter_map(|part| if let Part::Query(name) = part { Some(name.as_str()) } else { None })
     }
 
-    /// Whether the plan depends on the request's token.
+    /// Returns whether the claims of the request's JWT are needed to plan its checks.
     pub fn reads_claims(&self) -> bool {
         self.slots().any(|slot| matches!(slot.part, Part::Claim(_)))
     }
@@ -227,14 +233,14 @@ impl<'g, 'r> Found<'g, 'r> {
         self.limits().any(|limit| limit.options.tokens.background == Some(false))
     }
 
-    /// The names of the headers that say who calls, or that are parts of this route's keys and plans.
+    /// Returns the names of the headers that identify the caller, or that the route's limits read.
     pub fn headers(&self) -> impl Iterator<Item = &str> {
         let credential = self.gate.options.identify.iter().map(|identify| &identify.credential);
         self.gate.account.iter().chain(credential).chain(self.templates()).flat_map(KeyTemplate::headers)
     }
 
-    /// Returns whether the gate asks for the usage of a stream. OpenAI's other streams always have it, and refuse the
-    /// option.
+    /// Returns whether the gate asks OpenAI to include the usage in a stream. By default it does so only for
+    /// completions: OpenAI's other streams always include it, and reject the option.
     pub fn asks_for_usage(&self) -> bool {
         let name = self.path.segments.last().and_then(|last| last.split('.').next());
         let is_completion = name.is_some_and(|name| name.eq_ignore_ascii_case("completions"));
@@ -242,7 +248,7 @@ impl<'g, 'r> Found<'g, 'r> {
         limits.any(|limit| limit.options.tokens.include_usage.unwrap_or(is_completion))
     }
 
-    /// Returns the segments of the path that the route leaves open.
+    /// Returns the segments of the path that the route's wildcards match.
     pub fn open_segments(&self) -> impl Iterator<Item = &str> {
         self.route.path.open_segments(self.path.raw).map(|(_, segment)| segment)
     }

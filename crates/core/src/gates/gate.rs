@@ -15,56 +15,57 @@ use crate::{
     names::Name,
 };
 
-/// Stands for all hosts that no other gate has.
+/// The wildcard host, which matches every host that no other gate has.
 pub const ANY_HOST: &str = "*";
-/// Stands for all origins of web pages.
+/// The wildcard CORS origin, which matches every origin.
 pub const ANY_ORIGIN: &str = "*";
 /// The header that has a request's idempotency key, unless its gate names another.
 pub const DEFAULT_KEY_HEADER: &str = "Idempotency-Key";
 
-/// A gate, as its owner describes it.
+/// The configuration of a gate, as its owner wrote it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateSpec {
-    /// The URL of the API, without a path.
+    /// The URL of the upstream, without a path.
     pub upstream: String,
-    /// The names that clients use for the API, in lower case and without ports: names, `*.` before a name, or
+    /// The hosts that the gate serves, in lower case and without ports. Each is a name, `*.` before a name, or
     /// [`ANY_HOST`].
     pub hosts: Vec<String>,
-    /// Who calls. See [`GateSpec::check`] for what it can be.
+    /// The template that identifies the caller's account. [`GateSpec::check`] has the rules for it.
     pub account: Option<KeyTemplate>,
-    /// How tokens are verified whose claims are parts of keys.
+    /// How to verify the JWTs whose claims are used in keys.
     pub jwt: Option<JwtSpec>,
     pub paths: Spelling,
-    /// Origins of browsers that may read the gate's own answers.
+    /// The origins whose web pages may read the responses that the gate itself generates.
     pub cors_origins: Vec<String>,
-    /// The first that fits a request counts.
+    /// The routes in order. The first one that matches a request applies.
     pub routes: Vec<RouteSpec>,
-    /// Format 3.
+    /// Further options, from format 3 on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: GateOptions,
 }
 
-/// What gates have had since format 3.
+/// The options of a gate that were added in format 3 or later.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct GateOptions {
-    /// These servers take turns with [`GateSpec::upstream`].
+    /// More upstream servers, which take turns with [`GateSpec::upstream`].
     pub further_upstreams: Vec<String>,
     pub host_header: HostHeader,
-    /// Format 4. It stands instead of [`GateSpec::account`].
+    /// From format 4 on: how to look up the caller's account. It replaces [`GateSpec::account`].
     #[serde(default)]
     pub identify: Option<IdentifySpec>,
-    /// Format 7: a request has only one reading.
+    /// From format 7 on: whether the gate takes each request literally, without guessing how else the upstream may
+    /// interpret it.
     #[serde(default)]
     pub never_guesses: bool,
-    /// Format 8: the header that has the idempotency key, as its owner has spelt it.
+    /// From format 8 on: the name of the idempotency key header, as the gate's owner spelt it.
     #[serde(default)]
     pub key_header: Option<String>,
-    /// Format 8: the body of the gate's own 429.
+    /// From format 8 on: the template for the body of the gate's own 429 response.
     #[serde(default)]
     pub refusal: Option<RefusalTemplate>,
 }
 
-/// Fields are known by their positions, so only the last ones can be left out.
+/// Fields are encoded by position, so only trailing fields can be omitted.
 impl Serialize for GateOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let GateOptions { further_upstreams, host_header, identify, never_guesses, key_header, refusal } = self;
@@ -79,7 +80,7 @@ impl Serialize for GateOptions {
     }
 }
 
-/// Whose name the upstream gets as `Host`.
+/// Which host name the upstream gets in the `Host` header: the one that the client sent, or its own.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HostHeader {
     #[default]
@@ -91,7 +92,7 @@ pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Which JSON Web Tokens count (RFC 7519).
+/// The rules by which a gate accepts JSON Web Tokens (RFC 7519).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JwtSpec {
     pub keys: JwtKeys,
@@ -102,32 +103,32 @@ pub struct JwtSpec {
 /// The keys of a JWK Set (RFC 7517).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JwtKeys {
-    /// The set itself, as JSON.
+    /// The JWK Set itself, as JSON.
     Given(String),
-    /// Where to get it.
+    /// The URL from which to fetch the JWK Set.
     Url(String),
 }
 
-/// What happens to the requests that fit a method and a pattern.
+/// A gate's rule for the requests that match a path pattern and a list of methods.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct RouteSpec {
     pub path: Pattern,
-    /// In capitals. Empty: all.
+    /// The HTTP methods, in upper case. An empty list matches all methods.
     pub methods: Vec<String>,
-    /// The requests count against no limit.
+    /// Whether the requests count against no limit.
     pub exempt: bool,
     pub limits: Vec<LimitSpec>,
     pub idempotency: Option<KeyedSpec>,
-    /// Format 3.
+    /// The route's own timeouts, from format 3 on.
     #[serde(default)]
     pub timeouts: Timeouts,
-    /// Format 4.
+    /// From format 4 on: the settings for receiving webhooks, if this route does so.
     #[serde(default)]
     pub receive: Option<Box<ReceiveSpec>>,
 }
 
-/// Leaves out the last fields while they have their defaults. A derived implementation would skip `timeouts` before
-/// `receive`.
+/// Omits trailing fields that have their defaults. A derived implementation would also skip a default `timeouts` before
+/// `receive`, and so shift the positions.
 impl Serialize for RouteSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let RouteSpec { path, methods, exempt, limits, idempotency, timeouts, receive } = self;
@@ -148,41 +149,42 @@ pub struct Timeouts {
     pub response_ms: Option<u64>,
     /// How long connecting to one server may take.
     pub connect_ms: Option<u64>,
-    /// How long the upstream may be silent within the body of its response. `None`: without a limit.
+    /// How long the upstream may be silent within the body of its response. `None` means no limit.
     pub idle_ms: Option<u64>,
-    /// Format 4: how long a call with leases goes on after its client has left.
+    /// From format 4 on: how long the gate keeps reading the response to a request with leases after the client has
+    /// disconnected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_on_ms: Option<u64>,
 }
 
-/// How requests with an `Idempotency-Key` are treated.
+/// A route's settings for requests with an `Idempotency-Key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyedSpec {
-    /// A request without a key is refused.
+    /// Whether a request without an idempotency key is refused.
     pub required: bool,
     pub on_lease_expiry: OnLeaseExpiry,
-    /// The types of events that an answer may publish.
+    /// The event types that the upstream's response may publish.
     pub events: Vec<Name>,
-    /// Statuses of answers by which the API says that it did nothing. The key is free again.
+    /// The statuses by which the upstream says that it did nothing. They release the idempotency key.
     pub frees: Vec<u16>,
-    /// How long the API may take.
+    /// How long the upstream may take.
     pub timeout_ms: u64,
-    /// How long a retry gets the stored answer.
+    /// How long the stored response is replayed to retries.
     pub ttl_ms: u64,
 }
 
 impl KeyedSpec {
-    /// Returns whether an answer with this status frees the key. 307 and 308 ask for the same request at another URL,
-    /// which would not fit the key's fingerprint.
+    /// Returns whether a response with this status releases the idempotency key. 307 and 308 always do: they ask for
+    /// the same request at another URL, which would not match the key's fingerprint.
     pub fn is_freed_by(&self, status: u16) -> bool {
         matches!(status, 307 | 308) || self.frees.contains(&status)
     }
 }
 
 impl GateSpec {
-    /// Finds the first route for a method whose path `fits`.
+    /// Finds the first route that accepts `method` and satisfies `path_matches`.
     pub(super) fn first(&self, method: &str, fits: impl Fn(&RouteSpec) -> bool) -> Option<&RouteSpec> {
-        // Servers answer HEAD by doing the work of GET.
+        // Servers handle HEAD by doing the work of GET, so HEAD matches a GET route unless the path has a HEAD route.
         let is_head_as_get = |route: &RouteSpec| {
             let is_for_head = |other: &RouteSpec| other.path == route.path && other.names("HEAD") && fits(other);
             method == "HEAD" && route.names("GET") && !self.routes.iter().any(is_for_head)
@@ -190,7 +192,7 @@ impl GateSpec {
         self.routes.iter().find(|route| (route.has_method(method) || is_head_as_get(route)) && fits(route))
     }
 
-    /// The URLs of the upstream's servers.
+    /// Returns the URLs of the upstream's servers.
     pub fn servers(&self) -> impl Iterator<Item = &str> {
         iter::once(&self.upstream).chain(&self.options.further_upstreams).map(String::as_str)
     }
@@ -207,7 +209,7 @@ impl GateSpec {
         self.account.iter().chain(self.limits().flat_map(LimitSpec::templates))
     }
 
-    /// Names something in this gate that only nodes of a newer format than 2 understand, and that format.
+    /// Returns a feature of this gate that needs a newer format than 2, together with that format.
     pub fn needs(&self) -> Option<(&'static str, Format)> {
         let has_credential = |slot: &Slot| slot.filters.contains(&Filter::Credential);
         let has_filter = |filter: Filter| {
@@ -285,7 +287,7 @@ impl RouteSpec {
         self.idempotency.is_some() || self.limits.iter().any(|limit| limit.key.has(&Part::Account))
     }
 
-    /// How long the upstream may be silent after a request without an idempotency key.
+    /// Returns how long the upstream may be silent after a request without an idempotency key.
     pub fn response_ms(&self) -> u64 {
         let with_key = self.idempotency.as_ref().map_or(0, |keyed| keyed.timeout_ms);
         self.timeouts.response_ms.unwrap_or(RESPONSE_MS_DEFAULT.max(with_key))
@@ -305,7 +307,8 @@ impl Slot {
         matches!(self.part, Part::Header(_)) && !self.filters.contains(&Filter::Hash)
     }
 
-    /// Whether the value stays the same as long as the account is the same, and nobody else can send it.
+    /// Returns whether the placeholder can identify an account: its value is stable for one account, and no other
+    /// caller can send it.
     pub(super) fn is_identity(&self) -> bool {
         match self.part {
             Part::Header(_) | Part::Claim(_) => true,
@@ -348,7 +351,7 @@ mod tests {
         }
     }
 
-    /// A login route, payments with keys, and everything else.
+    /// Returns a gate with a login route, a payments route with idempotency keys, and a catch-all route.
     fn gate() -> GateSpec {
         let login = vec![limit("login-by-user", "{body.email|lower}"), limit("login-by-address", "{client}")];
         let keyed = KeyedSpec {
@@ -381,7 +384,7 @@ mod tests {
         }
     }
 
-    /// A request with one header, from a proxy or not.
+    /// A request with an optional header value, and whether a trusted proxy sent it.
     struct Request(Option<&'static str>, bool);
 
     impl Parts for Request {
@@ -493,7 +496,7 @@ mod tests {
         let mut gate = gate();
         gate.account = Some(KeyTemplate::parse("{header.x-user|trim|hash}").expect("valid"));
         assert_eq!(plan(&gate, "/a", &Request(Some(" "), true)), Err(PlanError::NoAccount));
-        // Otherwise all who send blanks would share a bucket.
+        // Otherwise all clients that send a blank value would share a bucket.
         for (template, key) in [("{header.x|trim}", "192.0.2.1"), ("a:{header.x|trim}", "a:192.0.2.1")] {
             gate.routes[3].limits = vec![limit("api", template)];
             assert_eq!(plan(&gate, "/a", &Request(Some(" "), false)).expect("a plan").checks[0].key, key);
@@ -576,7 +579,7 @@ mod tests {
         assert_eq!(wrong(|gate| gate.routes[0].timeouts.idle_ms = Some(0)), ["routes[0].idle_timeout_ms"]);
         assert_eq!(wrong(|gate| gate.routes[0].exempt = false), ["routes[0].exempt"]);
         assert_eq!(wrong(|gate| gate.routes[1].exempt = true), ["routes[1].exempt"]);
-        // Each request can have another e-mail address.
+        // A client can send a different e-mail address with each request.
         assert_eq!(wrong(|gate| gate.routes[1].limits.truncate(1)), ["routes[1].limits[0].key"]);
         assert_eq!(
             wrong(|gate| gate.routes[1].limits[1].key = template("{client}{query.a}").expect("valid")),

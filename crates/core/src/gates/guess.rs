@@ -1,25 +1,29 @@
-//! The other paths that a framework may read in a path.
+//! Guesses the other paths to which a web framework may route a request, such as `/login` for `/login.json`.
 
 use super::{GateSpec, Pattern, Spelling};
 
 const INDEX: &str = "index.php";
-/// A path with one of these suffixes is billed as the route without it. Others may be the end of a name, as in `gpt-4.1`.
+/// The suffixes that count as response formats: a path with one is billed as the route without it. Other suffixes may
+/// be the end of a name, as in `gpt-4.1`.
 const FORMATS: &[&str] =
     &["api", "atom", "csv", "html", "ics", "js", "json", "pdf", "rss", "txt", "xlsx", "xml", "zip"];
-/// A path parameter is often the name of a file, so only these suffixes are formats there.
+/// The suffixes that count as response formats in a path parameter. They are fewer, because a parameter is often a file
+/// name.
 pub(super) const FORMATS_OF_PARAMETERS: &[&str] = &["json", "xml"];
 
-/// Another path that a framework may read.
+/// Another path to which a framework may route a request.
 #[derive(Debug)]
 pub(super) struct GuessedPath {
-    /// They are decoded and in lower case.
+    /// The path's segments, percent-decoded and in lower case.
     pub segments: Vec<String>,
-    /// An ordinary request for another handler can look like this, so the guess must not change its bill.
+    /// Whether an ordinary request for another handler can look like this. If so, the guess must not change what the
+    /// request is billed.
     pub is_weak: bool,
 }
 
 impl GateSpec {
-    /// `own` is the pattern that the path fits as it is. A segment that it names is taken literally.
+    /// Returns the other paths that a framework may read in `path`. `own` is the pattern that `path` matches as
+    /// written; a segment that is a literal in `own` is not reinterpreted.
     pub(super) fn guess_paths(&self, own: &Pattern, path: &[&str]) -> Vec<GuessedPath> {
         let mut paths = Vec::from_iter(with_other_script(own, path).into_iter().map(|path| (path, false)));
         let is_named = own.literal(path.len().saturating_sub(1)).is_some();
@@ -51,7 +55,8 @@ impl GateSpec {
     }
 }
 
-/// PHP runs the first script in a path, and passes it the rest. Symfony also finds `index.php` anywhere.
+/// Returns the paths that PHP may read. PHP runs the first script in a path and passes it the rest, and Symfony also
+/// finds `index.php` anywhere.
 fn with_other_script<'p>(own: &Pattern, path: &[&'p str]) -> Vec<Vec<&'p str>> {
     let mut paths = Vec::new();
     let find = |is_script: fn(&&str) -> bool| path.iter().position(is_script).filter(|at| own.literal(*at).is_none());
@@ -66,14 +71,15 @@ fn with_other_script<'p>(own: &Pattern, path: &[&'p str]) -> Vec<Vec<&'p str>> {
     paths
 }
 
-/// Returns shorter paths, each with the suffix that it lacks. Rails ends a name at its last dot, and others at its first.
+/// Returns the path without its suffix, paired with that suffix, in both variants: Rails cuts at the last dot, and
+/// other frameworks at the first.
 fn without_suffix<'p>(path: &[&'p str]) -> impl Iterator<Item = (Vec<&'p str>, &'p str)> {
     let (last, before) = path.split_last().unwrap_or((&"", &[]));
     let stems = [last.split_once('.'), last.rsplit_once('.')].into_iter().flatten();
     stems.filter(|(stem, _)| !stem.is_empty()).map(move |(stem, suffix)| ([before, &[stem]].concat(), suffix))
 }
 
-/// Adds the `index.php` or the suffix that a pattern has.
+/// Returns the path extended by the `index.php` or the suffix that `pattern` has, if the pattern then matches it.
 fn as_named_by<'p>(pattern: &'p Pattern, path: &[&'p str]) -> Option<Vec<&'p str>> {
     let longer = match (0..=path.len()).find(|at| pattern.literal(*at) == Some(INDEX)) {
         Some(at) => [&path[..at], &[INDEX], &path[at..]].concat(),

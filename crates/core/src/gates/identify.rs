@@ -1,4 +1,5 @@
-//! A gate can ask the API who calls, instead of reading that in the request.
+//! The settings with which a gate asks the upstream for a credential's account, instead of reading the account from the
+//! request.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,15 +14,15 @@ pub struct IdentifySpec {
     pub url: String,
     /// The part of a request that has its API key.
     pub credential: KeyTemplate,
-    /// An answer counts for this long.
+    /// How long the upstream's response is cached.
     pub cache_ms: u64,
-    /// While the API gives no answer, its last one counts for this much longer.
+    /// How much longer the last response stays valid while the upstream doesn't respond.
     pub outage_ms: u64,
-    /// How often one client may cause a call for a credential that the API doesn't know.
+    /// How often one client may cause a lookup of a credential that the upstream doesn't know.
     pub unknown_rate: Rate,
 }
 
-/// What the API has said of a credential.
+/// The account and the plan that the upstream reported for a credential.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub account: Account,

@@ -1,5 +1,5 @@
-//! Templates of keys: `{account}`, `login:{body.email|trim|lower}`. A template says which parts of a request name the
-//! bucket that it counts against, or the account that it belongs to.
+//! Key templates, such as `{account}` or `login:{body.email|trim|lower}`. A template says which parts of a request make
+//! up the key of its bucket, or its account.
 
 use std::{borrow::Cow, fmt};
 
@@ -13,7 +13,7 @@ use sha2::Sha256;
 use super::{Identity, bounds::TEMPLATE_BYTES_MAX};
 use crate::limits::bounds::KEY_BYTES_MAX;
 
-/// A template of keys.
+/// A parsed key template: literal text, and placeholders for parts of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct KeyTemplate {
@@ -27,7 +27,7 @@ enum Piece {
     Slot(Slot),
 }
 
-/// `{part|filter|filter}`
+/// A placeholder in a key template, written `{part|filter|filter}`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Slot {
     pub part: Part,
@@ -58,7 +58,7 @@ pub enum Part {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Filter {
-    /// Takes `sk-1` out of `Bearer sk-1`, however the scheme and the blanks are written.
+    /// Extracts `sk-1` from `Bearer sk-1`, however the scheme and the whitespace are written.
     Credential,
     Hash,
     Lower,
@@ -69,7 +69,7 @@ pub(super) enum Filter {
     Trim,
 }
 
-/// Completes "the key …".
+/// An error in a key template. Its message is worded to follow "the key".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     #[error("must be 1 to {TEMPLATE_BYTES_MAX} bytes long, without control characters")]
@@ -89,29 +89,30 @@ pub enum TemplateError {
     StemOutsidePath,
 }
 
-/// The request has the part more than once, so the API may use another value than the gate.
+/// The error for a request that has a part more than once, so that the upstream may use another value than the gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Twice;
 
-/// Looks up parts of a request: all but the account, the route and the path. `None` if the request doesn't have the
-/// part.
+/// Access to the parts of a request, except the account, the route and the path. A lookup gives `None` if the request
+/// doesn't have the part.
 pub trait Parts {
     fn value(&self, part: &Part) -> Result<Option<Cow<'_, str>>, Twice>;
-    /// All values that some framework may find for a part. The error says how to write a request that can be read.
+    /// Returns all values that some framework may read for a part. The error tells the client how to write a request
+    /// that the gate can read.
     fn readings(&self, _part: &Part) -> Result<Vec<String>, &'static str> {
         Ok(Vec::new())
     }
-    /// The client's address.
+    /// Returns the client's address.
     fn client(&self) -> &str;
-    /// Whether a trusted proxy sent the request.
+    /// Returns whether a trusted proxy sent the request.
     fn is_from_trusted_proxy(&self) -> bool;
-    /// Who calls, if the gate has asked the API.
+    /// Returns the caller's identity, if the gate has looked it up with `identify`.
     fn identity(&self) -> Option<&Identity> {
         None
     }
 }
 
-/// The secret for `|hash`. Without it, nobody can find out a value by trying.
+/// The HMAC key for the `|hash` filter. Without it, a hashed value can't be found by brute force.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HashSecret(ByteArray<32>);
 
@@ -120,7 +121,7 @@ impl HashSecret {
         HashSecret(ByteArray::new(secret))
     }
 
-    /// 32 hexadecimal digits.
+    /// Returns the keyed hash of `text` as 32 hexadecimal digits.
     pub fn hash(&self, text: impl AsRef<[u8]>) -> String {
         let mut mac = Hmac::<Sha256>::new_from_slice(self.0.as_ref()).expect("HMAC takes keys of any length");
         mac.update(text.as_ref());
@@ -168,7 +169,7 @@ impl KeyTemplate {
         })
     }
 
-    /// Returns the text between the slots.
+    /// Returns the literal text between the placeholders.
     pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
         self.pieces.iter().filter_map(|piece| match piece {
             Piece::Text(text) => Some(text.as_str()),
@@ -176,7 +177,8 @@ impl KeyTemplate {
         })
     }
 
-    /// Returns whether it has a part, and only such that a provider's request can have on any route.
+    /// Returns whether the template has a placeholder, and reads only the body, the headers and the query, which a
+    /// provider's webhook has on any route.
     pub fn is_of_event(&self) -> bool {
         let is_of_event = |slot: &Slot| matches!(slot.part, Part::Body(_) | Part::Header(_) | Part::Query(_));
         self.slots().next().is_some() && self.slots().all(is_of_event)
@@ -186,7 +188,7 @@ impl KeyTemplate {
         self.slots().any(|slot| slot.part == *part)
     }
 
-    /// Returns the names of the headers that it reads.
+    /// Returns the names of the headers that the template reads.
     pub fn headers(&self) -> impl Iterator<Item = &str> {
         self.slots().filter_map(|slot| match &slot.part {
             Part::Header(name) => Some(name.as_str()),
@@ -194,7 +196,7 @@ impl KeyTemplate {
         })
     }
 
-    /// The only slot, if there is nothing else.
+    /// Returns the placeholder, if the template consists of exactly one.
     pub(super) fn only_slot(&self) -> Option<&Slot> {
         match &self.pieces[..] {
             [Piece::Slot(slot)] => Some(slot),
@@ -202,15 +204,15 @@ impl KeyTemplate {
         }
     }
 
-    /// Returns the name of the header, if the template is nothing else.
+    /// Returns the header's name, if the template consists of exactly one header placeholder.
     pub fn only_header(&self) -> Option<&str> {
         if let Part::Header(name) = &self.only_slot()?.part { Some(name) } else { None }
     }
 
-    /// Writes the key of a bucket. `value` fills the slots.
+    /// Builds the key of a bucket. `value` gives the value of each placeholder.
     ///
-    /// In a value beside other text, `%` and `:` are written `%25` and `%3A`. So if there is a `:` between two values,
-    /// others never give the same key. A key that is too long is replaced by its hash.
+    /// Unless a value is the whole key, its `%` and `:` are escaped as `%25` and `%3A`. So if placeholders are
+    /// separated by `:`, different values never give the same key. A key that is too long is replaced by its hash.
     pub(super) fn fill<'v, E>(
         &self,
         secret: &HashSecret,
@@ -267,7 +269,7 @@ impl Slot {
         matches!(&self.part, Part::Header(name) if name == "authorization")
     }
 
-    /// Returns whether the name of its part says that it has a secret.
+    /// Returns whether the name of the header, query parameter or cookie suggests that it carries a secret.
     pub(super) fn is_secret(&self) -> bool {
         let is_secret = |name: &str| {
             let endings = ["authorization", "key", "secret", "session", "token"];
@@ -280,7 +282,7 @@ impl Slot {
         self.filters.contains(&Filter::Hash)
     }
 
-    /// Returns what is left of a value in frameworks that decode, trim or fold more than the filters do.
+    /// Returns the forms that a value takes in frameworks that decode, trim or fold case more than the filters do.
     pub(super) fn cleaned(&self, value: &str) -> Vec<String> {
         let mut steps: Vec<String> = Vec::new();
         let mut step = |applies: bool, clean: fn(&str) -> String| {
@@ -290,18 +292,18 @@ impl Slot {
         };
         step(matches!(self.part, Part::Cookie(_)), |it| percent_decode_str(it).decode_utf8_lossy().into_owned());
         step(self.filters.contains(&Filter::Trim), |it| it.trim_matches(is_invisible).to_owned());
-        // In capitals, `ſ` is `S` and `ı` is `I`.
+        // In upper case, `ſ` becomes `S` and `ı` becomes `I`.
         step(self.filters.contains(&Filter::Lower) && !value.is_ascii(), str::to_uppercase);
         steps
     }
 
-    /// `None` if nothing is left of the value.
+    /// Applies the filters to a value. Returns `None` if the result is empty.
     pub(super) fn filter<'v>(&self, mut value: Cow<'v, str>, secret: &HashSecret) -> Option<Cow<'v, str>> {
         for filter in &self.filters {
             value = match filter {
-                // The hash of nothing would look like a value.
+                // The hash of an empty value would look like a real value.
                 Filter::Hash if value.is_empty() => return None,
-                // The usual spelling keeps the hash that it has without the filter.
+                // Hash the usual spelling, so that its key is the same with and without the `credential` filter.
                 Filter::Hash if self.is_bearer() => Cow::Owned(secret.hash(format!("Bearer {value}"))),
                 Filter::Credential => Cow::Owned(value.split_whitespace().take(2).last()?.to_owned()),
                 Filter::Hash => Cow::Owned(secret.hash(value.as_bytes())),
@@ -318,7 +320,8 @@ impl Slot {
     }
 }
 
-/// Python, PHP and Java trim control characters, JavaScript U+FEFF, and Laravel the others.
+/// Returns whether some framework trims this character. Python, PHP and Java trim control characters, JavaScript
+/// U+FEFF, and Laravel the others.
 fn is_invisible(char: char) -> bool {
     char.is_whitespace()
         || char.is_control()
@@ -359,7 +362,7 @@ impl Part {
         }
         let of: fn(String) -> Part = match kind {
             "path" => Part::Path,
-            // Names of headers have no case.
+            // Header names are case-insensitive.
             "header" => return Some(Part::Header(name.to_ascii_lowercase())),
             "query" => Part::Query,
             "cookie" => Part::Cookie,
@@ -370,7 +373,7 @@ impl Part {
         Some(of(name.to_owned()))
     }
 
-    /// Whether a client can send any value. Then it gets a new bucket for each.
+    /// Returns whether a client can choose this part's value freely, and so get a new bucket for each value.
     pub(super) fn is_free(&self) -> bool {
         matches!(self, Part::Path(_) | Part::Header(_) | Part::Query(_) | Part::Cookie(_) | Part::Body(_))
     }

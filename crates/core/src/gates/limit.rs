@@ -1,4 +1,4 @@
-//! A limit of a route: what a request counts against, under which plan, and what its answer does to its cost.
+//! A limit of a route: which policy, key and plan a request counts against, and how the response changes its cost.
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -9,29 +9,29 @@ use crate::limits::{Override, PlanChoice, PolicyName, PolicySpec};
 pub struct LimitSpec {
     pub policy: PolicyName,
     pub key: KeyTemplate,
-    /// This is an estimate if the limit has [`LimitOptions::settle`].
+    /// The cost of a request. It is only an estimate if the limit has [`LimitOptions::settle`].
     pub cost: u64,
-    /// Format 3.
+    /// Further options, from format 3 on.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: LimitOptions,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct LimitOptions {
-    /// The name of a plan, or the claim or the header of a trusted proxy that has it.
+    /// The name of a plan, or the JWT claim or trusted proxy's header that carries the name.
     pub plan: Option<KeyTemplate>,
     pub settle: Option<CostSource>,
-    /// An answer with another status costs nothing. Empty: all statuses count.
+    /// The response statuses that are charged; any other status costs nothing. If the list is empty, all are charged.
     pub counts: Vec<u16>,
-    /// Format 4.
+    /// The options for metering LLM tokens, from format 4 on.
     #[serde(default)]
     pub tokens: TokenOptions,
-    /// Format 5: an answer with one of these statuses clears the key.
+    /// From format 5 on: a response with one of these statuses resets the key's counter.
     #[serde(default)]
     pub resets: Vec<u16>,
 }
 
-/// Fields are known by their positions, so only the last ones can be left out.
+/// Fields are encoded by position, so only trailing fields can be omitted.
 impl Serialize for LimitOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let LimitOptions { plan, settle, counts, tokens, resets } = self;
@@ -43,18 +43,20 @@ impl Serialize for LimitOptions {
     }
 }
 
-/// What a limit with [`LimitOptions::settle`] does with a request.
+/// The options for metering LLM tokens, for a limit with [`LimitOptions::settle`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenOptions {
     pub estimate: Option<Estimate>,
-    /// Whether the gate asks for the usage of a stream. `None`: it does on the paths of completions.
+    /// Whether the gate asks the upstream to include the usage in a stream. With `None`, it asks only on the paths of
+    /// completions.
     pub include_usage: Option<bool>,
-    /// Format 5: whether a request may have the API work in the background. `None`: it may, and the gate warns of that.
+    /// From format 5 on: whether a request may ask the upstream to work in the background. `None` allows it, with a
+    /// warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub background: Option<bool>,
 }
 
-/// The estimate is the greatest number in these parts of a request, within the bounds.
+/// How to estimate a request's cost: the greatest number in the parts `from`, clamped to `min` and `max`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Estimate {
     pub from: Vec<KeyTemplate>,
@@ -63,14 +65,15 @@ pub struct Estimate {
 }
 
 impl Estimate {
-    /// Servers read 0, -1 and what they don't understand as no limit, so those get the maximum.
+    /// Parses one value into an estimate. Servers read 0, -1 and unparsable values as unlimited, so those get the
+    /// maximum.
     fn of(&self, text: &str) -> u64 {
         let number = text.trim().parse::<f64>().ok().filter(|number| *number > 0.0);
         number.map_or(self.max, |number| (number.ceil() as u64).min(self.max).max(self.min))
     }
 }
 
-/// Where the answer of an API says what the call has cost.
+/// Where the upstream's response reports the real cost of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CostSource {
     Header,
@@ -94,18 +97,18 @@ impl CostSource {
 }
 
 impl LimitOptions {
-    /// Returns whether the cost is only known from the answer.
+    /// Returns whether the cost is only known from the response.
     pub fn awaits_answer(&self) -> bool {
         self.settle.is_some() || !self.counts.is_empty()
     }
 
-    /// Lets an answer that would clear the key only cost nothing.
+    /// Makes the statuses in `resets` cost nothing, for a check whose key must not be reset.
     pub(super) fn spare_successes(&mut self) {
         let counts = |status: &u16| self.counts.is_empty() || self.counts.contains(status);
         self.counts = (100..600).filter(counts).filter(|status| !self.resets.contains(status)).collect();
     }
 
-    /// Names a field that needs the answer of the API.
+    /// Returns the name of an option that is set and needs the upstream's response.
     pub fn field_for_answer(&self) -> Option<&'static str> {
         let fields = [
             ("settle", self.settle.is_some()),
@@ -115,12 +118,12 @@ impl LimitOptions {
         fields.into_iter().find_map(|(name, is_used)| is_used.then_some(name))
     }
 
-    /// Returns whether the cost is in the body of the answer.
+    /// Returns whether the cost is in the body of the response.
     pub fn reads_usage(&self) -> bool {
         self.settle.is_some_and(|source| source != CostSource::Header)
     }
 
-    /// Returns whether a WebSocket would get past the cost that the answer should report.
+    /// Returns whether an upgrade to a WebSocket would evade the cost that the response should report.
     pub fn lets_upgrades_go_free(&self) -> bool {
         self.reads_usage() || (self.settle.is_some() && !self.counts.is_empty() && !self.counts.contains(&101))
     }
@@ -149,7 +152,8 @@ impl LimitSpec {
         Ok(greatest.unwrap_or(self.cost))
     }
 
-    /// Completes "the cost …" for the default and for each plan that is too small for it. Credits may pay for any cost.
+    /// Returns a warning, to follow "the cost", for the default limit and for each plan that is too small to ever admit
+    /// this cost. Credits may still pay for any cost.
     pub(super) fn never_admitted(&self, policy: &PolicySpec) -> Vec<String> {
         let (name, fixed) = (self.policy.as_str(), self.options.fixed_plan());
         let word = if policy.kind.is_rate() { "burst" } else { "limit" };
@@ -168,7 +172,7 @@ impl LimitSpec {
         default.into_iter().chain(plans.map(|(plan, given)| (Some(plan.as_str()), given))).filter_map(why).collect()
     }
 
-    /// Returns the plan that a request names. A client can't choose its own.
+    /// Returns the plan for a request. It comes only from sources that a client can't choose.
     pub(super) fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<PlanChoice, PlanError> {
         let Some(template) = &self.options.plan else {
             let told = parts.identity().filter(|_| self.key.has(&Part::Account)).and_then(|it| it.plan.as_ref());

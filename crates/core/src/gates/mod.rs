@@ -1,8 +1,8 @@
-//! Gates: what happens to a request before it reaches the API behind a node.
+//! The rules of gates, the reverse proxies that decide what happens to a request before it reaches the upstream.
 //!
-//! A gate has an ordered list of routes. The first one that fits a request says against which limits the request
-//! counts, whether it has an idempotency key, or whether it is a webhook to be stored. Nothing here knows HTTP: the
-//! server passes the parts of a request as text.
+//! A gate has an ordered list of routes. The first route that matches a request says which limits the request counts
+//! against, whether it has an idempotency key, or whether it is a webhook to be stored. This module doesn't depend on
+//! HTTP: the server passes the parts of a request as text.
 
 mod account;
 pub mod bounds;

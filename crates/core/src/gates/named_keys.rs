@@ -1,7 +1,7 @@
-//! Finds the keys that a person names, but that no request at a gate has.
+//! Detects keys that an operator enters, but that no request at a gate can produce.
 //!
-//! An exemption, an override, a plan, credits and a ban all hold for a whole key. A gate writes its keys from
-//! templates, so the form of a key can show that it is none of them: `sk-ann` is no hash, and `10.0.0.1` is not like
+//! Exemptions, overrides, plans, credits and bans all apply to a whole key. A gate builds its keys from templates, so
+//! the form of a key can show that no template produces it: `sk-ann` is not a hash, and `10.0.0.1` doesn't look like
 //! `{route}:{client}`.
 
 use super::{GateSpec, KeyTemplate, LimitSpec, Part, key::Slot};
@@ -10,10 +10,10 @@ use crate::{
     system::Gate,
 };
 
-/// The digits of a hash in a key.
+/// The number of hexadecimal digits of a hash in a key.
 const HASH_DIGITS: usize = 32;
 
-/// What a person has named.
+/// A key or an exemption that an operator has entered.
 #[derive(Debug, Clone, Copy)]
 pub enum Named<'n> {
     Key(&'n str),
@@ -21,13 +21,15 @@ pub enum Named<'n> {
     Exemption(&'n str),
 }
 
-/// Completes "the key …" with the reason and the remedy, if gates use the policy and don't have this key.
+/// Returns a warning with the reason and the remedy, to follow "the key", if gates use the policy but never produce
+/// this key.
 pub fn never_met(gates: &[&Gate], policy: &str, named: Named<'_>) -> Option<String> {
     let (Named::Key(text) | Named::Exemption(text)) = named;
     let all = gates.iter().flat_map(|gate| gate.spec.limits().map(move |limit| (*gate, limit)));
     let limits: Vec<_> = all.filter(|(_, limit)| limit.policy.as_str() == policy).collect();
     let is_address = read_range(text).is_some();
-    // A named address is meant to hold for every key with `{client}`, so one such key is enough for a warning.
+    // An operator who enters an address means every key with `{client}`, so one limit that combines it with other parts
+    // is enough for a warning.
     let hides_address = |key: &KeyTemplate| is_address && key.has(&Part::Client) && key.only_slot().is_none();
     let is_met = limits.iter().any(|(gate, limit)| gate.spec.may_have(limit, named));
     let (gate, limit) = limits.iter().find(|(_, it)| hides_address(&it.key)).or(limits.first().filter(|_| !is_met))?;

@@ -1,13 +1,14 @@
-//! The path of a request. Servers read some paths in different ways: one ignores case, another decodes `%2F`. A limit
-//! must hold for every spelling of a path. So paths are compared in one plain spelling, and a path that can be read in
-//! two ways is refused.
+//! Normalises the path of a request. Servers read some paths differently: one ignores case, another decodes `%2F`. A
+//! limit must apply to every spelling of a path, so paths are compared in a normalised form, and an ambiguous path is
+//! refused.
 
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
-/// A name with a percent sign is encoded twice at most by accident.
+/// The maximum number of times that a segment is percent-decoded. By accident, a name with a percent sign is encoded at
+/// most twice.
 const DECODINGS_MAX: usize = 3;
 
 /// How a gate compares paths.
@@ -16,13 +17,13 @@ pub enum Spelling {
     /// All spellings of a path are the same, except for routes that limit nothing.
     #[default]
     Any,
-    /// The API distinguishes all spellings, so the gate does, too, and refuses none.
+    /// The upstream distinguishes all spellings, so the gate does too, and refuses none.
     Exact,
-    /// Format 7: like `Any`, and every suffix is a format.
+    /// From format 7 on: like `Any`, and every suffix such as `.json` counts as a response format, as in Rails.
     Rails,
 }
 
-/// Completes "the path …".
+/// An error in a request's path. Its message is worded to follow "the path".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     #[error("must begin with a slash")]
@@ -37,7 +38,7 @@ pub enum PathError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct RequestPath<'a> {
     pub raw: &'a str,
-    /// The segments that aren't empty. Unless paths are [`Spelling::Exact`], they are decoded and in lower case.
+    /// The non-empty segments. Unless paths are [`PathMatching::Exact`], they are decoded and in lower case.
     pub segments: Vec<Cow<'a, str>>,
 }
 
@@ -53,7 +54,8 @@ impl<'a> RequestPath<'a> {
     }
 }
 
-/// Some servers decode a path more than once. So every reading must be unambiguous, and the last one is compared.
+/// Decodes a segment and puts it in lower case. Some servers decode a path more than once, so the result of each round
+/// must be unambiguous, and the last one is returned.
 fn plain(segment: &str) -> Result<Cow<'_, str>, PathError> {
     let mut decoded = percent_decode_str(segment).decode_utf8().map_err(|_| PathError::Encoding)?;
     for _ in 0..DECODINGS_MAX {
@@ -73,7 +75,8 @@ fn plain(segment: &str) -> Result<Cow<'_, str>, PathError> {
     Err(PathError::Encoding)
 }
 
-/// What some servers read as something else: the end of a segment, its parameters, or a way up.
+/// Describes anything in a segment that some servers read specially: as a separator, as parameters, or as the parent
+/// directory.
 fn ambiguity(segment: &str) -> Option<&'static str> {
     if matches!(segment, "." | "..") {
         return Some("a segment of dots");

@@ -10,27 +10,26 @@ use super::{
     path::{RequestPath, Spelling},
 };
 
-/// What clients encode in a path (<https://url.spec.whatwg.org/#path-percent-encode-set>). A pattern has no `%`, `?`,
-/// `#`, `{` and `}`.
+/// The characters that clients percent-encode in a path (<https://url.spec.whatwg.org/#path-percent-encode-set>). The
+/// literals of a pattern never contain `%`, `?`, `#`, `{` or `}`.
 const ENCODED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'^').add(b'`');
 
-/// A pattern that paths are compared with. `{name}` and `*` stand for one segment, `**` at the end for any number of
-/// them.
+/// A path pattern. `{name}` and `*` match one segment, and `**` at the end matches any number of segments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
     text: String,
     segments: Vec<Segment>,
-    /// Whether all segments below the others fit.
+    /// Whether the pattern ends in `**`, which matches any further segments.
     is_open: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Segment {
     Literal {
-        /// Decoded and in lower case.
+        /// The segment, percent-decoded and in lower case.
         plain: String,
-        /// As clients send it.
+        /// The segment as clients send it, percent-encoded and in its original case.
         exact: String,
     },
     Any {
@@ -38,7 +37,7 @@ enum Segment {
     },
 }
 
-/// Completes "the path …".
+/// An error in a path pattern. Its message is worded to follow "the path".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
     #[error("must be 1 to {PATTERN_BYTES_MAX} bytes long and begin with a slash")]
@@ -78,7 +77,7 @@ impl Pattern {
         &self.text
     }
 
-    /// Whether the path fits in any spelling.
+    /// Returns whether the path matches after normalisation.
     pub(super) fn fits(&self, path: &RequestPath<'_>) -> bool {
         self.fits_plain(&path.segments)
     }
@@ -87,7 +86,8 @@ impl Pattern {
         self.fits_segments(segments.iter().map(AsRef::as_ref), |plain, _| plain)
     }
 
-    /// Returns a segment in lower case, unless a wildcard stands for it.
+    /// Returns the literal segment at this index in lower case, or `None` if the pattern has a wildcard or no segment
+    /// there.
     pub(super) fn literal(&self, at: usize) -> Option<&str> {
         match self.segments.get(at)? {
             Segment::Literal { plain, .. } => Some(plain),
@@ -95,16 +95,16 @@ impl Pattern {
         }
     }
 
-    /// Returns whether `{name}` or `*` stands for this segment.
+    /// Returns whether the segment at this index is `{name}` or `*`.
     pub(super) fn has_parameter_at(&self, at: usize) -> bool {
         matches!(self.segments.get(at), Some(Segment::Any { .. }))
     }
 
-    /// Whether the path fits as it is written.
+    /// Returns whether the path matches exactly as it is written.
     pub(super) fn fits_exactly(&self, path: &RequestPath<'_>) -> bool {
         let Some(rest) = path.raw.strip_prefix('/') else { return false };
         let rest = match self.text.strip_suffix('/') {
-            // The pattern `/` has no segment that the slash could end.
+            // A trailing slash must match, except in the pattern `/`, where the slash ends no segment.
             Some(before) if !before.is_empty() => match rest.strip_suffix('/') {
                 Some(rest) => rest,
                 None => return false,
@@ -128,7 +128,7 @@ impl Pattern {
         fits && (self.is_open || given.next().is_none())
     }
 
-    /// Returns the segments of a fitting path that wildcards stand for, as they are written, each with its name.
+    /// Returns the raw segments of a matching path that the wildcards match, each with its wildcard's name.
     pub(super) fn open_segments<'p>(&self, path: &'p str) -> impl Iterator<Item = (Option<&str>, &'p str)> {
         let given = path.split('/').filter(|segment| !segment.is_empty()).enumerate();
         given.filter_map(|(at, segment)| match self.segments.get(at) {
@@ -138,11 +138,12 @@ impl Pattern {
         })
     }
 
-    /// Writes a path as this pattern spells it. If the path doesn't fit, the wildcards get what those of the `former`
-    /// pattern stood for, by their names or else in their order.
+    /// Rewrites a path in this pattern's spelling. If the path doesn't match, the wildcards take the values that the
+    /// `previous` pattern's wildcards matched, by name or else in order.
     ///
-    /// Returns `None` if that leaves a wildcard empty, or if the path is for another handler: this pattern is a part of
-    /// the former one, or has other wildcards and doesn't keep each open segment in its place.
+    /// Returns `None` if that leaves a wildcard without a value, or if the path belongs to another handler. That is so
+    /// if this pattern is a strict subset of the previous one, or if it has different wildcards and would move or drop
+    /// a segment that a wildcard matched.
     pub fn respell(&self, path: &str, former: Option<&Pattern>) -> Option<String> {
         let fits = RequestPath::read(path, Spelling::Any).is_ok_and(|path| self.fits(&path));
         if !fits && former.is_some_and(|former| self.is_part_of(former)) {
@@ -176,19 +177,21 @@ impl Pattern {
         Some(format!("/{}", segments.join("/")))
     }
 
-    /// Returns whether `other` has a place for each handler that this pattern stands for.
+    /// Returns whether each handler that this pattern matches has a counterpart under `other`: this pattern has no
+    /// wildcards, or the same ones.
     pub fn may_move_to(&self, other: &Pattern) -> bool {
         let is_literal = !self.is_open && self.segments.iter().all(|it| matches!(it, Segment::Literal { .. }));
         is_literal || self.has_wildcards_of(other)
     }
 
-    /// Returns whether both have as many wildcards of each kind, so that they stand for as many handlers.
+    /// Returns whether both patterns have the same number of wildcards of each kind, so that they match equally many
+    /// handlers.
     fn has_wildcards_of(&self, other: &Pattern) -> bool {
         let single = |it: &Pattern| it.segments.iter().filter(|segment| matches!(segment, Segment::Any { .. })).count();
         (single(self), self.is_open) == (single(other), other.is_open)
     }
 
-    /// Returns whether both differ at most in case, in a final slash and in the names of wildcards.
+    /// Returns whether two patterns differ at most in case, in a trailing slash and in the names of wildcards.
     pub fn is_spelling_of(&self, other: &Pattern) -> bool {
         self.covers_a_spelling_of(other) && other.covers_a_spelling_of(self)
     }
@@ -200,12 +203,12 @@ impl Pattern {
             && (0..own).all(|at| self.literal(at).is_none_or(|literal| other.literal(at) == Some(literal)))
     }
 
-    /// Returns whether it fits some of the paths that `other` fits, and no others.
+    /// Returns whether this pattern matches a strict subset of the paths that `other` matches.
     pub fn is_part_of(&self, other: &Pattern) -> bool {
         other.covers(self) && !self.covers(other)
     }
 
-    /// Whether every path that fits `other` also fits this pattern.
+    /// Returns whether every path that matches `other` also matches this pattern.
     pub fn covers(&self, other: &Pattern) -> bool {
         let has_length = match self.is_open {
             true => self.segments.len() <= other.segments.len(),
@@ -233,7 +236,7 @@ impl Pattern {
         })
     }
 
-    /// The number of the segment with this name.
+    /// Returns the index of the segment that is the parameter `{name}`.
     pub(super) fn position(&self, name: &str) -> Option<usize> {
         self.segments.iter().position(|segment| matches!(segment, Segment::Any { name: Some(other) } if other == name))
     }

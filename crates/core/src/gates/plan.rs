@@ -1,4 +1,4 @@
-//! The buckets that a request counts against.
+//! Works out the limit checks that a gate runs for a request.
 
 use std::{borrow::Cow, ptr};
 
@@ -10,43 +10,46 @@ use crate::{
     limits::CheckItem,
 };
 
-/// What to do before the API gets the request.
+/// The account and the limit checks of one request, which the gate runs before it forwards the request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Plan<'g> {
-    /// `None` if the route doesn't need to know who calls.
+    /// The caller's account, or `None` if the route doesn't need one.
     pub account: Option<Account>,
     pub checks: Vec<CheckItem>,
-    /// The limit of each check. It is empty if the checks are the gate's own.
+    /// The limit that each check comes from. The list is empty for checks that the gate makes on its own behalf.
     pub limits: Vec<Cow<'g, LimitSpec>>,
-    /// The client's address stood in for these parts. Each comes with the index of its check.
+    /// The parts that the request lacked, and for which the client's address was substituted, each with the index of
+    /// its check.
     pub missing: Vec<(usize, Part)>,
-    /// A success may clear the keys of this many checks, from the first on. The API may not have meant the others.
+    /// The number of leading checks whose keys a successful response may reset. The upstream may not have used the keys
+    /// of the others.
     pub may_reset: usize,
     /// The indexes of the checks that a guess has added or made stricter.
     pub guessed: Vec<usize>,
-    /// The guessed checks that are left out because they would charge a quota. Their keys may still be blocked.
+    /// The guessed checks that are skipped because they would charge a quota. A block on one of their keys still
+    /// applies.
     pub unbilled: Vec<CheckItem>,
-    /// The shadows that are left out, because the request can't be read for them.
+    /// The shadow limits that are skipped, because the parts that they need can't be read from the request.
     pub unread_shadows: Vec<&'g LimitSpec>,
 }
 
-/// Why a request is refused.
+/// The reason why a gate can't work out a request's checks, and refuses it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanError {
-    /// The request doesn't say who calls.
+    /// The request doesn't identify its caller.
     NoAccount,
     Account(NameError),
     /// The request has this part of a key more than once.
     Twice(Part),
     /// Frameworks may read this part in ways that the gate doesn't know. The text says what is allowed.
     Unreadable(Part, &'static str),
-    /// All its readings together have more than [`LIMITS_MAX`] buckets.
+    /// The possible interpretations of the request together need more than [`LIMITS_MAX`] buckets.
     TooManyReadings,
 }
 
 impl<'g> Plan<'g> {
-    /// A bucket that two readings have is charged once, as the stricter limit says. The first `fixed` checks stay as
-    /// they are.
+    /// Adds a guessed check. If the plan already has its counter, that is charged once, by the stricter limit. The
+    /// first `fixed` checks are never replaced.
     fn add_guessed(&mut self, limit: &'g LimitSpec, check: CheckItem, fixed: usize) -> Result<(), PlanError> {
         let rank = |limit: &LimitSpec, cost| (limit.options.settle.is_some(), cost, limit.options.counts.is_empty());
         match self.checks.iter().position(|known| known.is_on_counter_of(&check)) {
@@ -67,8 +70,8 @@ impl<'g> Plan<'g> {
 }
 
 impl<'g> Found<'g, '_> {
-    /// Each limit bills one key, the first that it reads. Its further readings, and the limits of weak guesses, raise no
-    /// cost, and charge no quota.
+    /// Works out the request's checks. Each limit bills one key, the first that it reads. Its other possible keys, and
+    /// the limits of weak guesses, never raise a cost or charge a quota.
     pub fn plan(
         &self,
         parts: &impl Parts,
@@ -116,7 +119,8 @@ impl<'g> Found<'g, '_> {
         Ok(Plan { account, ..plan })
     }
 
-    /// A shadow refuses nothing. So it counts only the gate's own reading, and only if that can be read.
+    /// Adds the check of a shadow limit. A shadow never refuses a request, so it counts only the gate's own reading of
+    /// the key, and is skipped if that can't be read.
     fn add_shadow(
         &self,
         limit: &'g LimitSpec,
@@ -136,7 +140,7 @@ impl<'g> Found<'g, '_> {
         plan.limits.push(Cow::Borrowed(limit));
     }
 
-    /// Returns a check for each reading of a limit's key, with the gate's own reading first.
+    /// Returns a check for each key that the upstream may read for this limit, with the gate's own reading first.
     fn checks(
         &self,
         (guess, limit): (Option<&Guess<'g>>, &LimitSpec),
@@ -145,14 +149,14 @@ impl<'g> Found<'g, '_> {
         parts: &impl Parts,
         secret: &HashSecret,
     ) -> Result<Vec<CheckItem>, PlanError> {
-        // The values of each slot.
+        // The possible values of each placeholder.
         let mut choices = Vec::new();
         for slot in limit.key.slots() {
             let given = match &slot.part {
                 Part::Account => account.map(|account| Cow::Borrowed(account.as_str())),
                 part => self.value(guess, part, parts)?,
             };
-            // A client that leaves a part out, or blank, gets a bucket of its own.
+            // If a part is missing or blank, use the client's address, so that the client gets a bucket of its own.
             let mut values = vec![given.clone().and_then(|value| slot.filter(value, secret)).unwrap_or_else(|| {
                 plan.missing.extend(guess.is_none().then(|| (plan.checks.len(), slot.part.clone())));
                 slot.filter(Cow::Borrowed(parts.client()), secret).unwrap_or_default()
@@ -165,7 +169,7 @@ impl<'g> Found<'g, '_> {
                 _ => Vec::new(),
             };
             extend(&mut values, readings.iter().filter_map(|it| slot.filter(Cow::Owned(it.clone()), secret)));
-            // The login that succeeds may be that of the other value.
+            // A successful login may be for one of the other values, so it must not reset any key.
             if values.len() > 1 {
                 plan.may_reset = 0;
             }

@@ -1,19 +1,21 @@
-//! Compares the limits of a gate with their policies. Each is written by itself, so either write can spoil the other.
+//! Validates the limits of a gate against their policies. Gates and policies are written separately, so a write to
+//! either can cause a mismatch.
 
 use super::{GateSpec, LimitSpec, Part, RouteSpec, key::Slot};
 use crate::limits::{FieldError, Policy, PolicyKind, PolicySpec};
 
-/// What doesn't fit between limits and their policies.
+/// The conflicts between a gate's limits and their policies.
 #[derive(Debug, Default)]
 pub struct Mismatches {
-    /// A gate with one of these is not stored.
+    /// The conflicts that keep the gate from being stored.
     pub errors: Vec<FieldError>,
-    /// Each is a sentence that begins with the path of its field.
+    /// The other conflicts. Each is a sentence that begins with the path of its field.
     pub warnings: Vec<String>,
 }
 
 impl GateSpec {
-    /// Compares the limits whose policy `is_chosen`. `policies` are all that exist.
+    /// Returns the conflicts of the limits whose policy name satisfies `is_chosen`. `policies` must list all existing
+    /// policies.
     pub fn mismatches(&self, policies: &[Policy], is_chosen: impl Fn(&str) -> bool) -> Mismatches {
         let mut found = Mismatches::default();
         let policy_of = |limit: &LimitSpec| policies.iter().find(|it| it.name == limit.policy).map(|it| &it.spec);
@@ -65,14 +67,14 @@ impl LimitSpec {
         errors
     }
 
-    /// Each warning begins with the name of its field.
+    /// Returns the warnings about using this limit with this policy. Each begins with the name of its field.
     fn warnings(&self, policy: &PolicySpec) -> Vec<String> {
         let name = self.policy.as_str();
         let mut warnings: Vec<_> = self.never_admitted(policy).into_iter().map(|why| format!("cost {why}")).collect();
         if self.options.plan.is_some() && self.options.fixed_plan().is_none() && policy.plans.is_empty() {
             warnings.push(format!("plan has no effect, because {name:?} has no plans; give it some"));
         }
-        // Only its owner can send an API key or a token, but anybody can send a name.
+        // Only its owner can send an API key or a token, but anybody can send someone else's user name.
         let is_of_sender =
             |slot: &Slot| matches!(slot.part, Part::Client | Part::Account | Part::Claim(_)) || slot.is_secret();
         if policy.ban_ms > 0 && self.key.slots().any(|slot| slot.part.is_free()) && !self.key.slots().any(is_of_sender)
@@ -87,7 +89,8 @@ impl LimitSpec {
 }
 
 impl RouteSpec {
-    /// Warns if only shadows make this route ask for credentials. They do, so that no edit of a policy opens a route.
+    /// Returns a warning if the route requires credentials only because of shadow limits. Shadows require them too, so
+    /// that editing a policy never opens a route.
     fn locked_by(&self, limit: &LimitSpec, policy: &PolicySpec, all: &[(&LimitSpec, &PolicySpec)]) -> Option<String> {
         let is_locked = self.idempotency.is_some()
             || all.iter().any(|(it, policy)| it.key.has(&Part::Account) && !policy.is_shadow);
@@ -101,7 +104,8 @@ impl RouteSpec {
     }
 }
 
-/// The limits of a route are one check, which waits for the shortest of their timeouts. Shadows are checked apart.
+/// Returns a warning if another limit of the route has a shorter timeout. A route's limits form one check, which uses
+/// the shortest timeout. Shadows are checked separately.
 fn shorter_timeout(limit: &LimitSpec, policy: &PolicySpec, all: &[(&LimitSpec, &PolicySpec)]) -> Option<String> {
     let (other, shortest) = all.iter().filter(|(_, it)| !it.is_shadow).min_by_key(|(_, it)| it.timeout_ms)?;
     (!policy.is_shadow && shortest.timeout_ms < policy.timeout_ms).then(|| {

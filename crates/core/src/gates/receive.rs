@@ -1,4 +1,5 @@
-//! A route that receives webhooks: whose signature it expects, and how its events are handed to the upstream.
+//! The settings of a route that receives webhooks: whose signature it expects, and how its events are forwarded to the
+//! upstream.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 use super::{GateSpec, KeyTemplate, RouteSpec};
 use crate::{gates::InboxName, sealed::Sealed};
 
-/// What nodes of format 4 know.
+/// The number of secrets, the providers and the scheme fields that nodes of format 4 support.
 const FORMAT_4_SECRETS: usize = 2;
 const FORMAT_4_PROVIDERS: &str =
     "stripe github shopify slack paddle twilio meta whatsapp standard-webhooks svix gitlab onceward";
@@ -19,45 +20,47 @@ pub struct ReceiveSpec {
     pub inbox: InboxName,
     pub signed_by: SignedBy,
     pub secrets: Vec<Sealed>,
-    /// The token in Meta's handshake.
+    /// The token that Meta sends in its subscription handshake.
     pub verify_token: Option<Sealed>,
-    /// What stands before a request's path in the URL that the provider signs.
+    /// The part before the request's path in the URL that the provider signs.
     pub public_url: Option<String>,
     /// The upstream gets at most this many events a second.
     pub rate_limit: Option<u32>,
     /// The upstream gets at most this many events at once.
     pub concurrency: u32,
-    /// A subscriber's events with the same key are handed on one after the other.
+    /// The template of the ordering key. A subscriber's events with the same key are forwarded one at a time.
     pub ordering_key: Option<KeyTemplate>,
-    /// From format 6 on.
+    /// The rotation history of the secrets, from format 6 on.
     #[serde(default, skip_serializing_if = "Succession::is_empty")]
     pub succession: Succession,
 }
 
-/// Says which secrets of a route follow which. A secret and its successor are one subscriber, and the successor signs
-/// the events of both. The route's secrets are named by their indexes.
+/// The rotation history of a route's secrets: which secret replaces which. A secret and its successor belong to one
+/// subscriber, and the successor signs the events of both. Current secrets are identified by their indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
     /// Pairs of a secret and its successor, as the owner has written them.
     pub named: Vec<(usize, usize)>,
-    /// The fingerprints of secrets that the route has no more, each with its successor. The last one removed is first.
+    /// The fingerprints of removed secrets, each with the index of its successor, most recently removed first.
     pub retired: Vec<(u32, usize)>,
-    /// What may replace secrets, by their fingerprints. A secret of the route has no entry if any other may.
+    /// The possible replacements for each secret, by fingerprint. A current secret has no entry if any other secret may
+    /// replace it.
     pub candidates: Vec<(u32, Candidates)>,
 }
 
-/// The fingerprints of the secrets that may sign in place of one that is removed without a successor. Some may have
-/// gone to other routes since.
+/// The fingerprints of the secrets that may sign in place of one that is removed without a successor. Some of them may
+/// have moved to other routes since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Candidates {
-    /// The route's new secrets join them.
+    /// Secrets that are added to the route also become candidates.
     Open(BTreeSet<u32>),
-    /// Some were split off, so the route's new secrets may be another handler's.
+    /// Some secrets moved to another route. New secrets may then belong to another handler, so they don't become
+    /// candidates.
     Closed(BTreeSet<u32>),
-    /// None, because the secret has gone to another route.
+    /// There are no candidates, because the secret moved to another route.
     SplitOff,
-    /// None, because the secret went with a change of the path or the inbox. This is a hash of the former two, by which
-    /// a write sees that it undoes the change.
+    /// There are no candidates, because the secret was removed together with a change of the path or the inbox. The
+    /// value is a hash of the previous path and inbox, by which a later write detects that it undoes the change.
     InDoubt(u64),
 }
 
@@ -74,7 +77,7 @@ impl Candidates {
         self.secrets().next().is_none()
     }
 
-    /// Returns those of a route that two are merged into.
+    /// Combines the candidates of two routes that are merged into one.
     pub fn merge(self, other: Candidates) -> Candidates {
         let all = self.secrets().chain(other.secrets()).collect();
         match (self, other) {
@@ -99,14 +102,14 @@ impl Succession {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SignedBy {
-    /// The name of a preset.
+    /// The name of a provider whose signature scheme is built in.
     Provider(String),
-    /// A scheme as JSON.
+    /// A custom signature scheme, as JSON.
     Scheme(String),
 }
 
 impl SignedBy {
-    /// Reads the name of a preset as people write it, like `Standard Webhooks`.
+    /// Normalises a provider's name as people write it, like `Standard Webhooks`.
     pub fn provider(name: &str) -> SignedBy {
         SignedBy::Provider(name.trim().to_lowercase().replace([' ', '_'], "-"))
     }
@@ -117,7 +120,8 @@ impl ReceiveSpec {
         self.secrets.iter().chain(&self.verify_token)
     }
 
-    /// Returns whether it has more secrets than format 4 allows, or a provider or a field that came after it.
+    /// Returns whether the route has more secrets than format 4 allows, or a provider or a scheme field that format 4
+    /// doesn't know.
     pub(super) fn needs_subscribers(&self) -> bool {
         let lacks = |list: &str, name: &str| !list.split(' ').any(|known| known == name);
         self.secrets.len() > FORMAT_4_SECRETS
@@ -130,7 +134,7 @@ impl ReceiveSpec {
 }
 
 impl GateSpec {
-    /// Returns the routes that receive.
+    /// Returns the routes that receive webhooks.
     pub fn receiving(&self) -> impl Iterator<Item = (&RouteSpec, &ReceiveSpec)> {
         self.routes.iter().filter_map(|route| Some((route, route.receive.as_deref()?)))
     }

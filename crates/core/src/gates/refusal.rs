@@ -1,4 +1,4 @@
-//! A gate's template for the body of its 429, so that an API keeps its own format for errors.
+//! A gate's template for the body of its 429 response, so that an upstream can keep its own error format.
 
 use std::sync::Arc;
 
@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::json_template::{JsonTemplate, Placeholders};
 
-/// It is cheap to clone, and is stored as its text.
+/// A parsed JSON template for the body of a gate's 429 response. It is cheap to clone, and is stored as its source
+/// text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct RefusalTemplate {
@@ -15,7 +16,7 @@ pub struct RefusalTemplate {
     json: Arc<JsonTemplate<usize>>,
 }
 
-/// What a template can say about a refused request. `None` is written as `null`.
+/// The values that a 429 template can show about a refused request. `None` is written as `null`.
 #[derive(Debug, Clone, Copy)]
 pub struct RefusalValues<'a> {
     pub policy: Option<&'a str>,
@@ -27,7 +28,7 @@ pub struct RefusalValues<'a> {
     pub retry_after_ms: Option<u64>,
 }
 
-/// A placeholder is its index in this list.
+/// The names of the placeholders. A parsed placeholder is an index into this list.
 const NAMES: [&str; 6] = ["policy", "limit", "reason", "detail", "retry_after", "retry_after_ms"];
 
 struct RefusalPlaceholders;
@@ -45,7 +46,7 @@ impl Placeholders for RefusalPlaceholders {
 }
 
 impl RefusalTemplate {
-    /// An error completes "the template …".
+    /// Parses a template. The error message is worded to follow "the template".
     pub fn parse(text: &str) -> Result<RefusalTemplate, String> {
         match serde_json::from_str(text) {
             Ok(Value::Object(_) | Value::Array(_)) => {}

@@ -1,5 +1,5 @@
-//! Finds a named value in a query, a cookie header or a body, as servers do. If there are several values, an API may
-//! use any of them, so none counts.
+//! Finds a named value in a query, a cookie header or a body, as servers do. A name that occurs more than once is an
+//! error, because the upstream may use any of its values.
 
 use std::{borrow::Cow, fmt};
 
@@ -11,8 +11,8 @@ use serde::{
 
 use super::{Twice, bounds::LIMITS_MAX};
 
-/// The value in a query or in a form (`application/x-www-form-urlencoded`). Names have no case, because some frameworks
-/// ignore it.
+/// Returns the value of a field in a query or a form (`application/x-www-form-urlencoded`). Names are compared
+/// case-insensitively, because some frameworks do so.
 pub fn form_value<'a>(form: &'a str, name: &str) -> Result<Option<Cow<'a, str>>, Twice> {
     let mut found = None;
     for pair in form.split('&') {
@@ -24,7 +24,7 @@ pub fn form_value<'a>(form: &'a str, name: &str) -> Result<Option<Cow<'a, str>>,
     Ok(found.map(form_text))
 }
 
-/// Whether a form's field has this name. Forms write the nested value `user.email` as `user[email]`.
+/// Returns whether a form's field has this name. Forms write the nested value `user.email` as `user[email]`.
 pub fn is_field(field: &str, name: &str) -> bool {
     field.eq_ignore_ascii_case(name)
         || (field.ends_with(']') && field.replace('[', ".").replace(']', "").eq_ignore_ascii_case(name))
@@ -38,7 +38,7 @@ fn form_text(text: &str) -> Cow<'_, str> {
     Cow::Owned(percent_decode_str(&text).decode_utf8_lossy().into_owned())
 }
 
-/// The value in a `Cookie` header.
+/// Returns the value of a cookie in a `Cookie` header.
 pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, Twice> {
     let pairs = header.split(';').filter_map(|pair| pair.split_once('='));
     let mut values = pairs.filter(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().trim_matches('"'));
@@ -48,9 +48,9 @@ pub fn cookie_value<'a>(header: &'a str, name: &str) -> Result<Option<&'a str>, 
     }
 }
 
-/// The string, number or boolean in a JSON object. Names have no case, because some parsers ignore it. `user.email` is
-/// a member with that name, or `email` within `user`; `items.0` is the first element of a list. `None` if the text
-/// isn't such an object.
+/// Returns the named string, number or boolean in a JSON object, or `None` if there is none. Names are compared
+/// case-insensitively, because some parsers do so. `user.email` is a member with that name, or `email` within `user`;
+/// `items.0` is the first element of a list.
 pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, Twice> {
     match find(body, name).filter(|_| body.trim_ascii_start().starts_with(b"{")) {
         Some(Found { members: 2.., .. }) => Err(Twice),
@@ -58,8 +58,8 @@ pub fn json_value(body: &[u8], name: &str) -> Result<Option<String>, Twice> {
     }
 }
 
-/// Works like [`json_value`], but returns the values of all such members, and the elements of lists. It stops
-/// collecting beyond [`LIMITS_MAX`]. `None` if the text isn't JSON.
+/// Works like [`json_value`], but returns the values of all matching members, and the elements of lists. It stops
+/// collecting once it has more than [`LIMITS_MAX`]. Returns `None` if the text isn't JSON.
 pub fn json_values(body: &[u8], name: &str) -> Option<Vec<String>> {
     Some(find(body, name)?.values)
 }
@@ -69,7 +69,7 @@ fn find(body: &[u8], name: &str) -> Option<Found> {
     json.deserialize_any(Member(name)).ok().filter(|_| json.end().is_ok())
 }
 
-/// Reads a value for what has this name within it.
+/// A serde visitor that searches a JSON value for the members at a dotted path.
 struct Member<'n>(&'n str);
 
 #[derive(Default)]
@@ -91,7 +91,7 @@ impl Found {
     }
 }
 
-/// What to do with a member or an element, on the way to the wanted value.
+/// What the search does with one member or list element: skip it, take its value, or descend into it.
 enum Step<'n> {
     Skip,
     Take,
@@ -100,7 +100,7 @@ enum Step<'n> {
 
 impl<'n> Member<'n> {
     fn step(&self, name: &str) -> Step<'n> {
-        // Go takes these two letters for their relatives in ASCII.
+        // Go's JSON parser matches these two letters to the ASCII `s` and `k`.
         if name.contains(['ſ', '\u{212A}']) {
             return self.step(&name.replace('ſ', "s").replace('\u{212A}', "k"));
         }
@@ -172,7 +172,7 @@ impl<'de> Visitor<'de> for Member<'_> {
     }
 }
 
-/// Reads a value or the elements of a list as text.
+/// A serde visitor that collects a scalar, or the elements of a list, as strings.
 struct Texts;
 
 impl<'de> Visitor<'de> for Texts {

@@ -1,4 +1,4 @@
-//! What a gate's specification allows, but its owner has probably not meant.
+//! Warnings about gate settings that are valid, but probably not what their owner intended.
 
 use super::{
     CostSource, GateSpec, KeyTemplate, Part, RouteSpec,
@@ -6,7 +6,7 @@ use super::{
 };
 
 impl GateSpec {
-    /// Says what is allowed, but probably not meant. Each warning is a sentence.
+    /// Returns a sentence for each setting that is valid, but probably not intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(Slot { part, .. }) = self.account_slot().filter(|it| it.is_told_by_proxy()) {
@@ -72,7 +72,8 @@ impl GateSpec {
         warnings
     }
 
-    /// A gate reads credentials only for the routes that need them.
+    /// Returns a warning if `jwt` or `account` is configured but never used. A gate reads credentials only for the
+    /// routes that need them.
     fn unused_credentials(&self) -> Option<String> {
         const REMEDY: &str = "give a route idempotency, or a limit with {account} in its key";
         let needs_account = self.routes.iter().any(RouteSpec::needs_account);
@@ -89,7 +90,7 @@ impl GateSpec {
 }
 
 impl RouteSpec {
-    /// Whether this route fits every request that `later` fits.
+    /// Returns whether this route matches every request that `later` matches.
     fn hides(&self, later: &RouteSpec) -> bool {
         let has_methods = !later.methods.is_empty() && later.methods.iter().all(|method| self.methods.contains(method));
         (self.methods.is_empty() || has_methods) && self.path.covers(&later.path)

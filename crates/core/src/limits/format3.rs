@@ -1,24 +1,26 @@
-//! What the limits lack up to format 3.
+//! The older rules that limits follow up to storage format 3.
 
 use crate::format::{Capability, Format};
 
 impl Format {
-    /// Returns whether a bucket takes the cost of a lease as spent, and only lists it.
+    /// Returns whether this format charges a lease's estimate to a bucket at once, instead of reserving it.
     pub(super) fn lists_claims(self) -> bool {
         !self.has(Capability::Ledger)
     }
 
-    /// Returns whether a quota follows edits and assignments when it is next read, without their dates.
+    /// Returns whether a quota applies policy edits and plan assignments as of its next read, because their dates
+    /// aren't recorded.
     pub(super) fn has_undated_edits(self) -> bool {
         !self.has(Capability::DatedQuotas)
     }
 
-    /// Returns whether a bucket pays a crash under the plan that it has, and again at each switch.
+    /// Returns whether the debit for a crashed leader is charged under a bucket's current plan, and again at each
+    /// change of plan.
     pub(super) fn has_rough_debits(self) -> bool {
         !self.has(Capability::ExactDebits)
     }
 
-    /// Returns whether the date follows the wall clocks over any leap.
+    /// Returns whether the shard's date follows the wall clocks over a jump of any size.
     pub(super) fn has_unguarded_date(self) -> bool {
         !self.has(Capability::GuardedDate)
     }

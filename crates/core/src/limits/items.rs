@@ -1,17 +1,17 @@
-//! The items that a check asks for.
+//! The items of a check. Each names a policy, a key and a cost.
 
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::codec;
 use crate::limits::policy::PlanChoice;
 
-/// What a check is for.
+/// Whether a check is enforced, only simulated, or counted without being enforced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     Enforce,
-    /// Says what `Enforce` would say and changes nothing: a [`super::PeekQuery`].
+    /// Returns what `Enforce` would return, and changes nothing. See [`super::PeekQuery`].
     Peek,
-    /// Counts as `Enforce` does; that the caller lets a denied request pass is the edge's business.
+    /// Counts as `Enforce` does. Letting a denied request pass is up to the front end.
     Shadow,
 }
 
@@ -19,7 +19,7 @@ pub enum Mode {
 pub struct CheckItem {
     pub policy: String,
     pub key: String,
-    /// Tokens; 0 only with [`Mode::Peek`].
+    /// The cost in tokens. It may be 0 only with [`CheckMode::Peek`].
     pub cost: u64,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub options: ItemOptions,
@@ -28,17 +28,18 @@ pub struct CheckItem {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct ItemOptions {
     pub plan: PlanChoice,
-    /// The cost is reserved for this long, under the request_id of the check. Without an id, only a peek can have it.
+    /// If set, the cost is only reserved, for this long, under the check's `request_id`. Only a peek may set it without
+    /// an id.
     pub lease_us: Option<u64>,
-    /// The key's own tenant may not settle, extend or refund what this takes.
+    /// Whether the tenant that owns the key is barred from settling, extending or refunding this cost.
     #[serde(default)]
     pub is_guarded: bool,
-    /// A lease on a quota costs this instead of its estimate if it expires, but never more.
+    /// What a lease on a quota costs if it expires unsettled. It replaces the estimate, but never exceeds it.
     #[serde(default)]
     pub expiry_cost: Option<u64>,
 }
 
-/// Older formats lack the last fields.
+/// Omits trailing fields that have their defaults, because older formats lack them.
 impl Serialize for ItemOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let ItemOptions { plan, lease_us, is_guarded, expiry_cost } = self;
@@ -50,7 +51,8 @@ impl Serialize for ItemOptions {
     }
 }
 
-/// Names a hold across its retries: the request_id's hash where there is one, else the coordinator's nonce.
+/// The id of a hold, which stays the same across retries. It is the hash of the `request_id` if there is one, and
+/// otherwise the coordinator's nonce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HoldId(pub u128);
 
@@ -63,20 +65,21 @@ impl CheckItem {
         self.policy == other.policy && self.key == other.key
     }
 
-    /// Returns what their lease on the counter of this item costs if it expires, unless that is its estimate.
+    /// Returns the total expiry cost of those `items` that use this item's counter, or `None` if it isn't below their
+    /// total estimate.
     pub(crate) fn expiry_cost_among(&self, items: &[CheckItem]) -> Option<u64> {
         let own = items.iter().filter(|other| other.is_on_counter_of(self));
         let costs = own.map(|it| it.options.expiry_cost.unwrap_or(it.cost));
         Some(costs.fold(0, u64::saturating_add)).filter(|sum| *sum < self.cost_among(items))
     }
 
-    /// Returns what these items cost together on the counter of this one.
+    /// Returns the total cost of those `items` that use this item's counter.
     pub fn cost_among(&self, items: &[CheckItem]) -> u64 {
         items.iter().filter(|other| other.is_on_counter_of(self)).fold(0, |sum, other| sum.saturating_add(other.cost))
     }
 }
 
-/// Returns the first item on each counter, with its place.
+/// Returns the first item on each distinct counter, with its index.
 pub(crate) fn first_items(items: &[CheckItem]) -> impl Iterator<Item = (usize, &CheckItem)> {
     items.iter().enumerate().filter(|(place, item)| !items[..*place].iter().any(|other| other.is_on_counter_of(item)))
 }

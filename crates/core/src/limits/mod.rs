@@ -1,9 +1,10 @@
 //! Limits: policies, the buckets, quotas and slots of their keys, and the commands on them.
 //!
-//! Each part uses only those before it: `policy`, `items` and `results`, `counter`, `tx`, `commands`, `leader`.
+//! Each submodule depends only on those before it in this list: `policy`, `items` and `results`, `counter`, `tx`,
+//! `commands`, `leader`.
 //!
-//! All arithmetic is exact (integers in units of 1/window token), so that the law "at most burst + rate·d in every
-//! interval d" holds to the token.
+//! All arithmetic is exact, in integer units of one token divided by the window's length. So the guarantee "at most
+//! burst + rate·d in every interval d" holds to the last token.
 
 pub mod bounds;
 mod commands;

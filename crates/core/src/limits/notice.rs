@@ -3,7 +3,7 @@
 use super::{Period, PeriodCount};
 use crate::id::Stamp;
 
-/// What a quota tells of one of its keys.
+/// An event about one key of a quota, waiting to be published as an operational webhook.
 #[derive(Debug)]
 pub(crate) struct LimitNotice {
     pub policy: String,
@@ -23,7 +23,7 @@ pub(crate) enum LimitEvent {
         used: u64,
         period: Period,
     },
-    /// It has the revision that created the policy.
+    /// A period has become final. The second field is the revision that created the policy.
     PeriodClosed(PeriodCount, Option<u64>),
     CreditsLow {
         credits: u64,

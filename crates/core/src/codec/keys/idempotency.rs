@@ -10,24 +10,25 @@ pub fn record(account: &str, key: &str) -> Bytes {
     bytes.freeze()
 }
 
-/// The account and the key of a record, out of its row's key.
+/// Parses the row key of an idempotency record into its account and its idempotency key.
 pub fn parse_record(row: &[u8]) -> Option<(&str, &str)> {
     let (account_len, rest) = row.strip_prefix(&[Kind::Record as u8])?.split_first()?;
     let (account, key) = rest.split_at_checked(usize::from(*account_len))?;
     Some((str::from_utf8(account).ok()?, str::from_utf8(key).ok()?))
 }
 
-/// The prefix of all records of an account.
+/// Returns the key prefix of all idempotency records of an account.
 pub fn records_of(account: &str) -> Bytes {
     open_records(account, 0).freeze()
 }
 
-/// The row that marks a record as indeterminate. `record` is the record's key, or a prefix of it.
+/// Returns the key of the index row that marks a record as indeterminate. `record` is the record's row key, or a prefix
+/// of it.
 pub fn indeterminate(record: &[u8]) -> Bytes {
     of_record(Kind::Indeterminate, record)
 }
 
-/// The row of a record's response. `record` is the record's key.
+/// Returns the key of the row that stores a record's response. `record` is the record's row key.
 pub fn response(record: &[u8]) -> Bytes {
     of_record(Kind::Response, record)
 }

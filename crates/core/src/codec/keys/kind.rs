@@ -1,4 +1,4 @@
-//! The kinds of rows. The tag of its kind is the first byte of each key.
+//! The kinds of rows. The first byte of each key is the tag of its row's kind.
 
 /// The kinds of rows in [`crate::rows::Table::State`]. A tag is never reused for something else.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -6,16 +6,16 @@
 pub enum Kind {
     /// The shard clock.
     Clock = 1,
-    /// Data shards: the revision up to which policies were copied.
+    /// Data shards: the revision up to which policies were copied from the system shard.
     SyncedRevision = 2,
     /// Data shards: a policy with its latest changes.
     PolicyChain = 3,
     Bucket = 4,
-    /// A request_id admitted on a bucket.
+    /// A `request_id` that was admitted on a bucket, kept to recognise retries.
     AdmittedId = 5,
-    /// A hold of format 2 or 3.
+    /// A hold of format 2 or 3, which counts as spent when it expires.
     LapsingHold = 6,
-    /// System shard: counts and the newest revision.
+    /// System shard: totals over all policies, and the newest policy revision.
     PolicyTotals = 7,
     /// System shard: a policy by name, or its tombstone.
     Policy = 8,
@@ -27,15 +27,15 @@ pub enum Kind {
     Record = 12,
     /// Data shards: the newest fencing token.
     Tokens = 13,
-    /// An idempotency record that is indeterminate: its row's key, behind this tag.
+    /// An index of indeterminate idempotency records. The key is this tag, followed by the record's row key.
     Indeterminate = 14,
-    /// The response of a completed idempotency record: its row's key, behind this tag.
+    /// The response of a completed idempotency record. The key is this tag, followed by the record's row key.
     Response = 15,
-    /// Data shards: the newest id that was made.
+    /// Data shards: the most recently generated id.
     Ids = 16,
-    /// An application, by age.
+    /// A webhook application, in order of creation.
     App = 17,
-    /// The application that has a uid.
+    /// An index from a uid to its application.
     AppUid = 18,
     /// An endpoint. Its key begins with its application's id, like all kinds below that belong to an application.
     Endpoint = 19,
@@ -44,17 +44,17 @@ pub enum Kind {
     EndpointState = 21,
     Message = 22,
     Payload = 23,
-    /// The message that has an event id.
+    /// An index from an event id to its message.
     EventId = 24,
-    /// A message for an endpoint.
+    /// The delivery of one message to one endpoint.
     Delivery = 25,
-    /// A pending delivery, by endpoint and time.
+    /// An index of pending deliveries, by endpoint and due time.
     Due = 26,
-    /// An attempt, by message.
+    /// A delivery attempt, keyed by message.
     Attempt = 27,
-    /// An attempt, by endpoint.
+    /// An index of delivery attempts by endpoint.
     AttemptOfEndpoint = 28,
-    /// The answer of a call with an `idempotency-key`.
+    /// The stored response to a webhooks API call that had an `idempotency-key`.
     Request = 29,
     /// An application or endpoint that was deleted, and whose rows are being removed.
     Clearing = 30,
@@ -64,41 +64,42 @@ pub enum Kind {
     EventTypes = 32,
     /// The revision of the operational endpoints.
     OperationalRevision = 33,
-    /// Data shards: the leader whose entries are applied, and the end of the one before.
+    /// Data shards: the leader whose entries are being applied, and how the previous leader's term ended.
     Succession = 34,
     /// System shard: a gate by name.
     Gate = 35,
-    /// System shard: the newest revision of the gates, and what they have in common.
+    /// System shard: the newest revision of the gates, and the state that all gates share.
     Gates = 36,
     /// System shard: the limits of one of Envoy's domains, by name.
     Domain = 37,
-    /// A job that sends messages again, by age.
+    /// A job that redelivers messages, in order of creation.
     Job = 38,
-    /// A token for the page where customers manage their endpoints.
+    /// A token for the portal, the page where customers manage their endpoints.
     PortalToken = 39,
-    /// What is shown of an endpoint after it was deleted.
+    /// The details of a deleted endpoint that are still shown.
     DeletedEndpoint = 40,
     /// A queue of an ordered endpoint, while it has messages.
     Queue = 41,
     /// A message that waits behind the first one of its queue.
     Queued = 42,
-    /// The message with this number, if the receiver of the endpoint polls.
+    /// An index from a sequence number to its message, for an endpoint whose receiver polls.
     Numbered = 43,
     /// How far a consumer has read an endpoint's messages.
     Consumer = 44,
-    /// The next turn of an application that has jobs or removals, by its due time.
+    /// The schedule of applications that have background work (jobs or removals), by the due time of their next turn.
     Turn = 45,
-    /// The due time of the first turn.
+    /// The earliest due time among the [`Kind::Turn`] rows.
     NextTurn = 46,
-    /// The next piece of a job or a removal, by application and due time.
+    /// The next batch of a job or a removal, by application and due time.
     Piece = 47,
-    /// The due time of an application's first piece.
+    /// The due time of an application's earliest batch of background work.
     NextPiece = 48,
-    /// The format of the shard, unless that is 2.
+    /// The storage format of the shard. There is no such row at format 2.
     Format = 49,
     /// The last row that was converted, while the conversion from format 1 is under way.
     Conversion = 50,
-    /// From format 3 on: the bucket that the keys of a policy begin with, while that isn't a full one.
+    /// From format 3 on: the bucket that a policy's keys start from if they have no row. It is stored only while it
+    /// isn't full.
     DefaultBucket = 51,
     /// System shard, from format 3 on: the layout, once it has changed.
     Layout = 52,
@@ -106,51 +107,52 @@ pub enum Kind {
     Audit = 53,
     /// System shard, from format 3 on: the backup under way, and the last good one.
     Backups = 54,
-    /// From format 3 on: what a shard remembers of the restore that made it.
+    /// From format 3 on: the record of the restore that created this shard.
     Restored = 55,
-    /// From format 3 on, like the kinds below: the plan and the anchor of a key.
+    /// From format 3 on, like the kinds below: the plan and the period anchor that are assigned to a key.
     Assignment = 56,
     /// A key's count under a calendar quota.
     Quota = 57,
     /// A key's slots under a concurrency limit.
     Slots = 58,
-    /// The leases of a key and a request_id.
+    /// The leases that one `request_id` has on a key.
     Leases = 59,
-    /// Data shards: the date, once a quota has needed it.
+    /// Data shards: the calendar date, stored once a quota has needed it.
     Date = 60,
-    /// The offsets of a time zone.
+    /// The UTC offsets of a time zone.
     Zone = 61,
-    /// From format 4 on, like the kinds below: this shard's part of a check over several shards.
+    /// From format 4 on, like the kinds below: a hold, which is this shard's part of a check over several shards.
     Hold = 62,
-    /// A request_id that a hold has on a counter.
+    /// A `request_id` that has an undecided hold on a counter.
     HeldId = 63,
-    /// How an attempt of such a check has ended, on the shard that decides it.
+    /// The outcome of an attempt of a check over several shards, on the shard that decides the check.
     Outcome = 64,
-    /// A hold or an outcome that its node has not finished: its row's key, behind this tag.
+    /// An index of holds and outcomes that their coordinator has not finished in time. The key is this tag, followed by
+    /// their row key.
     Overdue = 65,
     /// The application and the endpoint of an inbox, by its name.
     Inbox = 66,
-    /// A period of a key under a quota, by its last day.
+    /// One quota period of a key, ordered by the period's last day.
     Period = 67,
-    /// The last day of a final period, by its key.
+    /// An index from a key to the last day of each of its final periods.
     PeriodOfKey = 68,
-    /// A period, by the date at which it is closed or removed.
+    /// An index of quota periods, by the date at which they are closed or removed.
     DuePeriod = 69,
-    /// When the next periods are due.
+    /// The time at which the next quota periods are due to be closed or removed.
     Closer = 70,
-    /// How far the rows of a quota have been looked at since its last edit.
+    /// The progress of the scan over a quota's rows that follows an edit of its policy.
     Review = 71,
-    /// The credits that an id has added to a key.
+    /// A purchase of credits for a key, by the purchase's id.
     CreditsId = 72,
-    /// From format 5 on, like the kinds below: the periods that a quota may have lost.
+    /// From format 5 on, like the kinds below: a record of the periods whose counts a quota may have lost.
     LostPeriods = 73,
     /// System shard: a deleted policy that can be restored.
     DeletedPolicy = 74,
-    /// Data shards: the chain of such a policy.
+    /// Data shards: the policy chain of a deleted policy that can be restored.
     DeletedChain = 75,
     /// System shard: the owners of the entries in one section of the configuration.
     Owners = 76,
-    /// From format 6 on: the days of the periods that the purged policies of a name had.
+    /// From format 6 on: the days on which the purged policies of one name had periods.
     PurgedPeriods = 77,
     /// From format 7 on, like the kind below: how many deliveries to an endpoint have each status, in one interval.
     DeliveryCounts = 78,
@@ -158,7 +160,7 @@ pub enum Kind {
     FirstCounted = 79,
     /// From format 8 on, like the kind below: a key whose bucket may have a ban.
     Ban = 80,
-    /// The last bucket that was searched for a ban of format 7, while that search is under way.
+    /// The last bucket that was scanned for a ban of format 7, while the ban index is being backfilled.
     BanBackfill = 81,
 }
 
@@ -167,16 +169,16 @@ impl Kind {
     pub const GO_WITH_POLICY: [Kind; 5] =
         [Kind::Assignment, Kind::Period, Kind::PeriodOfKey, Kind::CreditsId, Kind::LostPeriods];
 
-    /// Whether a row is likely to be read again soon after it was written to the disk. Most deliveries have ended by
-    /// then.
+    /// Returns whether a row is likely to be read again soon after it was written to disk. The rows of messages and
+    /// deliveries are not, because most deliveries have ended by then.
     pub fn is_read_again(row: &[u8]) -> bool {
         use Kind::{Attempt, AttemptOfEndpoint, Delivery, Due, Message, Payload};
         !matches!(Kind::of(row), Some(Message | Payload | Delivery | Due | Attempt | AttemptOfEndpoint))
     }
 
-    /// The kind of a row by its key.
+    /// Returns the kind of the row with this key, or `None` for an unknown tag.
     pub fn of(key: &[u8]) -> Option<Kind> {
-        /// In the order of their tags, which begin at 1.
+        /// All kinds in the order of their tags, which begin at 1.
         static KINDS: [Kind; 81] = [
             Kind::Clock,
             Kind::SyncedRevision,
@@ -264,7 +266,7 @@ impl Kind {
         KINDS.get(usize::from(tag).checked_sub(1)?).copied()
     }
 
-    /// What all keys of this kind begin with.
+    /// Returns the prefix of all keys of this kind.
     pub const fn prefix(self) -> [u8; 1] {
         [self as u8]
     }

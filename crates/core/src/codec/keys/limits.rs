@@ -15,7 +15,7 @@ pub fn bucket(policy: &str, key: &str) -> Bytes {
     bytes.into()
 }
 
-/// Appends [`bucket`] to a buffer.
+/// Appends the key that [`bucket`] returns to a buffer.
 pub fn write_bucket(bytes: &mut Vec<u8>, policy: &str, key: &str) {
     bytes.push(Kind::Bucket as u8);
     put_policy(bytes, policy);
@@ -29,7 +29,7 @@ pub fn default_bucket(policy: &str, plan: Option<&str>) -> Bytes {
     }
 }
 
-/// With an empty key, this is the prefix of the policy's bans.
+/// Returns the key of a row in the ban index. With an empty `key`, it is the prefix of all the policy's bans.
 pub fn ban(policy: &str, key: &str) -> Bytes {
     of_policy(Kind::Ban, policy, key)
 }
@@ -38,12 +38,13 @@ pub fn slots(policy: &str, key: &str) -> Bytes {
     of_policy(Kind::Slots, policy, key)
 }
 
-/// With an empty key, this is the prefix of the policy's assignments.
+/// Returns the row key of a plan assignment. With an empty `key`, it is the prefix of all the policy's assignments.
 pub fn assignment(policy: &str, created_revision: u64, key: &str) -> Bytes {
     of_creation(Kind::Assignment, policy, created_revision, &[key.as_bytes()])
 }
 
-/// A row that belongs to a policy as this revision has created it.
+/// Returns the key of a row that belongs to one generation of a policy's name: the policy that `created_revision`
+/// created.
 pub fn of_creation(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u8]]) -> Bytes {
     let mut bytes = open(kind, 9 + policy.len() + parts.iter().map(|part| part.len()).sum::<usize>());
     put_policy(&mut bytes, policy);
@@ -52,12 +53,12 @@ pub fn of_creation(kind: Kind, policy: &str, created_revision: u64, parts: &[&[u
     bytes.freeze()
 }
 
-/// The prefix of the rows of this kind that belong to any policy of this name.
+/// Returns the key prefix of the rows of this kind for all generations of a policy's name.
 pub fn of_any_creation(kind: Kind, policy: &str) -> Bytes {
     of_policy(kind, policy, "")
 }
 
-/// Returns the name of the policy in an [`of_creation`].
+/// Returns the name of the policy in a [`generation_key`].
 pub fn policy_of_creation(row: &[u8]) -> Option<&str> {
     str::from_utf8(row.get(2..2 + usize::from(*row.get(1)?))?).ok()
 }
@@ -66,7 +67,7 @@ pub fn deleted_chain(policy: &str, created_revision: u64) -> Bytes {
     of_creation(Kind::DeletedChain, policy, created_revision, &[])
 }
 
-/// The prefix that such a row has in common with the others of its kind and its policy.
+/// Returns the prefix of a [`generation_key`] that consists of its kind, its policy and its creating revision.
 pub fn creation_of(row: &[u8]) -> Option<&[u8]> {
     row.get(..2 + usize::from(*row.get(1)?) + size_of::<u64>())
 }
@@ -79,7 +80,7 @@ pub fn leases(key: &str, request_id: &str) -> Bytes {
     bytes.freeze()
 }
 
-/// Returns the key whose [`leases`] a row has.
+/// Parses a [`leases`] row key, and returns the limited key that the leases are on.
 pub fn parse_leases(row: &[u8]) -> Option<&str> {
     let (len, rest) = row.get(1..)?.split_first_chunk()?;
     str::from_utf8(rest.get(..u32::from_be_bytes(*len) as usize)?).ok()
@@ -129,12 +130,12 @@ pub fn parse_number(row: &[u8]) -> Option<u128> {
     Some(u128::from_be_bytes(row.get(1..)?.try_into().ok()?))
 }
 
-/// The policy and the key of a bucket's row.
+/// Parses a bucket's row key into its policy and its key.
 pub fn parse_bucket(key: &[u8]) -> Option<(&str, &str)> {
     parse_counter(key).filter(|_| Kind::of(key) == Some(Kind::Bucket))
 }
 
-/// The policy and the key of a bucket, a quota, slots or a ban.
+/// Parses the row key of a bucket, a quota, slots or a ban into its policy and its key.
 pub fn parse_counter(key: &[u8]) -> Option<(&str, &str)> {
     let (&len, rest) = key.get(1..)?.split_first()?;
     let (policy, key) = rest.split_at_checked(usize::from(len))?;
@@ -142,7 +143,7 @@ pub fn parse_counter(key: &[u8]) -> Option<(&str, &str)> {
     Some((str::from_utf8(policy).ok()?, str::from_utf8(key).ok()?))
 }
 
-/// The policy of a [`Kind::DefaultBucket`] row.
+/// Returns the policy's name in the key of a [`Kind::DefaultBucket`] row.
 pub fn parse_default_bucket(key: &[u8]) -> Option<&str> {
     str::from_utf8(key.strip_prefix(&Kind::DefaultBucket.prefix())?).ok()?.split('/').next()
 }

@@ -1,7 +1,8 @@
 //! Row keys. There is one encoder for each kind of row, and no other code builds keys.
 //!
-//! A key begins with the kind's tag. A part of variable length has its length in front, unless it is the last one, so
-//! policy `a_b` with key `c` differs from policy `a` with key `b_c`. Integers are big-endian, so keys sort by number.
+//! A key begins with the tag byte of its row's kind. A part of variable length is prefixed with its length, unless it
+//! is the last one, so policy `a_b` with key `c` differs from policy `a` with key `b_c`. Integers are big-endian, so
+//! keys sort by number.
 
 mod idempotency;
 mod kind;
@@ -24,7 +25,7 @@ const DELIVERY_DUE_LEN: usize = 1 + 3 * Id::LEN + size_of::<u64>();
 
 const _: () = assert!(REVISION_LEN == 9 && NODE_LEN == 3 && HOLD_LEN == 17 && DUE_LEN == 8);
 
-/// The keys of rows that exist once in a shard.
+/// The keys of singleton rows, of which a shard has at most one each.
 pub static CLOCK: Bytes = Bytes::from_static(&[Kind::Clock as u8]);
 pub static DATE: Bytes = Bytes::from_static(&[Kind::Date as u8]);
 pub static BAN_BACKFILL: Bytes = Bytes::from_static(&[Kind::BanBackfill as u8]);
@@ -47,7 +48,7 @@ pub static FORMAT: Bytes = Bytes::from_static(&[Kind::Format as u8]);
 pub static CONVERSION: Bytes = Bytes::from_static(&[Kind::Conversion as u8]);
 pub static OPERATIONAL_REVISION: Bytes = Bytes::from_static(&[Kind::OperationalRevision as u8]);
 
-/// A key of [`crate::rows::Table::Expiry`]: when the row is due, then the row's own key.
+/// Returns a key of [`crate::rows::Table::Expiry`]: the time at which the row is due, followed by the row's own key.
 pub fn due(at: ShardTime, row: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(DUE_LEN + row.len());
     bytes.put_u64(at.0);
@@ -61,7 +62,8 @@ pub fn parse_due(key: &Bytes) -> Option<(ShardTime, Bytes)> {
     Some((ShardTime(at), key.slice(DUE_LEN..)))
 }
 
-/// A turn or a piece: a key as in the expiry table, behind the prefix of its queue.
+/// Returns the key of an entry in a queue of background work: the queue's `prefix`, followed by a key as in the expiry
+/// table.
 pub fn due_in(prefix: &[u8], at: ShardTime, row: &[u8]) -> Bytes {
     [prefix, &due(at, row)].concat().into()
 }

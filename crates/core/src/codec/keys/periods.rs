@@ -9,17 +9,19 @@ pub fn quota(policy: &str, key: &str) -> Bytes {
     of_policy(Kind::Quota, policy, key)
 }
 
-/// The quota of a policy that was created while a deleted one of its name could be restored.
+/// Returns the key of a quota row that includes the creating revision. A policy uses it if it was created while a
+/// deleted policy of the same name could still be restored.
 pub fn quota_apart(policy: &str, created_revision: u64, key: &str) -> Bytes {
     quota(&format!("{policy}#{created_revision}"), key)
 }
 
-/// The last byte puts the row behind its own prefix, where the clearing of a policy begins.
+/// Returns the key of format 5's record of lost periods. The trailing byte sorts it after the policy's prefix, where
+/// the removal of a policy's rows starts scanning.
 pub fn lost_periods(policy: &str, created_revision: u64) -> Bytes {
     of_creation(Kind::LostPeriods, policy, created_revision, &[&[0]])
 }
 
-/// From format 6 on, this row takes the place of [`lost_periods`].
+/// Returns the key of the record of lost periods that replaces [`lost_periods`] from format 6 on.
 pub fn losses(policy: &str, created_revision: u64) -> Bytes {
     of_creation(Kind::LostPeriods, policy, created_revision, &[&[1]])
 }
@@ -34,12 +36,12 @@ pub fn period(policy: &str, created_revision: u64, last_day: Day, key: &str, epo
     of_creation(Kind::Period, policy, created_revision, &parts)
 }
 
-/// The prefix of the periods that end in a month, or on one of its days.
+/// Returns the key prefix of the periods that end in a month, or on one day of it.
 pub fn periods_in(policy: &str, created_revision: u64, year: u16, month: u8, day: Option<u8>) -> Bytes {
     of_creation(Kind::Period, policy, created_revision, &[&year.to_be_bytes(), &[month], day.as_slice()])
 }
 
-/// The parts of a [`period`].
+/// The decoded parts of a [`period`] key.
 pub struct PeriodKey<'a> {
     pub policy: &'a str,
     pub created_revision: u64,
@@ -69,7 +71,7 @@ pub fn parse_epoch(row: &[u8]) -> Option<u64> {
     row.last_chunk().copied().map(u64::from_be_bytes)
 }
 
-/// The prefix of each [`period_of_key`] of this key.
+/// Returns the prefix of all [`period_of_key`] rows of this key.
 pub fn periods_of_key(policy: &str, created_revision: u64, key: &str) -> Bytes {
     on_key(Kind::PeriodOfKey, (policy, created_revision), key, &[])
 }
@@ -96,12 +98,13 @@ pub fn review(policy: &str) -> Bytes {
     named(Kind::Review, policy)
 }
 
-/// From format 6 on. No name of a policy has a slash.
+/// Returns the key of the review row of a deleted policy, from format 6 on. It can't collide with [`review`], because
+/// policy names have no slash.
 pub fn review_of_deleted(policy: &str, created_revision: u64) -> Bytes {
     review(&format!("{policy}/{created_revision}"))
 }
 
-/// Returns the name in a [`review`], and the revision that has created the policy if it is deleted.
+/// Parses the key of a review row into the policy's name and, for a deleted policy, the revision that created it.
 pub fn parse_review(row: &[u8]) -> Option<(&str, Option<u64>)> {
     let name = str::from_utf8(row.get(1..)?).ok()?;
     Some(name.split_once('/').map_or((name, None), |(policy, created)| (policy, created.parse().ok())))

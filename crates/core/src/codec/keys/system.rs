@@ -24,7 +24,7 @@ pub fn revision(revision: u64) -> Bytes {
     bytes.freeze()
 }
 
-/// An event of the audit log, by its section and number.
+/// Returns the key of an event in the audit log, from its section and its number.
 pub fn audit_event(section: u8, number: u64) -> Bytes {
     [&[Kind::Audit as u8, section][..], &number.to_be_bytes()].concat().into()
 }
@@ -44,7 +44,7 @@ pub fn gate(name: &str) -> Bytes {
     named(Kind::Gate, name)
 }
 
-/// The revision of a [`Kind::Revision`] row.
+/// Returns the revision in the key of a [`Kind::Revision`] row.
 pub fn parse_revision(key: &[u8]) -> Option<u64> {
     let (&tag, rest) = key.split_first()?;
     (tag == Kind::Revision as u8).then_some(u64::from_be_bytes(rest.try_into().ok()?))

@@ -21,12 +21,12 @@ pub fn inbox(name: &str) -> Bytes {
     named(Kind::Inbox, name)
 }
 
-/// The name in a key that has nothing else behind its tag.
+/// Returns the name in a key that consists only of a tag and a name.
 pub fn name_in(key: &[u8]) -> &[u8] {
     key.get(1..).unwrap_or_default()
 }
 
-/// The prefix of an application's rows of this kind.
+/// Returns the key prefix of an application's rows of this kind.
 pub fn rows_of_app(kind: Kind, app: AppId) -> Bytes {
     of_ids(kind, &[app.0], b"")
 }
@@ -51,7 +51,7 @@ pub fn payload(app: AppId, message: MessageId) -> Bytes {
     of_ids(Kind::Payload, &[app.0, message.0], b"")
 }
 
-/// The row of a message's payload. `message` is the message's key.
+/// Returns the row key of a message's payload. `message` is the message's row key.
 pub fn payload_of(message: &[u8]) -> Bytes {
     of_ids(Kind::Payload, &[], message.get(1..).unwrap_or_default())
 }
@@ -68,7 +68,7 @@ pub fn delivery_counts(endpoint: EndpointKey, interval_start: Id) -> Bytes {
     of_ids(Kind::DeliveryCounts, &[endpoint.app.0, endpoint.endpoint.0, interval_start], b"")
 }
 
-/// The prefix of a message's deliveries.
+/// Returns the key prefix of a message's deliveries.
 pub fn deliveries_of(app: AppId, message: MessageId) -> Bytes {
     of_ids(Kind::Delivery, &[app.0, message.0], b"")
 }
@@ -83,27 +83,27 @@ pub fn delivery_due(endpoint: EndpointKey, item: DueItem) -> Bytes {
     bytes.freeze()
 }
 
-/// The prefix of an endpoint's pending deliveries.
+/// Returns the key prefix of an endpoint's pending deliveries.
 pub fn due_of(endpoint: EndpointKey) -> Bytes {
     of_ids(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
-/// Sorts after all pending deliveries of this endpoint, and before those of the next one.
+/// Returns a key that sorts after all pending deliveries of this endpoint, and before those of the next endpoint.
 pub fn due_end(endpoint: EndpointKey) -> Bytes {
     of_ids(Kind::Due, &[endpoint.app.0, endpoint.endpoint.0], &[0xff; DELIVERY_DUE_LEN])
 }
 
-/// A queue of an endpoint.
+/// Returns the row key of one queue of an ordered endpoint.
 pub fn queue(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
     of_ids(Kind::Queue, &[endpoint.app.0, endpoint.endpoint.0], queue)
 }
 
-/// A message with this ticket in its queue.
+/// Returns the row key of a message that waits in a queue. `ticket` gives its position in the queue.
 pub fn queued(endpoint: EndpointKey, queue: &[u8], ticket: u64) -> Bytes {
     of_ids(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], &[queue, &ticket.to_be_bytes()].concat())
 }
 
-/// The prefix of the messages that wait in a queue.
+/// Returns the key prefix of the messages that wait in a queue.
 pub fn queued_in(endpoint: EndpointKey, queue: &[u8]) -> Bytes {
     of_ids(Kind::Queued, &[endpoint.app.0, endpoint.endpoint.0], queue)
 }
@@ -116,17 +116,17 @@ pub fn consumer(endpoint: EndpointKey, name: &str) -> Bytes {
     of_ids(Kind::Consumer, &[endpoint.app.0, endpoint.endpoint.0], name.as_bytes())
 }
 
-/// The prefix of an endpoint's rows of this kind.
+/// Returns the key prefix of an endpoint's rows of this kind.
 pub fn rows_of_endpoint(kind: Kind, endpoint: EndpointKey) -> Bytes {
     of_ids(kind, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
 
-/// The id at the end of a key.
+/// Returns the id at the end of a key.
 pub fn last_id(key: &[u8]) -> Option<Id> {
     ids(key.get(key.len().checked_sub(1 + Id::LEN)?..)?).next()
 }
 
-/// The number at the end of a key: a ticket, or the number of a message.
+/// Returns the number at the end of a key: a queue ticket, or a message's sequence number.
 pub fn last_number(key: &[u8]) -> Option<u64> {
     key.last_chunk::<8>().map(|bytes| u64::from_be_bytes(*bytes))
 }
@@ -135,7 +135,7 @@ pub fn attempt(app: AppId, message: MessageId, attempt: DeliveryAttemptId) -> By
     of_ids(Kind::Attempt, &[app.0, message.0, attempt.0], b"")
 }
 
-/// The prefix of a message's attempts.
+/// Returns the key prefix of a message's delivery attempts.
 pub fn attempts_of(app: AppId, message: MessageId) -> Bytes {
     of_ids(Kind::Attempt, &[app.0, message.0], b"")
 }
@@ -144,7 +144,7 @@ pub fn attempt_of_endpoint(endpoint: EndpointKey, attempt: DeliveryAttemptId) ->
     of_ids(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0, attempt.0], b"")
 }
 
-/// The prefix of an endpoint's attempts.
+/// Returns the key prefix of an endpoint's delivery attempts.
 pub fn attempts_of_endpoint(endpoint: EndpointKey) -> Bytes {
     of_ids(Kind::AttemptOfEndpoint, &[endpoint.app.0, endpoint.endpoint.0], b"")
 }
@@ -181,7 +181,7 @@ pub fn event_type(name: &str) -> Bytes {
     named(Kind::EventType, name)
 }
 
-/// The ids at the beginning of a row's key, in order.
+/// Returns the ids that follow the tag of a row key, in order.
 pub fn ids(key: &[u8]) -> impl Iterator<Item = Id> {
     key.get(1..).unwrap_or_default().chunks_exact(Id::LEN).filter_map(Id::from_slice)
 }

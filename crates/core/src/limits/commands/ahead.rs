@@ -1,5 +1,5 @@
-//! The commands with which a leader answers ahead. It puts them into its entries itself, and nobody waits for their
-//! replies. They do nothing before format 3.
+//! The commands that let a leader answer ahead, which means admitting checks from memory before they are logged. The
+//! leader adds them to its own entries, and no caller waits for their replies. They do nothing before format 3.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,22 +12,23 @@ use crate::rows::RowsError;
 pub enum AheadCommand {
     /// Lets the leader admit checks from memory.
     Open,
-    /// Says that the leader has logged all that it admitted, and admits no more. Its successor adds no debit.
+    /// Records that the leader has logged everything it admitted, and admits no more from memory. Its successor then
+    /// charges no debit.
     Close,
-    /// Replaces the fills of buckets by the leader's. It stands first in its entry, so the other commands are decided
-    /// by what is left.
+    /// Replaces the stored levels of buckets with the leader's cached ones. It comes first in its entry, so that the
+    /// other commands are decided by those levels.
     SetFills(Vec<LeaderFill>),
 }
 
-/// A bucket as its leader has it at the stamp of the entry.
+/// A bucket's level in the leader's cache, as of the entry's timestamp.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderFill {
     pub policy: String,
     pub key: String,
     pub fill: Fill,
-    /// Holds in the leader's memory have set these tokens aside, so the commands of this entry must leave them.
+    /// The tokens reserved by holds in the leader's memory. The commands of this entry must not take them.
     pub held: u64,
-    /// The plan of a bucket that has no row yet.
+    /// The key's plan, for a bucket that has no row yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
 }
@@ -49,7 +50,7 @@ impl AheadCommand {
 
 impl LeaderFill {
     fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
-        // Without its policy the bucket is gone, too.
+        // If the policy was deleted, the bucket is gone too.
         let (of, plan) = (tx.subject(&self.policy, &self.key)?, self.plan.as_deref());
         let Some(of) = &of.filter(|of| of.counted(plan) != Allowance::Deny) else { return Ok(()) };
         let mut bucket = tx.view().bucket_under(of, plan)?;

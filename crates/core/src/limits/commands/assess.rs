@@ -1,4 +1,4 @@
-//! A check, a hold and a peek begin alike: they assess every item before anything is taken.
+//! The first phase of a check, a hold and a peek, which evaluates every item before any cost is taken.
 
 use crate::format::Format;
 use crate::limits::bounds::LEASES_OF_ID_MAX;
@@ -9,20 +9,20 @@ use crate::limits::results::{Beyond, CheckReply, Decision, ItemResult, Mark, Ref
 use crate::limits::tx::{AdmittedId, Chains, Expiry, Found, Lease, Leases, LimitsState, LimitsTx, Stop, View};
 use crate::{rows::RowsError, time::ShardTime};
 
-/// What all items come to. Nothing was written yet.
+/// The evaluation of all items of a check, before anything is written.
 pub(crate) struct Assessment<'a> {
     items: &'a [CheckItem],
     counters: Vec<Assessed<'a>>,
-    /// The leases that the request_id has, for each key that asks for one.
+    /// The existing leases of the `request_id`, for each key whose item asks for a lease.
     leases: Vec<(&'a str, Found<Leases>)>,
-    /// The time, and the shard's format, which decides the fields of the results.
+    /// The current time, and the shard's format, which decides which fields the results have.
     at: (ShardTime, Format),
 }
 
-/// The items on one counter, their costs added up.
+/// The items of a check that use one counter, with their costs added up.
 struct Demand<'a> {
     of: Subject<'a>,
-    /// The first of the items, and its place.
+    /// The first of these items, and its index in the check.
     item: &'a CheckItem,
     place: usize,
     cost: u64,
@@ -31,7 +31,8 @@ struct Demand<'a> {
 
 struct Assessed<'a> {
     demand: Demand<'a>,
-    /// The result is known if the key is exempt or denied, or was admitted earlier under the same request_id.
+    /// The counter's evaluation. It is `Err` with a ready result if the key is exempt or denied, or was already
+    /// admitted under the same `request_id`.
     standing: Result<Box<Counted>, ItemResult>,
 }
 
@@ -39,11 +40,11 @@ pub(super) struct Counted {
     terms: Terms,
     verdict: Verdict,
     counter: Found<Counter>,
-    /// The counter had another plan.
+    /// Whether the check has moved the counter to another plan.
     is_switched: bool,
-    /// Where a request_id without a lease is remembered.
+    /// The row that will remember the `request_id`, if the check has one and takes no lease.
     admitted_id: Option<Found<Option<AdmittedId>>>,
-    /// The index of the key's leases, and the end of the new one.
+    /// The index of the key's entry in the assessment's `leases`, and the expiry time of the new lease.
     lease: Option<(usize, ShardTime)>,
 }
 
@@ -56,19 +57,19 @@ pub(crate) enum TakenBy {
 
 /// A cost that is about to be taken from a counter.
 pub(crate) struct Taking<'a> {
-    /// The place of the first item on the counter.
+    /// The index of the first item that uses the counter.
     pub(crate) place: usize,
     pub(crate) counter: &'a mut Counter,
     pub(crate) terms: &'a Terms,
     pub(crate) cost: u64,
     pub(crate) created_revision: u64,
-    /// This lease has set the cost aside already.
+    /// The lease that has already reserved the cost, if the item asked for one.
     pub(crate) lease: Option<Claim>,
 }
 
 impl LimitsTx<'_> {
-    /// Assesses the items of a check or a hold. If they are not admitted, it stores what that changes, and returns the
-    /// reply.
+    /// Assesses the items of a check or a hold, and returns the assessment if they all fit. Otherwise it stores the
+    /// side effects of the denial, and returns the reply as `Err`.
     pub(crate) fn admit<'i>(
         &mut self,
         items: &'i [CheckItem],
@@ -77,7 +78,7 @@ impl LimitsTx<'_> {
         Ok(match self.assess(items, id).and_then(Assessment::expect_leases) {
             Err(stop) => Err(CheckReply::Refused(stop.refusal()?)),
             Ok(assessment) if assessment.verdict() == Verdict::Fits => match id {
-                // The assessment has the leases as they were.
+                // A lease has changed, so the assessment's copy of the leases is stale. Start over.
                 Some(id) if assessment.guard_repeats(self, id)? => return self.admit(items, Some(id)),
                 _ => Ok(assessment),
             },
@@ -89,14 +90,14 @@ impl LimitsTx<'_> {
         })
     }
 
-    /// Finds out what every item comes to, and changes nothing.
+    /// Evaluates every item, and changes nothing.
     pub(crate) fn assess<'i>(&mut self, items: &'i [CheckItem], id: Option<&str>) -> Result<Assessment<'i>, Stop> {
         let LimitsTx { rows, now, succession, state: LimitsState { seat, chains, held, .. } } = self;
         assess(View { rows: &**rows, now: *now, seat: *seat, succession, held, memory: None }, chains, items, id)
     }
 }
 
-/// Looks at every counter, and refuses what can't be decided at all.
+/// Loads and evaluates the counter of every item. Returns a refusal if the check can't be decided at all.
 pub(crate) fn assess<'a>(
     view: View<'_>,
     chains: &mut Chains,
@@ -179,7 +180,8 @@ impl<'a> Demand<'a> {
         Ok(Ok(Box::new(Counted { terms, verdict, counter, is_switched, admitted_id, lease })))
     }
 
-    /// A peek without a cost reads the usage, which a key keeps when it is denied.
+    /// Adds the key's usage to the result of a denied key. A peek without a cost asks for the usage, which a key keeps
+    /// while it is denied.
     fn with_usage(&self, denied: ItemResult, view: View<'_>, plan: Option<&str>) -> Result<ItemResult, Stop> {
         let counter = view.counter(&self.of)?.value;
         counter.expect_current(&self.of)?;
@@ -189,7 +191,7 @@ impl<'a> Demand<'a> {
         Ok(ItemResult { usage: Some(Box::new(Usage { plan: plan.map(str::to_owned), beyond, ..usage })), ..denied })
     }
 
-    /// Returns the cost and the result of the lease that the request_id has already.
+    /// Returns the cost and the result of the live lease that the `request_id` already has under this policy.
     fn leased_earlier(&self, view: View<'_>, leases: &Leases) -> Result<Option<(u64, ItemResult)>, Stop> {
         let of = &self.of;
         match leases.position(of).map(|at| &leases.0[at]) {
@@ -219,8 +221,9 @@ impl<'a> Assessment<'a> {
         self.counters.iter().map(verdict).fold(Verdict::Fits, Verdict::max)
     }
 
-    /// A tenant may have used the id before a service did. What it took then pays for the service's call, so it is
-    /// guarded from now on. Returns whether a lease has changed.
+    /// Guards the earlier admissions of this `request_id` against the tenant, for the items that ask for it. A tenant
+    /// may have used the id before a service did, and that cost then pays for the service's call. Returns whether a
+    /// lease has changed.
     fn guard_repeats(&self, tx: &mut LimitsTx<'_>, id: &str) -> Result<bool, RowsError> {
         let mut has_changed = false;
         let repeats = self.counters.iter().filter(|it| it.standing.is_err() && it.demand.item.options.is_guarded);
@@ -233,7 +236,7 @@ impl<'a> Assessment<'a> {
         Ok(has_changed)
     }
 
-    /// Refuses to take a slot that nothing would free. A peek needs no lease.
+    /// Refuses a check that takes a slot without a lease, because nothing would free the slot. A peek needs no lease.
     fn expect_leases(self) -> Result<Self, Stop> {
         let lacks_lease = |it: &&Assessed<'_>| {
             it.demand.of.spec().kind == PolicyKind::Slots && it.standing.as_ref().is_ok_and(|it| it.lease.is_none())
@@ -244,7 +247,7 @@ impl<'a> Assessment<'a> {
         }
     }
 
-    /// Returns the standing and the cost of each item's counter.
+    /// Returns the evaluation and the total cost of each item's counter.
     pub(super) fn of_items(&self) -> impl Iterator<Item = (&Result<Box<Counted>, ItemResult>, u64)> {
         self.assessed_items().map(|it| (&it.standing, it.demand.cost))
     }
@@ -253,7 +256,7 @@ impl<'a> Assessment<'a> {
         self.items.iter().flat_map(|item| self.counters.iter().find(|it| it.demand.item.is_on_counter_of(item)))
     }
 
-    /// Returns a result for each item, of the counters as they are now.
+    /// Returns a result for each item, from the counters' current state.
     fn results(&self) -> Vec<ItemResult> {
         let result = |Assessed { demand, standing }: &Assessed<'_>| {
             standing.as_ref().map_or_else(Clone::clone, |counted| counted.result(demand, self.at))
@@ -261,13 +264,13 @@ impl<'a> Assessment<'a> {
         self.assessed_items().map(result).collect()
     }
 
-    /// What is told as long as nothing is taken.
+    /// Returns the check's reply without taking any cost.
     pub(crate) fn untaken(&self) -> CheckReply {
         self.verdict().reply(self.results())
     }
 
-    /// Takes the costs, and writes the counters and the leases. Costs with a lease are set aside, and `take` has to
-    /// take the others. After a check, a request_id without a lease is remembered as admitted.
+    /// Takes the costs, and writes the counters and the leases. Costs with a lease are reserved here, and the `take`
+    /// callback has to charge the others. For a plain check, a `request_id` without a lease is remembered as admitted.
     pub(crate) fn take(
         mut self,
         tx: &mut LimitsTx<'_>,
@@ -310,8 +313,8 @@ impl<'a> Assessment<'a> {
         Ok(Decision { allowed: true, results })
     }
 
-    /// Writes what a refusal changes: a bucket refills by its new plan from now on, and a quota tells that it is used
-    /// up.
+    /// Stores the side effects of a denial: a bucket refills under its new plan from now on, and a quota publishes that
+    /// it is used up.
     pub(crate) fn store_refusal(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for Assessed { demand, standing } in self.counters {
             let Ok(mut counted) = standing else { continue };

@@ -1,4 +1,4 @@
-//! Changes the plans and the anchors of keys.
+//! Changes the plans and the period anchors that are assigned to keys.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::rows::{RowsError, Table, read};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignCommand {
     pub policy: String,
-    /// A shard that still has an earlier policy of this name refuses the command.
+    /// The revision that created the policy. A shard that still has an earlier policy of this name refuses the command.
     pub created_revision: u64,
     pub changes: Vec<AssignmentChange>,
 }
@@ -43,7 +43,7 @@ impl<T: Clone> Change<T> {
 }
 
 impl AssignCommand {
-    /// Returns why nothing was changed.
+    /// Applies all changes, or returns the reason why none was applied.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<Option<Refusal>, RowsError> {
         self.assign(tx).err().map(Stop::refusal).transpose()
     }
@@ -62,7 +62,7 @@ impl AssignCommand {
             }?;
             subjects.push(of);
         }
-        // The count of a quota goes over to the new plan and anchor at the present date.
+        // A quota's count moves to the new plan and anchor as of today, so the shard must know the date.
         if let (Some(of), false) = (subjects.first(), tx.view().format()?.has_undated_edits()) {
             tx.view().counter(of)?.value.expect_current(of)?;
         }
@@ -86,8 +86,8 @@ impl AssignmentChange {
             false => tx.put(row, &after),
         }
         let plan = of.spec().known_plan(after.plan.as_deref());
-        // A bucket whose key is denied now goes on refilling under the plan that it had. A new anchor changes no plan
-        // either.
+        // If the new plan denies the key, its bucket keeps refilling under the previous plan. Changing only the anchor
+        // also leaves the counter's plan alone.
         let is_denied = of.counted(plan) == Allowance::Deny && matches!(found.value, Counter::Bucket(_));
         let plan = if is_denied || after.plan == before.plan { found.value.plan() } else { plan }.map(str::to_owned);
         tx.view().switch(of, &mut found.value, plan.as_deref())?;

@@ -1,4 +1,4 @@
-//! Ban: a key of a rate is refused until a time, whatever tokens it has.
+//! The command that bans a key of a rate limit: its checks are denied for a time, however many tokens it has.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,9 +17,9 @@ pub struct BanCommand {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BanCause {
-    /// The policy has refused a check. The ban lasts for the policy's `ban_ms`, and never prolongs one that runs.
+    /// The policy has denied a check. The ban lasts for the policy's `ban_ms`, and never extends an active ban.
     Refusal,
-    /// A person bans the key for this long. That replaces a ban that runs.
+    /// A person bans the key for this long, which replaces an active ban.
     Person { for_us: u64 },
 }
 
@@ -29,16 +29,17 @@ pub enum BanReply {
         left_us: u64,
     },
     PolicyNotFound,
-    /// As [`Refusal::Misplaced`].
+    /// The key's bucket belongs on another shard. See [`LimitRefusal::Misplaced`].
     Misplaced,
     NotARate,
     /// The key is exempt, so a ban would refuse nothing.
     Exempt,
     /// The policy is a shadow, so a ban would refuse nothing.
     Shadow,
-    /// The policy has lost its `ban_ms` since the refusal.
+    /// The policy's `ban_ms` was removed after the denial.
     BansNobody,
-    /// Not yet: a former leader may still admit the key from its memory. The node asks again, for seconds at most.
+    /// The ban has to wait, because a previous leader may still admit the key from its memory. The node retries, for a
+    /// few seconds at most.
     Waits,
 }
 

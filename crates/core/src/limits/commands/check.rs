@@ -1,4 +1,4 @@
-//! Check: takes the cost from every named bucket of this shard, or from none.
+//! The check command, which takes the cost from all of its counters on this shard, or from none.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,15 +8,17 @@ use crate::limits::results::CheckReply;
 use crate::limits::tx::LimitsTx;
 use crate::rows::RowsError;
 
-/// 1–16 checks whose buckets all live on this shard; costs on the same bucket add up.
+/// A check of 1 to 16 items whose counters are all on this shard. Costs on the same counter add up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckCommand {
     pub items: Vec<CheckItem>,
-    /// An admitted id is remembered per bucket for 60 s and answered alike.
+    /// The id that makes the check idempotent. Each counter remembers an admitted id for 60 s, and gives a retry the
+    /// same result.
     pub request_id: Option<String>,
 }
 
-/// Writes what the refusal of these items changes, and takes nothing. A check over several shards is refused by a peek.
+/// A command that stores the side effects of denying these items, and takes nothing. It is needed when a check over
+/// several shards was denied by a peek, which writes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoteRefusal {
     pub items: Vec<CheckItem>,

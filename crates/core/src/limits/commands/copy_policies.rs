@@ -1,4 +1,4 @@
-//! CopyPolicies: brings this data shard the policies that changed on the system shard.
+//! Copies the policies that changed on the system shard to a data shard.
 
 use std::{
     cmp::Reverse,
@@ -14,32 +14,32 @@ use crate::limits::policy::{Policy, PolicyChain, PolicySpec, Zone};
 use crate::limits::tx::{Found, LimitsTx, synced_revision};
 use crate::rows::{RowsError, Table, read};
 
-/// Every change of revision in (`from`, `to`]. Applied only when the shard stands at `from` or later and before `to`:
-/// a stale sender changes nothing, a gap is never skipped.
+/// A command with all policy changes whose revisions are in (`from`, `to`]. It is applied only if the shard's revision
+/// is at least `from` and below `to`, so a stale sender changes nothing, and no revision is skipped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyPolicies {
     pub from: u64,
     pub to: u64,
-    /// By ascending revision.
+    /// The changes, in ascending order of revision.
     pub changes: Vec<PolicyChange>,
 }
 
-/// A policy as it stands, or (`None`) its deletion.
+/// The new state of a policy, or its deletion if `policy` is `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolicyChange {
     pub name: String,
     pub revision: u64,
     pub policy: Option<Policy>,
-    /// The revisions that have created the deleted policies of this name which can be restored.
+    /// The creating revisions of the deleted policies of this name that can still be restored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restorable: Vec<u64>,
 }
 
 impl CopyPolicies {
-    /// Returns the revision that the shard stands at then.
+    /// Applies the changes if possible, and returns the revision that the shard is synced to afterwards.
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<u64, RowsError> {
         let synced = synced_revision(tx.rows)?;
-        // A former leader may still answer by the policies that it knows. Whoever brings the changes tries again.
+        // Policies must not change while a previous leader may still answer by the old ones. The sender retries.
         if self.from > synced || self.to <= synced || tx.succession.is_under_way(tx.now) {
             return Ok(synced);
         }
@@ -51,8 +51,8 @@ impl CopyPolicies {
     }
 }
 
-/// Gives a restored shard exactly these policies, which the system shard has at `revision`. The changes that the shard
-/// has missed are no longer known there, because tombstones are dropped.
+/// Replaces the policies of a restored shard with those that the system shard has at `revision`. An incremental copy is
+/// impossible, because the system shard drops tombstones and may no longer know the missed changes.
 pub(crate) fn copy_anew(
     tx: &mut LimitsTx<'_>,
     revision: u64,
@@ -85,7 +85,8 @@ fn copy(tx: &mut LimitsTx<'_>, name: &str, policy: Option<&Policy>, restorable: 
     Ok(())
 }
 
-/// With `is_apart`, a new policy leaves the rows of the deleted ones alone.
+/// Stores a new, edited or restored policy. With `has_separate_rows`, a new policy gets its own quota rows, and leaves
+/// those of deleted policies of its name alone.
 fn put_policy(
     tx: &mut LimitsTx<'_>,
     policy: &Policy,
@@ -102,7 +103,7 @@ fn put_policy(
         chain.note_for_debits(tx.now);
     }
     tx.guess_before_edit(policy, earlier.as_deref())?;
-    // A new policy has lost nothing, whatever a guess would say.
+    // A new policy has lost no periods, so discard the estimate of earlier losses.
     if policy.spec.kind.calendar().or(chain.spec().kind.calendar()).is_some() {
         tx.note_losses((name, &chain), |losses| {
             losses.unknown_until = losses.unknown_until.filter(|_| earlier.is_some())
@@ -112,7 +113,7 @@ fn put_policy(
         if !tx.view().format()?.has_undated_edits() {
             chain.note_edit(policy.revision, local_times_s(tx, [chain.spec(), &policy.spec])?);
         }
-        // The deletion may have ended a review.
+        // A restored policy needs a review too, because its deletion may have cut one short.
         if moves_periods(chain.spec(), &policy.spec)
             || is_restored && policy.spec.keep_periods() > 0
             || [chain.spec(), &policy.spec].into_iter().any(pays_debts_unread) && !tx.view().forgets_overage_caps()?
@@ -125,7 +126,7 @@ fn put_policy(
     Ok(())
 }
 
-/// Returns whether an edit begins to keep periods, or changes when those that are kept end.
+/// Returns whether an edit starts keeping closed periods, or changes when the kept periods end.
 fn moves_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
     let kept = |spec: &PolicySpec| {
         let calendar = spec.kind.calendar().filter(|_| spec.keep_periods() > 0)?;
@@ -134,14 +135,14 @@ fn moves_periods(before: &PolicySpec, after: &PolicySpec) -> bool {
     kept(after).is_some() && kept(after) != kept(before)
 }
 
-/// Returns whether overage may pay a debt in periods in which the key is not used.
+/// Returns whether the policy's overage may pay off a debt in periods in which the key's row is never read.
 fn pays_debts_unread(spec: &PolicySpec) -> bool {
     spec.keep_periods() == 0 && spec.billing().is_some_and(|billing| billing.has_overage())
 }
 
-/// Buckets without a row count as full at their policy's last change. So those that have not refilled a debit get a row
-/// before the change: the default buckets of the policy and its plans, and the buckets of keys that have or get an
-/// override.
+/// Preserves the debits for crashed leaders across a policy change. Buckets without a row count as full at their
+/// policy's last change, so those that have not refilled a debit get a row first: the default buckets of the policy and
+/// its plans, and the buckets of keys that have or get an override.
 fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -> Result<(), RowsError> {
     let (policy, spec) = (next.name.as_str(), chain.spec());
     let subject = |key| Subject { chain: Arc::clone(chain), policy, key };
@@ -150,7 +151,7 @@ fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -
             keep_debit_of_key(tx, &subject(key.as_str()), &next.spec)?;
         }
     }
-    // The default bucket of the policy comes last, because those of new plans begin as copies of it.
+    // The policy's own default bucket comes last, because those of new plans start as copies of it.
     for plan in next.spec.plans_and_default() {
         let (of, known) = (subject(DEFAULT_KEY), spec.known_plan(plan));
         let (mut value, counted) = (tx.view().bucket_without_row(&of, known)?, of.counted(known));
@@ -163,7 +164,8 @@ fn keep_debits(tx: &mut LimitsTx<'_>, chain: &Arc<PolicyChain>, next: &Policy) -
     Ok(())
 }
 
-/// The checks of a key without a row may have named any plan, so it gets the bucket that leaves it the fewest tokens.
+/// Stores the bucket of one key that has not refilled a debit. The checks of a key without a row may have named any
+/// plan, so it gets the plan that leaves it the fewest tokens.
 fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec) -> Result<(), RowsError> {
     let (view, spec) = (tx.view(), of.spec());
     let mut plans = vec![spec.known_plan(view.assignment(of)?.plan.as_deref())];
@@ -191,8 +193,8 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
     Ok(())
 }
 
-/// Returns the date and its last set-back in the first zone of these quotas that the shard knows, and that zone's
-/// offset. The sender of an edit has set the date before.
+/// Returns the local times of the shard's date and of its last set-back, and the UTC offset, in the first time zone of
+/// these quotas that the shard knows. The sender of an edit has set the date beforehand.
 fn local_times_s(tx: &LimitsTx<'_>, specs: [&PolicySpec; 2]) -> Result<Option<([i64; 2], i32)>, RowsError> {
     let Some(date) = ShardDate::of(tx.rows)? else { return Ok(None) };
     let dates_ms = [date.now_ms(tx.now), date.set_back.unwrap_or_default().to_ms];

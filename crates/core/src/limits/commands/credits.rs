@@ -1,4 +1,4 @@
-//! Adds prepaid units to a key, once for each id, and takes them back.
+//! The commands that add prepaid credits to a key, once for each purchase id, and that revoke them.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use crate::rows::{RowsError, read};
 pub struct AddCredits {
     pub policy: String,
     pub key: String,
-    /// The id is remembered for as long as the policy exists.
+    /// The purchase's id, which makes the command idempotent. It is remembered for as long as the policy exists.
     pub id: String,
     pub units: u64,
     pub expires_ms: Option<u64>,
@@ -22,24 +22,24 @@ pub struct AddCredits {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CreditsReply {
-    /// The key has so many credits now. Unless `is_new`, the id had added these before.
+    /// The purchase is recorded, and the key's balance is `credits`. `is_new` is false if this id had already added it.
     Added {
         credits: u64,
         is_new: bool,
     },
     NotAdded(CreditsRefusal),
     Refused(Refusal),
-    /// The key has so many credits now, and so many were taken back.
+    /// The purchase is revoked. `credits` is the key's balance, and `revoked` is how many were taken back.
     Revoked {
         credits: u64,
         revoked: u64,
-        /// From format 6 on: with another order of the purchases from format 4, it would be another amount.
+        /// From format 6 on: whether the amount depends on the order of purchases from format 4, which is not known.
         #[serde(default, skip_serializing_if = "codec::is_default")]
         is_guessed: bool,
     },
 }
 
-/// Takes back what is left of a purchase. Its id stays used.
+/// A command that takes back the unspent part of a purchase. The purchase's id can't be used again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeCredits {
     pub policy: String,
@@ -127,7 +127,7 @@ impl RevokeCredits {
     }
 }
 
-/// Returns whether another order of the purchases without a date would leave another part of this one.
+/// Returns whether the unspent part of this purchase depends on the unknown order of the purchases that have no date.
 fn depends_on_order(purchase: &Purchase, all: &[ListedPurchase]) -> bool {
     let is_alike =
         |it: &&ListedPurchase| it.purchase.life.added.is_none() && it.purchase.expires_ms == purchase.expires_ms;

@@ -1,4 +1,5 @@
-//! The last shard of a check over several shards decides it, and knows the outcome for as long as a holder may ask.
+//! The decision in the two-phase commit of a check over several shards. The last shard decides, and stores the outcome
+//! for as long as a shard with a hold may ask for it.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,8 @@ use crate::limits::results::{CheckReply, HoldReply};
 use crate::limits::tx::{Found, LimitsTx, Outcome};
 use crate::{cluster::ShardId, rows::RowsError};
 
-/// A check whose other parts the `holders` have.
+/// A command that runs the last part of a check over several shards, and so decides it. The `holders` have reserved the
+/// other parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DecideCommand {
     pub id: HoldId,
@@ -18,13 +20,13 @@ pub struct DecideCommand {
     pub check: CheckCommand,
 }
 
-/// Asks whether an attempt was admitted. If it was not, it never will be.
+/// A command that asks whether an attempt was admitted. If it was not, the attempt is fenced, so that it never will be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceCommand {
     pub attempt: u128,
 }
 
-/// Says that every holder knows that this attempt was admitted.
+/// A command that deletes the outcome of an admitted attempt, once every shard with a hold has learnt it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgetOutcome {
     pub attempt: u128,
@@ -36,7 +38,7 @@ impl DecideCommand {
         if found.exists {
             return Ok(HoldReply::Aborted);
         }
-        // An earlier attempt has had another shard decide.
+        // An earlier attempt left a hold here, which means that it used another shard as its decider.
         if tx.view().hold(self.id)?.exists {
             return Ok(HoldReply::Busy);
         }

@@ -1,4 +1,5 @@
-//! Spend: takes what a leader of format 2 has admitted from memory. Nobody is asked any more, so nothing can refuse it.
+//! The command that logs the tokens that a leader of format 2 has admitted from memory. The callers already have their
+//! replies, so it is never refused.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,7 +8,8 @@ use crate::limits::policy::Allowance;
 use crate::limits::tx::LimitsTx;
 use crate::rows::RowsError;
 
-/// One item a bucket. Stands first in its entry: whatever else is in it is decided by what is left.
+/// The tokens admitted from memory, with one item for each bucket. It comes first in its entry, so that the other
+/// commands are decided by what is left.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpendCommand {
     pub items: Vec<CheckItem>,
@@ -16,7 +18,7 @@ pub struct SpendCommand {
 impl SpendCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for item in &self.items {
-            // Without its policy the bucket is gone, too.
+            // If the policy was deleted, the bucket is gone too.
             let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
             let mut bucket = tx.view().bucket(of)?;
             if let Allowance::Limit(terms) = of.counted(None) {

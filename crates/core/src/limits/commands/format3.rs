@@ -1,7 +1,8 @@
-//! The holds of formats 2 and 3, which count as spent when they lapse.
+//! The holds of formats 2 and 3, which count as spent when they expire.
 //!
-//! A commit by any attempt that has the hold is final. An abort gives nothing back while another attempt may have been
-//! admitted by the same hold, and leaves a tombstone, so that a hold that arrives after its abort takes nothing.
+//! A commit by any attempt that shares the hold is final. An abort gives nothing back while another attempt may have
+//! been admitted by the same hold. It also leaves a tombstone, so that a hold that arrives after its abort takes
+//! nothing.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,12 +16,12 @@ use crate::{rows::RowsError, time::ShardTime};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LapsingHold {
     pub id: HoldId,
-    /// The coordinator's attempt. Several on one id share the hold: the first that commits it spends it for all, and it
-    /// goes back only when every one of them has aborted.
+    /// The coordinator's attempt. Attempts with the same id share the hold: the first commit spends it for all, and it
+    /// is released only when all of them have aborted.
     pub attempt: u128,
     pub items: Vec<CheckItem>,
     pub request_id: Option<String>,
-    /// The grant lapses this long after the entry's stamp.
+    /// How long after the entry's timestamp the hold expires.
     pub lease_us: u64,
 }
 
@@ -57,8 +58,8 @@ impl LapsingHold {
         Ok(HoldReply::Decided(decision))
     }
 
-    /// A bucket keeps a cost without a lease as a grant. All other costs are taken as those of a check, and an abort
-    /// undoes that.
+    /// Reserves one cost. Without a lease, a bucket records it as a grant. Any other cost is taken as for a check, and
+    /// returned as a tentative charge that an abort undoes.
     fn take(&self, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
         let Taking { place, counter, terms, cost, lease, .. } = taking;
         let is_leased = lease.is_some();
@@ -90,7 +91,7 @@ impl LapsingHold {
         }
     }
 
-    /// This attempt holds it, too, from now on. The hold lasts as long as the longest of their leases.
+    /// Adds this attempt to those that share the hold. The hold lasts until the latest of their expiry times.
     fn join(&self, tx: &mut LimitsTx<'_>, mut found: Found<LapsingHoldRow>) -> Result<(), RowsError> {
         let Some(held) = &mut found.value.held else { return Ok(()) };
         let ends_at = held.ends_at.max(tx.now.plus_us(self.lease_us));
@@ -114,14 +115,14 @@ impl LapsingHold {
 pub struct EndLapsingHold {
     pub id: HoldId,
     pub attempt: u128,
-    /// true: the held cost was spent (and a request_id is remembered as admitted); false: it goes back.
+    /// Whether to commit the hold, which also remembers its `request_id` as admitted. Otherwise it is aborted.
     pub spent: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndLapsingHoldReply {
-    /// Whether this command ended the hold; false when it was unknown, lapsed or settled before, and for an abort also
-    /// when another attempt holds it still.
+    /// Whether this command ended the hold. It is false if the hold was unknown, expired or already ended, and for an
+    /// abort if another attempt still shares it.
     pub settled: bool,
 }
 
@@ -157,7 +158,7 @@ impl EndLapsingHold {
             } else if let Counter::Bucket(bucket) = &mut counter.value {
                 bucket.end_grant(self.id, held.attempt, self.spent);
             }
-            // Without a row nothing is held either: it was spent, or the policy is another one by now.
+            // Without a row there is nothing to update: the hold was spent, or the policy has been replaced.
             if counter.exists {
                 tx.put_counter(of, counter)?;
             }
@@ -174,7 +175,7 @@ impl EndLapsingHold {
         Ok(())
     }
 
-    /// Makes a tentative cost final, or gives it back.
+    /// Makes a tentative charge final, or gives it back.
     fn end(
         &self,
         tx: &mut LimitsTx<'_>,

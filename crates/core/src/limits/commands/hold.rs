@@ -1,4 +1,5 @@
-//! A shard holds its part of a check over several shards until it learns how the deciding shard has decided.
+//! Holds in the log. A shard reserves its part of a check over several shards until it learns the outcome from the
+//! deciding shard.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,15 +16,15 @@ use crate::{cluster::ShardId, codec::keys};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldCommand {
     pub id: HoldId,
-    /// All attempts with one id share the hold. It is spent if one of them is admitted, and comes back when all are
-    /// aborted.
+    /// The coordinator's attempt. All attempts with one id share the hold, which is spent if one of them is admitted,
+    /// and released when all are aborted.
     pub attempt: u128,
     pub decider: ShardId,
     pub items: Vec<CheckItem>,
     pub request_id: Option<String>,
 }
 
-/// Tells a hold how one of its attempts has ended. The reply says whether the hold had that attempt.
+/// A command that reports the outcome of one attempt to its hold. The reply says whether the hold had that attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndHold {
     pub id: HoldId,
@@ -65,7 +66,8 @@ impl HoldCommand {
     }
 
     fn may_share(&self, hold: &Hold, view: View<'_>) -> Result<bool, RowsError> {
-        // If the hold took nothing for an admission that was refunded since, whoever asks now has to be charged anew.
+        // The hold took nothing for an item that was already admitted. If that admission has been refunded since, the
+        // new attempt must be charged, so it can't share the hold.
         for (place, item) in first_items(&hold.items) {
             if let Some(request_id) = &hold.request_id
                 && hold.claims.iter().all(|held| held.place != place)
@@ -79,7 +81,7 @@ impl HoldCommand {
     }
 }
 
-/// Returns the rows that make a refund wait for the end of the hold.
+/// Returns the keys of the marker rows that make a refund wait until the hold has ended.
 fn held_ids(hold: &Hold) -> impl Iterator<Item = Bytes> {
     hold.claims.iter().filter(|held| held.claim.purpose == Purpose::Hold).filter_map(|held| {
         let item = &hold.items[held.place];
@@ -109,7 +111,7 @@ impl EndHold {
             Some(request_id) => tx.end_held_lease((item, held.created_revision), request_id, self.is_admitted)?,
             None => None,
         };
-        // The counter is gone with its policy.
+        // If the policy is gone, so is the counter.
         let of = tx.subject_of_creation((policy, held.created_revision), key)?;
         let Some(of) = &of else { return Ok(()) };
         let mut found = tx.view().counter(of)?;

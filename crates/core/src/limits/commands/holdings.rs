@@ -1,4 +1,4 @@
-//! Finds out what the keys of a policy would lose with it, or with one of its plans.
+//! Finds out which data the keys of a policy would lose if the policy or one of its plans were deleted.
 
 use std::collections::BTreeSet;
 
@@ -12,11 +12,11 @@ use crate::rows::{ReadRows, RowsError, Table, decode};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holdings {
-    /// Some key has an assignment, credits, a period or the count of a quota.
+    /// Whether any key has an assignment, credits, a period or a quota count.
     pub has_data: bool,
-    /// Keys are assigned to these plans, or were last counted under them.
+    /// The plans that keys are assigned to, or were last counted under.
     pub plans: BTreeSet<String>,
-    /// Not all keys were looked at.
+    /// Whether some keys were not scanned, so that `plans` may be incomplete.
     pub is_partial: bool,
 }
 
@@ -45,7 +45,7 @@ impl Holdings {
         Ok(found)
     }
 
-    /// Adds another shard's. One that has not answered may have anything.
+    /// Merges in another shard's summary. `None` stands for a shard that didn't respond, which may have any data.
     pub fn and(mut self, other: Option<Holdings>) -> Holdings {
         let other = other.unwrap_or(Holdings { has_data: true, plans: BTreeSet::new(), is_partial: true });
         self.plans.extend(other.plans);

@@ -1,6 +1,6 @@
-//! A lease is a cost that a check has reserved under its request_id: an estimate, or a slot. `extend` renews it, and
-//! `settle` puts the real cost in its place. A lease that expires costs its estimate or what its check has named, and
-//! its slot is free.
+//! The command that extends and settles leases. A lease is a cost that a check has reserved under its `request_id`: an
+//! estimate, or a slot. `extend` renews it, and `settle` replaces it with the real cost. An expired lease costs its
+//! estimate, or the expiry cost that its check named, and its slot is freed.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,14 +9,14 @@ use crate::limits::results::{ItemResult, Refusal};
 use crate::limits::tx::{Expiry, LimitsTx, Stop, View};
 use crate::rows::RowsError;
 
-/// Extends or settles leases on this shard. Each item takes effect by itself, so that a wrong one keeps no slot of
-/// another taken.
+/// A command that extends or settles leases on this shard. Each item is applied independently, so that one invalid item
+/// doesn't keep the others' slots occupied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseCommand {
     pub request_id: String,
-    /// Each policy and key occurs once.
+    /// The leases to change. Each pair of policy and key occurs once.
     pub items: Vec<LeaseItem>,
-    /// It comes from the tenant of the keys, who doesn't see what is guarded.
+    /// Whether the tenant that owns the keys sent the command. Guarded leases are invisible to it.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub by_tenant: bool,
 }
@@ -30,23 +30,23 @@ pub struct LeaseItem {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseAction {
-    /// The lease lasts for at least this long from now.
+    /// Makes the lease last for at least this long from now.
     Extend { lease_us: u64 },
-    /// `None` stands for the estimate.
+    /// Ends the lease at its real cost. `None` keeps the estimate.
     Settle { cost: Option<u64> },
-    /// Extends the lease. If its check has named a cost for its expiry, this one takes its place.
+    /// Extends the lease, and replaces its expiry cost if its check named one.
     Reprice { lease_us: u64, expiry_cost: u64 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseOutcome {
-    /// This is the counter afterwards.
+    /// The action succeeded, and this is the counter's state afterwards.
     Done(ItemResult),
-    /// No check has reserved anything under this id, or it is forgotten.
+    /// No check has reserved anything under this id, or the lease is too old to be remembered.
     NoLease,
     /// The lease can't be extended, because it has expired or was settled, or its slots were reset.
     Ended,
-    /// The lease was settled at this other cost.
+    /// The lease was already settled at this different cost.
     SettledAt(u64),
     Refused(Refusal),
 }

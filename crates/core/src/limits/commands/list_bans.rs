@@ -1,4 +1,4 @@
-//! Lists the bans that refuse their keys now. It reads the index of bans, and only the buckets that are named there.
+//! Lists the active bans. It scans the ban index, and reads only the buckets that the index names.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -11,11 +11,11 @@ use crate::time::ShardTime;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BansQuery {
-    /// `None` asks for all policies.
+    /// The policy whose bans are listed, or `None` for all policies.
     pub policy: Option<String>,
-    /// Only keys that contain one of these texts in any case are listed. With none, all are.
+    /// Search terms: only keys that contain one of them, ignoring case, are listed. An empty list matches all keys.
     pub texts: Vec<String>,
-    /// The [`BansPage::more_after`] of the page before.
+    /// The cursor: the [`BansPage::more_after`] of the previous page.
     pub after: Option<Bytes>,
     pub limit: u32,
 }
@@ -28,16 +28,17 @@ pub struct ListedBan {
     pub is_by_person: bool,
 }
 
-/// The bans of a policy stand together, in the order of their keys.
+/// One page of active bans, grouped by policy and sorted by key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BansPage {
     pub bans: Vec<ListedBan>,
-    /// The last row of the index that this page covers, unless the list ends here. A page may be empty before that.
+    /// The cursor for the next page: the last index row that this page covers, or `None` at the end of the list. A page
+    /// may be empty even if more follow.
     pub more_after: Option<Bytes>,
 }
 
 impl BansQuery {
-    /// `now` is the clock of the shard's leader.
+    /// Returns one page of this shard's bans. `now` is the clock of the shard's leader.
     pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<BansPage, RowsError> {
         let prefix = match &self.policy {
             Some(policy) if policy.len() > POLICY_NAME_BYTES_MAX => return Ok(BansPage::default()),
@@ -65,7 +66,8 @@ impl BansQuery {
     }
 }
 
-/// Returns `None` also if an edit of the policy has left the ban without effect.
+/// Returns the key's active ban. Returns `None` if it has none, or if an edit of the policy has made the ban
+/// ineffective.
 fn running_ban(
     rows: &dyn ReadRows,
     chains: &mut Chains,
@@ -94,8 +96,8 @@ impl ListedBan {
 }
 
 impl BansPage {
-    /// Merges the pages that the shards have returned for one query. The result has at most `limit` bans, and ends
-    /// where the first of them ends, because that shard's later bans are unknown.
+    /// Merges the pages that the shards returned for one query. The result has at most `limit` bans, and ends at the
+    /// earliest cursor among the pages, because that shard's later bans are unknown.
     pub fn merged(pages: Vec<BansPage>, limit: usize) -> BansPage {
         let mut more_after = pages.iter().filter_map(|page| page.more_after.clone()).min();
         let mut bans = Vec::from_iter(pages.into_iter().flat_map(|page| page.bans));

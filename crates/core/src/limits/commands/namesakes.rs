@@ -1,4 +1,5 @@
-//! Finds the other policies of a name that have charged something in a month or on a day.
+//! Finds the other generations of a policy's name that charged something in a month or on a day. A generation is one of
+//! the policies that have had the name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,16 +18,16 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamesakesQuery {
     pub policy: PolicyName,
-    /// The policy that this revision has created is left out.
+    /// The creating revision of the generation to leave out.
     pub except: u64,
     pub span: Span,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Namesakes {
-    /// The revisions that have created those which can be restored.
+    /// The creating revisions of the matching generations that can still be restored.
     pub restorable: BTreeSet<u64>,
-    /// Some are purged.
+    /// Whether a generation that has been purged also matches.
     pub has_purged: bool,
 }
 
@@ -48,7 +49,7 @@ impl NamesakesQuery {
 }
 
 impl Namesakes {
-    /// Adds another shard's.
+    /// Merges in another shard's result.
     pub fn and(mut self, other: Namesakes) -> Namesakes {
         self.restorable.extend(other.restorable);
         Namesakes { has_purged: self.has_purged || other.has_purged, ..self }

@@ -1,4 +1,4 @@
-//! Peek: what a check would be answered now. Nothing changes, and no entry is written.
+//! The peek query, which returns the result that a check would get now. It changes nothing, and writes no log entry.
 
 use std::collections::BTreeMap;
 
@@ -16,28 +16,28 @@ use crate::{
     time::ShardTime,
 };
 
-/// 1–16 checks whose buckets all live on this shard.
+/// A read-only check of 1 to 16 items whose counters are all on this shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeekQuery {
     pub items: Vec<CheckItem>,
     pub request_id: Option<String>,
-    /// Names the hold of a check over several shards that has a request_id: what an earlier attempt holds is there for
-    /// this one too.
+    /// The hold id of a check over several shards that has a `request_id`. If an earlier attempt already has that hold,
+    /// the peek returns its decision.
     pub hold: Option<HoldId>,
 }
 
-/// Policies of a shard, decoded once for all that read.
+/// A cache of a shard's decoded policies, which all reads share.
 #[derive(Debug, Default)]
 pub struct DecodedPolicies {
-    /// The revision of the shard's copy of the policies, from which these were read.
+    /// The shard's policy revision when these were read. The cache is cleared when it changes.
     synced_revision: u64,
     chains: Chains,
 }
 
 impl PeekQuery {
-    /// `now` is the clock of the shard's leader: by that of the state, which stands still while nothing is written,
-    /// buckets would not refill. `memory` is the leader's, too, and doesn't change since before the
-    /// rows were looked at.
+    /// Evaluates the items without taking anything. `now` is the clock of the shard's leader, because the stored clock
+    /// stands still while nothing is written, and buckets would not refill by it. `memory` is the leader's bucket
+    /// cache, which must not have changed since before `rows` was read.
     pub fn answer(
         &self,
         rows: &dyn ReadRows,

@@ -22,20 +22,20 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeriodsQuery {
     pub policy: String,
-    /// A shard that doesn't have this revision of the policy yet gives no answer.
+    /// The minimum revision of the policy. A shard that doesn't have it yet returns no page.
     pub revision: u64,
     pub which: WhichPeriods,
-    /// The `next` of the page before.
+    /// The cursor: the `next` of the previous page.
     pub after: Option<Bytes>,
     pub limit: u32,
-    /// From format 6 on: the revision that has created the policy, which may be deleted.
+    /// From format 6 on: the revision that created the policy, which can also select a deleted one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_revision: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WhichPeriods {
-    /// The latest comes first.
+    /// The periods of one key, newest first.
     OfKey(String),
     /// The periods of all keys whose last day is in this month, or is this day.
     EndingIn { year: u16, month: u8, day: Option<u8> },
@@ -45,9 +45,10 @@ pub enum WhichPeriods {
 pub struct PeriodsPage {
     pub periods: Vec<ListedPeriod>,
     pub next: Option<Bytes>,
-    /// The month or the day is over, and no further period will be listed under it. None is lost.
+    /// Whether the list is final: the month or the day is over, no further period will be listed under it, and none is
+    /// lost.
     pub is_complete: bool,
-    /// From format 5 on: some of its periods may no longer be kept.
+    /// From format 5 on: whether some periods of the month or the day may no longer be stored.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub has_lost: bool,
 }
@@ -59,7 +60,7 @@ pub struct ListedPeriod {
     pub is_final: bool,
 }
 
-/// One reading of a quota's periods.
+/// The state of one [`PeriodsQuery`] while it reads a quota's periods.
 struct Reader<'a> {
     query: &'a PeriodsQuery,
     view: View<'a>,
@@ -70,7 +71,7 @@ struct Reader<'a> {
 }
 
 impl PeriodsQuery {
-    /// Answers as of `now`, or of the last applied entry if that is later.
+    /// Returns one page of periods as of `now`, or as of the last applied entry if that is later.
     pub fn answer(&self, rows: &dyn ReadRows, now: ShardTime) -> Result<Option<PeriodsPage>, RowsError> {
         let is_meant = |chain: &Arc<PolicyChain>| self.created_revision.is_none_or(|it| it == chain.created_revision);
         let live = read_chain(rows, &self.policy)?.filter(is_meant);
@@ -106,7 +107,7 @@ impl Reader<'_> {
         })
     }
 
-    /// A row may outlast the time for which the policy keeps it.
+    /// Returns whether a period is still within the policy's retention. Its row may be removed only later.
     fn is_kept(&self, period: &ListedPeriod) -> bool {
         !period.is_final || period.count.kept_until_ms(self.chain.spec().keep_periods()) > self.date_ms
     }
@@ -146,14 +147,15 @@ impl Reader<'_> {
             };
             let period = count.map(|count| ListedPeriod { key: key.to_owned(), count, is_final });
             let kept = period.filter(|period| self.is_kept(period));
-            // An open row without a tally is lost, too.
+            // An open period's row without a tally also counts as lost.
             has_lost |= kept.is_none();
             periods.extend(kept);
         }
         let zone = self.chain.spec().kind.calendar().map(|it| read::<Zone>(rows, &keys::zone(&it.time_zone)));
         let (losses, span) = (self.view.losses(policy, &self.chain)?, Span { year, month, day });
         has_lost |= if self.chain.spec().keep_periods() > 0 { losses.has_lost(span) } else { losses.touch(span) };
-        // Closing a period may begin later ones, which pay its debt.
+        // Closing a period may start later ones that pay its debt, so a list can only be complete up to the closer's
+        // progress.
         let date_ms = self.date_ms.min(self.view.closed_until_ms()?);
         let today = zone.transpose()?.flatten().map(|zone| Day::at(zone.reached_local_s(date_ms)));
         let is_over = today.is_some_and(|today| today > Day { year, month, day: day.unwrap_or(u8::MAX) });

@@ -1,5 +1,5 @@
-//! Lists the purchases of a key. A quota knows its credits only by their expiries. Those of one expiry are spent in the
-//! order of their purchases, so what is left belongs to the latest.
+//! Lists the credit purchases of a key. A quota stores only one total for each expiry time. Credits with the same
+//! expiry are spent in the order of purchase, so the remainder belongs to the latest purchases.
 
 use std::collections::BTreeMap;
 
@@ -29,20 +29,20 @@ pub struct ListedPurchase {
 pub struct PurchasesQuery {
     pub policy: String,
     pub key: String,
-    /// The last id of the page before.
+    /// The cursor: the last id of the previous page.
     pub after: Option<String>,
     pub limit: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurchasesPage {
-    /// The latest comes first.
+    /// The purchases, newest first.
     pub purchases: Vec<ListedPurchase>,
     pub has_more: bool,
     pub credits: u64,
 }
 
-/// Returns all purchases of a key, the latest first, unless they are too many.
+/// Returns all purchases of a key, newest first, or `None` if there are more than [`PURCHASES_MAX`].
 pub(super) fn purchases_of(
     rows: &dyn ReadRows,
     of: &Subject<'_>,
@@ -68,7 +68,7 @@ pub(super) fn purchases_of(
 }
 
 impl PurchasesQuery {
-    /// `now` is the clock of the shard's leader.
+    /// Returns one page of the key's purchases. `now` is the clock of the shard's leader.
     pub fn answer(
         &self,
         rows: &dyn ReadRows,

@@ -1,6 +1,6 @@
-//! Refund: gives back, at most once and never above the capacity, what was admitted under a request_id. The id is no
-//! longer admitted then, so the next check with it is charged anew and may be refunded in turn. `GiveBackCommand`
-//! belongs to no check, so whoever repeats it gives twice.
+//! The commands that give tokens back. A refund returns what was admitted under a `request_id`, at most once and never
+//! above the capacity. The id then no longer counts as admitted, so the next check with it is charged again, and may be
+//! refunded in turn. `GiveBackCommand` belongs to no check and is not idempotent: a retry gives back twice.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub struct RefundCommand {
     pub key: String,
     pub cost: u64,
     pub request_id: String,
-    /// It comes from the tenant of the keys, who doesn't see what is guarded.
+    /// Whether the tenant that owns the key sent the command. Guarded admissions are invisible to it.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub by_tenant: bool,
 }
@@ -30,8 +30,8 @@ pub struct GiveBackCommand {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RefundReply {
-    /// `credited`: tokens that reached the bucket, a part of one counted as one (less than asked at the capacity, 0
-    /// after a reset). Repeating the refund answers the same and credits nothing more.
+    /// The refund is done. `credited` is how many tokens reached the bucket, rounded up: fewer than requested at the
+    /// capacity, and 0 after a reset. A retry gets the same reply, and credits nothing more.
     Refunded {
         credited: u64,
         limit: u64,
@@ -40,15 +40,15 @@ pub enum RefundReply {
     PolicyNotFound {
         policy: String,
     },
-    /// Nothing is remembered under this request_id on this bucket (never admitted, or more than 60 s ago).
+    /// The counter doesn't know this `request_id`: it was never admitted, or more than 60 s ago.
     Forgotten,
-    /// More than was admitted, or another amount than in an earlier refund of this request_id.
+    /// The cost is more than was admitted, or differs from that of an earlier refund of this `request_id`.
     CostMismatch {
         admitted_cost: u64,
     },
-    /// As [`super::Refusal::Misplaced`].
+    /// The key's counter belongs on another shard. See [`super::LimitRefusal::Misplaced`].
     Misplaced,
-    /// The check is held here, and this shard has yet to learn how it has ended. Nothing was changed.
+    /// The check has a hold here, and this shard doesn't know its outcome yet. Nothing was changed.
     AwaitsHold,
 }
 
@@ -88,7 +88,8 @@ impl GiveBackCommand {
             let Allowance::Limit(terms) = of.counted(counter.value.plan()) else {
                 return Ok(RefundReply::Refunded { credited: 0, limit: 0, remaining: 0 });
             };
-            // Whatever still counts can be given back: of a rate the oldest first, and of a quota the latest.
+            // Anything that still counts can be given back: for a rate the oldest tokens first, and for a quota the
+            // latest.
             let age_us = if of.spec().kind.is_rate() { terms.window_us() } else { 0 };
             let taken = (counter.value.epoch(), ShardTime(tx.now.0.saturating_sub(age_us)));
             Ok(give_back(tx, &of, counter, taken, self.cost)?.reply())
@@ -103,7 +104,7 @@ fn refused(stop: Stop) -> Result<RefundReply, RowsError> {
     })
 }
 
-/// Gives back a cost that was `taken` in an epoch and at a time.
+/// Gives a cost back to a counter. `taken` is the counter's epoch and the time when the cost was taken.
 fn give_back(
     tx: &mut LimitsTx<'_>,
     of: &Subject<'_>,
@@ -114,7 +115,7 @@ fn give_back(
     let credited = counter.value.give_back(taken.0, taken.1, cost);
     let (at, terms) = ((tx.now, tx.view().format()?), of.counted(counter.value.plan()).terms());
     let result = terms.map(|terms| counter.value.report(&terms, 0, true, at)).unwrap_or_default();
-    // A period that has ended is charged less, even if nothing reaches the present one.
+    // The refund may lower the charge of an ended period even if nothing reaches the current one.
     if credited > 0 || counter.value.quota().is_some_and(|quota| !quota.books.tallies.is_empty()) {
         tx.put_counter(of, counter)?;
     }

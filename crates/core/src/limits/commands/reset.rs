@@ -1,4 +1,4 @@
-//! Reset: a counter begins a new epoch, in which nothing is used and nobody is banned.
+//! The command that resets a key's counter. It starts a new epoch, with nothing used and no ban.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,8 @@ use crate::rows::RowsError;
 pub struct ResetCommand {
     pub policy: String,
     pub key: String,
-    /// Format 5: the reset is a service's, so it leaves a quota, slots and a person's ban as they are.
+    /// From format 5 on: whether a service asked for the reset, which then leaves quotas, slots and a person's ban
+    /// alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_rates: bool,
 }
@@ -22,9 +23,9 @@ pub enum ResetReply {
     PolicyNotFound {
         policy: String,
     },
-    /// As [`super::Refusal::Misplaced`].
+    /// The key's counter belongs on another shard. See [`super::LimitRefusal::Misplaced`].
     Misplaced,
-    /// The command is only for rates, and the policy is none.
+    /// The command has `only_rates`, and the policy is a quota or a concurrency limit.
     NotARate,
 }
 

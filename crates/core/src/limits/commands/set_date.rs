@@ -1,4 +1,4 @@
-//! Sets the date of a shard.
+//! The command that sets a shard's calendar date, by which quota periods begin and end.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,15 +13,15 @@ use crate::{
     rows::RowsError,
 };
 
-/// Tells a shard the date, and the offsets of some zones.
+/// A command that gives a shard the current date, and the UTC offsets of some time zones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetDate {
     pub wall_ms: u64,
     pub zones: Vec<Zone>,
-    /// The messages about thresholds get these two.
+    /// The nonce and the retention for the operational webhook messages that quotas publish.
     pub nonce: Nonce,
     pub retention_us: u64,
-    /// An operator vouches for the wall clocks, so the date may leap or go back.
+    /// Whether an operator vouches for the wall clocks, so that the date may jump far or go back.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub is_ordered: bool,
 }
@@ -45,7 +45,7 @@ impl SetDate {
         }
         tx.put(keys::DATE.clone(), &date);
         for zone in &self.zones {
-            // The offsets around a date that was refused are better only than none.
+            // If the new date was rejected, use the offsets around it only for zones that have none yet.
             if date.wall_ms == wall_ms || !tx.has_row(&keys::zone(&zone.name))? {
                 tx.put(keys::zone(&zone.name), zone);
             }

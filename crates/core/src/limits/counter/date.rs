@@ -1,6 +1,6 @@
-//! The date of a shard. The shard clock never catches up, so it can't tell the date. A node asks the voters for their
-//! wall clocks, and logs the time that a majority has reached. From there the date follows the shard clock. Only an
-//! operator makes it leap or go back.
+//! The calendar date of a shard. The shard clock may fall behind and never catches up, so it can't give the date.
+//! Instead, a node queries the voters' wall clocks, and logs the time that a majority has reached. From there the date
+//! advances with the shard clock. Only an operator can make it jump far or go back.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,30 +19,30 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardDate {
-    /// The date may be far behind in a later term, after an outage or a restore.
+    /// The Raft term in which the date was set. In a later term it may be far behind, after an outage or a restore.
     pub term: u64,
     pub set_at: ShardTime,
     pub(crate) wall_ms: u64,
-    /// The date had come this far before it was set.
+    /// The date just before it was last set. It keeps the date from going back.
     pub(crate) reached_ms: u64,
     pub(crate) nonce: Nonce,
     pub(crate) retention_us: u64,
-    /// `None` at format 3, where the date follows any leap.
+    /// The last time that an operator set the date back. It is `None` at format 3, where the date follows any jump.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) set_back: Option<SetBack>,
 }
 
-/// The last time that an operator has set the date back. The default stands for never.
+/// A record of the last time that an operator set the date back. The default value means never.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetBack {
     pub(crate) count: u32,
     pub(crate) to_ms: u64,
-    /// The edits of policies up to this revision may have later dates.
+    /// The policy revision at that time. Edits up to this revision may have dates later than `to_ms`.
     pub(crate) revision: u64,
 }
 
 impl ShardDate {
-    /// Returns `None` if the shard never had a quota to decide.
+    /// Reads the shard's date. Returns `None` if no quota has needed one yet.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardDate>, RowsError> {
         read(rows, &keys::DATE)
     }
@@ -53,8 +53,8 @@ impl ShardDate {
         found.iter().map(|(row, value)| decode(row, value)).collect()
     }
 
-    /// Returns what the wall clocks should say now, by their last reading. The shard clock itself leaps if all replicas
-    /// restart with wrong wall clocks, and that doesn't count.
+    /// Returns what the wall clocks should show now: their last reading plus the shard time since. A huge jump of the
+    /// shard clock is ignored, which happens if all replicas restart with wrong wall clocks.
     pub fn expected_ms(&self, now: ShardTime) -> u64 {
         let passed_ms = now.since_us(self.set_at) / 1_000;
         self.wall_ms.saturating_add(if self.is_leap(passed_ms) { 0 } else { passed_ms })
@@ -64,7 +64,7 @@ impl ShardDate {
         self.expected_ms(now).max(self.reached_ms).min(DATE_MS_MAX)
     }
 
-    /// Returns whether the wall clocks are too far from the date to be followed unasked.
+    /// Returns whether the wall clocks are too far from the date to be followed without an operator's order.
     pub fn refuses(&self, wall_ms: u64, now: ShardTime) -> bool {
         self.is_leap(wall_ms.abs_diff(self.now_ms(now)))
     }
@@ -74,7 +74,7 @@ impl ShardDate {
         self.now_ms(now).saturating_sub(wall_ms) > DATE_AHEAD_MS_MAX
     }
 
-    /// Returns a message to the operational endpoints, which has the date `wall_ms`.
+    /// Builds an event for the operational endpoints, dated `wall_ms`.
     pub(crate) fn notice(&self, wall_ms: u64, of: &Subject<'_>, event: LimitEvent) -> LimitNotice {
         let (stamp, retention_us) = (Stamp { nonce: self.nonce, wall_ms, trace: None }, self.retention_us);
         LimitNotice { policy: of.policy.to_owned(), key: of.key.to_owned(), event, stamp, retention_us }

@@ -1,44 +1,47 @@
-//! The ledger of a counter lists the tokens that leases and holds have set aside. One rule holds for all of them:
+//! The ledger of a counter, which lists the tokens that leases and holds have reserved. Each reservation is a *claim*,
+//! and the same rules apply to all:
 //!
-//! - They lack from the moment they are set aside, and they don't refill.
-//! - A claim is closed at its real cost. The rest comes back, and a cost beyond it is charged.
-//! - A claim that lapses counts as spent. So nothing has to run for a slot to become free.
+//! - Reserved tokens are unavailable from the moment of the claim, and they don't refill.
+//! - A claim is settled at its real cost. The unused part comes back, and any excess is charged.
+//! - A claim that expires counts as spent. So no background job has to run for a slot to become free.
 //!
-//! A hold in the leader's memory follows the same rule. No row may depend on it, so its bucket has it beside the
-//! ledger.
+//! A hold in the leader's memory follows the same rules. No stored row may depend on it, so its bucket tracks it
+//! outside the ledger.
 
 use serde::{Deserialize, Serialize};
 
 use crate::faults::{self, Fault};
 use crate::time::ShardTime;
 
-/// A lease ends up to this fraction of its length late.
+/// A lease's expiry time is rounded up by at most its duration divided by this.
 const END_FRACTION: u64 = 32;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ledger {
-    /// The costs of leases.
+    /// The tokens reserved by leases.
     pub(crate) reserved: Ending,
-    /// The costs of holds that have no lease.
+    /// The tokens reserved by holds that have no lease.
     held: Ending,
-    /// The part of `reserved` whose holds have not ended.
+    /// The part of `reserved` whose checks over several shards are still undecided.
     held_reserved: Ending,
 }
 
-/// Amounts by ascending end. Ends are rounded, so the list stays short however many leases there are.
+/// Amounts with their expiry times, in ascending order of time. The times are rounded, so the list stays short however
+/// many leases there are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ending(Vec<(ShardTime, u64)>);
 
-/// What the owner of tokens that are set aside has to show.
+/// One reservation of tokens on a counter, with everything that is needed to settle or release it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Claim {
     pub(crate) purpose: Purpose,
-    /// The epoch of the counter when the cost was set aside.
+    /// The counter's epoch when the cost was reserved.
     pub(crate) epoch: u64,
     pub(crate) taken_at: ShardTime,
     pub(crate) ends_at: ShardTime,
     pub(crate) cost: u64,
-    /// It was made at format 3, where a bucket takes the cost as spent and only lists it.
+    /// Whether the claim was made at format 3, where a bucket charges the cost at once and only lists the claim for a
+    /// later correction.
     pub(crate) is_listed: bool,
 }
 
@@ -46,12 +49,12 @@ pub(crate) struct Claim {
 pub(crate) enum Purpose {
     Lease,
     Hold,
-    /// It marks the part of the leases whose checks are not decided yet, and has no tokens of its own.
+    /// A marker on a lease whose check over several shards is still undecided. It reserves no tokens of its own.
     HeldLease,
 }
 
 impl Claim {
-    /// Returns what it takes from its counter.
+    /// Returns how many tokens the claim takes from its counter.
     pub(super) fn tokens(&self) -> u64 {
         if self.purpose == Purpose::HeldLease { 0 } else { self.cost }
     }
@@ -62,7 +65,7 @@ impl Ledger {
         self.list(claim.purpose).add(claim.ends_at, claim.cost);
     }
 
-    /// Removes a claim, unless it has lapsed.
+    /// Removes a claim, unless it has already expired.
     pub(crate) fn remove(&mut self, claim: &Claim) {
         let list = self.list(claim.purpose);
         let first =
@@ -78,7 +81,7 @@ impl Ledger {
         }
     }
 
-    /// Returns when the next tokens lapse.
+    /// Returns the earliest expiry time of any reserved tokens.
     pub(crate) fn first_end(&self) -> Option<ShardTime> {
         self.reserved.first_end().into_iter().chain(self.held.first_end()).min()
     }
@@ -93,19 +96,19 @@ impl Ledger {
         self.reserved.0.is_empty() && self.held.0.is_empty() && self.held_reserved.0.is_empty()
     }
 
-    /// Returns what comes back if all holds are aborted.
+    /// Returns how many tokens would come back if all holds were aborted.
     pub(crate) fn in_holds(&self) -> u64 {
         self.held.total().saturating_add(self.held_reserved.total())
     }
 
-    /// Returns all that is not known to be spent.
+    /// Returns all reserved tokens, of leases and of holds.
     pub(crate) fn total(&self) -> u64 {
         self.reserved.total().saturating_add(self.held.total())
     }
 }
 
 impl Ending {
-    /// Returns the end of something that begins `now` and lasts for at least `length_us`.
+    /// Returns the rounded expiry time for a reservation that starts `now` and lasts for at least `length_us`.
     pub(crate) fn end(now: ShardTime, length_us: u64) -> ShardTime {
         let step = 1 << (length_us / END_FRACTION).max(1).ilog2();
         ShardTime(now.plus_us(length_us).0.div_ceil(step).saturating_mul(step))
@@ -122,7 +125,7 @@ impl Ending {
         }
     }
 
-    /// Removes an amount, unless it has ended.
+    /// Subtracts an amount from the entry with this expiry time. It does nothing if that entry has expired.
     pub(super) fn remove(&mut self, end: ShardTime, amount: u64) {
         let Ok(at) = self.0.binary_search_by_key(&end, |&(end, _)| end) else { return };
         self.0[at].1 = self.0[at].1.saturating_sub(amount);

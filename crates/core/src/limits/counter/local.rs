@@ -5,7 +5,7 @@ use crate::limits::policy::Terms;
 use crate::limits::results::ItemResult;
 use crate::time::ShardTime;
 
-/// A bucket in one process, outside the log. Its times are those of the process's monotonic clock.
+/// An unreplicated bucket in one process. Its times come from the process's monotonic clock.
 #[derive(Debug, Clone)]
 pub struct LocalBucket {
     share: Terms,
@@ -25,13 +25,13 @@ impl LocalBucket {
         LocalBucket { share: *share, fill: Fill::full_minus(share, as_of, taken), as_of }
     }
 
-    /// Reports the bucket under the terms that it has.
+    /// Returns the bucket's current level under its current limit, and takes nothing.
     pub fn level(&mut self, now_us: u64) -> ItemResult {
         let share = self.share;
         self.peek(&share, 0, now_us)
     }
 
-    /// Brings other terms into force, so that as many tokens are missing as before. Going back and forth gains nothing.
+    /// Changes the limit, and keeps the number of used tokens. So switching back and forth gains nothing.
     pub fn switch(&mut self, share: &Terms, now_us: u64) {
         if *share != self.share {
             self.level(now_us);
@@ -40,8 +40,8 @@ impl LocalBucket {
         }
     }
 
-    /// Takes `cost`, or nothing. `share` is the share now: when it changed, the tokens left are carried over as in any
-    /// bucket. A cost above its burst is denied for good (`retry_after_us` is `None`).
+    /// Takes `cost` if it fits. `share` is the node's current share of the limit; if it has changed, the remaining
+    /// tokens carry over as in any bucket. A cost above its burst is never admitted, so `retry_after_us` is `None`.
     pub fn take(&mut self, share: &Terms, cost: u64, now_us: u64) -> ItemResult {
         let allowed = self.peek(share, cost, now_us).allowed;
         if allowed {
@@ -50,7 +50,7 @@ impl LocalBucket {
         self.report(cost, allowed)
     }
 
-    /// Whether `cost` would be taken, and what is there now.
+    /// Returns whether `cost` would be admitted, with the current level, and takes nothing.
     pub fn peek(&mut self, share: &Terms, cost: u64, now_us: u64) -> ItemResult {
         let now = self.as_of.max(ShardTime(now_us));
         self.fill.refill(&self.share, (self.as_of, now), 0);

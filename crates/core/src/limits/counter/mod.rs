@@ -1,4 +1,4 @@
-//! A counter is what a policy has for one key: a bucket, a quota or slots. Commands treat them alike.
+//! A counter is the state that a policy keeps for one key: a bucket, a quota or slots. Commands treat all three alike.
 
 mod bucket;
 mod date;
@@ -19,7 +19,7 @@ use crate::limits::policy::{Allowance, PolicyChain, PolicySpec, Terms};
 use crate::limits::results::{ItemResult, Refusal, Verdict};
 use crate::{format::Format, time::ShardTime};
 
-/// A key under a policy.
+/// A key together with the policy that limits it, which identifies one counter.
 pub(crate) struct Subject<'a> {
     pub(crate) chain: Arc<PolicyChain>,
     pub(crate) policy: &'a str,
@@ -43,7 +43,8 @@ impl Subject<'_> {
         self.spec().counted(self.key, plan)
     }
 
-    /// Returns the terms of a key with this plan. A denied key has none of its own, so it gets the policy's.
+    /// Returns the key's effective limit under this plan. A denied key has none of its own, so it gets the policy's
+    /// default.
     pub(crate) fn terms(&self, plan: Option<&str>) -> Terms {
         self.counted(plan).terms().unwrap_or_else(|| self.spec().terms())
     }
@@ -61,7 +62,8 @@ impl Counter {
         matches!(self, Counter::Bucket(bucket) if bucket.books.plan_state == PlanState::Withdrawn)
     }
 
-    /// Returns the epoch of a cost that is taken now.
+    /// Returns the epoch for a cost that is taken now. A later refund or settlement uses it to find the count that was
+    /// charged.
     pub(crate) fn epoch(&self) -> u64 {
         match self {
             Counter::Bucket(Bucket { epoch, .. }) | Counter::Slots(Slots { epoch, .. }) => *epoch,
@@ -69,7 +71,8 @@ impl Counter {
         }
     }
 
-    /// Returns the ledger that has a claim, unless the claim is one of an earlier count.
+    /// Returns the ledger that a claim belongs in, or `None` if the claim was made before a reset or in an earlier
+    /// period.
     pub(crate) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
         match self {
             Counter::Bucket(bucket) => bucket.ledger_of(claim),
@@ -78,7 +81,7 @@ impl Counter {
         }
     }
 
-    /// Sets the cost of a new claim aside, which must fit.
+    /// Reserves the cost of a new claim. The caller has checked that it fits.
     pub(crate) fn set_aside(&mut self, terms: &Terms, claim: &Claim) {
         match self {
             Counter::Bucket(bucket) => bucket.set_aside(terms, claim),
@@ -101,7 +104,7 @@ impl Counter {
         if let Counter::Quota(quota) = self { Some(quota) } else { None }
     }
 
-    /// Puts the real cost in the place of a claim.
+    /// Settles a claim at its real `cost`: the unused part is given back, and any excess is charged.
     pub(crate) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
         let cost = if faults::active(Fault::ForgetDebt) { cost.min(claim.cost) } else { cost };
         self.unlist(claim);
@@ -115,7 +118,7 @@ impl Counter {
         }
     }
 
-    /// Refuses a quota whose present period is not known.
+    /// Returns a `NoDate` refusal if this is a quota whose current period is not known.
     pub(crate) fn expect_current(&self, of: &Subject<'_>) -> Result<(), Refusal> {
         match (self, of.spec().kind.calendar()) {
             (Counter::Quota(quota), Some(calendar)) if !quota.is_current() => {
@@ -145,7 +148,7 @@ impl Counter {
         if fits_without_holds { Verdict::AwaitsHolds } else { Verdict::Denied }
     }
 
-    /// Takes a cost that fits. Slots are taken by their leases alone.
+    /// Takes a cost that fits. It does nothing for slots, which are counted only by their leases.
     pub(crate) fn take(&mut self, terms: &Terms, cost: u64) {
         match self {
             Counter::Bucket(bucket) => bucket.take(terms, cost),
@@ -154,7 +157,7 @@ impl Counter {
         }
     }
 
-    /// Gives back what was taken at `taken_at` in `epoch`, and returns how much of it arrived.
+    /// Gives back a cost that was taken at `taken_at` in `epoch`, and returns how much of it reached the current count.
     pub(crate) fn give_back(&mut self, epoch: u64, taken_at: ShardTime, cost: u64) -> u64 {
         match self {
             Counter::Bucket(bucket) => bucket.refund(epoch, taken_at, cost),
@@ -171,8 +174,8 @@ impl Counter {
         }
     }
 
-    /// Returns when the row of a quota or of slots is to be looked at, or `None` if it can go. Buckets have rules of
-    /// their own.
+    /// Returns when expiry should next check the row of a quota or of slots, or `None` if it can be deleted. Buckets
+    /// have their own rules, and always return `None`.
     pub(crate) fn kept_until(&self, now: ShardTime) -> Option<ShardTime> {
         match self {
             Counter::Bucket(_) => None,

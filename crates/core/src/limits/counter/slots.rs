@@ -1,4 +1,4 @@
-//! A key's slots under a concurrency limit. The slots in use are the costs of the leases that have not ended.
+//! A key's slots under a concurrency limit. The number in use is the total cost of the key's live leases.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::time::ShardTime;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Slots {
     pub(crate) created_revision: u64,
-    /// A reset and a new row begin another one. A lease of an earlier epoch has no slot.
+    /// Increases with each reset and each new row. A lease of an earlier epoch no longer has a slot.
     pub(crate) epoch: u64,
     pub(crate) plan: Option<String>,
     pub(crate) ledger: Ledger,
@@ -29,7 +29,8 @@ impl Slots {
         limit.saturating_sub(self.ledger.reserved.total())
     }
 
-    /// Most slots are freed long before their leases end, so no wait is longer than [`RETURN_RETRY_US`].
+    /// Builds a check's result. Most slots are freed long before their leases expire, so the retry delay is at most
+    /// [`RESERVATION_RETRY_US`].
     pub(crate) fn report(&self, limit: u64, cost: u64, allowed: bool, now: ShardTime) -> ItemResult {
         let leases = &self.ledger.reserved;
         let next_free_us = leases.first_end().map(|end| end.since_us(now).min(RETURN_RETRY_US));

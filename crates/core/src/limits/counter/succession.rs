@@ -1,41 +1,43 @@
-//! Succession is what a shard knows of its leaders, and of the checks that they may have answered and not logged.
+//! A shard's replicated record of its leaders, and of the debits for checks that they may have admitted without logging
+//! them.
 //!
-//! While a shard is *open*, its leader admits checks from memory. For each bucket, at most its *advance* is missing in
-//! the log. If the next leader finds the shard open, it adds a *debit*: every bucket pays its advance when the former
-//! leader is certain to be silent, and keeps it back until then. So a crash may cost a key a few admits, and never adds
-//! one.
+//! While a shard is *open*, its leader admits checks from memory. For each bucket, the log lacks at most the bucket's
+//! *advance*. If the next leader finds the shard open, it adds a *debit*: every bucket is charged its advance once the
+//! previous leader is certain to have stopped answering, and withholds that amount until then. So a crash may cost a
+//! key a few admissions, but never adds one.
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::bounds::{DEBITS_MAX, FORMER_LEADER_US, RECENT_DEBITS_MAX, RECENT_DEBITS_US};
 use crate::time::ShardTime;
 
-/// The leader whose entries are applied, and what those before it have left.
+/// The current leader's term, and the debits that earlier leaders have left by crashing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Succession {
-    /// 0: there was no leader yet.
+    /// The Raft term of the leader whose entries are being applied, or 0 before the first leader.
     pub(crate) term: u64,
-    /// From then on the former leader answers nothing more from memory. `None`: there was none.
+    /// The time from which the previous leader can no longer answer from memory, or `None` if there was no previous
+    /// leader.
     pub(super) former_silent_at: Option<ShardTime>,
-    /// `None` until the shard is first opened.
+    /// The debits for crashed leaders. It is `None` until the shard is first opened for answers from memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) debits: Option<Debits>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Debits {
-    /// The leaders from this term on use no advances in rows.
+    /// The term in which the shard was first opened. Leaders from this term on don't use format 2's advances in rows.
     pub(super) first_term: u64,
     is_open: bool,
-    /// When the latest debits are due, in ascending order.
+    /// The due times of the most recent debits, in ascending order.
     due: Vec<ShardTime>,
-    /// The latest debit that is no longer in the list.
+    /// The due time of the latest debit that was dropped from `due`.
     forgotten: ShardTime,
 }
 
 impl Succession {
-    /// The first entry of another leader is applied at `now`. A majority has answered it, so the former leader can't
-    /// renew its lease any more.
+    /// Records that the first entry of a new leader is applied at `now`, and adds a debit if the shard was open. A
+    /// majority has acknowledged that entry, so the previous leader can't renew its lease any more.
     pub(crate) fn pass_to(&mut self, term: u64, now: ShardTime) {
         let silent_at = now.plus_us(FORMER_LEADER_US);
         self.former_silent_at = (self.term > 0).then_some(silent_at);
@@ -50,7 +52,7 @@ impl Succession {
         }
     }
 
-    /// Opens the shard, unless it has had too many debits lately.
+    /// Opens the shard for answers from memory, unless it has had too many debits lately.
     pub(crate) fn open(&mut self, now: ShardTime) {
         let (first_term, may_open) = (self.term, now >= self.opens_at());
         self.debits.get_or_insert_with(|| Debits { first_term, ..Debits::default() }).is_open |= may_open;
@@ -96,7 +98,8 @@ impl Succession {
         self.forgotten_after(from).is_some() || self.debits_after(from).first().is_some_and(|&due| due <= until)
     }
 
-    /// Whether the former leader may still answer by the policies that it knows.
+    /// Returns whether the previous leader may still be answering checks from its memory, by the policies that it
+    /// knows.
     pub(crate) fn is_under_way(&self, now: ShardTime) -> bool {
         self.former_silent_at.is_some_and(|silent_at| now < silent_at)
     }

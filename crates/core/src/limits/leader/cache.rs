@@ -101,7 +101,7 @@ impl LeaderBuckets {
         if self.buckets.len() >= self.buckets_max {
             return None;
         }
-        // If the row can't be decoded, the check goes through the log. The process ends when an entry needs that row.
+        // If the row can't be decoded, the check goes through the log. The process exits when an entry needs that row.
         let stored: Option<Bucket> =
             rows.get_cached(&self.key_buffer)?.map(|row| codec::decode(&row)).transpose().ok()?;
         let bucket = match stored.filter(|bucket| bucket.created_revision == chain.created_revision) {

@@ -175,8 +175,8 @@ impl LeaderBuckets {
     /// Returns the policy changes among `commands`, and queues the cached levels of the buckets that they affect. Those
     /// levels must reach the log under the old limits.
     fn drain_for_changes(&mut self, commands: &[Command]) -> Vec<PolicyChange> {
-        // While a former leader may still be answering by the old policies, the state machine applies no policy change.
-        // So there is nothing to prepare.
+        // While a previous leader may still be answering by the old policies, the state machine applies no policy
+        // change. So there is nothing to prepare.
         let copies = commands.iter().filter(|_| !self.succession.is_under_way(self.now));
         let changes: Vec<PolicyChange> = copies
             .flat_map(|command| if let Command::CopyPolicies(copy) = command { &copy.changes[..] } else { &[] })

@@ -5,7 +5,7 @@ use crate::limits::tx::LapsingHoldRow;
 use crate::{codec::keys, command::Command};
 
 impl LeaderBuckets {
-    /// Marks the buckets that such a command in the next log entry may change.
+    /// Marks the buckets that a hold command of format 2 or 3 in the next log entry may change.
     pub(super) fn mark_lapsing_hold(&mut self, command: &Command, rows: &dyn LeaderRows) {
         match command {
             Command::LapsingHold(hold) => hold.items.iter().for_each(|item| self.mark_item(item, item.cost)),

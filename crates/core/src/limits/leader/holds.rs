@@ -34,7 +34,7 @@ pub enum HeldAhead {
     /// The leader can't reserve the cost in memory, so the check must go through the log.
     AskTheLog,
     /// The cost would fit if other checks released their reservations, so the caller should wait and retry. Only
-    /// callers that pass [`Others::HadRoom`] get this reply.
+    /// callers that pass [`OtherShardsStatus::HadRoom`] get this reply.
     AwaitsHolds(Decision),
 }
 

@@ -20,12 +20,12 @@
 //! shard open doesn't know what was admitted, so it assumes the worst and charges every bucket its whole advance. That
 //! charge is the *debit*. Each crash adds one, and keys without a row pay it too.
 //!
-//! The former leader may be cut off instead of dead. So it answers only under a leader lease, which ends one second
+//! The previous leader may be cut off instead of dead. So it answers only under a leader lease, which ends one second
 //! after it sent the last append that a majority acknowledged. Once a majority follows the successor, it can neither
 //! renew that lease nor flush, so it never gets a second advance.
 //!
 //! The debit is charged two seconds after the successor's first entry, when that lease has ended even if the clocks
-//! drift. An earlier charge could refill while the former leader is still admitting. Until then, the successor
+//! drift. An earlier charge could refill while the previous leader is still admitting. Until then, the successor
 //! withholds the same amount from its own checks. All these times are durations, which setting a wall clock doesn't
 //! change.
 //!

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-/// The length of an IPv6 address whose colons are escaped.
+/// The maximum length of an IPv6 address whose colons are escaped.
 const ADDRESS_BYTES_MAX: usize = 53;
 
-/// The keys under which the requests from one address are counted.
+/// The keys under which a gate and the middleware count the requests from one client address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressKeys {
     pub at_gate: String,
@@ -19,7 +19,8 @@ pub struct AddressKeys {
 }
 
 impl AddressKeys {
-    /// Returns `None` unless the text ends with one address, or with a range that has only one client.
+    /// Returns the keys for the address at the end of `text`, or `None` unless it ends with one address, or with a
+    /// range that is a single client.
     pub fn of(text: &str) -> Option<AddressKeys> {
         let (before, range) = split_range(text)?;
         let (at_gate, in_middleware) = match range {
@@ -34,7 +35,8 @@ impl AddressKeys {
         Some(AddressKeys { at_gate: format!("{before}{at_gate}"), in_middleware: format!("{before}{in_middleware}") })
     }
 
-    /// Says which key is meant, if the text has an IPv6 address as neither gates nor middleware write it.
+    /// Returns a hint with the right key, if `text` has an IPv6 address in a form that neither gates nor middleware
+    /// use.
     pub fn advice(text: &str) -> Option<String> {
         let AddressKeys { at_gate, in_middleware } = AddressKeys::of(text).filter(|_| text.contains(':'))?;
         (text != at_gate && text != in_middleware).then(|| match at_gate == in_middleware {
@@ -50,13 +52,14 @@ impl AddressKeys {
 /// Returns the longest range or address at the end of a key, and the text before it.
 pub fn split_range(key: &str) -> Option<(&str, IpNet)> {
     let starts = [0].into_iter().chain(key.match_indices([':', ' ']).map(|(at, _)| at + 1));
-    // A gate escapes all colons of an address, so a name like `ada` before a plain colon is none of its groups.
+    // A gate escapes all colons of an address, so in an escaped address, a name like `ada` before a plain colon is not
+    // a hexadecimal group.
     let is_mixed = |text: &str| text.contains("%3A") && text.contains(':');
     let mut starts = starts.filter(|at| key.len() - at <= ADDRESS_BYTES_MAX && !is_mixed(&key[*at..]));
     starts.find_map(|at| Some((&key[..at], read_range(&key[at..].replace("%3A", ":"))?)))
 }
 
-/// Reads a range like `10.0.0.0/8`, or an address as the range that has only itself.
+/// Parses a range like `10.0.0.0/8`, or a single address as a range of one.
 pub fn read_range(text: &str) -> Option<IpNet> {
     text.parse::<IpAddr>().map_or_else(|_| text.parse().ok(), |address| Some(address.to_canonical().into()))
 }

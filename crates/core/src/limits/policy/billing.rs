@@ -1,4 +1,4 @@
-//! What a quota does for an invoice: it keeps closed periods, and may admit overage.
+//! The billing settings of a quota: how many closed periods it keeps, and how much overage it admits.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Override, PolicySpec};
 
-/// The overage that stands for no cap.
+/// The value of an overage cap that means no limit.
 pub const UNLIMITED: u64 = u64::MAX;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,10 +14,10 @@ pub struct Billing {
     pub keep_periods: u16,
     /// The units that a key without a plan may use beyond its allowance in each period.
     pub overage: u64,
-    /// The same for the plans and the overrides that have an overage.
+    /// The overage caps of the plans, and of the overridden keys, that have one.
     pub overage_of_plans: BTreeMap<String, u64>,
     pub overage_of_keys: BTreeMap<String, u64>,
-    /// An event tells when a key has fewer credits than this.
+    /// An event is published when a key's credits fall below this number.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub notify_below: u64,
 }
@@ -52,7 +52,8 @@ impl PolicySpec {
         given.copied().unwrap_or(0)
     }
 
-    /// Returns whether it keeps periods, has an overage, or has a limit without an allowance.
+    /// Returns whether the policy uses any billing feature: kept periods, overage, a credit threshold, or a limit with
+    /// an allowance of zero.
     pub fn uses_billing(&self) -> bool {
         let is_prepaid = |given: &Override| matches!(given, Override::Limit { burst: 0, .. });
         self.billing().is_some_and(|billing| *billing != Billing::default())

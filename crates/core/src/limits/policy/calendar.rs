@@ -1,5 +1,5 @@
-//! The periods of calendar quotas. `apply` has no data on time zones of its own, because builds may differ in them. It
-//! gets a zone's offsets from an entry, and the rest is arithmetic.
+//! The periods of calendar quotas. The state machine has no time zone database of its own, because builds may differ in
+//! theirs. It gets a zone's offsets from a log entry, and the rest is arithmetic.
 
 use std::fmt;
 
@@ -17,9 +17,9 @@ const DEFAULT_ANCHOR_S: i64 = 978_307_200;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Calendar {
     pub unit: PeriodUnit,
-    /// A name of the IANA database.
+    /// The time zone's name in the IANA database.
     pub time_zone: String,
-    /// Percentages from 1 to 100, in ascending order.
+    /// The percentages of the allowance at which an event is published, from 1 to 100 and in ascending order.
     pub notify_at: Vec<u8>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub billing: Billing,
@@ -43,12 +43,12 @@ pub enum PeriodUnit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anchor {
     pub wall_ms: u64,
-    /// The same instant on the clocks of the policy's zone, in seconds since 1970. Periods begin at this date and time
-    /// of day.
+    /// The same instant in the local time of the policy's zone, in seconds since 1970. Periods begin at this date and
+    /// time of day.
     pub local_s: i64,
 }
 
-/// A zone's offsets from UTC in seconds, for about a year around the date.
+/// A time zone's offsets from UTC in seconds, for about a year before and after the shard's date.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Zone {
     pub name: String,
@@ -59,13 +59,13 @@ pub struct Zone {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Period {
-    /// The period that begins at the anchor has the number 0.
+    /// The period's index. The period that begins at the anchor has the number 0.
     pub number: i64,
     pub start_ms: u64,
     pub end_ms: u64,
 }
 
-/// A day on the clocks of a policy's zone.
+/// A calendar day in a policy's time zone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Day {
     pub year: u16,
@@ -81,8 +81,8 @@ impl Day {
 }
 
 impl PeriodUnit {
-    /// Reads a quota like `100000/month` or `0/day`. The rate has the unit's usual length, which is 30 days for a
-    /// month.
+    /// Parses a quota like `100000/month` or `0/day`. The returned rate has the unit's nominal length, which is 30 days
+    /// for a month.
     pub fn read(text: &str) -> Result<(Rate, PeriodUnit), ParseError> {
         let rate = Rate::read(text, 0)?;
         match (rate.every, rate.unit) {
@@ -104,12 +104,12 @@ impl PeriodUnit {
         }
     }
 
-    /// No period is longer, also when clocks change in it.
+    /// Returns an upper bound on a period's length, which allows for daylight saving changes.
     pub(crate) fn longest_ms(self) -> u64 {
         (self.most_days() as u64 * 24 + 2) * 3_600_000
     }
 
-    /// Returns the period that has this instant.
+    /// Returns the period that contains this instant.
     pub fn period(self, zone: &Zone, anchor: Option<Anchor>, wall_ms: u64) -> Period {
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
         self.numbered(zone, anchor, self.search(anchor, now_s, |local_s| zone.instant_s(local_s)))
@@ -120,7 +120,7 @@ impl PeriodUnit {
         Period { number, start_ms: ms(number), end_ms: ms(number + 1) }
     }
 
-    /// Returns the nearest number that a period between the years 1970 and 8999 has. A damaged row may have any.
+    /// Clamps a period number to the years 1970 to 8999. A damaged row may have any number.
     pub(crate) fn bounded(self, anchor: Option<Anchor>, number: i64) -> i64 {
         number.clamp(self.number_at(anchor, i64::MIN), self.number_at(anchor, i64::MAX))
     }
@@ -129,7 +129,7 @@ impl PeriodUnit {
         Day::at(self.local_start_s(anchor, self.bounded(anchor, number) + 1) - 1)
     }
 
-    /// Returns the number of the period that has this local time.
+    /// Returns the number of the period that contains this local time.
     pub(crate) fn number_at(self, anchor: Option<Anchor>, local_s: i64) -> i64 {
         self.search(anchor, local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000 + DAY_S), |local_s| local_s)
     }
@@ -148,7 +148,8 @@ impl PeriodUnit {
         number
     }
 
-    /// Every start is computed from the anchor, so the 31st comes back after a shorter month.
+    /// Returns the local time at which a period starts. It is always computed from the anchor, so an anchor on the 31st
+    /// returns to the 31st after a shorter month.
     fn local_start_s(self, anchor: Option<Anchor>, number: i64) -> i64 {
         let anchor_s = anchor.map_or(DEFAULT_ANCHOR_S, |it| it.local_s.clamp(-DAY_S, DATE_MS_MAX as i64 / 1_000));
         if self != PeriodUnit::Month {
@@ -181,7 +182,8 @@ impl Zone {
         Zone { name: String::new(), first_offset_s: offset_s, changes: Vec::new() }
     }
 
-    /// Returns the latest time that the zone's clocks have shown until this instant.
+    /// Returns the latest local time that the zone has reached by this instant. It never goes back, even when the
+    /// clocks do.
     pub(crate) fn reached_local_s(&self, wall_ms: u64) -> i64 {
         let now_s = (wall_ms.min(DATE_MS_MAX) / 1_000) as i64;
         let (mut offset_s, mut reached_s) = (bounded(self.first_offset_s), i64::MIN);
@@ -192,8 +194,8 @@ impl Zone {
         reached_s.max(now_s + offset_s)
     }
 
-    /// Returns the Unix time of a local time. One that occurs twice means the first, and one that is skipped moves on
-    /// by the gap.
+    /// Converts a local time to Unix time. A time that occurs twice means the first occurrence, and one that is skipped
+    /// is moved forward by the gap.
     fn instant_s(&self, local_s: i64) -> i64 {
         let mut offset_s = bounded(self.first_offset_s);
         for &(at_s, next_s) in &self.changes {

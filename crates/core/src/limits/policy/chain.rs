@@ -1,7 +1,8 @@
-//! PolicyChain: a policy on a data shard with its latest changes, so that a bucket nobody touched meanwhile can be
-//! brought from the terms it was left under to those in force, each for as long as it was.
+//! A policy chain is a data shard's copy of a policy together with its recent changes. An idle bucket uses it to catch
+//! up: it refills under each earlier limit for as long as that limit applied.
 //!
-//! Changes are kept by what they change. An override that comes and goes costs the buckets of other keys nothing.
+//! The default limit, each plan and each override have separate histories. So adding and removing one key's override
+//! doesn't affect the buckets of other keys.
 
 use std::collections::BTreeMap;
 
@@ -22,81 +23,85 @@ use crate::{
 pub struct PolicyChain {
     pub created_revision: u64,
     newest: Revision,
-    /// What held for keys without an override.
+    /// The history of the default limit, for keys without an override or a plan.
     terms: Changes<Terms>,
-    /// For each key that has an override, or had one lately: what it said, `None` while there was none.
+    /// The history of the override of each key that has one, or had one recently. A value is `None` while there was no
+    /// override.
     overrides: Named,
-    /// The latest change of an override that is no longer known.
+    /// The latest change of an override or a plan whose history has been dropped.
     forgotten: Start,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(super) bucket_rules: BucketRules,
 }
 
-/// What decides a key's bucket besides its terms and its override.
+/// The state that determines a key's bucket, besides the default limit and the overrides.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct BucketRules {
     pub(super) placement: Placement,
-    /// `None` if the policy has not changed since its shard was first opened.
+    /// The history that debits for crashed leaders need. It is `None` if the policy has not changed since its shard
+    /// first admitted from memory.
     pub(super) for_debits: Option<ForDebits>,
-    /// Like `overrides`, by plan. [`NO_PLAN`] has an entry if the default is or was to deny.
+    /// The history of each plan's limit. [`NO_PLAN`] has an entry if keys without a plan are or were denied.
     #[serde(default)]
     pub(super) plans: Named,
-    /// `None` if the policy has not changed since its shard rose to format 4.
+    /// The recent edits of a quota. It is `None` if the policy has not changed since its shard was upgraded to format
+    /// 4.
     #[serde(default)]
     pub(super) quota_edits: Option<Vec<QuotaEdit>>,
-    /// Its quotas have rows of their own, because a deleted policy of its name may have the usual ones.
+    /// Whether the row keys of its quotas include the creating revision, because a deleted policy of the same name may
+    /// still own the plain keys.
     #[serde(default)]
     pub(super) is_apart: bool,
 }
 
-/// A revision that has replaced one of a quota.
+/// One edit of a quota's policy, with its local time and the calendar that applied before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaEdit {
     pub(crate) revision: u64,
-    /// The clocks of the former zone had reached this time by then.
+    /// The local time of the edit, in the time zone that applied before it.
     pub(crate) local_s: i64,
-    /// They had this time when the date was last set back.
+    /// The local time in that zone to which the shard's date was last set back.
     pub(crate) set_back_s: i64,
     pub(crate) former_unit: PeriodUnit,
-    /// The former zone was so far ahead of UTC.
+    /// The UTC offset of the time zone that applied before the edit.
     pub(crate) former_offset_s: i32,
 }
 
 type Named = BTreeMap<String, Changes<Option<Allowance>>>;
 
-/// No plan has this name.
+/// The entry in the plans' history for keys without a plan. No real plan has an empty name.
 const NO_PLAN: &str = "";
 
-/// What a bucket needs besides its terms to find out what the debits cost it.
+/// The history that a bucket needs, besides its limit, to compute what it is charged for crashed leaders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ForDebits {
     changed_at: ShardTime,
     escrow: Changes<Escrow>,
 }
 
-/// The revision in force.
+/// A policy's current revision with its specification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Revision {
     revision: u64,
     spec: PolicySpec,
 }
 
-/// A revision, and when it came into force on this shard.
+/// A policy revision, and the time at which it took effect on this shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Start {
     revision: u64,
     stamp: ShardTime,
 }
 
-/// Values by ascending revision, each from its start to the next one's.
+/// The history of one value, in ascending order of revision. Each entry applies until the next one starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Changes<T>(Vec<(Start, T)>);
 
-/// What held for a key's bucket since its row was written.
+/// The rules that have applied to a key's bucket since its row was written.
 pub(crate) struct Course {
-    /// When it was written; `None` when that is no longer known.
+    /// The rule when the row was written, or `None` if that is no longer known.
     pub(crate) first: Option<Allowance>,
-    /// What came into force after that, and when.
+    /// The rules that took effect afterwards, each with its time.
     pub(crate) then: Vec<(ShardTime, Allowance)>,
 }
 
@@ -123,7 +128,7 @@ impl PolicyChain {
         self
     }
 
-    /// With an empty key, this is the prefix of the policy's quotas.
+    /// Returns the row key of a key's quota. With an empty `key`, it is the prefix of all the policy's quota rows.
     pub fn quota_row(&self, policy: &str, key: &str) -> Bytes {
         match self.bucket_rules.is_apart {
             true => keys::quota_apart(policy, self.created_revision, key),
@@ -135,14 +140,14 @@ impl PolicyChain {
         self.bucket_rules.placement
     }
 
-    /// Notes that the policy is created or changed at `stamp`, on a shard that can have debits.
+    /// Records that the policy is created or changed at `stamp`, on a shard that can have debits for crashed leaders.
     pub(crate) fn note_for_debits(&mut self, stamp: ShardTime) {
         let escrow = Changes(vec![(Start::default(), self.newest.spec.escrow_in_effect())]);
         self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
-    /// Notes that `revision` is about to replace the newest one at format 4. A quota has the local times of its edit
-    /// and of the last set-back, and the offset of its zone.
+    /// Records that `revision` is about to replace the current one, from format 4 on. For a quota, `times_s` has the
+    /// local times of the edit and of the date's last set-back, and the zone's UTC offset.
     pub(crate) fn note_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {
         let edits = self.bucket_rules.quota_edits.get_or_insert_default();
         if let (Some(calendar), Some(([local_s, set_back_s], former_offset_s))) =
@@ -153,12 +158,13 @@ impl PolicyChain {
         }
     }
 
-    /// Returns the remembered edits of a quota, the latest last.
+    /// Returns the remembered edits of a quota, oldest first.
     pub(crate) fn quota_edits(&self) -> &[QuotaEdit] {
         self.bucket_rules.quota_edits.as_deref().unwrap_or_default()
     }
 
-    /// Returns the limit that a key had under a revision. A key that was denied has the policy's.
+    /// Returns the limit that a key had under a revision. For a key that was denied, it returns the policy's default
+    /// limit.
     pub(crate) fn limit_under(&self, key: &str, plan: Option<&str>, revision: u64) -> u64 {
         let course = self.course(key, plan, revision);
         match course.first.or(course.then.first().map(|(_, oldest)| *oldest)) {
@@ -167,12 +173,13 @@ impl PolicyChain {
         }
     }
 
-    /// Returns a time at which every bucket without a row was full, unless it follows the default bucket.
+    /// Returns the time of the policy's last change. Every bucket without a row was full then, unless it starts from a
+    /// default bucket.
     pub(crate) fn changed_at(&self) -> ShardTime {
         self.bucket_rules.for_debits.as_ref().map_or(ShardTime::ZERO, |known| known.changed_at)
     }
 
-    /// Returns whether a change of the policy may have left a default bucket.
+    /// Returns whether a change of the policy may have stored a default bucket, which keys without a row start from.
     pub(crate) fn may_have_default(&self) -> bool {
         self.bucket_rules.for_debits.is_some() && self.newest.revision != self.created_revision
     }
@@ -190,7 +197,7 @@ impl PolicyChain {
         !self.bucket_rules.plans.is_empty() || self.spec().kind.calendar().is_some()
     }
 
-    /// Returns the plan that an item names, if the policy neither has it nor remembers it.
+    /// Returns the plan that a check requires by name, if the policy neither has it nor remembers having had it.
     pub(crate) fn unknown_plan<'p>(&self, choice: &'p PlanChoice) -> Option<&'p str> {
         let PlanChoice::Named(plan) = choice else { return None };
         (!self.bucket_rules.plans.contains_key(plan)).then_some(plan)
@@ -204,7 +211,7 @@ impl PolicyChain {
         &self.newest.spec
     }
 
-    /// Puts a later revision into force at `stamp`.
+    /// Makes a later revision the current one, from the time `stamp` on.
     pub(crate) fn push(&mut self, policy: &Policy, stamp: ShardTime) {
         let (revision, spec) = (policy.revision, &policy.spec);
         let at = Start { revision, stamp };
@@ -219,7 +226,7 @@ impl PolicyChain {
         self.newest = Revision { revision, spec: spec.clone() };
     }
 
-    /// What held for a key's bucket since `revision`, which its row was written under.
+    /// Returns the rules that have applied to a key's bucket since `revision`, under which its row was written.
     pub(crate) fn course(&self, key: &str, plan: Option<&str>, revision: u64) -> Course {
         let plans = &self.bucket_rules.plans;
         let named = [self.overrides.get(key), plan.and_then(|plan| plans.get(plan)), plans.get(NO_PLAN)];
@@ -253,8 +260,8 @@ fn plans_of(spec: &PolicySpec) -> BTreeMap<&str, Allowance> {
     plans.chain(spec.denies_default.then_some((NO_PLAN, Allowance::Deny))).collect()
 }
 
-/// Notes the overrides or plans of a new revision. Beyond `former_max`, it forgets those that are gone, the oldest
-/// first, and returns the latest change that it has forgotten.
+/// Records the overrides or the plans of a new revision. It keeps the histories of at most `removed_max` removed ones
+/// and drops the oldest, and returns the latest change that it has dropped.
 fn push_named(
     named: &mut Named,
     at: Start,
@@ -276,14 +283,14 @@ fn push_named(
 }
 
 impl Changes<Option<Allowance>> {
-    /// Since when a key has no override; `None` while it has one.
+    /// Returns when the override or the plan was removed, or `None` while it exists.
     fn gone_since(&self) -> Option<Start> {
         self.0.last().filter(|(_, given)| given.is_none()).map(|&(at, _)| at)
     }
 }
 
 impl<T: PartialEq> Changes<T> {
-    /// Notes what holds from now on, if it is something else; beyond `max` the oldest is forgotten.
+    /// Appends a value if it differs from the last one. Beyond `max` entries, the oldest is dropped.
     fn push(&mut self, at: Start, value: T, max: usize) {
         if self.0.last().is_some_and(|(_, last)| *last == value) {
             return;
@@ -294,12 +301,12 @@ impl<T: PartialEq> Changes<T> {
         }
     }
 
-    /// Since when they are known.
+    /// Returns the start of the oldest entry, before which nothing is known.
     fn begin(&self) -> Start {
         self.0.first().map_or_else(Start::default, |&(at, _)| at)
     }
 
-    /// What held under a revision.
+    /// Returns the value that applied under a revision.
     fn at(&self, revision: u64) -> Option<&T> {
         let above = self.0.partition_point(|(at, _)| at.revision <= revision);
         above.checked_sub(1).map(|last| &self.0[last].1)

@@ -1,4 +1,4 @@
-//! PolicyDraft: a specification as somebody wrote it, and every fault that it has.
+//! Validates a policy as a user wrote it, and reports all of its errors at once.
 
 use std::{collections::BTreeMap, iter::Take};
 
@@ -15,7 +15,7 @@ use crate::limits::bounds::{
 
 const HAS_NO_BURST: &str = "whose limit is the amount in its rate: leave it out";
 
-/// The fields of `PUT /v1/policies/{policy}` as they come; `None` where one is missing.
+/// The unvalidated fields of `PUT /v1/policies/{policy}`. A missing field is `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PolicyDraft {
     pub algorithm: Option<String>,
@@ -27,7 +27,7 @@ pub struct PolicyDraft {
     pub overrides: BTreeMap<String, OverrideDraft>,
     pub escrow: Option<String>,
     pub limit: Option<u64>,
-    /// The caller has made sure that the zone exists.
+    /// The name of the time zone. The caller has checked that it exists.
     pub time_zone: Option<String>,
     pub notify_at: Vec<u64>,
     pub plans: BTreeMap<String, OverrideDraft>,
@@ -41,7 +41,7 @@ pub struct PolicyDraft {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OverrideDraft {
-    /// A text: only `deny` is one.
+    /// A plain string. Only `deny` is valid.
     Text(String),
     Limit {
         rate: Option<String>,
@@ -53,18 +53,19 @@ pub enum OverrideDraft {
     },
 }
 
-/// What is wrong with a field and what is allowed.
+/// A validation error for one field, which says what is wrong and what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldError {
     pub field: String,
     pub message: String,
 }
 
-/// Keeps each fault and goes on with a stand-in, so that the other fields are looked at too.
+/// The validator of a policy draft. It records each error and continues with a fallback value, so that the other fields
+/// are validated too.
 struct Reader {
     faults: Vec<FieldError>,
     kind: PolicyKind,
-    /// All rates of a quota have the unit of the first one.
+    /// The period unit of a quota's first rate, which all its other rates must share.
     unit: Option<PeriodUnit>,
 }
 
@@ -72,7 +73,7 @@ struct Reader {
 type LimitFields<'a> = (Option<&'a str>, Option<u64>, Option<u64>);
 
 impl PolicyDraft {
-    /// The specification, or all that is wrong with it.
+    /// Validates the draft, and returns the specification or all errors.
     pub fn check(self) -> Result<PolicySpec, Vec<FieldError>> {
         use PolicyKind::{Quota, SlidingWindow, Slots, TokenBucket};
         let mut reader = Reader { faults: Vec::new(), kind: TokenBucket, unit: None };
@@ -145,7 +146,7 @@ impl Reader {
         self.faults.push(FieldError { field: field.into(), message: message.into() });
     }
 
-    /// One of a few words, the first of which is the default.
+    /// Parses a field that must be one of a few words. The first choice is the default.
     fn choice<T: Clone>(&mut self, field: &str, given: Option<&str>, choices: &[(&str, T)]) -> T {
         let at = choices.iter().position(|(word, _)| Some(*word) == given);
         if let (Some(given), None) = (given, at) {
@@ -155,7 +156,7 @@ impl Reader {
         choices[at.unwrap_or(0)].1.clone()
     }
 
-    /// Returns the entries of a list, or none if they are too many.
+    /// Returns the entries of a list. If there are more than `max`, it records an error and returns none.
     fn at_most<I: ExactSizeIterator>(&mut self, field: &str, entries: I, max: usize) -> Take<I> {
         let is_too_long = entries.len() > max;
         if is_too_long {
@@ -191,7 +192,7 @@ impl Reader {
         Exemptions::from(patterns)
     }
 
-    /// The overrides or the plans.
+    /// Validates the overrides or the plans.
     fn named(
         &mut self,
         field: &str,
@@ -208,7 +209,7 @@ impl Reader {
         checked
     }
 
-    /// An override or a plan at the path `at`.
+    /// Validates one override or plan, whose field path is `at`.
     fn given(&mut self, at: &str, draft: &OverrideDraft) -> Option<Override> {
         let fields = match draft {
             OverrideDraft::Text(word) if word == "deny" => return Some(Override::Deny),
@@ -223,7 +224,7 @@ impl Reader {
         self.limit(&format!("{at}."), fields).map(|(rate, burst)| Override::Limit { rate, burst })
     }
 
-    /// A rate and the capacity that goes with it; `at` is the path of the object they stand in, empty or ending in a
+    /// Validates a rate and its capacity. `at` is the field path of the enclosing object, which is empty or ends in a
     /// dot.
     fn limit(&mut self, at: &str, (rate, burst, slots): LimitFields<'_>) -> Option<(Rate, u64)> {
         let mut fault = |field: &str, message| self.faults.push(FieldError { field: format!("{at}{field}"), message });
@@ -241,7 +242,8 @@ impl Reader {
         }
     }
 
-    /// A shorter window would forget what a key has used of a longer one.
+    /// Requires all plans of a sliding window to have the same window length. A shorter window would forget what a key
+    /// has used under a longer one.
     fn expect_one_window(&mut self, mut first: Option<Rate>, plans: &BTreeMap<String, Override>) {
         for (name, (rate, _)) in limits_of(plans) {
             let first = *first.get_or_insert(rate);
@@ -251,7 +253,7 @@ impl Reader {
         }
     }
 
-    /// Reads a number of a field that only quotas have.
+    /// Validates a numeric field that only quotas may have. A missing one is 0.
     fn of_quota(&mut self, field: &str, given: Option<u64>, is_allowed: impl Fn(u64) -> bool, allowed: &str) -> u64 {
         match given {
             Some(_) if self.kind.calendar().is_none() => self.add(field, "is only for the algorithm calendar"),

@@ -5,18 +5,20 @@ use serde::{Deserialize, Serialize};
 
 use super::{read_range, split_range};
 
-/// Format 6 stores this pattern, which no key can be, if ranges hold. Without it, `10.0.0.0/8` is only a key.
+/// A marker that format 6 stores among the patterns if address ranges are enabled. No key is empty. Without the marker,
+/// `10.0.0.0/8` is just a literal key.
 const RANGES_HOLD: &str = "";
 
-/// Sorted patterns: a key, a prefix ending in `*`, or a range. A look-up is a binary search for each kind.
+/// The exemptions of a policy, as sorted patterns: keys, prefixes ending in `*`, and address ranges. A lookup is a
+/// binary search for each kind.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
 pub struct Exemptions {
     patterns: Box<[String]>,
-    /// The prefixes without their `*`, sorted, none of them the beginning of another: so of all of them only the
-    /// greatest that is not above a key can be its beginning.
+    /// The prefixes without their `*`, sorted, with none a prefix of another. So only the greatest one that doesn't
+    /// sort after a key can match it.
     prefixes: Box<[String]>,
-    /// Sorted, and none of them within another.
+    /// The address ranges, sorted, with none inside another.
     ranges: Box<[IpNet]>,
 }
 
@@ -27,13 +29,15 @@ impl Exemptions {
         }
         let above = self.prefixes.partition_point(|prefix| prefix.as_str() <= key);
         let by_prefix = above.checked_sub(1).is_some_and(|at| key.starts_with(&self.prefixes[at]));
-        // The pattern `a*` is no key, but the key `a*` is covered by it anyway.
+        // The exact search also finds the pattern `a*` for the key `a*`. That is harmless, because the prefix covers
+        // that key anyway.
         by_prefix
             || self.is_in_range(key)
             || self.patterns.binary_search_by(|pattern| pattern.as_str().cmp(key)).is_ok()
     }
 
-    /// A key may also be a network, such as the /64 of a client.
+    /// Returns whether the key is an address inside an exempt range. The key may also be a network, such as the /64 of
+    /// a client.
     fn is_in_range(&self, key: &str) -> bool {
         let holds = |key: IpNet| {
             let above = self.ranges.partition_point(|range| range.addr() <= key.addr());
@@ -42,13 +46,13 @@ impl Exemptions {
         self.has_ranges() && read_range(key).is_some_and(holds)
     }
 
-    /// Returns the exempt address at the end of a key like `login:10.0.0.1`. That doesn't make the key exempt.
+    /// Returns the exempt address at the end of a key like `login:10.0.0.1`, which is not itself exempt.
     pub fn address_inside(&self, key: &str) -> Option<String> {
         let (before, _) = split_range(key).filter(|(before, _)| !before.is_empty() && !self.contains(key))?;
         Some(key[before.len()..].replace("%3A", ":")).filter(|address| self.contains(address))
     }
 
-    /// Lets the patterns that are ranges hold for their addresses.
+    /// Makes the patterns that are address ranges match the addresses in them.
     pub fn read_ranges(&mut self) {
         let mut ranges: Vec<_> =
             self.patterns.iter().filter_map(|it| Some(it.parse::<IpNet>().ok()?.trunc())).collect();
@@ -61,7 +65,7 @@ impl Exemptions {
         !self.ranges.is_empty()
     }
 
-    /// As they were given, sorted, each once.
+    /// Returns the patterns as they were written, sorted and without duplicates.
     pub fn patterns(&self) -> &[String] {
         &self.patterns
     }

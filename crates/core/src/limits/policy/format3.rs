@@ -1,4 +1,5 @@
-//! A specification is stored as formats 2 and 3 have laid it out: as a rate, behind which a quota or slots are options.
+//! The stored layout of a policy specification, as formats 2 and 3 defined it: the fields of a rate, followed by
+//! options that can make it a quota or slots.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,7 @@ struct Options {
     enforcement: Enforcement,
 }
 
-/// Format 7 has added these.
+/// The settings for shadows and bans, stored from format 7 on.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Enforcement {
     is_shadow: bool,
@@ -108,7 +109,7 @@ impl PolicyChain {
     }
 }
 
-/// Older formats lack the last fields.
+/// Omits trailing fields that have their defaults, because older formats lack them.
 impl Serialize for BucketRules {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let BucketRules { placement, for_debits, plans, quota_edits, is_apart } = self;

@@ -1,4 +1,4 @@
-//! Policies say what a limit allows. A specification is parsed and checked once, when it comes in.
+//! Policies, which say what a limit allows. A specification is parsed and validated once, when it is written.
 
 mod address;
 mod billing;
@@ -24,20 +24,21 @@ use crate::placement::Placement;
 
 const CALENDAR_MONTH: &str = "/calendar-month";
 
-/// A policy as stored: the specification and where it came from.
+/// A stored policy: its specification, with its name, its revisions and its placement on the shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     pub name: PolicyName,
-    /// The revision on the system shard. It increases over all policies.
+    /// The revision of the policy's last change. The system shard has one increasing sequence for all policies.
     pub revision: u64,
-    /// The revision that created it; a policy deleted and made again starts with full buckets.
+    /// The revision that created the policy. It tells policies of the same name apart, so one that is deleted and
+    /// created again starts with full buckets.
     pub created_revision: u64,
     pub spec: PolicySpec,
     #[serde(default, skip_serializing_if = "Placement::is_default")]
     pub placement: Placement,
 }
 
-/// `[a-z0-9][a-z0-9_.-]{0,62}`
+/// A validated policy name, which matches `[a-z0-9][a-z0-9_.-]{0,62}`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct PolicyName(String);
@@ -72,8 +73,9 @@ impl fmt::Display for PolicyName {
 }
 
 impl Policy {
-    /// The policy that a name like `=100/min` stands for: a sliding window with this rate, and defaults for all else.
-    /// Nobody stores such policies, as no [`PolicyName`] can be parsed from their names. `None` for every other name.
+    /// Returns the implicit policy that a name like `=100/min` stands for: a sliding window with this rate, and
+    /// defaults for all else. Such policies are never stored, because their names are not valid [`PolicyName`]s.
+    /// Returns `None` for any other name.
     pub fn of_rate(name: &str) -> Option<Policy> {
         let text = Policy::rate_in_name(name)?;
         let (rate, kind, escrow) = match text.strip_suffix(CALENDAR_MONTH) {
@@ -83,7 +85,8 @@ impl Policy {
                 (Policy::of_rate(&format!("={amount}/30d"))?.spec.rate, quota, Escrow::Off)
             }
         };
-        // Only one spelling is a name. Replicas of other releases must agree on that, whatever spellings they read.
+        // Only the canonical spelling of a rate is a valid name. Replicas of other releases must agree on that, even if
+        // they parse more spellings.
         let spelling =
             if kind.is_rate() { Policy::name_of_rate(rate) } else { Policy::name_of_calendar_month(rate.amount) };
         let spec = PolicySpec {
@@ -93,7 +96,7 @@ impl Policy {
             plans: BTreeMap::new(),
             denies_default: false,
             on_unavailable: OnUnavailable::Local,
-            // Every question has a deadline of its own.
+            // Use the maximum, because every request has its own deadline.
             timeout_ms: TIMEOUT_MS_MAX,
             exempt: Exemptions::default(),
             overrides: BTreeMap::new(),
@@ -105,17 +108,18 @@ impl Policy {
         Some(Policy { name, revision: 0, created_revision: 0, spec, placement: Placement::PolicyAndKey })
     }
 
-    /// From format 3 on, this name stands for a quota of the months of UTC.
+    /// Returns the name of the implicit policy for a quota of `amount` per calendar month in UTC. It is valid from
+    /// format 3 on.
     pub fn name_of_calendar_month(amount: u64) -> String {
         format!("={amount}{CALENDAR_MONTH}")
     }
 
-    /// The name for [`Policy::of_rate`].
+    /// Returns the name of the implicit policy for a rate, which [`Policy::from_rate_name`] parses.
     pub fn name_of_rate(rate: Rate) -> String {
         format!("={rate}")
     }
 
-    /// The rate in a name that [`Policy::name_of_rate`] made. `None` for the name of a stored policy.
+    /// Returns the rate's text in the name of an implicit policy, or `None` for the name of a stored policy.
     pub fn rate_in_name(name: &str) -> Option<&str> {
         name.strip_prefix('=')
     }

@@ -1,4 +1,4 @@
-//! Rates: how many tokens in what time. They are read as people write them, and always written in one spelling.
+//! Rates, such as `100/min`. They are parsed from many common spellings, and always printed in one.
 
 use std::{fmt, str::FromStr};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::parse_error::{ParseError, quoted};
 use crate::limits::bounds::{TOKENS_PER_US_MAX, WINDOW_US_MAX};
 
-/// `amount` per `every` units: `5000/15min`.
+/// A rate of `amount` tokens per `every` time units, such as `5000/15min`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rate {
     pub amount: u64,
@@ -24,7 +24,8 @@ pub enum RateUnit {
     Day,
 }
 
-/// The words for a length of time, with the number of units in it. A month and a year are as long as in Envoy's limits.
+/// The accepted words for a length of time, each with its number of units and the unit. A month and a year are as long
+/// as in Envoy's limits.
 const PERIODS: [(&[&str], u32, RateUnit); 8] = [
     (&["ms", "msec", "msecs", "millisecond", "milliseconds"], 1, RateUnit::Millisecond),
     (&["s", "sec", "secs", "second", "seconds"], 1, RateUnit::Second),
@@ -55,13 +56,13 @@ impl Rate {
         read(text.trim(), amount_min).map_err(|mistake| ParseError(format!("{} {mistake}", quoted(text))))
     }
 
-    /// The window in µs.
+    /// Returns the length of the rate's window in µs.
     pub const fn window_us(self) -> u64 {
         (self.every as u64).saturating_mul(self.unit.symbol_and_us().1)
     }
 }
 
-/// Why a text is no rate. The sentence begins with that text.
+/// The reason why a text is not a rate, worded to follow that text in a sentence.
 type Mistake = &'static str;
 const MALFORMED: Mistake = "is not a rate: write it like 2/s, 100/min, 1000 per day or 5000/15min";
 const OUT_OF_BOUNDS: Mistake =
@@ -103,7 +104,7 @@ fn read(text: &str, amount_min: u64) -> Result<Rate, Mistake> {
     if in_bounds { Ok(rate) } else { Err(OUT_OF_BOUNDS) }
 }
 
-/// The digits and points at the start, and the word behind them.
+/// Splits a text into its leading digits and points, and the word that follows.
 fn split_number(text: &str) -> (&str, &str) {
     let text = text.trim();
     let (number, word) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
@@ -117,7 +118,7 @@ fn whole(digits: &str) -> Result<u64, Mistake> {
     digits.parse().map_err(|_| OUT_OF_BOUNDS)
 }
 
-/// A decimal number as a fraction in lowest terms: `1.5` is 3 tokens in 2 windows.
+/// Parses a decimal number into a fraction in lowest terms: `1.5` is 3 tokens in 2 windows.
 fn fraction(number: &str) -> Result<(u64, u64), Mistake> {
     let Some((before, decimals)) = number.split_once('.') else { return Ok((whole(number)?, 1)) };
     let mut numerator = whole(&format!("{before}{decimals}"))?;

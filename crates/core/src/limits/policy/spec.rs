@@ -6,32 +6,33 @@ use serde::{Deserialize, Serialize};
 
 use super::{Algorithm, Allowance, Calendar, Escrow, Exemptions, Rate, Terms, format3::StoredSpec};
 
-/// A checked specification: see [`super::PolicyDraft::check`].
+/// A validated policy specification. See [`super::PolicyDraft::check`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredSpec", into = "StoredSpec")]
 pub struct PolicySpec {
     pub kind: PolicyKind,
-    /// Slots don't use it.
+    /// The default rate, or a quota's default allowance. Concurrency limits don't use it.
     pub rate: Rate,
     /// The capacity of a token bucket, or the limit of any other kind.
     pub burst: u64,
     /// The limits of groups of keys, by the name of the plan.
     pub plans: BTreeMap<String, Override>,
-    /// Keys without a plan are denied. The policy's own rate is then that of its smallest plan.
+    /// Whether keys without a plan are denied. The policy's own rate is then that of its smallest plan.
     pub denies_default: bool,
     pub on_unavailable: OnUnavailable,
     pub timeout_ms: u32,
     pub exempt: Exemptions,
     pub overrides: BTreeMap<String, Override>,
-    /// It is off for quotas and slots. See [`PolicySpec::escrow_in_effect`].
+    /// Whether a leader may admit checks from memory. It is off for quotas and slots. See
+    /// [`PolicySpec::escrow_in_effect`].
     pub escrow: Escrow,
-    /// Only for rates: the policy counts, and never refuses.
+    /// Only for rates: whether the policy counts without ever denying.
     pub is_shadow: bool,
-    /// Only for rates: a key that the policy refuses stays refused for this long. 0 bans nobody.
+    /// Only for rates: how long a key is banned after the policy denies it. 0 disables bans.
     pub ban_ms: u64,
 }
 
-/// What a policy counts.
+/// The kind of limit that a policy enforces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PolicyKind {
     TokenBucket,
@@ -53,14 +54,14 @@ pub enum Override {
     Limit { rate: Rate, burst: u64 },
 }
 
-/// Which plan an item is counted under. A plan that was deleted counts as not named.
+/// How a check's item selects its plan. Naming a deleted plan is the same as naming none.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PlanChoice {
     #[default]
     Assigned,
-    /// The check is refused if the policy never had this plan.
+    /// Uses this plan. The check is refused if the policy never had it.
     Named(String),
-    /// The assigned plan counts if the policy doesn't have this one.
+    /// Uses this plan if the policy has it, and otherwise the assigned one.
     IfKnown(String),
     /// For a peek: the assigned plan, or else the one that the key was last counted under.
     LastUsed,
@@ -69,18 +70,19 @@ pub enum PlanChoice {
 }
 
 impl PolicySpec {
-    /// Returns whether a refusal by this policy begins a ban.
+    /// Returns whether a denial by this policy starts a ban.
     pub fn begins_bans(&self) -> bool {
         self.ban_ms > 0 && !self.is_shadow
     }
 
-    /// A policy with `ban_ms` logs every check. Otherwise a key could be banned for tokens that it has lost with a leader.
+    /// Returns whether a leader may admit this policy's checks from memory. A policy with `ban_ms` logs every check,
+    /// because a key could otherwise be banned for tokens that it lost in a leader's crash.
     pub fn escrow_in_effect(&self) -> Escrow {
         if self.ban_ms > 0 { Escrow::Off } else { self.escrow }
     }
 
-    /// What holds for a key with this plan. An override goes before an exemption if it denies, and an exemption before
-    /// the rest.
+    /// Returns the rule for a key with this plan. A `deny` override takes precedence over an exemption, and an
+    /// exemption over everything else.
     pub fn resolve(&self, key: &str, plan: Option<&str>) -> Allowance {
         match self.exempt.contains(key) && self.overrides.get(key) != Some(&Override::Deny) {
             true => Allowance::Exempt,
@@ -88,7 +90,8 @@ impl PolicySpec {
         }
     }
 
-    /// What holds for a key's counter. One that is exempt goes on refilling while it isn't counted.
+    /// Returns the rule for a key's counter, ignoring exemptions. The counter of an exempt key keeps refilling while it
+    /// isn't charged.
     pub(crate) fn counted(&self, key: &str, plan: Option<&str>) -> Allowance {
         match self.overrides.get(key).or_else(|| self.plans.get(plan?)) {
             Some(given) => self.allowance(*given),
@@ -104,8 +107,8 @@ impl PolicySpec {
         }
     }
 
-    /// What holds for an item as far as a node can tell that doesn't know the key's assignment. If the default is to
-    /// deny, that is the smallest plan.
+    /// Returns the likely rule for an item, for a node that doesn't know the key's assigned plan. If keys without a
+    /// plan are denied, it assumes the smallest plan.
     pub fn guess(&self, key: &str, choice: &PlanChoice) -> Allowance {
         let plan = self.plan(choice, None);
         match self.resolve(key, plan) {
@@ -115,7 +118,7 @@ impl PolicySpec {
     }
 
     /// Returns the most that a leader may admit from memory under any plan. Its successor may count the key under
-    /// another plan and keep back only that plan's advance, and both together must stay within the greatest burst.
+    /// another plan and withhold only that plan's advance, and both together must stay within the greatest burst.
     pub(crate) fn advance_max(&self) -> u64 {
         let all = self.plans.values().filter_map(|given| self.allowance(*given).terms()).chain([self.terms()]);
         let (burst, left) =
@@ -123,13 +126,13 @@ impl PolicySpec {
         burst - left
     }
 
-    /// Returns whether a cost is a mistake of its caller. With plans or billing, a cost that is too high for one key is
-    /// a usual one for another.
+    /// Returns whether a cost exceeds the capacity, and so is the caller's mistake. That never applies with plans or
+    /// billing, where a cost that is too high for one key is normal for another.
     pub fn never_admits(&self, terms: &Terms, cost: u64) -> bool {
         cost > terms.burst() && self.plans.is_empty() && !self.uses_billing()
     }
 
-    /// Returns whether it is a token bucket or a sliding window without plans.
+    /// Returns whether the policy is a token bucket or a sliding window without plans.
     pub fn is_plain_rate(&self) -> bool {
         self.kind.is_rate() && self.plans.is_empty() && !self.denies_default
     }
@@ -139,17 +142,18 @@ impl PolicySpec {
         Some(self.plans.get_key_value(plan?)?.0)
     }
 
-    /// Returns the plan that counts for a key with this assigned plan.
+    /// Returns the plan that applies: the chosen one if the policy has it, or else the assigned one if the policy has
+    /// that.
     pub(crate) fn plan(&self, choice: &PlanChoice, assigned: Option<&str>) -> Option<&str> {
         self.known_plan(choice.name()).or_else(|| self.known_plan(assigned))
     }
 
-    /// Returns the plans, and last `None` for the default.
+    /// Returns the names of all plans, followed by `None` for the default.
     pub(crate) fn plans_and_default(&self) -> impl Iterator<Item = Option<&str>> {
         self.plans.keys().map(|plan| Some(plan.as_str())).chain([None])
     }
 
-    /// What holds for a key that no list names.
+    /// Returns the default limit, for a key that has no plan, override or exemption.
     pub fn terms(&self) -> Terms {
         Terms::new(self.kind.algorithm(), self.rate, self.burst)
     }
@@ -178,7 +182,7 @@ impl PolicyKind {
         if let PolicyKind::Quota(calendar) = self { Some(calendar) } else { None }
     }
 
-    /// Returns how a node counts its own share of the limit.
+    /// Returns the algorithm with which a node counts its local share of the limit while the shard is unavailable.
     pub fn algorithm(&self) -> Algorithm {
         if *self == PolicyKind::SlidingWindow { Algorithm::SlidingWindow } else { Algorithm::TokenBucket }
     }
@@ -193,7 +197,8 @@ impl PolicyKind {
         }
     }
 
-    /// Writes the rate of a policy, a plan or an override as the API does. Slots have none.
+    /// Formats the rate of a policy, a plan or an override as the API shows it. Returns `None` for slots, which have no
+    /// rate.
     pub fn rate_text(&self, rate: Rate) -> Option<String> {
         match self {
             PolicyKind::TokenBucket | PolicyKind::SlidingWindow => Some(rate.to_string()),

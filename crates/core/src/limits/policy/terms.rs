@@ -1,4 +1,4 @@
-//! Terms: what a policy comes to for one key, in numbers that the arithmetic can rely on.
+//! The effective limit of one key under a policy, as bounded numbers that the arithmetic can rely on.
 
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
@@ -19,7 +19,7 @@ pub enum Escrow {
     Off,
 }
 
-/// What a policy says of a key.
+/// The rule that a policy gives one key: exempt, denied, or limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Allowance {
     /// Always allowed, never counted.
@@ -35,10 +35,10 @@ impl Allowance {
     }
 }
 
-/// `amount` tokens per `window_us`, at most `burst` at once.
+/// The limit that applies to one key: `amount` tokens per `window_us`, and at most `burst` at once.
 ///
-/// Always within bounds, so that nothing computed from them overflows: 1 ≤ `burst` ≤ 10^12, 1 ≤ `window_us` ≤ 365 d,
-/// `amount` ≤ 1000 · `window_us`. An `amount` of 0 is a bucket that doesn't refill.
+/// The fields are always within bounds, so that nothing computed from them overflows: 1 ≤ `burst` ≤ 10^12, 1 ≤
+/// `window_us` ≤ 365 d, `amount` ≤ 1000 · `window_us`. An `amount` of 0 is a bucket that doesn't refill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(Algorithm, u64, u64, u64)")]
 pub struct Terms {
@@ -49,7 +49,7 @@ pub struct Terms {
 }
 
 impl From<(Algorithm, u64, u64, u64)> for Terms {
-    /// Holds the fields, in their order, to their bounds.
+    /// Builds a limit from its fields in their order, and clamps them to their bounds.
     fn from((algorithm, amount, window_us, burst): (Algorithm, u64, u64, u64)) -> Terms {
         let (window_us, burst) = (window_us.clamp(1, WINDOW_US_MAX), burst.clamp(1, BURST_MAX));
         Terms { algorithm, amount: amount.min(TOKENS_PER_US_MAX * window_us), window_us, burst }
@@ -57,7 +57,7 @@ impl From<(Algorithm, u64, u64, u64)> for Terms {
 }
 
 impl Terms {
-    /// A checked specification passes through unchanged.
+    /// Builds a limit, and clamps it to the bounds. The values of a validated specification are never changed.
     pub fn new(algorithm: Algorithm, rate: Rate, burst: u64) -> Terms {
         Terms::from((algorithm, rate.amount, rate.window_us(), burst))
     }
@@ -66,7 +66,7 @@ impl Terms {
         self.algorithm
     }
 
-    /// Tokens that come back per window.
+    /// Returns how many tokens refill in each window.
     pub fn amount(&self) -> u64 {
         self.amount
     }
@@ -75,23 +75,23 @@ impl Terms {
         self.window_us
     }
 
-    /// The capacity, or a sliding window's limit, in tokens.
+    /// Returns the capacity of a token bucket, or the limit of a sliding window, in tokens.
     pub fn burst(&self) -> u64 {
         self.burst
     }
 
-    /// The limit of a quota, which may be 0. For other kinds it is the burst.
+    /// Returns the allowance of a quota, which may be 0. For other kinds it is the burst.
     pub fn limit(&self) -> u64 {
         if self.amount == 0 { 0 } else { self.burst }
     }
 
-    /// What one of `nodes` nodes may admit on its own: 1/nodes of the rate, max(1, 1/nodes) of the burst. A sliding
-    /// window keeps its length and has the limit max(1, limit/nodes).
+    /// Returns the share that each of `nodes` nodes may admit on its own: the rate and the burst divided by `nodes`,
+    /// with a burst of at least 1. A sliding window keeps its length, and has the limit max(1, limit/nodes).
     pub fn share(&self, nodes: u16) -> Terms {
         let nodes = u64::from(nodes.max(1));
         let burst = (self.burst / nodes).max(1);
         match self.algorithm {
-            // The longest window times 2^16 still leaves a level 27 bits of room.
+            // Even the longest window times 2^16 nodes leaves 27 spare bits in a level.
             Algorithm::TokenBucket => Terms { window_us: self.window_us * nodes, burst, ..*self },
             Algorithm::SlidingWindow => Terms { amount: burst, burst, ..*self },
         }
@@ -108,7 +108,7 @@ impl Terms {
         share.min(self.refilled_in(ADVANCE_REFILL_US))
     }
 
-    /// Returns a time after which a debit no longer shows in a bucket that nobody takes from.
+    /// Returns the time after which the debit for a crashed leader no longer affects an idle bucket.
     pub(crate) fn debit_lasts_us(&self) -> u64 {
         match self.algorithm {
             Algorithm::TokenBucket => RECENT_DEBITS_US,
@@ -120,7 +120,7 @@ impl Terms {
         u64::try_from(u128::from(self.amount) * u128::from(us) / u128::from(self.window_us)).unwrap_or(u64::MAX)
     }
 
-    /// Time in which an empty bucket fills, rounded up; for a sliding window the window.
+    /// Returns how long an empty bucket takes to fill, rounded up. For a sliding window, it is the window's length.
     pub fn fill_us(&self) -> u64 {
         match self.algorithm {
             Algorithm::TokenBucket if self.amount == 0 => u64::MAX,
@@ -132,7 +132,8 @@ impl Terms {
         }
     }
 
-    /// Reads the window of a fill within the same bounds. A level, and the index of a sub-window, are multiplied by it.
+    /// Deserialises the window length of a stored level, and rejects one that is out of bounds. Levels and sub-window
+    /// indexes are multiplied by it.
     pub(crate) fn deserialize_window_us<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
         match u64::deserialize(deserializer)? {
             window_us @ 1..=WINDOW_US_MAX => Ok(window_us),

@@ -1,13 +1,13 @@
-//! What results say of credits, overage and closed periods.
+//! The parts of results that describe credits, overage and closed periods.
 
 use serde::{Deserialize, Serialize};
 
 use crate::limits::policy::PeriodUnit;
 
-/// The parts of a quota's capacity. What is spent includes what is reserved.
+/// A quota's capacity, split into allowance, credits and overage. The spent amounts include reservations.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beyond {
-    /// What the plan includes in each period. A key that is denied has `None`.
+    /// The units that the plan includes in each period, or `None` for a key that the policy denies.
     pub allowance: Option<u64>,
     /// The prepaid units that are left.
     pub credits: u64,
@@ -23,31 +23,32 @@ pub struct PeriodCount {
     pub start_ms: u64,
     pub end_ms: u64,
     pub unit: PeriodUnit,
-    /// The last charge had this plan and this allowance.
+    /// The plan and the allowance under which the period was last charged.
     pub plan: Option<String>,
     pub limit: u64,
-    /// The costs of its checks, after refunds and settlements.
+    /// The total cost of the period's checks, after refunds and settlements.
     pub charged: u64,
     /// The credits that were spent.
     pub prepaid: u64,
     pub overage: u64,
-    /// The debt that earlier periods have left to this one.
+    /// The debt that was carried over from earlier periods.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub carried_debt: u64,
 }
 
 impl PeriodCount {
-    /// Returns the date at which so many further periods have ended.
+    /// Returns the date until which the period is retained, when `keep_periods` further periods are certain to have
+    /// ended.
     pub(crate) fn kept_until_ms(&self, keep_periods: u16) -> u64 {
         self.end_ms.saturating_add(self.unit.longest_ms() * u64::from(keep_periods))
     }
 }
 
-/// Why no credits were added, listed or revoked.
+/// The reason why credits could not be added, listed or revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CreditsRefusal {
     NoQuota,
-    /// The id has added other credits to this key.
+    /// The purchase id was already used on this key, with other units or another expiry.
     IdReused,
     Expired,
     TooMany,

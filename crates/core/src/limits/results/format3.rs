@@ -1,4 +1,4 @@
-//! A result is written without the absent fields at its end, which older formats lack.
+//! Serialises a result without its absent trailing fields, which older formats lack.
 
 use serde::{Serialize, Serializer, ser::SerializeTuple};
 

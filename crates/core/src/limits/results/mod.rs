@@ -12,17 +12,17 @@ use crate::limits::policy::{Allowance, Period, PolicySpec, Terms};
 pub enum CheckReply {
     Decided(Decision),
     Refused(Refusal),
-    /// Denied for now, and nothing was taken: other checks hold what is missing, and may give it back. Ask again when
-    /// they are settled.
+    /// The check is denied for now, and nothing was taken: other checks hold the missing tokens, and may release them.
+    /// The caller should retry when those have ended.
     AwaitsHolds(Decision),
 }
 
-/// What a counter says of a cost. The greatest verdict on any of its counters decides a check, in the log and in
-/// memory.
+/// Whether a cost fits into one counter. The variants are ordered, and the worst verdict among a check's counters
+/// decides the check, in the log and in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
     Fits,
-    /// Only holds are in the way, and they may be given back.
+    /// The cost would fit if undecided checks released their holds.
     AwaitsHolds,
     Denied,
 }
@@ -34,30 +34,33 @@ impl Verdict {
     }
 }
 
-/// `allowed` is the conjunction over the results, which stand in the order of the items.
+/// The decision on a check, with one result for each item, in order. It is `allowed` only if all results are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     pub allowed: bool,
     pub results: Vec<ItemResult>,
 }
 
-/// What one item came to. Instants are relative to the entry's stamp, in µs.
+/// The result of one item of a check. All waits are in µs from the entry's timestamp.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct ItemResult {
     pub allowed: bool,
-    /// The key is exempt: always allowed, never counted.
+    /// Whether the key is exempt, so that it is always allowed and never counted.
     pub exempt: bool,
-    /// The capacity in whole tokens, for a quota with its credits and its overage; 0 for a `deny` override.
+    /// The capacity in whole tokens. For a quota it includes the credits and the overage, and for a `deny` override it
+    /// is 0.
     pub limit: u64,
     /// Whole tokens left after this decision, never above `limit`.
     pub remaining: u64,
-    /// After this wait the item's cost is admitted if nobody else asks; 0 when allowed, `None` when never.
+    /// The wait until the item's cost would be admitted, if nothing else takes tokens. It is 0 if the item is allowed,
+    /// and `None` if it never will be.
     pub retry_after_us: Option<u64>,
-    /// After this wait the bucket is full again; 0 when it is.
+    /// The wait until the bucket is full again, or 0 if it is full.
     pub reset_after_us: u64,
-    /// Time in which an empty bucket fills (token bucket: burst/rate, rounded up), or the sliding window.
+    /// How long an empty token bucket takes to fill (burst/rate, rounded up), or the length of a sliding window.
     pub window_us: u64,
-    /// After this wait one more token is left. `None` if no token will come back, and on a shard that can't store it.
+    /// The wait until one more token is available. It is `None` if no token will come back, or if the shard's format
+    /// can't store this field.
     #[serde(default)]
     pub more_after_us: Option<u64>,
     #[serde(default)]
@@ -66,25 +69,26 @@ pub struct ItemResult {
     pub mark: Mark,
 }
 
-/// What bans and shadows add to a result, from format 7 on.
+/// The ban or shadow status of a result, from format 7 on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mark {
     #[default]
     None,
-    /// The cost is denied, and a node that enforces this has to send a [`super::BanCommand`] before it answers.
+    /// The cost is denied, and a node that enforces the denial has to send a [`super::BanCommand`] before it responds.
     OwesBan,
     Banned {
         left_us: u64,
     },
-    /// The policy is a shadow. Its shard denies as usual, and the node that answers turns that into an admission.
-    /// `would_refuse` is `None` if the shard's verdict has not come in time.
+    /// The policy is a shadow. Its shard denies as usual, and the responding node turns that into an admission.
+    /// `would_refuse` is `None` if the shard's verdict didn't arrive in time.
     Shadow {
         would_refuse: Option<bool>,
     },
 }
 
 impl ItemResult {
-    /// Returns the terms of a key that is counted. The policy alone decides about the others, so they get their result.
+    /// Returns the effective limit of a key that has to be counted. For an exempt or denied key, the policy alone
+    /// decides, so it returns the finished result as `Err`.
     pub(crate) fn unless_counted(spec: &PolicySpec, key: &str, plan: Option<&str>) -> Result<Terms, ItemResult> {
         match spec.resolve(key, plan) {
             Allowance::Limit(terms) => Ok(terms),
@@ -96,13 +100,14 @@ impl ItemResult {
         }
     }
 
-    /// The counter of an exempt key isn't looked at, and reads as full.
+    /// Returns the result for an exempt key. Its counter isn't read, and is reported as full.
     pub(crate) fn exempt(terms: &Terms) -> ItemResult {
         let allowed = ItemResult { allowed: true, exempt: true, retry_after_us: Some(0), ..ItemResult::default() };
         ItemResult { limit: terms.burst(), remaining: terms.burst(), window_us: terms.fill_us(), ..allowed }
     }
 
-    /// Marks a denial by a shadow. The node that asks may not know yet that the policy is one.
+    /// Marks the result if it is a denial by a shadow policy. The calling node may not know yet that the policy is a
+    /// shadow.
     pub(crate) fn under(mut self, spec: &PolicySpec) -> ItemResult {
         if spec.is_shadow && !self.allowed {
             self.mark = Mark::Shadow { would_refuse: Some(true) };
@@ -110,7 +115,8 @@ impl ItemResult {
         self
     }
 
-    /// Returns the result of a key whose ban lasts for this long. No wait in it is shorter.
+    /// Adjusts the result for a key that is banned for another `left_us`: nothing remains, and no wait is shorter than
+    /// the ban.
     pub fn banned_for(self, left_us: u64) -> ItemResult {
         ItemResult {
             remaining: 0,
@@ -130,12 +136,12 @@ impl ItemResult {
         if self.allowed { Verdict::Fits } else { Verdict::Denied }
     }
 
-    /// Returns whether the policy gives the key nothing, and no credits would help.
+    /// Returns whether the policy denies the key altogether, so that credits would not help either.
     pub fn is_denied_by_policy(&self) -> bool {
         self.limit == 0 && self.usage.as_ref().and_then(|usage| usage.beyond?.allowance).is_none()
     }
 
-    /// Returns what has run out, if the item is denied.
+    /// Returns why the item is denied, or `None` if it is allowed.
     pub fn reason(&self) -> Option<Reason> {
         (!self.allowed).then_some(match self.usage.as_ref().map(|usage| usage.metered) {
             _ if self.is_denied_by_policy() => Reason::NoPlan,
@@ -146,7 +152,7 @@ impl ItemResult {
         })
     }
 
-    /// Returns the usage. That of a plain rate follows from what remains.
+    /// Returns the usage. A plain rate has none stored, so it is derived from the remaining tokens.
     pub fn usage_or_plain(&self) -> Usage {
         let plain = || Usage { used: self.limit.saturating_sub(self.remaining), ..Usage::default() };
         self.usage.as_deref().cloned().unwrap_or_else(plain)
@@ -160,23 +166,24 @@ impl ItemResult {
     }
 }
 
-/// Why an item is denied.
+/// The reason why an item is denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Reason {
     Rate,
     Quota,
     Slots,
-    /// The policy gives the key nothing, by its default, a plan or an override.
+    /// The policy denies the key altogether, by its default, a plan or an override.
     NoPlan,
     Banned,
     /// Only for a shadow, from format 8 on: the check names a plan that the policy lacks.
     UnknownPlan,
-    /// Only for a shadow, from format 8 on: the gate can't read the key, or another thing that the limit needs.
+    /// Only for a shadow, from format 8 on: the gate can't read the key, or another part of the request that the limit
+    /// needs.
     Unreadable,
 }
 
 impl Reason {
-    /// The name in answers.
+    /// Returns the reason's name in API responses.
     pub const fn as_str(self) -> &'static str {
         match self {
             Reason::Rate => "rate",
@@ -190,26 +197,27 @@ impl Reason {
     }
 }
 
-/// Why a command on limits was not even decided; nothing was changed.
+/// The reason why a command on limits could not be evaluated at all. Nothing was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     PolicyNotFound {
         policy: String,
     },
-    /// `cost` (added up over the items on this bucket) can never be admitted: the capacity is `burst`.
+    /// The total `cost` of the items on this bucket can never be admitted, because its capacity is `burst`.
     CostExceedsBurst {
         policy: String,
         key: String,
         cost: u64,
         burst: u64,
     },
-    /// The request_id was admitted on this bucket with another cost.
+    /// The `request_id` was already admitted on this counter with a different cost.
     RequestIdReused {
         policy: String,
         key: String,
         admitted_cost: u64,
     },
-    /// The policy has the other placement, which puts the bucket on another shard.
+    /// The counter belongs on another shard, because the policy's placement differs from the one that the sender
+    /// assumed.
     Misplaced {
         policy: String,
     },
@@ -221,38 +229,39 @@ pub enum Refusal {
     NeedsLease {
         policy: String,
     },
-    /// The request_id has had a lease on this key, which has ended.
+    /// The `request_id` has already had a lease on this key, which has ended.
     RequestIdSpent {
         policy: String,
         key: String,
     },
-    /// The shard needs a [`super::SetDate`] with this zone first.
+    /// The shard doesn't know the date or this time zone, and needs a [`super::SetDate`] with the zone first.
     NoDate {
         time_zone: String,
     },
-    /// The settlement would make a debt while checks may still be admitted that this shard has not logged. That ends
-    /// within seconds.
+    /// The settlement would cause a debt while checks may still be admitted that this shard has not logged. The caller
+    /// can retry within seconds.
     DebtWaits,
 }
 
-/// A rate without a plan, a reservation or a debt has none.
+/// The details of a key's usage in a result. A rate without a plan, a reservation or a debt doesn't report them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub metered: Metered,
-    /// `None` stands for the default.
+    /// The plan that the key is counted under, or `None` for the default limit.
     pub plan: Option<String>,
-    /// What is spent and still counts, including the debt. For slots, it is the number in use.
+    /// The units that are spent and still count, including the debt. For slots, it is the number in use.
     pub used: u64,
     /// The estimates of leases that are neither settled nor expired.
     pub reserved: u64,
-    /// What has to be paid off before the next admission.
+    /// The units that have to be paid off before the next admission.
     pub debt: u64,
-    /// The cost is denied, and would fit if the reservations came back.
+    /// Whether the cost is denied, but would fit if the reservations were released.
     pub is_denied_by_reservations: bool,
-    /// This is the first refusal of a period, and the shard has to be told of it by a [`super::NoteRefusal`] if it has
-    /// only been peeked at.
+    /// Whether this denial has to publish an event, as the first one of a period. After a mere peek, the node has to
+    /// send a [`super::RecordRefusalCommand`] for that.
     pub owes_notice: bool,
-    /// Only a quota with credits, with an overage or without an allowance has it.
+    /// The split into allowance, credits and overage. Only a quota with credits, with overage or without an allowance
+    /// has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub beyond: Option<Beyond>,
 }
@@ -265,15 +274,15 @@ pub enum Metered {
     Slots,
 }
 
-/// The reply to a hold, or to the decision of a check over several shards.
+/// The reply to a hold, or to the deciding command of a check over several shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldReply {
-    /// If it is allowed, the costs are taken. Otherwise nothing was taken.
+    /// The shard has decided. If the decision allows the check, the costs are taken; otherwise nothing is.
     Decided(Decision),
     Refused(Refusal),
     /// This attempt was aborted before its command arrived. Nothing was taken.
     Aborted,
-    /// As [`CheckReply::AwaitsHolds`].
+    /// Other checks hold the missing tokens. See [`CheckReply::AwaitsHolds`].
     AwaitsHolds(Decision),
     /// The hold of an earlier attempt can't be shared, and has to end first. Nothing was taken.
     Busy,

@@ -1,4 +1,4 @@
-//! The request ids that were admitted on a counter.
+//! The `request_id`s that were admitted on a counter, which make checks and refunds idempotent.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,7 @@ use crate::limits::policy::PolicyChain;
 use crate::limits::results::ItemResult;
 use crate::{rows::RowsError, time::ShardTime};
 
-/// A request_id admitted on a bucket.
+/// The record of a `request_id` that was admitted on a counter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AdmittedId {
     pub(crate) created_revision: u64,
@@ -25,7 +25,7 @@ pub(crate) struct AdmittedId {
     pub(crate) is_guarded: bool,
 }
 
-/// What a refund answered, so that it is answered alike when repeated.
+/// The stored reply to a refund, so that a retry gets the same one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Refunded {
     pub(crate) cost: u64,
@@ -35,13 +35,13 @@ pub(crate) struct Refunded {
 }
 
 impl AdmittedId {
-    /// Whether anything is still known of it; an expired row may not be removed yet.
+    /// Returns whether the record is still valid. An expired row may not have been removed yet.
     pub(crate) fn is_remembered(&self, chain: &PolicyChain, now: ShardTime) -> bool {
         self.created_revision == chain.created_revision && now.since_us(self.admitted_at) < ADMITTED_ID_US
     }
 
-    /// Whether a check with this id is answered as before. Any refund ends that, even of a part: otherwise the id would
-    /// pass again for what was given back.
+    /// Returns whether a retry with this id gets the stored result without being charged. Any refund ends that, even a
+    /// partial one, because the id would otherwise be admitted again for tokens that were given back.
     pub(crate) fn is_admitted(&self, chain: &PolicyChain, now: ShardTime) -> bool {
         let is_refunded = self.refund.is_some() && !faults::active(Fault::PassRefunded);
         self.is_remembered(chain, now) && !is_refunded
@@ -67,7 +67,7 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// Remembers a request_id as admitted now, with this epoch and this cost.
+    /// Records that a `request_id` is admitted now, with this epoch and this cost.
     pub(crate) fn remember(
         &mut self,
         found: Found<Option<AdmittedId>>,

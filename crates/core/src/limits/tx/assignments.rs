@@ -1,5 +1,5 @@
-//! An assignment gives a key its plan and the anchor of its periods. It is a row beside the key's counter, and never
-//! expires. It goes with its policy.
+//! Assignments, which give a key its plan and the anchor of its periods. An assignment is a separate row on the shard
+//! of the key's counter. It never expires, and is deleted with its policy.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub struct Assignment {
     pub anchor: Option<Anchor>,
 }
 
-/// Reads the assignments of a policy on one shard.
+/// A query for the assignments of a policy on one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignmentsQuery {
     pub policy: String,
@@ -27,7 +27,7 @@ pub struct AssignmentsQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WhichAssignments {
     Key(String),
-    /// In the order of their keys.
+    /// One page of assignments, sorted by key.
     Page {
         after: Option<String>,
         limit: u32,
@@ -60,7 +60,7 @@ impl AssignmentsQuery {
 }
 
 impl LimitsTx<'_> {
-    /// Has the rows of a policy that is gone removed piece by piece, if they are of a kind that doesn't expire.
+    /// Schedules the removal, in batches, of those rows of a purged policy that don't expire by themselves.
     pub(crate) fn begin_clearing(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         self.note_purge(policy, chain)?;
         for kind in Kind::GO_WITH_POLICY {
@@ -72,7 +72,7 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// Removes such rows behind the row `after`, and files the last of them so that the next piece goes on there.
+    /// Removes the next batch of a purged policy's rows after the row `after`, and schedules the following batch.
     /// Returns how many it removed.
     pub(crate) fn clear_piece(&mut self, after: &Bytes) -> Result<usize, RowsError> {
         let prefix = keys::creation_of(after).ok_or_else(|| corrupt(Table::Expiry, after, "names no policy"))?;

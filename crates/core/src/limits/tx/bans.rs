@@ -1,5 +1,5 @@
-//! The index of bans. A ban is a field of its bucket's row, and a row of the index only says that the bucket may have
-//! one. So nothing but expiry removes such a row, and its reader looks at the bucket.
+//! The ban index. The ban itself is a field of its bucket's row, and an index row only says that the bucket may have
+//! one. So only expiry removes an index row, and readers must check the bucket.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::rows::{RowsError, Table, corrupt, read};
 use crate::{codec::keys, time::ShardTime};
 
 impl LimitsTx<'_> {
-    /// Adds a banned key to the index, unless it is there.
+    /// Adds a banned key to the index, unless it is already there.
     pub(crate) fn index_ban(&mut self, policy: &str, key: &str, ban: Ban) -> Result<(), RowsError> {
         let row = keys::ban(policy, key);
         if !self.view().lacks_ban_index()? && !self.has_row(&row)? {
@@ -25,7 +25,8 @@ impl LimitsTx<'_> {
         Ok(bucket.and_then(|bucket| bucket.books.ban).map(|ban| self.index_due(ban)))
     }
 
-    /// A long ban is looked at each day, because it may have been lifted.
+    /// Returns when expiry should check a ban's index row: at the ban's end, but within a day, because it may have been
+    /// lifted.
     fn index_due(&self, ban: Ban) -> ShardTime {
         ban.until.min(self.now.plus_us(BUCKET_RECHECK_US))
     }

@@ -9,7 +9,7 @@ use crate::limits::policy::{Allowance, PolicyChain};
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, time::ShardTime};
 
-/// Returns the default bucket of a policy or a plan as it was stored, if it has one.
+/// Reads the stored default bucket of a policy or a plan, which keys without a row start from.
 pub(crate) fn read_default(
     rows: &dyn ReadRows,
     of: &Subject<'_>,
@@ -24,7 +24,7 @@ impl View<'_> {
         Ok(Bucket::without_row(of, plan, read_default(self.rows, of, plan)?, self.succession, self.now))
     }
 
-    /// The bucket as it stands now. Without a row it has this plan.
+    /// Loads a key's bucket and brings it up to date. If it has no row, it starts under `plan`.
     pub(crate) fn bucket_under(&self, of: &Subject<'_>, plan: Option<&str>) -> Result<Found<Bucket>, RowsError> {
         let row = keys::bucket(of.policy, of.key);
         let stored: Option<Bucket> = match self.memory.and_then(|memory| memory.bucket(&row)) {
@@ -48,7 +48,8 @@ impl View<'_> {
 }
 
 impl LimitsTx<'_> {
-    /// Notes that a bucket has changed its plan, and has taken what was held of it. The leader reads it anew.
+    /// Records that a bucket has changed its plan, which has charged the tokens held in memory. The leader then reloads
+    /// the bucket.
     pub(crate) fn note_switch(&mut self, row: &Bytes) {
         self.state.held.remove(row);
         self.state.applied.switched.push(row.clone());
@@ -62,7 +63,8 @@ impl LimitsTx<'_> {
         self.put_expiring(found, due);
     }
 
-    /// A bucket is about to be written.
+    /// Prepares a bucket for being written: it sets format 2's advance, and adds the bucket's debits to the entry's
+    /// total.
     pub(crate) fn prepare(&mut self, bucket: &mut Bucket, chain: &PolicyChain, allowance: Allowance) {
         if let Allowance::Limit(terms) = allowance {
             bucket.set_row_advance(&terms, chain.spec().escrow_in_effect(), &self.succession);
@@ -71,7 +73,7 @@ impl LimitsTx<'_> {
         *taken = taken.saturating_add(bucket.taken_for_former);
     }
 
-    /// When a bucket's row is to be looked at for removal.
+    /// Returns when expiry should next check whether a bucket's row can be deleted.
     pub(crate) fn bucket_due(&self, bucket: &Bucket, allowance: Allowance) -> ShardTime {
         match allowance {
             Allowance::Limit(terms) => {

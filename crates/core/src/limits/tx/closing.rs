@@ -1,8 +1,9 @@
-//! The rows of the periods that a quota keeps. A period is listed from its first charge on, under its last day. Its row
-//! is empty until it is final, and then has its count.
+//! Stores and closes the periods that a quota keeps. A period has a row from its first charge on, keyed by its last
+//! day. The row is empty until the period is final, and then has its totals.
 //!
-//! Each of these rows is filed once by the date at which it is to be closed or removed. The expiry table goes by the
-//! shard clock, so it has only the closer, which handles a piece of what is due by the date.
+//! Each such row has one entry in an index by the date at which it is to be closed or removed. The expiry table goes by
+//! the shard clock and not by the date, so it has just one entry for all periods: the *closer*, which handles a batch
+//! of the due ones each time it runs.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,9 +24,10 @@ use crate::{
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Closer {
-    /// It is filed at this time in the expiry table.
+    /// The time at which the closer is scheduled in the expiry table.
     due: ShardTime,
-    /// No period is filed up to this row. So a scan doesn't pass all the rows that were deleted before.
+    /// The scan's cursor: the index has no entry up to this key. It saves scanning over the tombstones of deleted
+    /// entries.
     after: Bytes,
 }
 
@@ -36,13 +38,15 @@ impl Subject<'_> {
 }
 
 impl View<'_> {
-    /// Returns the date up to which the closer has done its work. It is in the past while the closer lags.
+    /// Returns the date up to which all due periods have been closed or removed. It is in the past while the closer
+    /// lags.
     pub(crate) fn closed_until_ms(&self) -> Result<u64, RowsError> {
         let Some(Closer { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(u64::MAX) };
         Ok(self.filed_behind(&after, 1)?.pop().map_or(u64::MAX, |(_, due_ms, _)| due_ms))
     }
 
-    /// Returns the next entries, each with its date and the row of its period.
+    /// Returns the next entries of the index of due periods, each as its index key, its due date and the period's row
+    /// key.
     fn filed_behind(&self, after: &[u8], limit: usize) -> Result<Vec<(Bytes, u64, Bytes)>, RowsError> {
         let parse = |(filed, _): (Bytes, Bytes)| match keys::parse_due_period(&filed) {
             Some((due_ms, row)) => Ok((filed, due_ms, row)),
@@ -53,8 +57,8 @@ impl View<'_> {
 }
 
 impl LimitsTx<'_> {
-    /// Brings the rows of a quota's periods in line with its tallies, and closes those that nothing can change any
-    /// more. Returns whether that has changed the quota.
+    /// Updates the period rows of a quota from its tallies, and closes the periods that have become final. Returns
+    /// whether that has changed the quota.
     pub(super) fn file_periods(&mut self, of: &Subject<'_>, quota: &mut Quota) -> Result<bool, RowsError> {
         let Some((date, date_ms)) = quota.date().map(|(date, date_ms)| (date.clone(), date_ms)) else {
             return Ok(false);
@@ -118,13 +122,13 @@ impl LimitsTx<'_> {
         self.wake_closer(self.time_at(due_ms)?, Some(just_before(&filed)))
     }
 
-    /// Returns when the date will have come, but no time beyond the next day.
+    /// Returns the shard time at which the date `date_ms` will be reached, but at most a day from now.
     fn time_at(&self, date_ms: u64) -> Result<ShardTime, RowsError> {
         let now_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
         Ok(self.now.plus_us(date_ms.saturating_sub(now_ms).saturating_mul(1_000).clamp(1, BUCKET_RECHECK_US)))
     }
 
-    /// Has the closer run by `due`, and look at what is filed behind `after`.
+    /// Schedules the closer to run no later than `due`, and moves its cursor back to `after` if that is earlier.
     fn wake_closer(&mut self, due: ShardTime, after: Option<Bytes>) -> Result<(), RowsError> {
         let after = after.unwrap_or_else(|| keys::due_period(u64::MAX, &[]));
         let before: Option<Closer> = read(self.rows, &keys::CLOSER)?;
@@ -140,21 +144,21 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// The date was set, so the next period may be due sooner.
+    /// Reschedules the closer after the date was set, because the next period may be due sooner.
     pub(crate) fn follow_date(&mut self) -> Result<(), RowsError> {
         let Some(Closer { after, .. }) = read(self.rows, &keys::CLOSER)? else { return Ok(()) };
         let Some((due_ms, _)) = keys::parse_due_period(&after) else { return Ok(()) };
         self.wake_closer(self.time_at(due_ms)?, None)
     }
 
-    /// Has all rows of a quota looked at soon, because an edit has changed which of their periods are kept, when
-    /// those end, or how they pay a debt.
+    /// Starts a review, which is a background scan that refreshes all rows of a quota. It follows an edit that changes
+    /// which periods are kept, when they end, or how they pay off a debt.
     pub(crate) fn begin_review(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         self.put(keys::review(policy), &chain.quota_row(policy, ""));
         self.wake_closer(self.now.plus_us(1), None)
     }
 
-    /// Lets the review of a policy go on while it is deleted.
+    /// Moves the review of a policy that is being deleted to a key of its own, so that it continues.
     pub(super) fn set_review_aside(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         if !self.view().ignores_namesakes()?
             && let Some(after) = self.rows.get(Table::State, &keys::review(policy))?
@@ -165,7 +169,7 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// The closer comes up in the expiry table. Returns when it goes on.
+    /// Runs the closer on one batch of due periods. Returns when it should run again, or `None` if nothing is left.
     pub(super) fn close_piece(&mut self) -> Result<Option<ShardTime>, RowsError> {
         let is_reviewing = self.review_piece()?;
         let Some(Closer { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
@@ -179,7 +183,7 @@ impl LimitsTx<'_> {
             self.rows.delete(Table::State, filed);
             self.look_at_period(&row, date_ms)?;
         }
-        // What these periods have filed may come before the next one.
+        // Reload the cursor, because handling these periods may have indexed new entries before it.
         let after = read::<Closer>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
         let (due, after) = match self.view().filed_behind(&after, 1)?.pop() {
             Some((filed, due_ms, _)) => (Some(self.time_at(due_ms)?), just_before(&filed)),
@@ -192,7 +196,7 @@ impl LimitsTx<'_> {
     fn look_at_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
         let PeriodKey { policy, created_revision, last_day, key, epoch } =
             keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
-        // The periods of a policy that is gone are removed with its assignments.
+        // The periods of a purged policy are removed together with its assignments.
         let Some(of) = self.subject_of_creation((policy, created_revision), key)? else {
             return Ok(());
         };
@@ -210,7 +214,8 @@ impl LimitsTx<'_> {
                 self.rows.delete(Table::State, row.clone());
                 self.refresh_quota(&of)?;
             }
-            // The tally moves or closes its row. It may have done so already, with another period of its key.
+            // An open period's row is moved or closed through its tally. That may have happened already, with another
+            // period of the same key.
             None => {
                 let tallies = self.refresh_quota(&of)?.map_or_else(Vec::new, |quota| quota.books.tallies);
                 let is_open = tallies.iter().any(|tally| tally.first_epoch == epoch);
@@ -223,7 +228,7 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// Looks at the next rows of a quota that was edited. Returns false if there was none.
+    /// Refreshes the next batch of rows of a quota that is under review. Returns false if no review is pending.
     fn review_piece(&mut self) -> Result<bool, RowsError> {
         let Some((review, after)) = self.rows.scan(Table::State, &Kind::Review.prefix(), None, 1)?.pop() else {
             return Ok(false);

@@ -7,14 +7,14 @@ use crate::limits::policy::{Allowance, Anchor, PolicyKind};
 use crate::{codec::keys, rows::RowsError};
 
 impl View<'_> {
-    /// Returns the counter as it stands now, under the plan that it was last counted under. A new one has the assigned
-    /// plan.
+    /// Loads a key's counter and brings it up to date, under the plan that it was last counted under. A new counter
+    /// gets the assigned plan.
     pub(crate) fn counter(&self, of: &Subject<'_>) -> Result<Found<Counter>, RowsError> {
         let Assignment { plan, anchor } = self.assignment(of)?;
         self.counter_under(of, of.spec().known_plan(plan.as_deref()), anchor)
     }
 
-    /// Works like [`View::counter`], but a new counter has this plan.
+    /// Works like [`LimitsView::counter`], but a new counter gets this plan.
     pub(crate) fn counter_under(
         &self,
         of: &Subject<'_>,
@@ -42,7 +42,8 @@ impl View<'_> {
         })
     }
 
-    /// Brings a quota to the date. `is_new` says that it has caught up under another anchor.
+    /// Brings a quota up to the shard's date. `is_new` says that `anchor` has just changed, and that the quota has
+    /// caught up under the previous one.
     pub(crate) fn date(
         &self,
         of: &Subject<'_>,
@@ -54,7 +55,7 @@ impl View<'_> {
         quota.catch_up(Schedule { of, calendar, anchor, rows, now, term: self.succession.term }, is_new)
     }
 
-    /// Counts under another plan from now on. What was used stays used.
+    /// Moves a counter to another plan. The units already used stay used.
     pub(crate) fn switch(&self, of: &Subject<'_>, counter: &mut Counter, plan: Option<&str>) -> Result<(), RowsError> {
         match counter {
             Counter::Bucket(it) => it.switch(of, &self.bucket_without_row(of, plan)?, self.succession, self.format()?),
@@ -66,7 +67,8 @@ impl View<'_> {
 }
 
 impl LimitsTx<'_> {
-    /// Writes a counter, and tells of the thresholds that it has reached.
+    /// Writes a counter. For a quota, it also publishes the events that are due, and updates its purchases and period
+    /// rows.
     pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: Found<Counter>) -> Result<(), RowsError> {
         if let Some(quota) = found.value.quota() {
             self.tell(of, quota, None);
@@ -83,12 +85,13 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// Returns a key's quota, and writes what the date and the edits have changed about its row and its periods.
+    /// Loads a key's quota, and writes back whatever the date and the policy's edits have changed in its row and its
+    /// periods.
     pub(super) fn refresh_quota(&mut self, of: &Subject<'_>) -> Result<Option<Quota>, RowsError> {
         let Found { row, exists: true, value: Counter::Quota(mut quota) } = self.view().counter(of)? else {
             return Ok(None);
         };
-        // Credits may have expired.
+        // Credits may have expired, which can cause a shortage event.
         let notices = quota.take_shortages(of, None);
         let has_told = !notices.is_empty();
         self.state.notices.extend(notices);
@@ -98,7 +101,8 @@ impl LimitsTx<'_> {
         Ok(Some(quota))
     }
 
-    /// Tells what a quota has reached, perhaps by a cost that it has `refused`.
+    /// Queues the threshold and shortage events that are due for a quota. `refused` is the cost of a check that was
+    /// just denied.
     pub(crate) fn tell(&mut self, of: &Subject<'_>, quota: &mut Quota, refused: Option<u64>) {
         if let Allowance::Limit(terms) = of.counted(quota.plan.as_deref()) {
             self.state.notices.extend(quota.take_reached(of, terms.limit(), refused));

@@ -1,4 +1,4 @@
-//! What the expiry table is told of the rows of the limits: until when each is needed.
+//! Decides for the expiry table how long each row of the limits is still needed.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::rows::{RowsError, Table, corrupt, read};
 use crate::{expire::Verdict, time::ShardTime};
 
 impl LimitsTx<'_> {
-    /// A row comes up in the expiry table.
+    /// Handles a row that has become due in the expiry table, and returns whether to remove or reschedule it.
     pub(crate) fn look_again(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
         let until = match Kind::of(row) {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
@@ -37,11 +37,12 @@ impl LimitsTx<'_> {
             None => self.subject(policy, key)?,
         };
         let Some(of) = of else { return Ok(None) };
-        // The policy may count something else by now.
+        // The policy may have been changed to another kind since the row was written.
         match (Kind::of(row), &of.spec().kind) {
             (Some(Kind::Quota), PolicyKind::Quota(_)) => {
                 let Some(quota) = self.refresh_quota(&of)? else { return Ok(None) };
-                // A new row takes its epoch from the clock, and skipped periods may have just used later ones.
+                // Keep the row until the clock has passed its last epoch. A new row takes its epoch from the clock, and
+                // skipped periods may have just used later ones.
                 let guards_epochs = of.spec().keep_periods() > 0 && !self.view().reuses_epochs()?;
                 let last_epoch = guards_epochs.then(|| ShardTime(quota.last_epoch()));
                 Ok(Counter::Quota(quota).kept_until(self.now).max(last_epoch))
@@ -69,7 +70,7 @@ impl LimitsTx<'_> {
         let Some(mut bucket) = stored.filter(|bucket| bucket.created_revision == chain.created_revision) else {
             return Ok(None);
         };
-        // Under another plan than its own, the bucket may not be full yet.
+        // The key's plan is not known yet. Under its real plan the bucket may not be full, so keep the row.
         if bucket.books.plan_state == PlanState::Unknown && bucket.as_of.plus_us(BUCKET_RECHECK_US) > self.now {
             return Ok(Some(bucket.as_of.plus_us(BUCKET_RECHECK_US)));
         }
@@ -78,21 +79,21 @@ impl LimitsTx<'_> {
         let lagged = bucket.catch_up(&chain, key, &self.succession, self.now);
         let counted = chain.spec().counted(key, bucket.plan());
         if !bucket.is_full(counted) {
-            // So the shard has to know only the changes and debits since a bucket was last looked at.
+            // Rewrite the row, so that the shard only has to remember the policy changes and debits since this visit.
             if lagged || has_old_advance || self.succession.has_debit_within(written_at, self.now) {
                 self.prepare(&mut bucket, &chain, counted);
                 self.put(row.clone(), &bucket);
             }
             return Ok(Some(self.bucket_due(&bucket, counted)));
         }
-        // The leader has just logged the bucket, and the commands of this entry must find the plan that it has there.
+        // Keep a row that the leader has just logged, because the commands of this entry must find its plan there.
         if written_at == self.now && chain.may_have_assignments() {
             return Ok(Some(self.bucket_due(&bucket, counted)));
         }
         if let Some(until) = bucket.advance_used_until(written_at).filter(|until| *until > self.now) {
             return Ok(Some(until));
         }
-        // A request_id admitted before a reset must find the epoch changed for as long as it is remembered.
+        // Keep a reset bucket while earlier `request_id`s are remembered, so that their refunds see the changed epoch.
         Ok((bucket.epoch > 0).then(|| written_at.plus_us(ADMITTED_ID_US)))
     }
 }

@@ -8,51 +8,53 @@ use crate::limits::items::{CheckItem, HoldId};
 use crate::limits::results::{Decision, Refusal};
 use crate::{codec::keys, rows::RowsError, time::ShardTime};
 
-/// How long an ended hold, or an abort that came before its hold, is remembered: far longer than a command is on its
-/// way.
+/// How long an ended hold, or an abort that arrived before its hold, is remembered. That is far longer than a command
+/// can be in transit.
 const TOMBSTONE_US: u64 = 60_000_000;
-/// Aborted attempts that a hold remembers; each is a request that ran into its deadline within [`TOMBSTONE_US`].
+/// The maximum number of aborted attempts that a hold remembers. Each is a request that ran into its deadline within
+/// [`TOMBSTONE_US`].
 pub const ABORTED_ATTEMPTS_MAX: usize = 8;
 
-/// What is known of a hold's id.
+/// The row for one hold id in formats 2 and 3: the open hold if there is one, and the tombstones of aborted attempts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LapsingHoldRow {
     pub(crate) held: Option<Held>,
-    /// Attempts that were aborted, the latest last; their hold may still be on its way.
+    /// The aborted attempts, oldest first. Their hold commands may still be in transit.
     pub(crate) aborted: Vec<u128>,
-    /// How long `aborted` is kept.
+    /// The time until which `aborted` is kept.
     pub(crate) remembered_until: ShardTime,
 }
 
-/// A hold that nobody settled yet.
+/// A hold of format 2 or 3 that has been neither committed nor aborted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Held {
-    /// The newest attempt that holds it.
+    /// The newest attempt that shares the hold.
     pub(crate) attempt: u128,
     pub(crate) items: Vec<CheckItem>,
     pub(crate) request_id: Option<String>,
     pub(crate) decision: Decision,
     pub(crate) ends_at: ShardTime,
-    /// The other attempts that hold it: each may have been admitted by it, or be yet. [`ABORTED_ATTEMPTS_MAX`] at most:
-    /// with the newest these are more than can be known to have aborted, so that the hold never goes back.
+    /// The other attempts that share the hold, each of which may have been admitted or may yet be. At most
+    /// [`ABORTED_ATTEMPTS_MAX`] are kept. With the newest, that is more than can be remembered as aborted, so a hold
+    /// with a full list is never released.
     #[serde(default)]
     pub(crate) earlier: Vec<u128>,
-    /// Places of items for which nothing was taken: their key is exempt, or had the request_id admitted before. A
-    /// refund may end that admission meanwhile, and then the hold must not renew it.
+    /// The indexes of the items for which nothing was taken, because their key is exempt or had already admitted the
+    /// `request_id`. A refund may end that admission meanwhile, and then the hold must not renew it.
     #[serde(default)]
     pub(crate) untaken: Vec<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) tentative: Vec<Tentative>,
 }
 
-/// What a hold has taken from a quota, or under a lease.
+/// A cost that a hold has taken from a quota or under a lease, and that an abort gives back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tentative {
-    /// The place of the first item on the counter.
+    /// The index of the first item that uses the counter.
     pub(crate) place: u32,
     pub(crate) epoch: u64,
     pub(crate) taken_at: ShardTime,
-    /// The counter lists the cost as held until then.
+    /// The time until which the counter's ledger lists the cost as held.
     pub(crate) until: ShardTime,
     pub(crate) is_leased: bool,
 }
@@ -69,17 +71,17 @@ impl LapsingHoldRow {
         self.held.as_ref().map_or(self.remembered_until, |held| held.ends_at.max(self.remembered_until))
     }
 
-    /// The hold, if it hasn't lapsed.
+    /// Returns the hold, unless it has expired.
     pub(crate) fn live(&self, now: ShardTime) -> Option<&Held> {
         self.held.as_ref().filter(|held| held.ends_at > now)
     }
 
-    /// Takes out the hold if this attempt's commit ends it.
+    /// Removes and returns the hold if a commit by this attempt ends it.
     pub(crate) fn take_spent(&mut self, attempt: u128, now: ShardTime) -> Option<Held> {
         self.held.take_if(|held| held.ends_at > now && held.is_held_by(attempt))
     }
 
-    /// Takes out the hold if nobody can have been admitted by it.
+    /// Removes and returns the hold if all attempts that share it have aborted.
     pub(crate) fn take_aborted(&mut self, now: ShardTime) -> Option<Held> {
         let aborted = &self.aborted;
         self.held.take_if(|held| held.ends_at > now && held.holders().all(|attempt| aborted.contains(&attempt)))
@@ -116,7 +118,8 @@ impl Held {
         }
     }
 
-    /// Whether an admission that it repeated was refunded since: then whoever asks now is charged anew.
+    /// Returns whether the hold relied on an earlier admission of its `request_id` that has been refunded since. A new
+    /// attempt must then be charged again.
     pub(crate) fn repeats_refunded(&self, view: View<'_>) -> Result<bool, RowsError> {
         let Some(request_id) = &self.request_id else { return Ok(false) };
         for item in self.untaken.iter().filter_map(|&place| self.items.get(place as usize)) {
@@ -128,12 +131,12 @@ impl Held {
         Ok(false)
     }
 
-    /// Whether it took anything for the item at this place.
+    /// Returns whether the hold took anything for the item at this index.
     pub(crate) fn took_for(&self, place: usize) -> bool {
         !self.untaken.iter().any(|&untaken| untaken as usize == place)
     }
 
-    /// The answer to a hold of the same id that names other items: its request_id is taken.
+    /// Returns the refusal for another hold with the same id but different items, which reuses the `request_id`.
     pub(crate) fn other_items(&self) -> Refusal {
         let (policy, key, admitted_cost) =
             self.items.first().map_or_else(Default::default, |item| (item.policy.clone(), item.key.clone(), item.cost));
@@ -142,7 +145,7 @@ impl Held {
 }
 
 impl View<'_> {
-    /// The bucket as it stands now. Without a row it has the assigned plan.
+    /// Loads a key's bucket and brings it up to date. If it has no row, it starts under the assigned plan.
     pub(crate) fn bucket(&self, of: &Subject<'_>) -> Result<Found<Bucket>, RowsError> {
         self.bucket_under(of, of.spec().known_plan(self.assignment(of)?.plan.as_deref()))
     }

@@ -1,10 +1,11 @@
-//! What the limits lack up to format 4.
+//! The older rules that limits follow up to storage format 4.
 
 use super::View;
 use crate::{format::Capability, rows::RowsError};
 
 impl View<'_> {
-    /// Returns whether periods may overlap, and a list doesn't say that some are lost.
+    /// Returns whether the format predates exact billing: periods may overlap, and a list of periods doesn't report
+    /// that some are lost.
     pub(crate) fn bills_roughly(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::ExactBills))
     }
@@ -13,7 +14,8 @@ impl View<'_> {
         Ok(!self.format()?.has(Capability::Purchases))
     }
 
-    /// Returns whether every lease that expires costs its estimate, so that nothing is to be done at its end.
+    /// Returns whether the format predates expiry costs, so that every expired lease costs its estimate and needs no
+    /// action.
     pub(super) fn expires_at_estimates(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::FailedCalls))
     }

@@ -1,5 +1,5 @@
-//! Format 5 knows only the latest day whose periods a policy may have lost, and nothing of purged policies. Its calls
-//! can't end while their policy is deleted.
+//! The older rules that limits follow up to storage format 5. It records only the latest day whose periods a policy may
+//! have lost, and nothing about purged policies. Calls can't be settled or refunded while their policy is deleted.
 
 use super::{LimitsTx, View};
 use crate::codec::keys;
@@ -13,18 +13,19 @@ impl View<'_> {
         Ok(!self.format()?.has(Capability::Namesakes))
     }
 
-    /// Returns whether a quota's row lacks the overage cap that was in force when it was written.
+    /// Returns whether the format predates storing the overage cap in a quota's row.
     pub(crate) fn forgets_overage_caps(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::Journals))
     }
 
-    /// Returns whether only the policy that has a name now is settled, refunded and named in events.
+    /// Returns whether the format ignores earlier generations of a policy's name, so that settlements, refunds and
+    /// events only concern the live policy.
     pub(crate) fn ignores_namesakes(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::Namesakes))
     }
 
-    /// Returns the last day of the latest period that a policy may have lost. If that was never noted, or the policy
-    /// keeps none, it is the latest one that is too old to be kept.
+    /// Returns the last day of the latest period that a policy may have lost. If that was never recorded, or the policy
+    /// keeps no periods, it assumes the latest period that is too old to be kept.
     pub(super) fn guess_lost_until(&self, policy: &str, chain: &PolicyChain) -> Result<Option<Day>, RowsError> {
         let (kept, noted) = (chain.spec().keep_periods(), keys::lost_periods(policy, chain.created_revision));
         if let Some(noted) = read(self.rows, &noted)?.filter(|_| kept > 0) {
@@ -40,7 +41,7 @@ impl View<'_> {
 }
 
 impl LimitsTx<'_> {
-    /// Before a policy keeps more periods, notes those that it may have lost so far.
+    /// Records which periods a policy may have lost so far, before an edit makes it keep more of them.
     pub(crate) fn guess_before_edit(&mut self, next: &Policy, earlier: Option<&PolicyChain>) -> Result<(), RowsError> {
         let name = next.name.as_str();
         if next.spec.keep_periods() <= earlier.map_or(0, |chain| chain.spec().keep_periods()) {
@@ -50,7 +51,7 @@ impl LimitsTx<'_> {
         self.note_lost_until(name, next.created_revision, lost)
     }
 
-    /// Notes that the periods up to this day may be lost. `None` says that none is so far.
+    /// Records that the periods up to this day may be lost. `None` means that none is lost so far.
     pub(super) fn note_lost_until(
         &mut self,
         policy: &str,

@@ -1,4 +1,5 @@
-//! What the limits lack up to format 7.
+//! The older rules that limits follow up to storage format 7, and the backfill of the ban index that follows the
+//! upgrade.
 
 use bytes::Bytes;
 
@@ -11,12 +12,13 @@ use crate::{
     time::ShardTime,
 };
 
-/// The buckets that one step of the backfill reads.
+/// The number of buckets that one batch of the ban index's backfill reads.
 const BACKFILL_ROWS: usize = 1_024;
 
 impl View<'_> {
-    /// Returns whether the closer removes the row of every open period that it looks at. Only a tally that is filed
-    /// anew brings its row back, so one that the same piece has just filed has none until it is due again.
+    /// Returns whether the older rule applies that the closer deletes the row of every open period that it visits. Only
+    /// reindexing the tally restores the row, so a period that the same batch has just reindexed has no row until it is
+    /// due again.
     pub(super) fn loses_open_periods(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::KeptPeriods))
     }
@@ -25,14 +27,15 @@ impl View<'_> {
         Ok(!self.format()?.has(Capability::ListedBans))
     }
 
-    /// Returns whether a quota's row may go before the clock has passed its epochs.
+    /// Returns whether the older rule applies that a quota's row may be deleted before the clock has passed its epochs,
+    /// so that a new row may reuse them.
     pub(super) fn reuses_epochs(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::KeptPeriods))
     }
 }
 
 impl LimitsTx<'_> {
-    /// Raises the format. If the shard has had bans but no index of them, that begins the index's backfill.
+    /// Upgrades the shard's format. If the shard supported bans but had no ban index, this starts the index's backfill.
     pub(crate) fn raise_format(&mut self, command: &RaiseFormat) -> Result<Format, RowsError> {
         let (before, after) = (self.view().format()?, command.apply(self.rows)?);
         let gets_index = !before.has(Capability::ListedBans) && after.has(Capability::ListedBans);
@@ -43,7 +46,8 @@ impl LimitsTx<'_> {
         Ok(after)
     }
 
-    /// Adds the bans of the next buckets to the index. Returns when to go on, unless these were the last.
+    /// Adds the bans of the next batch of buckets to the index. Returns when to continue, or `None` after the last
+    /// batch.
     pub(super) fn backfill_bans(&mut self) -> Result<Option<ShardTime>, RowsError> {
         let after = read::<Option<Bytes>>(self.rows, &keys::BAN_BACKFILL)?.flatten();
         let found = self.rows.scan(Table::State, &Kind::Bucket.prefix(), after.as_deref(), BACKFILL_ROWS)?;

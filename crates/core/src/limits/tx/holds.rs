@@ -1,8 +1,8 @@
 //! The rows of checks over several shards: a hold on each shard but the last, and the outcome on the last one, which
 //! decides.
 //!
-//! A hold or an admission that is still there after [`OVERDUE_US`] is listed as overdue, and its shard's leader
-//! finishes it.
+//! A hold or an admission that still exists after [`OVERDUE_US`] is indexed as overdue, and its shard's leader finishes
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -20,39 +20,41 @@ use crate::{cluster::ShardId, expire::Verdict, time::ShardTime};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hold {
-    /// The attempts that share the hold and are not known to be aborted, each with the time at which it came.
+    /// The attempts that share the hold and are not known to be aborted, each with its arrival time.
     pub(crate) attempts: Vec<(u128, ShardTime)>,
     pub(crate) decider: ShardId,
     pub(crate) items: Vec<CheckItem>,
     pub(crate) request_id: Option<String>,
     pub(crate) decision: Decision,
-    /// A counter has none if its key is exempt, or had the request_id admitted before.
+    /// The reservation on each counter. A counter has none if its key is exempt, or had already admitted the
+    /// `request_id`.
     pub(crate) claims: Vec<HeldClaim>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HeldClaim {
-    /// The place of the first item on the counter.
+    /// The index of the first item that uses the counter.
     pub(crate) place: usize,
     pub(crate) created_revision: u64,
     pub(crate) claim: Claim,
 }
 
-/// What the deciding shard knows of an attempt. An attempt without a row is not admitted.
+/// The deciding shard's record of one attempt of a check over several shards. An attempt without a record is not
+/// admitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
-    /// This is kept until every holder has it.
+    /// The attempt was admitted. The record is kept until every shard with a hold has learnt that.
     Admitted { id: HoldId, holders: Vec<ShardId>, at: ShardTime },
-    /// A holder has asked before the attempt was decided, so it never will be.
+    /// A shard with a hold asked for the outcome before the attempt was decided, so it can never be admitted.
     Fenced { at: ShardTime },
 }
 
-/// Something that the node of a check has left unfinished.
+/// A part of a check over several shards that its coordinator has left unfinished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Overdue {
-    /// The decider knows how these attempts have ended, or can fence them.
+    /// An undecided hold. The decider knows the outcomes of these attempts, or can fence them.
     Hold { id: HoldId, attempts: Vec<u128>, decider: ShardId },
-    /// The holders have to be told, and then the outcome can be forgotten.
+    /// An admission of which the holders still have to be notified. After that, its record can be deleted.
     Admission { id: HoldId, attempt: u128, holders: Vec<ShardId> },
 }
 
@@ -63,7 +65,7 @@ impl Hold {
 }
 
 impl Overdue {
-    /// Returns at most `limit` of them after the row `after`, each with its row.
+    /// Returns at most `limit` overdue holds and admissions after the index row `after`, each with its index row.
     pub fn page(
         rows: &dyn ReadRows,
         after: Option<&[u8]>,
@@ -77,7 +79,7 @@ impl Overdue {
             let number = keys::parse_number(&row).ok_or_else(gone)?;
             let overdue = if Kind::of(&row) == Some(Kind::Hold) {
                 let Hold { attempts, decider, .. } = read(rows, &row)?.ok_or_else(gone)?;
-                // A later attempt is left to its own node for as long as the first one was.
+                // Skip recent attempts: each coordinator gets as much time to finish as the first one did.
                 let old = attempts.into_iter().filter(|(_, at)| now.since_us(*at) >= OVERDUE_US);
                 Overdue::Hold { id: HoldId(number), attempts: old.map(|(attempt, _)| attempt).collect(), decider }
             } else {
@@ -119,7 +121,8 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// A hold or an outcome comes up in the expiry table.
+    /// Handles a hold or an outcome that has become due in the expiry table: it is rescheduled, indexed as overdue, or
+    /// removed if it is an expired fence.
     pub(super) fn look_at_unfinished(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
         let since = match Kind::of(row) {
             Some(Kind::Hold) => read::<Hold>(self.rows, row)?.and_then(|hold| Some(hold.attempts.first()?.1)),

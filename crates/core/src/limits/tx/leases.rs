@@ -1,4 +1,4 @@
-//! The rows of leases. One row has the leases of a key and a request_id under all policies.
+//! The rows of leases. One row has the leases of one key and one `request_id`, under all policies.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
@@ -22,18 +22,18 @@ pub(crate) struct Lease {
     /// The epoch of the counter when the cost was taken.
     pub(crate) epoch: u64,
     pub(crate) taken_at: ShardTime,
-    /// When it expires, or when it was settled.
+    /// The time at which the lease expires, or at which it was settled.
     pub(crate) ends_at: ShardTime,
     pub(crate) cost: u64,
     pub(crate) settled: Option<u64>,
-    /// This is the answer to the check, and later that to the settle.
+    /// The result that retries get: that of the check, and after the settlement that of the settlement.
     pub(crate) result: ItemResult,
     #[serde(default)]
     pub(crate) kind: LeaseKind,
-    /// A listed lease is never guarded.
+    /// Whether the tenant that owns the key is barred from changing the lease. A format 3 lease is never guarded.
     #[serde(default)]
     pub(crate) is_guarded: bool,
-    /// `None` if the estimate stays charged when the lease expires.
+    /// What the lease costs if it expires unsettled, or `None` if the estimate stays charged.
     #[serde(default)]
     pub(crate) expiry: Option<Expiry>,
 }
@@ -41,11 +41,11 @@ pub(crate) struct Lease {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Expiry {
     Costs(u64),
-    /// The lease has expired, and this has taken the place of its estimate.
+    /// The lease has expired, and this cost has replaced its estimate.
     HasCost(u64),
 }
 
-/// Older formats lack the last fields.
+/// Omits trailing fields that have their defaults, because older formats lack them.
 impl Serialize for Lease {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         use serde::ser::SerializeTuple;
@@ -68,11 +68,11 @@ impl Serialize for Lease {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum LeaseKind {
-    /// It follows the rules of format 3.
+    /// A lease of format 3, whose estimate was charged at once.
     #[default]
     Listed,
     SetAside,
-    /// It is set aside for a check that may still be aborted, so it is not forgotten.
+    /// A lease of a check over several shards that may still be aborted. It is kept until that check is decided.
     Held,
 }
 
@@ -86,7 +86,8 @@ impl Lease {
         Lease { policy, created_revision, epoch, taken_at, ends_at, cost, settled, result, kind, is_guarded, expiry }
     }
 
-    /// Returns what is to be charged at its end.
+    /// Returns the cost that replaces the estimate when the lease expires, unless it is settled or that has happened
+    /// already.
     fn expiry_cost(&self) -> Option<u64> {
         if let (Some(Expiry::Costs(cost)), None) = (self.expiry, self.settled) { Some(cost) } else { None }
     }
@@ -98,7 +99,8 @@ impl Lease {
         self.ends_at.plus_us(if self.settled.is_some() { ADMITTED_ID_US } else { LATE_SETTLE_US })
     }
 
-    /// Returns whether the lease still has what it reserved. Only slots are lost by a reset.
+    /// Returns whether the lease still has its reservation: it is neither settled nor expired. A reset only ends leases
+    /// on slots.
     pub(crate) fn is_live(&self, counter: &Counter, now: ShardTime) -> bool {
         let has_slot = !matches!(counter, Counter::Slots(_)) || counter.epoch() == self.epoch;
         self.settled.is_none() && self.ends_at > now && has_slot
@@ -116,8 +118,8 @@ impl Leases {
         self.0.iter().position(|it| it.policy == of.policy && it.created_revision == of.chain.created_revision)
     }
 
-    /// Returns when the row is to be looked at, or `None` if it can go. Most leases are settled long before they would
-    /// expire.
+    /// Returns when expiry should next check the row, or `None` if it can be deleted. It checks early, because most
+    /// leases are settled long before they would expire.
     pub(crate) fn kept_until(&self, now: ShardTime) -> Option<ShardTime> {
         let forgotten_at = self.0.iter().map(Lease::forgotten_at).max()?;
         let age_us = self.0.iter().map(|lease| now.since_us(lease.taken_at)).min()?;
@@ -127,7 +129,7 @@ impl Leases {
 }
 
 impl View<'_> {
-    /// Returns the leases that are not forgotten.
+    /// Loads the leases of a key and a `request_id`, without those that are too old to be remembered.
     pub(crate) fn leases(&self, key: &str, request_id: &str) -> Result<Found<Leases>, RowsError> {
         let mut found = self.found::<Leases>(keys::leases(key, request_id))?.map(Option::unwrap_or_default);
         found.value.0.retain(|lease| lease.forgotten_at() > self.now);
@@ -141,7 +143,7 @@ impl LimitsTx<'_> {
         self.put_expiring(found, due);
     }
 
-    /// Charges the leases of a row that have expired, and returns when it is to be looked at again.
+    /// Applies the expiry costs of the expired leases in a row, and returns when the row should be checked again.
     pub(super) fn look_at_leases(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
         let Some(mut leases) = read::<Leases>(self.rows, row)? else { return Ok(None) };
         let mut has_changed = false;
@@ -161,12 +163,14 @@ impl LimitsTx<'_> {
         if has_changed {
             self.put(row.clone(), &leases);
         }
-        // The row may get a further lease, which has to be charged before it is forgotten.
+        // Check again soon enough for a lease that is added to the row later, whose expiry cost must be applied before
+        // it is forgotten.
         let latest = (!self.view().expires_at_estimates()?).then(|| self.now.plus_us(LATE_SETTLE_US / 2));
         Ok(leases.kept_until(self.now).map(|until| latest.map_or(until, |latest| until.min(latest))))
     }
 
-    /// Returns whether there was a lease to guard. What its tenant has named for its expiry no longer counts.
+    /// Guards an existing lease against its tenant, and drops the expiry cost that the tenant named. Returns whether
+    /// the lease has changed.
     pub(crate) fn guard_lease(&mut self, of: &Subject<'_>, request_id: &str) -> Result<bool, RowsError> {
         let mut leases = self.view().leases(of.key, request_id)?;
         let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
@@ -176,7 +180,8 @@ impl LimitsTx<'_> {
         Ok(true)
     }
 
-    /// The hold of a lease has ended. An abort removes the lease and returns it, unless it has been settled meanwhile.
+    /// Updates a lease whose hold has ended. An abort removes the lease and returns it, unless it has been settled
+    /// meanwhile.
     pub(crate) fn end_held_lease(
         &mut self,
         (item, created_revision): (&CheckItem, u64),

@@ -1,4 +1,5 @@
-//! Notes the days that have a period which no list can show. So a list knows whether it has all that was charged.
+//! Records the last days of quota periods that have no row, so that a list of periods can tell whether it has
+//! everything that was charged.
 
 use std::collections::BTreeMap;
 
@@ -17,18 +18,19 @@ pub struct Span {
     pub day: Option<u8>,
 }
 
-/// A set of days. Each year and month has a bit for each of its days.
+/// A set of calendar days, stored as one bit mask for each month.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Days(BTreeMap<(u16, u8), u32>);
 
-/// The last days of a policy's periods that have no row.
+/// The last days of a policy's periods that have no row, and are therefore missing from lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Losses {
-    /// Periods that are gone.
+    /// The last days of the periods whose totals were deleted or never stored.
     pub(crate) lost: Days,
-    /// Periods that were open while the policy kept none. They get their rows if it begins to keep them in time.
+    /// The last days of the periods that were open while the policy kept no periods. They still get rows if it starts
+    /// keeping them in time.
     pub(crate) unlisted: Days,
-    /// Periods up to this day may have gone before losses were noted.
+    /// Periods up to this day may have been deleted before losses were recorded.
     pub(crate) unknown_until: Option<Day>,
 }
 
@@ -52,7 +54,7 @@ impl Losses {
         self.lost.touch(span) || self.unknown_until >= Some(first)
     }
 
-    /// Returns whether a period has ever ended in the span without a row.
+    /// Returns whether any period that ends in the span has ever been without a row.
     pub(crate) fn touch(&self, span: Span) -> bool {
         self.has_lost(span) || self.unlisted.touch(span)
     }
@@ -66,14 +68,14 @@ impl View<'_> {
         }
     }
 
-    /// Returns the periods of the purged policies of this name.
+    /// Returns the last days of the periods that the purged policies of this name had.
     pub(crate) fn purged(&self, policy: &str) -> Result<Losses, RowsError> {
         Ok(read(self.rows, &keys::purged_periods(policy))?.unwrap_or_default())
     }
 }
 
 impl LimitsTx<'_> {
-    /// Changes the losses of a policy. From the first call on, all are noted.
+    /// Updates the record of a policy's lost periods. From the first call on, the record is exact instead of estimated.
     pub(crate) fn note_losses(
         &mut self,
         (policy, chain): (&str, &PolicyChain),
@@ -92,7 +94,7 @@ impl LimitsTx<'_> {
         Ok(())
     }
 
-    /// The rows of a policy are about to be removed, so its name remembers the days of its periods.
+    /// Records the days of a policy's periods under its name, just before its rows are purged.
     pub(super) fn note_purge(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         if self.view().guesses_losses()? {
             return Ok(());

@@ -1,5 +1,5 @@
-//! A command's access to the rows of the limits, at the time of its entry. A row that expires is filed once in the
-//! expiry table.
+//! The transaction through which a command reads and writes the rows of limits, at the time of its log entry. A row
+//! that expires has exactly one entry in the expiry table.
 
 mod admitted;
 mod assignments;
@@ -39,36 +39,37 @@ use crate::{
     time::ShardTime,
 };
 
-/// What a shard's machine keeps of the limits. All of it comes from the rows, or from the entry that is being applied.
+/// The state machine's in-memory state for limits. All of it is derived from the rows, or from the entry that is being
+/// applied.
 #[derive(Debug, Default)]
 pub(crate) struct LimitsState {
     pub(crate) seat: Seat,
     pub(crate) chains: Chains,
-    /// `None` until the first entry has read it.
+    /// The cached record of the shard's leaders. It is `None` until the first entry has loaded it.
     succession: Option<Arc<Succession>>,
-    /// The leader's holds in memory, by the row of their bucket. They count for one entry.
+    /// The tokens held in the leader's memory, by the row key of their bucket. They apply only to the current entry.
     pub(crate) held: BTreeMap<Bytes, u64>,
     pub(crate) applied: AppliedLimits,
-    /// What the present command has to tell the operational endpoints. The machine publishes it.
+    /// The events that the current command has produced. The state machine publishes them to the operational endpoints.
     pub(crate) notices: Vec<LimitNotice>,
 }
 
-/// What an entry has changed of the limits. The leader's memory follows it.
+/// The changes that one log entry made to limits, from which the leader updates its cache.
 #[derive(Debug, Default)]
 pub struct AppliedLimits {
-    /// The rows of the buckets whose plans or assignments have changed.
+    /// The row keys of the buckets whose plans or assignments have changed.
     pub(crate) switched: Vec<Bytes>,
     /// The buckets that commands wrote, in order.
     pub(crate) buckets: Vec<(Bytes, Bucket)>,
-    /// The policies that changed, in order. `None`: it was deleted.
+    /// The policies that changed, in order. `None` stands for a deletion.
     pub(crate) changes: Vec<(String, Option<Arc<PolicyChain>>)>,
-    /// The shard after the entry. `None` on the system shard.
+    /// The shard's leader record, time and format after the entry. It is `None` on the system shard.
     pub(crate) shard: Option<(Arc<Succession>, ShardTime, Format)>,
-    /// Tokens that were taken from rows for what a former leader may have admitted.
+    /// The tokens that were deducted from rows for what a previous leader may have admitted without logging.
     pub taken_for_former: u64,
 }
 
-/// The rows of the limits at one instant, to be read.
+/// A read-only view of the rows of limits at one instant.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     pub(crate) rows: &'a dyn ReadRows,
@@ -76,17 +77,18 @@ pub(crate) struct View<'a> {
     pub(crate) seat: Seat,
     pub(crate) succession: &'a Succession,
     pub(crate) held: &'a BTreeMap<Bytes, u64>,
-    /// What the leader has admitted from memory is missing in the rows.
+    /// The leader's bucket cache, which has the admissions that the rows don't show yet.
     pub(crate) memory: Option<&'a dyn Memory>,
 }
 
-/// The buckets that a leader has in memory.
+/// Read access to the buckets in a leader's cache.
 pub trait Memory {
     fn seat(&self) -> Seat;
 
     fn term(&self) -> u64;
 
-    /// Returns the bucket with all that was admitted, logged or not. `None` means that the rows say all that there is.
+    /// Returns the cached bucket, which includes all admissions, logged or not. `None` means that the stored rows are
+    /// up to date.
     fn bucket(&self, row: &Bytes) -> Option<Bucket>;
 }
 
@@ -97,7 +99,8 @@ pub(crate) struct LimitsTx<'a> {
     pub(crate) state: &'a mut LimitsState,
 }
 
-/// A row as it was found: its key, and whether it is there, which is to say filed in the expiry table.
+/// A value that was loaded for a row key. `exists` says whether the row was stored, and so already has an entry in the
+/// expiry table.
 #[derive(Debug, Clone)]
 pub(crate) struct Found<T> {
     pub(crate) row: Bytes,
@@ -105,7 +108,7 @@ pub(crate) struct Found<T> {
     pub(crate) value: T,
 }
 
-/// Why nothing was decided.
+/// The reason why a command stopped without a decision: a refusal, or a storage error.
 pub(crate) enum Stop {
     Refused(Refusal),
     Rows(RowsError),
@@ -139,7 +142,7 @@ impl<T> Found<T> {
 }
 
 impl LimitsState {
-    /// An entry of `term` is about to be applied.
+    /// Prepares for applying a log entry of `term`, and records a change of leaders.
     pub(crate) fn begin_entry(&mut self, rows: &mut dyn Rows, term: u64, now: ShardTime) -> Result<(), RowsError> {
         self.held.clear();
         if self.succession.is_none() {
@@ -152,7 +155,7 @@ impl LimitsState {
         Ok(())
     }
 
-    /// The entry was applied.
+    /// Records the shard's state after an entry was applied, for the leader's cache.
     pub(crate) fn end_entry(&mut self, now: ShardTime, format: Format) {
         self.applied.shard = Some((self.succession.clone().unwrap_or_default(), now, format));
     }
@@ -197,8 +200,8 @@ impl<'a> LimitsTx<'a> {
         self.rows.put(Table::State, row, codec::encode(value));
     }
 
-    /// Writes a row; one that is new is filed as due at `due`. A row written again stays filed where it is: when that
-    /// comes up, `Expire` looks at the row and files it anew.
+    /// Writes a row, and schedules it in the expiry table at `due` if it is new. An existing row keeps its scheduled
+    /// time, at which `Expire` checks the row and reschedules it.
     pub(crate) fn put_expiring<T: Serialize>(&mut self, found: Found<T>, due: ShardTime) {
         if !found.exists {
             self.rows.put(Table::Expiry, keys::due(due, &found.row), Bytes::new());

@@ -14,7 +14,7 @@ use crate::{
     time::ShardTime,
 };
 
-/// Decoded policies by name: a copy of the [`keys::Kind::PolicyChain`] rows that were needed so far.
+/// A cache of decoded policies by name, filled on demand from the [`keys::Kind::PolicyChain`] rows.
 #[derive(Debug, Default)]
 pub(crate) struct Chains(BTreeMap<String, Arc<PolicyChain>>);
 
@@ -24,7 +24,7 @@ impl Chains {
             return Ok(Some(Arc::clone(chain)));
         }
         let chain = read_chain(rows, policy)?;
-        // Callers choose the names of rates, so there is no end of them.
+        // Don't cache implicit policies like `=5/min`: callers choose those names, so their number is unbounded.
         if let Some(chain) = chain.as_ref().filter(|_| Policy::rate_in_name(policy).is_none()) {
             self.0.insert(policy.to_owned(), Arc::clone(chain));
         }
@@ -57,7 +57,7 @@ pub(crate) fn read_chain(rows: &dyn ReadRows, policy: &str) -> Result<Option<Arc
     Ok(chain.map(Arc::new))
 }
 
-/// Returns the policies of a name that can be restored.
+/// Reads the deleted policies of this name that can still be restored.
 pub(crate) fn read_deleted_chains(rows: &dyn ReadRows, policy: &str) -> Result<Vec<Arc<PolicyChain>>, RowsError> {
     if policy.len() > POLICY_NAME_BYTES_MAX {
         return Ok(Vec::new());
@@ -71,12 +71,13 @@ impl LimitsTx<'_> {
         self.state.chains.get(&*self.rows, policy)
     }
 
-    /// Returns `None` if the policy is gone.
+    /// Pairs a key with its policy. Returns `None` if the policy doesn't exist.
     pub(crate) fn subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Option<Subject<'s>>, RowsError> {
         Ok(self.chain(policy)?.map(|chain| Subject { chain, policy, key }))
     }
 
-    /// Returns the subject that a caller names, if its counter belongs on this shard.
+    /// Pairs a key with its policy, or returns a refusal if the policy doesn't exist or the key's counter belongs on
+    /// another shard.
     pub(crate) fn own_subject<'s>(&mut self, policy: &'s str, key: &'s str) -> Result<Subject<'s>, Stop> {
         self.state.chains.own_subject(&*self.rows, self.state.seat, policy, key)
     }
@@ -88,8 +89,8 @@ impl LimitsTx<'_> {
         self.state.chains.0.insert(policy.to_owned(), chain);
     }
 
-    /// Works like [`LimitsTx::subject`] for the policy that this revision has created. It also finds a quota that can
-    /// be restored, whose holds, leases and periods go on ending.
+    /// Works like [`LimitsTx::subject`] for the policy that `created_revision` created. It also finds a deleted quota
+    /// that can be restored, because its holds, leases and periods still have to end.
     pub(crate) fn subject_of_creation<'s>(
         &mut self,
         (policy, created_revision): (&'s str, u64),
@@ -103,8 +104,8 @@ impl LimitsTx<'_> {
         Ok(quota.map(|chain| Subject { chain: Arc::new(chain), policy, key }))
     }
 
-    /// Returns the subject of a call that ends. If the live policy has not admitted it, a deleted quota of its name may
-    /// have.
+    /// Finds the policy for a settlement or a refund. That is the live policy, unless a deleted quota of the same name
+    /// admitted the call instead.
     pub(crate) fn subject_of_call<'s>(
         &mut self,
         (policy, key): (&'s str, &'s str),
@@ -126,8 +127,8 @@ impl LimitsTx<'_> {
         live
     }
 
-    /// Keeps the chains of a name that are `restorable`, and clears all others but the `live` one. Returns that one if
-    /// it was deleted.
+    /// Reconciles the stored generations of a policy's name: it keeps the `restorable` ones, and purges all others but
+    /// the `live` one. Returns the `live` one if it had been deleted, and so is being restored.
     pub(crate) fn sort_chains(
         &mut self,
         policy: &str,
@@ -164,7 +165,7 @@ impl LimitsTx<'_> {
     }
 }
 
-/// The revision up to which this data shard has every policy.
+/// Returns the revision up to which this data shard has copied every policy change.
 pub(crate) fn synced_revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError> {
     Ok(read(rows, &keys::SYNCED_REVISION)?.unwrap_or(0))
 }

@@ -18,21 +18,21 @@ pub struct Purchase {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurchaseLife {
-    /// The time and the date of the purchase. Format 4 has neither.
+    /// The shard time and the date of the purchase. Format 4 recorded neither.
     pub added: Option<(ShardTime, u64)>,
-    /// The units that were taken back.
+    /// The units that were taken back, if the purchase is revoked.
     pub revoked: Option<u64>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub order: PurchaseOrder,
 }
 
-/// What is known of a purchase's place among those of the same time.
+/// The position of a purchase among those that were made at the same time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PurchaseOrder {
-    /// Their ids decide.
+    /// The order was not recorded, so the purchases are ordered by id.
     #[default]
     Unknown,
-    /// It is unknown, and has decided how much was revoked.
+    /// The order was not recorded, and the assumed one has determined how much was revoked.
     Guessed,
     Epoch(u64),
 }
@@ -44,7 +44,7 @@ impl Purchase {
 }
 
 impl LimitsTx<'_> {
-    /// Writes how much more the revocations of a key have taken back, because estimates came back.
+    /// Updates the revoked amounts of a key's purchases, which grow when earlier estimates are lowered.
     pub(super) fn revise_purchases(&mut self, of: &Subject<'_>, quota: &mut Quota) -> Result<(), RowsError> {
         for revocation in quota.take_revised() {
             let row = keys::credits_id(of.policy, of.chain.created_revision, of.key, &revocation.id);

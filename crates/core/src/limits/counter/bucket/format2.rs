@@ -8,7 +8,7 @@ use crate::limits::counter::{Bucket, Succession};
 use crate::limits::policy::{Algorithm, Allowance, Escrow, Terms};
 use crate::time::ShardTime;
 
-/// After a change of leaders, format 2 gives rows no new advance for this long. The time counts from when the former
+/// After a change of leaders, format 2 gives rows no new advance for this long. The time counts from when the previous
 /// leader is certain to have stopped answering.
 const ROW_ADVANCE_PAUSE_US: u64 = 30_000_000;
 /// For this long after a bucket's row was written, a leader of format 2 may admit checks on it from memory. The row
@@ -26,7 +26,7 @@ pub struct RowAdvance {
 impl Bucket {
     /// Sets the row's allowance for unlogged tokens, which leaders of format 2 rely on, just before the row is written.
     /// It sets none shortly after a change of leaders. Once the shard uses the scheme of later formats, this clears the
-    /// field instead, unless a former leader's allowance has yet to be deducted.
+    /// field instead, unless a previous leader's allowance has yet to be deducted.
     pub(crate) fn set_row_advance(&mut self, terms: &Terms, escrow: Escrow, succession: &Succession) {
         if gives_row_advance(succession, self.as_of) {
             let tokens = row_advance(terms, escrow);
@@ -51,15 +51,15 @@ impl Bucket {
             used.map(|advance| PendingDebit { tokens: advance.tokens, taken_at: silent_at.unwrap_or_default() });
     }
 
-    /// Refills the bucket until `until`, and deducts a former format 2 leader's allowance if that falls due. The caller
-    /// handles the deductions of later formats.
+    /// Refills the bucket until `until`, and deducts a previous format 2 leader's allowance if that falls due. The
+    /// caller handles the deductions of later formats.
     pub(super) fn elapse_between_debits(&mut self, allowance: Allowance, until: ShardTime) {
         self.pay_row_debit(allowance, until);
         self.refill(allowance, until);
     }
 
-    /// Deducts a former leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies the
-    /// key altogether, the deduction waits, because the bucket neither refills nor admits then.
+    /// Deducts a previous leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies
+    /// the key altogether, the deduction waits, because the bucket neither refills nor admits then.
     pub(super) fn pay_row_debit(&mut self, allowance: Allowance, until: ShardTime) {
         if let Allowance::Limit(terms) = allowance
             && let Some(owed) = self.row_debit.take_if(|owed| owed.taken_at <= until)

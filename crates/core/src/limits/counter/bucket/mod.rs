@@ -71,7 +71,7 @@ pub struct Bucket {
     pub(crate) advance: Option<RowAdvance>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub(crate) books: Books,
-    /// A deduction that has yet to be made, for what a former format 2 leader may have admitted from this row without
+    /// A deduction that has yet to be made, for what a previous format 2 leader may have admitted from this row without
     /// logging it.
     #[serde(skip)]
     row_debit: Option<PendingDebit>,
@@ -136,8 +136,8 @@ impl Books {
         self.plan.is_none() && self.listed.is_empty() && self.ledger.reserved.total() == 0 && self.ban.is_none()
     }
 
-    /// Returns how many `unused` tokens of an expired lease the refill has already given back during `lapsed`, so that
-    /// a late settlement doesn't refund them again. Each refilled token is attributed to at most one lease.
+    /// Returns how many `unused` tokens of an expired lease the refill has already given back during `since_expiry`, so
+    /// that a late settlement doesn't refund them again. Each refilled token is attributed to at most one lease.
     fn claim_refill(&mut self, terms: &Terms, lapsed: std::ops::Range<ShardTime>, unused: u64) -> u64 {
         let overlapping = self.refilled_late.filter(|(_, until, _)| lapsed.start < *until);
         let (from, claimed) = overlapping.map_or((lapsed.start, 0), |(from, _, got)| (from.min(lapsed.start), got));
@@ -154,7 +154,7 @@ impl Books {
     }
 }
 
-/// A scheduled deduction from a bucket, for the tokens that a former leader may have admitted without logging them.
+/// A scheduled deduction from a bucket, for the tokens that a previous leader may have admitted without logging them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct PendingDebit {
     tokens: u64,
@@ -312,7 +312,7 @@ impl Bucket {
         self.elapse(Allowance::Limit(to), &of.chain, succession, self.as_of);
     }
 
-    /// Returns how many tokens the bucket would have if its limit changed to `terms` now.
+    /// Returns how many tokens the bucket would have if its limit changed to `effective_limit` now.
     pub(crate) fn left_under(&self, terms: &Terms) -> u64 {
         let mut fill = self.fill.clone();
         fill.change(terms, self.as_of, self.outstanding());
@@ -327,8 +327,8 @@ impl Bucket {
     }
 
     /// Returns whether settling a lease at `cost` must wait, because the part above its estimate would use tokens that
-    /// a former leader or an undecided check may still admit. The deduction for a former leader stops at zero, so the
-    /// key would escape part of its debt.
+    /// a previous leader or an undecided check may still admit. The deduction for a previous leader stops at zero, so
+    /// the key would escape part of its debt.
     pub(crate) fn delays_close(&self, terms: &Terms, claim: &Claim, cost: u64) -> bool {
         !claim.is_listed
             && (self.pending_debits.is_some() || self.held > 0)
@@ -376,7 +376,7 @@ impl Bucket {
         self.grants.is_empty() && self.books.ledger.total() == 0 && self.row_debit.is_none()
     }
 
-    /// Returns the tokens that no check may take, because a former leader may have admitted them without logging.
+    /// Returns the tokens that no check may take, because a previous leader may have admitted them without logging.
     fn withheld(&self) -> u64 {
         let owed = PendingDebit::sum(self.row_debit, self.pending_debits);
         owed.filter(|_| !faults::active(Fault::KeepNothingBack)).map_or(0, |owed| owed.tokens)

@@ -239,8 +239,8 @@ impl Fill {
         }
     }
 
-    /// Replaces [`Fill::Full`] with the explicit level of a full bucket under `terms`, so that tokens can be subtracted
-    /// from it.
+    /// Replaces [`Fill::Full`] with the explicit level of a full bucket under `effective_limit`, so that tokens can be
+    /// subtracted from it.
     pub(crate) fn materialize(&mut self, terms: &Terms, at: ShardTime) {
         if *self == Fill::Full {
             *self = Fill::full_minus(terms, at, 0);

@@ -1,7 +1,7 @@
 //! The arithmetic of a quota. A cost is paid by the allowance, then by credits, then as overage. The rest is a debt.
 //!
-//! A balance knows no estimates. It follows steps, and each step has all that it depends on. So the same steps can be
-//! followed again with a lower cost.
+//! A balance doesn't distinguish estimates from real costs. It applies steps, and each step carries everything that its
+//! result depends on. So the same steps can be replayed with a lower cost.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +13,7 @@ use crate::time::ShardTime;
 /// What a key has used in its present period, and its credits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Balance {
-    /// The epoch with which the count began.
+    /// The epoch at which the current count began, with a new period or a reset.
     pub(super) epoch: u64,
     pub(super) limit: u64,
     pub(super) taken: u64,
@@ -22,19 +22,19 @@ pub(super) struct Balance {
     pub(super) credits: Credits,
     pub(super) sources: Sources,
     pub(super) before_reset: Sources,
-    /// The plan of the period's last cost or payment.
+    /// The plan under which the period was last charged or paid a debt.
     pub(super) billed_plan: Option<BilledPlan>,
 }
 
-/// A plan as a period's line shows it.
+/// The name and the allowance of a plan, as a period's billing line shows them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BilledPlan {
     pub(super) name: Option<String>,
     pub(super) limit: u64,
 }
 
-/// The first epochs of past periods, each with how much of the present count is a debt that came from there or passed
-/// through.
+/// The debts that past periods passed on. Each entry has a period's first epoch, and how much of the current count is a
+/// debt that arose in that period or passed through it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Carried(Vec<(u64, u64)>);
 
@@ -45,42 +45,43 @@ pub(super) struct Step {
     pub(super) limit: u64,
     pub(super) overage_cap: u64,
     pub(super) date_ms: u64,
-    /// A part of its cost may come back until then.
+    /// The time until which a settlement or a refund may still lower this step's cost.
     pub(super) open_until: ShardTime,
-    /// The credits and the overage that it has spent, once its period is final or it is joined with another.
+    /// The credits and the overage that paid for this step, fixed once its period is final or it is merged with another
+    /// step. A replay reuses them.
     pub(super) fixed_payment: Option<Sources>,
     pub(super) plan: BilledPlan,
-    /// It has had a cost, even if all of that has come back.
+    /// Whether the step ever had a cost, even if all of it was given back.
     pub(super) had_cost: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Change {
-    /// Takes a cost, and pays as much of the debt as it can.
+    /// Charges a cost, and pays off as much of the debt as possible.
     Charge(u64),
     Purchase {
         expires_ms: u64,
         units: u64,
     },
     Revocation(Box<Revocation>),
-    /// A later period begins. Each that it skips pays the limit and the overage of its step.
+    /// Starts a later period. Each skipped period pays off debt with the step's limit and overage cap.
     Renewal {
         skipped: u64,
-        /// The part of the arriving debt that was given back.
+        /// The part of the carried-over debt that was given back afterwards.
         forgiven: u64,
     },
     Reset,
 }
 
-/// Takes back what is left of a purchase.
+/// A step that takes back the unspent part of a credit purchase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Revocation {
     pub(crate) id: String,
     pub(crate) expires_ms: u64,
     pub(crate) units: u64,
-    /// The units of the later purchases that have the same expiry and are not revoked. They are spent last.
+    /// The units of the later purchases that have the same expiry and are not revoked. They are spent after this one.
     pub(crate) later: u64,
-    /// What was left. It grows when an estimate comes back.
+    /// The unspent units that were taken back. It grows when an earlier estimate is lowered.
     pub(crate) revoked: u64,
 }
 
@@ -91,14 +92,14 @@ impl Change {
 }
 
 impl Step {
-    /// Returns whether a charge with this payment gives its plan to the period.
+    /// Returns whether this charge, with this payment, sets the plan on its period's billing line.
     pub(super) fn is_billed(&self, payment: &Sources) -> bool {
         self.had_cost || payment.sum(Source::is_any) > 0
     }
 }
 
 impl Balance {
-    /// Follows a step, and returns the credits and the overage that it has spent.
+    /// Applies a step, and returns the credits and the overage that paid for it.
     pub(super) fn follow(&mut self, step: &mut Step) -> Sources {
         self.limit = step.limit;
         match &mut step.change {
@@ -171,8 +172,8 @@ impl Balance {
         (self.sources, self.before_reset, self.billed_plan) = (Sources::of_debt(debt), Sources::default(), None);
     }
 
-    /// Takes units off the count, and returns the sources that are free then. They first lower its debt, and `pop`
-    /// chooses the others.
+    /// Removes units from the count, and returns the sources that this frees. The units first lower the debt, and `pop`
+    /// chooses the sources of the rest.
     pub(super) fn uncount(&mut self, units: u64, pop: impl FnOnce(&mut Sources, u64) -> Sources) -> Sources {
         let forgiven = self.sources.pop(self.debt().min(units), Source::is_allowance).sum(Source::is_any);
         let free = pop(&mut self.sources, units - forgiven);
@@ -183,15 +184,15 @@ impl Balance {
 }
 
 impl Carried {
-    /// The period that began with this epoch ends, and leaves this debt.
+    /// Records that the period that began at `epoch` has ended, and passes `debt` on to the next one.
     fn pass_on(&mut self, epoch: u64, debt: u64) {
         self.0.push((epoch, debt));
         self.0.drain(..self.0.len().saturating_sub(if debt > 0 { CARRIED_DEBTS_MAX } else { 0 }));
         self.0.iter_mut().for_each(|(_, earlier)| *earlier = debt.min(*earlier));
     }
 
-    /// The period that began with this epoch gets units back. Returns how much less debt it has left to the present
-    /// one.
+    /// Gives units back to the past period that began at `epoch`. Returns by how much that lowers the debt that it
+    /// passed on to the current one.
     pub(super) fn lower(&mut self, epoch: u64, units: u64) -> u64 {
         let Some(at) = self.0.iter().position(|(own, _)| *own == epoch) else { return 0 };
         let given = units.min(self.0[at].1);
@@ -201,7 +202,7 @@ impl Carried {
         given
     }
 
-    /// Returns the first epoch of the past period that has this one.
+    /// Returns the first epoch of the past period that contains `epoch`.
     pub(super) fn period_of(&self, epoch: u64) -> Option<u64> {
         self.0.iter().map(|(first, _)| *first).rfind(|first| *first <= epoch)
     }

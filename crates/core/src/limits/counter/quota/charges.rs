@@ -1,4 +1,5 @@
-//! What a quota takes and gives back. Each change is a step, which its balance follows and its journal keeps.
+//! Charges costs to a quota and gives them back. Each change is a step, which is applied to the balance and recorded in
+//! the journal.
 
 use super::balance::{Balance, BilledPlan, Change, Revocation, Step};
 use super::sources::{Source, Sources};
@@ -11,12 +12,12 @@ use crate::limits::results::CreditsRefusal;
 use crate::time::ShardTime;
 
 impl Quota {
-    /// Returns what can be admitted.
+    /// Returns how many units can still be admitted, from the allowance, the credits and the overage, less any debt.
     pub(crate) fn left(&self, limit: u64) -> u64 {
         limit.saturating_sub(self.taken).saturating_add(self.left_beyond()).saturating_sub(self.debt(limit))
     }
 
-    /// Returns what the credits and the overage can still pay.
+    /// Returns how many units the credits and the overage can still pay.
     pub(super) fn left_beyond(&self) -> u64 {
         self.credits().saturating_add(self.overage_left())
     }
@@ -25,17 +26,17 @@ impl Quota {
         self.read.overage_cap.saturating_sub(self.paid_by(Source::is_overage))
     }
 
-    /// Returns how much of the present count these sources have paid.
+    /// Returns how many units of the current count were paid by the sources that `is_selected` accepts.
     pub(super) fn paid_by(&self, is_meant: fn(Source) -> bool) -> u64 {
         self.books.tallies.last().filter(|it| !it.has_ended).map_or(0, |it| it.sources.sum(is_meant))
     }
 
-    /// Returns whether `cost` would fit if so much came back.
+    /// Returns whether `cost` would fit if `coming_back` units were given back first.
     pub(crate) fn fits_without(&self, limit: u64, cost: u64, coming_back: u64) -> bool {
         cost <= self.without(coming_back).left(limit)
     }
 
-    /// Returns the quota as it would be if its last units came back.
+    /// Returns a copy of the quota in which the most recently charged `units` are given back.
     pub(super) fn without(&self, units: u64) -> Quota {
         let mut later = self.clone();
         if self.lacks_journal() {
@@ -53,17 +54,17 @@ impl Quota {
         self.debt.min(self.taken.saturating_sub(limit))
     }
 
-    /// Returns the prepaid units that the key has.
+    /// Returns the key's balance of unexpired credits.
     pub(crate) fn credits(&self) -> u64 {
         self.books.credits.balance(self.read.date_ms)
     }
 
-    /// Returns the expiries and the units of the credits that the key has.
+    /// Returns the key's unexpired credits, as pairs of an expiry date and a number of units.
     pub(crate) fn credits_by_expiry(&self) -> &[(u64, u64)] {
         self.books.credits.valid(self.read.date_ms)
     }
 
-    /// Takes a cost that may not fit.
+    /// Charges a cost even if it doesn't fit. The part that no source can pay becomes a debt.
     pub(crate) fn charge(&mut self, limit: u64, cost: u64) {
         if cost == 0 {
             return;
@@ -76,8 +77,8 @@ impl Quota {
 
     /// Pays as much of the debt as the credits and the overage can, and returns whether that has changed the row.
     ///
-    /// An estimate can hide a debt, or hold what would pay it. The journal then gets the step all the same, so that the
-    /// debt is paid at this point when the estimate comes back.
+    /// An open estimate can hide a debt, or tie up the credits that would pay it. The journal then gets the step
+    /// anyway, so that a replay pays the debt at this point once the estimate is lowered.
     pub(super) fn pay_debt(&mut self, limit: u64) -> bool {
         let step = self.step(limit, Change::Charge(0));
         let is_needed = match self.debt(limit).min(self.left_beyond()) {
@@ -90,7 +91,7 @@ impl Quota {
         is_needed
     }
 
-    /// Adds prepaid units, which first pay a debt.
+    /// Adds prepaid credits, which first pay off any debt.
     pub(crate) fn add_credits(&mut self, limit: u64, units: u64, expires_ms: u64) -> Result<(), CreditsRefusal> {
         let (credits, date_ms) = (&self.books.credits, self.read.date_ms);
         match () {
@@ -110,12 +111,12 @@ impl Quota {
         self.book(self.step(self.read.limit, Change::Revocation(Box::new(revocation))));
     }
 
-    /// Returns the revocations that have taken back more since the row was read.
+    /// Takes the list of revocations whose amounts have changed since the row was read.
     pub(crate) fn take_revised(&mut self) -> Vec<Revocation> {
         std::mem::take(&mut self.read.revised)
     }
 
-    /// Returns the step that this change would be now.
+    /// Builds the journal step for a change, with the current plan, limits and date.
     pub(super) fn step(&self, limit: u64, change: Change) -> Step {
         let mut step = Step {
             epoch: self.epoch,
@@ -138,7 +139,7 @@ impl Quota {
         if self.lacks_journal() {
             return self.book_in_runs(step);
         }
-        // A period without a tally is final as soon as it ends.
+        // A period without a tally is final as soon as it ends, so fix its payments now.
         if matches!(step.change, Change::Renewal { .. }) && self.books.present().is_none() {
             self.books.prepaid.journal.fix_period(step.epoch);
         }
@@ -146,7 +147,8 @@ impl Quota {
         let step = self.follow(step);
         let was_empty = self.books.prepaid.journal.is_empty();
         self.books.prepaid.journal.push(before, step);
-        // Claims that are older than the journal change the balance before its first step.
+        // Reservations that are older than the journal change the balance before its first step, so keep the steps
+        // while those are open.
         for tally in self.books.tallies.iter().filter(|_| was_empty) {
             self.books.prepaid.journal.keep(epoch, now.plus_us(tally.may_change_for_us(now)));
         }
@@ -194,14 +196,14 @@ impl Quota {
         }
     }
 
-    /// Lowers what was charged in an epoch and at a time, and returns how much of that has come back to the present
-    /// count. With the epoch of the next charge, the latest units come back.
+    /// Lowers the cost that was charged in `epoch` at `taken_at`, and replays the journal. Returns by how much the
+    /// current count has fallen. Passing the epoch of the next charge gives back the most recent units.
     pub(crate) fn give_back(&mut self, (epoch, taken_at): (u64, ShardTime), cost: u64) -> u64 {
         let epoch = if faults::active(Fault::RefundToNextPeriod) { self.epoch_of_charge() } else { epoch };
         if self.lacks_journal() {
             return self.give_back_in_runs((epoch, taken_at), cost);
         }
-        // The policy counted something else when it admitted this cost.
+        // The epoch is not one of this quota: the policy was of another kind when it admitted this cost.
         if epoch > self.next_epoch() {
             return 0;
         }
@@ -218,11 +220,12 @@ impl Quota {
         counted.saturating_sub(self.counted())
     }
 
-    /// Returns the tally of the present period. A new one has the key's plan. Format 3 has none.
+    /// Returns the tally of the current period, and creates it under the key's plan if there is none. Returns `None` at
+    /// format 3, which has no tallies.
     pub(super) fn begin_tally(&mut self, limit: u64) -> Option<&mut Tally> {
         let (unit, anchor) = self.read.calendar.filter(|_| self.history.is_some())?;
         if self.books.present().is_none() {
-            // After a move of the zone to the west, the present period may have its start yet to come.
+            // After the policy's time zone has moved west, the start of the current period may still be in the future.
             let start_ms = self.period.start_ms.min(self.read.date_ms - self.read.date_ms % 1_000);
             let bounds = (unit, Period { start_ms, ..self.period }, unit.last_day(anchor, self.period.number));
             let mut tally = Tally::new(self.epoch, bounds, self.taken);
@@ -233,14 +236,15 @@ impl Quota {
         self.books.present()
     }
 
-    /// Keeps the period of an epoch from becoming final while a check that is admitted now can be refunded.
+    /// Keeps the period of `epoch` from becoming final for as long as a check that is admitted now can be refunded.
     pub(crate) fn await_refund(&mut self, epoch: u64, now: ShardTime) {
         let until = now.plus_us(ADMITTED_ID_US);
         self.books.tally_of(epoch).into_iter().for_each(|tally| tally.stay_open_until(until));
         self.books.prepaid.journal.keep(epoch, until);
     }
 
-    /// Keeps the period of a claim from becoming final until [`Quota::end_claim`], or until it is too late for that.
+    /// Keeps the period of a claim from becoming final until [`Quota::end_claim`], or until the claim can no longer be
+    /// settled.
     pub(crate) fn await_claim(&mut self, claim: &Claim) {
         self.books.tally_of(claim.epoch).into_iter().for_each(|tally| tally.await_claim(claim));
         self.books.prepaid.journal.keep(claim.epoch, settled_by(claim));

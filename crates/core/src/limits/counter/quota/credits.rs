@@ -4,15 +4,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::bounds::{CREDIT_EXPIRIES_MAX, DATE_LEAP_MS_MAX};
 
-/// The expiry of credits that have none.
+/// The expiry date of credits that never expire.
 pub(crate) const NEVER_MS: u64 = u64::MAX;
 
-/// The units by ascending expiry, which is also the order in which they are spent.
+/// A key's credits, as pairs of an expiry date and a number of units. They are sorted by expiry, which is also the
+/// order in which they are spent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Credits(Vec<(u64, u64)>);
 
 impl Credits {
-    /// Returns the expiries and the units that are valid at this date.
+    /// Returns the entries that have not expired at this date.
     pub(super) fn valid(&self, date_ms: u64) -> &[(u64, u64)] {
         &self.0[self.expired(date_ms)..]
     }
@@ -46,7 +47,7 @@ impl Credits {
         }
     }
 
-    /// Adds credits that come back.
+    /// Adds back credits that a refund or a settlement has freed.
     pub(super) fn restore(&mut self, credits: impl Iterator<Item = (u64, u64)>) {
         credits.filter(|(_, units)| *units > 0).for_each(|(expires_ms, units)| self.add(expires_ms, units));
     }
@@ -70,7 +71,8 @@ impl Credits {
         Some((expires_ms, units.min(left)))
     }
 
-    /// Expired credits are remembered for a while, because the date may be wrong and be set back.
+    /// Drops credits that expired long ago. Recently expired ones are kept, because the date may be wrong and be set
+    /// back.
     pub(super) fn forget_expired(&mut self, date_ms: u64) {
         let beyond_room = self.expired(date_ms).saturating_sub(CREDIT_EXPIRIES_MAX);
         self.0.drain(..self.expired(date_ms.saturating_sub(DATE_LEAP_MS_MAX)).max(beyond_room));

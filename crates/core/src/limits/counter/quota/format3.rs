@@ -1,4 +1,5 @@
-//! At format 3, a quota knows nothing of the times of edits. It follows them when it is next read.
+//! The quota rules of storage format 3, and the upgrade of its rows. That format doesn't record when a policy was
+//! edited, so a quota applies edits as of its next read.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -9,12 +10,12 @@ use crate::limits::counter::{Quota, Schedule, SetBack};
 use crate::limits::policy::{Period, PeriodUnit, Zone};
 use crate::{codec, rows::RowsError};
 
-/// The bounds of a period differ by less than this between any two zones.
+/// An upper bound on how far a period's start or end differs between any two time zones.
 const ZONES_APART_MS: u64 = 15 * 3_600_000;
 
 impl Quota {
-    /// Catches up by the rules of format 3, or gives the row a history if its shard has risen. Returns false if that
-    /// needs the offsets of a zone that the shard lacks.
+    /// Brings a format 3 row up to date, and gives it a history if the shard's format has been upgraded. Returns false
+    /// if that needs the offsets of a time zone that the shard lacks.
     pub(super) fn begin_history(
         &mut self,
         schedule: Schedule<'_>,
@@ -53,7 +54,7 @@ impl Quota {
             if schedule != self.schedule {
                 self.period.number = period.number - 1;
             }
-            // Newer data on the zone may move the end of a period, which renews nothing.
+            // Newer time zone data may move the end of a period, which must not renew the count.
             if date_ms >= self.period.end_ms {
                 self.begin_period(period.number, (of.terms(self.plan.as_deref()).limit(), 0), now);
             }
@@ -62,7 +63,8 @@ impl Quota {
         Ok(true)
     }
 
-    /// Gives a row of format 3 a history, if its period is one of the unit that the policy had when its shard rose.
+    /// Gives a format 3 row a history, if its period fits the unit that the policy had when the shard was upgraded.
+    /// Returns whether it did.
     fn adopt(&mut self, schedule: Schedule<'_>) -> bool {
         let (Schedule { of, calendar, anchor, .. }, first_edit) = (schedule, schedule.of.chain.quota_edits().first());
         let unit = first_edit.map_or(calendar.unit, |edit| edit.former_unit);
@@ -79,8 +81,8 @@ impl Quota {
         fits
     }
 
-    /// The count that format 3 has left is the first charge of its period. The row doesn't know all leases that can
-    /// still be settled.
+    /// Starts the tally of an upgraded row, with the format 3 count as its period's first charge. The row doesn't know
+    /// all leases that can still be settled, so the tally stays open for late ones.
     fn begin_books(&mut self, Schedule { of, anchor, now, .. }: Schedule<'_>, unit: PeriodUnit, revision: u64) {
         let (charged, limit) = (self.taken, of.chain.limit_under(of.key, self.plan.as_deref(), revision));
         let settled_by = self.ledger.reserved.last_end().unwrap_or(now).plus_us(LATE_SETTLE_US);

@@ -1,8 +1,10 @@
-//! Up to format 5, a quota has no journal, and all charges of a count have its epoch.
+//! The quota rules up to storage format 5, which has no journal. All charges since the last reset or new period share
+//! one epoch.
 //!
-//! At format 5, its sources form runs, within which they only get dearer. A purchase or a larger plan begins the next
-//! run. Units come back from the end of their own run, and later runs trade their dearest sources for those. Runs and
-//! revocations outlast the upgrade for as long as the reservations that they are about.
+//! At format 5, the payment sources of a count are divided into *runs*. Within a run, the sources only get more
+//! expensive: allowance, credits, overage. A purchase or a larger plan starts the next run. Units are given back from
+//! the end of their own run, and later runs swap their most expensive sources for the freed ones. Runs and revocations
+//! are kept after the upgrade for as long as the reservations that they concern.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,11 +15,12 @@ use crate::format::{Capability, Format};
 use crate::limits::bounds::{CREDIT_EXPIRIES_MAX, LATE_SETTLE_US, LEASE_MS_MAX, SOURCES_MAX};
 use crate::time::ShardTime;
 
-/// When each run but the first began, and how many units come before it.
+/// The boundaries between the runs of payment sources: for each run but the first, when it began and how many units
+/// come before it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Runs(Vec<(ShardTime, u64)>);
 
-/// The revoked credits that calls had reserved, which must not return with their settlements.
+/// Revoked credits that open calls had reserved, and that must not return to the key when those calls are settled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Withheld(Vec<Withholding>);
 
@@ -25,7 +28,8 @@ pub(super) struct Withheld(Vec<Withholding>);
 struct Withholding {
     at: ShardTime,
     expires_ms: u64,
-    /// Credits come back in the reverse order of their purchases, so these come first.
+    /// The spent units of later purchases. Credits come back in the reverse order of purchase, so these return before
+    /// any are withheld.
     spent_of_later: u64,
     spent: u64,
 }
@@ -35,12 +39,13 @@ pub(super) fn lacks_journals(format: Format) -> bool {
 }
 
 impl Runs {
-    /// Works like [`Runs::give_back`] for units that are older than the journal. Without runs, it frees the dearest.
+    /// Works like [`SourceRuns::give_back`] for units that are older than the journal. Without runs, it frees the most
+    /// expensive sources.
     fn give_back_late(&mut self, sources: &mut Sources, taken_at: ShardTime, units: u64) -> Sources {
         if self.0.is_empty() { sources.pop_dearest(units) } else { self.give_back(sources, taken_at, units) }
     }
 
-    /// Begins a run if the next units have a cheaper source than some in the last one.
+    /// Starts a new run if the source `next` is cheaper than one that the last run has used.
     fn follow(&mut self, sources: &Sources, next: Source, now: ShardTime) {
         let (start, mut units) = (self.0.last().map_or(0, |(_, start)| *start), 0_u64);
         let is_dearer = |&(source, own): &(Source, u64)| {
@@ -58,7 +63,7 @@ impl Runs {
         self.0.push((at, start));
     }
 
-    /// Removes units that were taken at this time, and returns the sources that are free then.
+    /// Removes units that were taken at `taken_at`, and returns the sources that this frees.
     fn give_back(&mut self, sources: &mut Sources, taken_at: ShardTime, units: u64) -> Sources {
         let mut later = Vec::new();
         while let Some((at, start)) = self.0.pop_if(|(at, _)| *at > taken_at) {
@@ -82,7 +87,7 @@ impl Withheld {
         self.0.retain(|it| now.since_us(it.at) < LEASE_MS_MAX * 1_000 + LATE_SETTLE_US);
     }
 
-    /// Returns how many of the credits that come back are not revoked.
+    /// Withholds the revoked part of the credits that are given back, and returns how many are left for the key.
     fn withhold(&mut self, expires_ms: u64, taken_at: ShardTime, mut units: u64) -> u64 {
         for it in self.0.iter_mut().filter(|it| it.expires_ms == expires_ms && taken_at <= it.at) {
             let withheld = units.saturating_sub(it.spent_of_later).min(it.spent);
@@ -94,7 +99,7 @@ impl Withheld {
 }
 
 impl Tally {
-    /// Appends the last count and its runs to those from before a reset.
+    /// Moves the current count's sources and runs to the end of those from before the last reset.
     fn join_counts(&mut self) {
         self.join_runs();
         self.before_reset.append(std::mem::take(&mut self.sources));
@@ -116,27 +121,31 @@ impl Tally {
 }
 
 impl Quota {
-    /// A row of format 3 has none in any shard.
+    /// Returns whether this quota works without a journal: the shard is at format 5 or older, or the row is still of
+    /// format 3.
     pub(crate) fn lacks_journal(&self) -> bool {
         self.read.lacks_journals || self.history.is_none()
     }
 
-    /// Returns whether the end of the credits is not told again when a refusal has told it already.
+    /// Returns whether the older rule applies that `CreditsExhausted` is not published again at a balance of zero if a
+    /// denial has already published it.
     pub(super) fn tells_end_once(&self) -> bool {
         self.lacks_journal()
     }
 
-    /// Returns whether credits count as spent if a call from before the present count has reserved them.
+    /// Returns whether the older rule applies that credits count as spent if they were reserved before the last reset
+    /// or in an earlier period.
     pub(super) fn ignores_earlier_claims(&self) -> bool {
         self.lacks_journal()
     }
 
-    /// A period that an edit begins in its last second would be empty. It overlaps the one before instead.
+    /// Returns the minimum length of a period that an edit starts. Without a journal it is 1 ms, so a period that would
+    /// be empty overlaps the previous one instead.
     pub(crate) fn shortest_period_ms(&self) -> u64 {
         self.lacks_journal().into()
     }
 
-    /// Returns the credits among the sources that come back, without those that format 5 has revoked.
+    /// Returns the credits among the freed sources, less those that were revoked at format 5.
     pub(super) fn unrevoked(&mut self, free: &Sources, taken_at: ShardTime) -> std::vec::IntoIter<(u64, u64)> {
         let withheld = &mut self.books.prepaid.withheld;
         let left =
@@ -144,7 +153,7 @@ impl Quota {
         Vec::from_iter(left.filter(|(_, units)| *units > 0)).into_iter()
     }
 
-    /// Gives back a cost that is older than the journal, to the balance before its first step.
+    /// Gives back a cost that is older than the journal, by changing the balance before the journal's first step.
     pub(super) fn give_back_forgotten(&mut self, start: &mut Balance, (epoch, taken_at): (u64, ShardTime), cost: u64) {
         let (mut arriving, start_epoch) = (cost, start.epoch);
         if epoch < start.epoch {
@@ -216,7 +225,7 @@ impl Quota {
         }
     }
 
-    /// Returns the units that neither the credits nor the overage have paid.
+    /// Pays units with credits and then with overage. Returns how many are left unpaid.
     fn pay_beyond(&mut self, mut units: u64) -> u64 {
         while let Some((expires_ms, spent)) = self.books.credits.spend(units, self.read.date_ms) {
             self.pay(Source::Credits { expires_ms }, spent);
@@ -241,7 +250,8 @@ impl Quota {
         self.books.present().into_iter().for_each(|tally| tally.sources.push(source, units));
     }
 
-    /// Takes units of this time off the present count, and returns how many it had. They first lower its debt.
+    /// Removes units that were taken at `taken_at` from the current count, and returns how many it removed. They first
+    /// lower the debt.
     pub(super) fn uncount_in_runs(&mut self, taken_at: ShardTime, units: u64) -> u64 {
         let debt = if self.read.bills_roughly() { 0 } else { self.debt(self.read.limit).min(units) };
         let free = self.books.present().map(|tally| {
@@ -255,8 +265,8 @@ impl Quota {
         forgiven.saturating_add(free.sum(Source::is_any))
     }
 
-    /// Gives the key credits back that were spent at this time. If that was in an earlier epoch, the present one has
-    /// lacked them, so they first pay for its overage.
+    /// Returns credits that were spent at `taken_at` to the key. If that was in an earlier epoch, the current one had
+    /// to do without them, so they first replace its overage.
     fn restore(&mut self, free: &Sources, taken_at: ShardTime, is_earlier: bool) {
         for (expires_ms, mut units) in self.unrevoked(free, taken_at) {
             let covers = is_earlier && !self.read.bills_roughly() && expires_ms > self.read.date_ms;

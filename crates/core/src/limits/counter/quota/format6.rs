@@ -1,15 +1,17 @@
-//! What a quota lacks up to format 6.
+//! The older rules that quotas follow up to storage format 6.
 
 use super::Reading;
 use crate::format::Capability;
 
 impl Reading {
-    /// Returns whether a period that is kept pays a debt with its overage only if the row is read in it.
+    /// Returns whether the older rule applies that a kept period pays off debt with its overage only if the row is read
+    /// during that period.
     pub(super) fn skips_payments(&self) -> bool {
         !self.format.has(Capability::SkippedPeriods)
     }
 
-    /// Returns whether the journal forgets a step that has left a debt as soon as no estimate can come back.
+    /// Returns whether the older rule applies that the journal drops a step that left a debt as soon as no estimate can
+    /// be lowered.
     pub(super) fn forgets_debts(&self) -> bool {
         !self.format.has(Capability::JournaledDebts)
     }

@@ -1,8 +1,8 @@
-//! The steps of a quota since the oldest charge that may still come back. What comes back lowers the cost of its own
-//! step, and the balance follows the steps again. So the books read as if no estimate had been too high.
+//! The journal of a quota: its steps since the oldest charge that may still be lowered. A refund or a settlement lowers
+//! the cost of its own step, and the steps are replayed. So the balance ends up as if no estimate had been too high.
 //!
-//! Each step has an epoch of its own, which its claims name. Charges share a step while nothing changes their plan or
-//! what can pay for them, so most journals have one step or none.
+//! Each step has its own epoch, by which reservations refer to it. Charges share a step as long as their plan and the
+//! sources that can pay for them stay the same, so most journals have one step or none.
 
 use std::ops::RangeInclusive;
 
@@ -15,17 +15,18 @@ use crate::time::ShardTime;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Journal {
-    /// The epoch of the latest step, even if that is forgotten.
+    /// The epoch of the latest step, even if that step has been dropped.
     pub(super) last_epoch: u64,
-    /// The cap with which a skipped period was to pay a debt when the row was written.
+    /// The overage with which each skipped period pays off a debt, as of when the row was written.
     pub(super) idle_overage: u64,
-    /// The balance before the first step. `None` without steps.
+    /// The balance before the first step, or `None` if there are no steps.
     start: Option<Box<Balance>>,
     steps: Vec<Step>,
 }
 
 impl Journal {
-    /// Returns the epoch of the last step, if this charge would be paid just like its charges.
+    /// Returns the epoch of the last step if the charge `next` can be merged into it, because both would be paid in the
+    /// same way.
     pub(super) fn shared_epoch(&self, next: &Step) -> Option<u64> {
         let (last, start) = self.steps.last().zip(self.start.as_ref())?;
         let bought = self.steps.iter().filter_map(|step| match step.change {
@@ -41,7 +42,7 @@ impl Journal {
         is_alike.then_some(last.epoch)
     }
 
-    /// Adds a step that the balance has followed from `before`.
+    /// Appends a step that was applied to the balance `before`, and compacts the journal if it grows too long.
     pub(super) fn push(&mut self, before: Balance, step: Step) {
         self.start.get_or_insert_with(|| Box::new(before));
         self.last_epoch = step.epoch;
@@ -59,8 +60,8 @@ impl Journal {
         }
     }
 
-    /// Joins the first two charges that have only purchases between them. They keep what has paid for them, so the
-    /// balance stays as it is. Without such a pair, the first step is forgotten.
+    /// Merges the first two charges that have only purchases between them. They keep their payment sources, so the
+    /// balance doesn't change. If there is no such pair, the first step is dropped.
     fn join_charges(&mut self) {
         let others = self.steps.iter().enumerate().filter(|(_, step)| !matches!(step.change, Change::Purchase { .. }));
         let costs =
@@ -83,7 +84,7 @@ impl Journal {
         self.steps[first..second].rotate_left(1);
     }
 
-    /// Joins the purchases of one expiry that have no other step between them.
+    /// Merges consecutive purchases that have the same expiry.
     fn join_purchases(&mut self) {
         let expiry = |step: &Step| match step.change {
             Change::Purchase { expires_ms, .. } => Some(expires_ms),
@@ -110,12 +111,12 @@ impl Journal {
         self.steps.is_empty()
     }
 
-    /// Returns whether the steps of this epoch are forgotten.
+    /// Returns whether the step of this epoch has been dropped from the journal.
     pub(super) fn has_forgotten(&self, epoch: u64) -> bool {
         self.steps.first().is_none_or(|first| epoch < first.epoch)
     }
 
-    /// Keeps the steps from this epoch on.
+    /// Keeps the step of `epoch`, and all later ones, in the journal until the time `until`.
     pub(super) fn keep(&mut self, epoch: u64, until: ShardTime) {
         let at = self.steps.iter().rposition(|step| step.epoch <= epoch).unwrap_or(0);
         if let Some(step) = self.steps.get_mut(at) {
@@ -123,8 +124,8 @@ impl Journal {
         }
     }
 
-    /// Lowers the charges of an epoch, and then the earlier ones of its count. Returns the units that are to come from
-    /// before the first step.
+    /// Subtracts `units` from the charge of `epoch`, and any rest from earlier charges of the same count. Returns the
+    /// units that have to come from the balance before the first step.
     pub(super) fn lower(&mut self, epoch: u64, mut units: u64) -> u64 {
         for step in self.steps.iter_mut().rev().filter(|step| step.epoch <= epoch) {
             match &mut step.change {
@@ -158,13 +159,14 @@ impl Journal {
         })
     }
 
-    /// Fixes the payments of the period whose last step has this epoch.
+    /// Fixes the payment sources of the period whose last step has this epoch, so that replays can't change them.
     pub(super) fn fix_period(&mut self, last_epoch: u64) {
         let is_start = |step: &&Step| step.epoch <= last_epoch && matches!(step.change, Change::Renewal { .. });
         self.fix_payments(self.steps.iter().rfind(is_start).map_or(0, |step| step.epoch)..=last_epoch);
     }
 
-    /// Keeps the charges of these epochs from being paid otherwise when an earlier estimate comes back.
+    /// Fixes the payment sources of the charges in these epochs, so that they don't change when an earlier estimate is
+    /// lowered.
     fn fix_payments(&mut self, epochs: RangeInclusive<u64>) {
         let Some(mut balance) = self.start.clone() else { return };
         for step in self.steps.iter_mut().take_while(|step| step.epoch <= *epochs.end()) {
@@ -182,20 +184,22 @@ impl Quota {
         self.books.prepaid.journal.start.as_deref().map_or_else(|| self.balance(), Balance::clone)
     }
 
-    /// Returns the time beyond which a step must be open to count as such. Nobody knows when a hold ends.
+    /// Returns the time that a step's `open_until` must exceed for it to count as open. It is zero while a hold exists,
+    /// because a hold has no known end.
     fn settled_until(&self) -> ShardTime {
         if self.books.tallies.iter().any(Tally::has_holds) { ShardTime::ZERO } else { self.read.now }
     }
 
-    /// Returns whether an estimate may still come back, and the key has had a debt since the first step. Lower costs
-    /// can leave more of that debt, because a cost beyond a larger limit replaces the debt under a smaller one.
+    /// Returns whether a replay may uncover a debt: an estimate may still be lowered, and the key has had a debt since
+    /// the first step. Lower costs can leave more of that debt, because a cost beyond a larger limit replaces the debt
+    /// under a smaller one.
     pub(super) fn may_reveal_debt(&self) -> bool {
         let (journal, settled_until) = (&self.books.prepaid.journal, self.settled_until());
         journal.steps.iter().any(|step| step.open_until > settled_until)
             && (journal.start.as_ref().is_some_and(|start| start.debt > 0) || journal.first_debt(0).is_some())
     }
 
-    /// Follows all steps again from this balance, and gives the result to the count and the tallies.
+    /// Replays all steps from `balance`, and stores the result in the current count and the tallies.
     pub(super) fn replay(&mut self, mut balance: Balance) {
         let mut journal = std::mem::take(&mut self.books.prepaid.journal);
         journal.start.iter_mut().for_each(|start| (**start).clone_from(&balance));
@@ -220,7 +224,7 @@ impl Quota {
         self.set_balance(balance);
     }
 
-    /// Gives the present period a tally if it turns out to have paid a debt.
+    /// Creates a tally for the current period if a replay shows that it paid off a debt with credits or overage.
     fn begin_tally_if_paid(&mut self, Balance { sources, before_reset, .. }: &Balance) {
         let sum = |is_meant: fn(Source) -> bool| sources.sum(is_meant).saturating_add(before_reset.sum(is_meant));
         let (epoch, limit) = (self.last_epoch(), self.read.limit);
@@ -232,17 +236,20 @@ impl Quota {
         }
     }
 
-    /// Forgets the steps that nothing can change any more. The tallies of final periods are about to be removed.
+    /// Drops the steps that can no longer change. It also fixes the payments of final periods, whose tallies the caller
+    /// is about to remove.
     pub(crate) fn trim_journal(&mut self) {
         let settled_until = self.settled_until();
         let (now, tallies, journal) = (self.read.now, &self.books.tallies, &mut self.books.prepaid.journal);
         let may_change = tallies.iter().any(|tally| tally.may_change_for_us(now) > 0);
         let is_needed = |step: &Step| match &step.change {
-            // What was spent of the purchase can be given back until the count ends.
+            // Keep the revocation of a partly spent purchase until the count ends, because the spent part can be given
+            // back until then.
             Change::Revocation(it) if it.revoked < it.units && step.epoch > self.epoch => true,
             _ => may_change && step.open_until > settled_until,
         };
-        // A larger plan hides a debt, which a give-back without an id must lower before it frees credits or overage.
+        // Keep the steps from the first debt on. A larger plan can hide a debt, which a give-back without a
+        // `request_id` must lower before it frees credits or overage.
         let debt = if self.read.forgets_debts() { None } else { journal.first_debt(self.epoch) };
         let unneeded = debt.unwrap_or(journal.steps.len());
         journal.forget(journal.steps[..unneeded].iter().position(is_needed).unwrap_or(unneeded));

@@ -1,5 +1,56 @@
-//! A key's count under a calendar quota. No job resets it: a row catches up with the date and the edits when it is next
-//! read.
+//! One key's usage of a calendar quota, and how its reservations are settled.
+//!
+//! # Problem
+//!
+//! A call's cost is often known only at its end, so a check *reserves* an estimate, and the caller later *settles* it
+//! at the real cost. Meanwhile other calls are charged, and the period may end. A plain refund would be wrong: a later
+//! call may have paid overage only because the estimate had taken the credits.
+//!
+//! # Technique
+//!
+//! A cost, estimated or not, is charged at once to three sources in order: the period's *allowance*, then prepaid
+//! *credits* (earliest expiry first), then *overage*, which is billed afterwards and has a cap for each period. A check
+//! that they can't cover is denied.
+//!
+//! Corrections use event sourcing. Each charge, purchase, revocation, reset or new period is a *step*, stored with the
+//! limits and the date that applied. The row's *journal* keeps the steps since the oldest charge that may still be
+//! lowered, and the balance before them. Steps are numbered by *epochs*, and a reservation remembers the epoch of its
+//! step.
+//!
+//! - Settling **below** the estimate lowers the cost of the reservation's own step, and replays the journal from the
+//!   saved balance. Later charges then move to the sources that became free. A refund works the same way.
+//! - Settling **above** it charges the excess now, in the current period. What no source can pay becomes a *debt*,
+//!   which is paid before anything else is admitted.
+//! - A reservation that **expires** costs its estimate, or a lower expiry cost that its check named. It can still be
+//!   settled for an hour.
+//!
+//! A period ends lazily, when the row is next read. The allowance and the overage start afresh, credits stay, and a
+//! debt counts against the new allowance. The ended period's *tally*, its billing totals, stays in the row, so a late,
+//! lower settlement still corrects that period, returns its credits and lowers the debt that it passed on. Once no
+//! settlement, refund or undecided check can change it, the tally is *final* and leaves the row. If the policy keeps
+//! periods, it is stored and published as `limit.period.closed`.
+//!
+//! # Invariants
+//!
+//! - After a lower settlement, the balance is as if the estimate had been right. The exceptions are the charges of
+//!   final periods, and the oldest ones beyond 512 steps, which keep their sources.
+//! - For a key without a debt, a replay never turns an admitted call into a debt.
+//!
+//! # Example
+//!
+//! A key has used 90 of its allowance of 100, and has 30 credits and an overage cap of 20. Call A reserves 50: 10 from
+//! the allowance, 30 credits and 10 overage. Call B then costs 5, all overage.
+//!
+//! If A settles at 20, the replay gives A 10 from the allowance and 10 credits, and B 5 credits. That leaves 15 credits
+//! and no overage, even if the month has ended meanwhile.
+//!
+//! If A settles at 70 within the month, the extra 20 take the last 5 of overage, and 15 become a debt. The next month
+//! starts with 85 of its allowance left.
+//!
+//! # Files
+//!
+//! [`balance`] applies one step, [`charges`] makes steps and gives costs back, and [`journal`] keeps and replays them.
+//! [`periods`] follows the date, and [`tally`] has a period's totals.
 
 mod balance;
 mod charges;
@@ -29,21 +80,22 @@ use crate::{codec, format::Format, time::ShardTime};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
     pub(crate) created_revision: u64,
-    /// The first epoch of the present count, which a period or a reset has begun. What comes back goes to the epoch that
-    /// was charged.
+    /// The first epoch of the current count, which began with a new period or a reset. A refund or a settlement goes to
+    /// the epoch that was charged.
     epoch: u64,
     pub(crate) plan: Option<String>,
-    /// Format 3 has a hash of the unit, the zone and the anchor here.
+    /// Used only by format 3: a hash of the period unit, the time zone and the anchor.
     schedule: u64,
     period: Period,
-    /// All that counts against the allowance of this period, including what is pending.
+    /// The units that count against this period's allowance, including reservations and debt.
     taken: u64,
-    /// What calls cost beyond their estimates and beyond the limit. Only this goes on into the next period.
+    /// The units that calls cost beyond their estimates and beyond the limit. Only this part of the count carries over
+    /// into the next period.
     debt: u64,
-    /// Bit n says that the threshold of n % was told in this period.
+    /// A bit set of the thresholds that were published in this period. Bit n stands for n %.
     told: u128,
     pub(crate) ledger: Ledger,
-    /// `None` at format 3.
+    /// The state that later formats keep across periods and policy edits. It is `None` at format 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<History>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
@@ -54,26 +106,28 @@ pub(crate) struct Quota {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct History {
-    /// The row has followed the policy up to this revision.
+    /// The policy revision up to which edits have been applied to this row.
     revision: u64,
     carried: Carried,
-    /// The date had been set back this often when the row was last brought to it.
+    /// How often the shard's date had been set back when the row was last brought up to date.
     set_backs: u32,
-    /// Each threshold in `told` has the highest limit under which it was told.
+    /// For each threshold in `told`, the highest limit under which it was published.
     told_under: Vec<(u8, u64)>,
 }
 
-/// What outlasts a period. A row without a history has none of it.
+/// The accounting state that survives the end of a period: credits, tallies and the journal. It is empty in a row of
+/// format 3.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaBooks {
     credits: Credits,
-    /// The periods that are not final, the latest last.
+    /// The totals of the periods that are not final yet, oldest first.
     pub(crate) tallies: Vec<Tally>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
     prepaid: Prepaid,
 }
 
-/// What a row knows of its credits besides their units, and of how they were spent.
+/// The state around a key's credits, apart from their balance: the shortage events that were published, and the record
+/// of how they were spent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Prepaid {
     shortages: Shortages,
@@ -96,33 +150,35 @@ impl QuotaBooks {
     }
 }
 
-/// What was known when the row was read.
+/// The date, the policy's settings and the format as of the moment when the quota's row was read. It is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Reading {
     date: Option<ShardDate>,
     date_ms: u64,
-    /// The shard has a date of this term, and the zone.
+    /// Whether the shard has a date that was set in this Raft term, and the offsets of the policy's time zone.
     is_current: bool,
-    /// The policy's thresholds, as in `told`.
+    /// The policy's notification thresholds as a bit set. Bit n stands for n %.
     thresholds: u128,
     calendar: Option<(PeriodUnit, Option<Anchor>)>,
     now: ShardTime,
     format: Format,
-    /// Unlike the format, this is known even if the row could not be brought to the date.
+    /// Whether the shard's format has no journals. Unlike `format`, this is set even if the row could not be brought up
+    /// to date.
     lacks_journals: bool,
-    /// The allowance and the overage of the key under its plan.
+    /// The key's allowance and overage cap under its plan.
     limit: u64,
     overage_cap: u64,
-    /// The row had yet to follow some edits or a date that was set back, or to pay a debt.
+    /// Whether the stored row was out of date: it had yet to apply policy edits or a date that was set back, or to pay
+    /// a debt.
     has_lagged: bool,
-    /// The last of those edits was before this date.
+    /// A date just after the last policy edit that this read applied.
     edited_ms: u64,
-    /// These revocations have taken back more since then.
+    /// The revocations whose amounts a replay of the journal has changed since the row was read.
     revised: Vec<Revocation>,
 }
 
-/// Returns the overage with which each period pays a debt even if the key is not used. An allowance that is smaller than
-/// the cap would take too long alone.
+/// Returns how much overage each period spends on a debt even if the key is idle. That is the whole cap if it is finite
+/// and exceeds the allowance, which alone would take too long. Otherwise it is 0.
 fn idle_overage(limit: u64, cap: u64) -> u64 {
     if limit < cap && cap < UNLIMITED { cap } else { 0 }
 }
@@ -142,12 +198,13 @@ impl Quota {
         Quota { created_revision, plan: plan.map(str::to_owned), ..Quota::default() }
     }
 
-    /// Returns whether the period is certain to be the present one.
+    /// Returns whether the row's period is certain to be the current one.
     pub(crate) fn is_current(&self) -> bool {
         self.read.is_current
     }
 
-    /// Returns the shard's date as it was when the row was read, unless the row could not be brought to it.
+    /// Returns the shard's date record and the date in ms as of the read, or `None` if the row could not be brought up
+    /// to date.
     pub(crate) fn date(&self) -> Option<(&ShardDate, u64)> {
         Some((self.read.date.as_ref()?, self.read.date_ms))
     }
@@ -165,19 +222,19 @@ impl Quota {
         }
     }
 
-    /// Returns the overage with which a period pays a debt although the row is not read in it. One that is kept pays
-    /// only when it is read, because its overage must have a line.
+    /// Returns how much overage pays off a debt in each period in which the row is never read. It is 0 if the policy
+    /// keeps periods, because that overage must appear on the period's own billing line.
     fn unlisted_overage(&self, of: &Subject<'_>) -> u64 {
         let (limit, cap) = (of.terms(self.plan.as_deref()).limit(), of.spec().overage(of.key, self.plan.as_deref()));
         if of.spec().keep_periods() == 0 { idle_overage(limit, cap) } else { 0 }
     }
 
-    /// Thresholds that were told stay told, and credits stay as they are.
+    /// Starts a new count with nothing used. Credits stay, and thresholds that were published are not published again.
     pub(crate) fn reset(&mut self, now: ShardTime) {
         self.book(self.beginning(self.read.limit, Change::Reset, now));
     }
 
-    /// Returns a step that begins a count.
+    /// Returns a step that starts a new count, for a reset or a new period.
     fn beginning(&self, limit: u64, change: Change, now: ShardTime) -> Step {
         Step { epoch: now.0.max(self.next_epoch()), ..self.step(limit, change) }
     }
@@ -196,12 +253,13 @@ impl Quota {
         self.step(self.read.limit, Change::Charge(0)).epoch
     }
 
-    /// Returns whether an epoch belongs to the present count.
+    /// Returns whether an epoch belongs to the current count, which began with the last reset or new period.
     pub(crate) fn counts(&self, epoch: u64) -> bool {
         (self.epoch..=self.last_epoch()).contains(&epoch)
     }
 
-    /// Returns whether the row should be written anew, so that the shard needs to remember fewer edits.
+    /// Returns whether the stored row was out of date and should be rewritten, so that the shard needs to remember
+    /// fewer edits.
     pub(crate) fn has_lagged(&self) -> bool {
         self.read.has_lagged
     }
@@ -210,14 +268,15 @@ impl Quota {
         self.counted().saturating_sub(self.ledger.total())
     }
 
-    /// Returns the present count, with what is reserved.
+    /// Returns the units of the current count from all sources, including reservations.
     fn counted(&self) -> u64 {
         self.taken.saturating_add(self.paid_by(|it| it != Source::Allowance))
     }
 
-    /// Returns the time until the row is to be looked at, or `None` if the row says no more than an absent one.
+    /// Returns the time until expiry should next check the row, or `None` if deleting it would lose nothing.
     pub(crate) fn needed_for_us(&self) -> Option<u64> {
-        // The closer handles a period that is kept. A look at every row at its end would close them all at once.
+        // The period closer handles kept periods in batches. Checking every row at its period's end would close them
+        // all at once.
         if self.books.has_credits() || self.books.tallies.iter().any(|tally| tally.filed.is_some()) {
             return Some(BUCKET_RECHECK_US);
         }

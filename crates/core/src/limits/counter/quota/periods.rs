@@ -1,8 +1,9 @@
-//! Brings a quota to the date, over the edits of its policy. The result doesn't depend on when the row was last read.
+//! Brings a quota up to the shard's date, and applies the edits of its policy on the way. The result doesn't depend on
+//! when the row was last read.
 //!
-//! An edit keeps the count. The count is renewed whenever the policy's local time passes the start of a period for the
-//! first time, by the unit and the anchor in force. So the calendar stands still after a move to the west, and skips
-//! ahead after one to the east. A period pays a debt by the limit that is in force when it ends.
+//! An edit keeps the count. The count is renewed whenever the policy's local time first passes the start of a period,
+//! by the unit and the anchor in force at that time. So the calendar stands still after the time zone moves west, and
+//! skips ahead after it moves east. A period pays off a debt with the limit that is in force when it ends.
 
 use super::balance::{Change, Step};
 use super::{Reading, format5};
@@ -12,7 +13,7 @@ use crate::limits::policy::{Anchor, Calendar, PeriodUnit, Zone};
 use crate::rows::{ReadRows, RowsError, read};
 use crate::{codec::keys, format::Format, time::ShardTime};
 
-/// What a quota's periods depend on, besides its own row.
+/// The inputs that determine a quota's periods, besides its own row.
 #[derive(Clone, Copy)]
 pub(crate) struct Schedule<'a> {
     pub(crate) of: &'a Subject<'a>,
@@ -24,8 +25,8 @@ pub(crate) struct Schedule<'a> {
 }
 
 impl Quota {
-    /// Brings the quota to the shard's date, as far as that is known. If it `has_new_anchor`, it must have caught up
-    /// under the former one.
+    /// Brings the quota up to the shard's date, as far as that is known. With `has_new_anchor`, it must already have
+    /// caught up under the previous anchor.
     pub(crate) fn catch_up(&mut self, schedule: Schedule<'_>, has_new_anchor: bool) -> Result<(), RowsError> {
         let Schedule { calendar, rows, now, .. } = schedule;
         self.ledger.lapse(now);
@@ -71,8 +72,8 @@ impl Quota {
         Ok(())
     }
 
-    /// Returns the local time that the edits had reached. After the date was set back, neither they nor the row are
-    /// later than that.
+    /// Applies the policy edits that the row has missed, in order, and returns the latest local time among all edits.
+    /// If the date was set back, the row and the earlier edits count as no later than the time that it was set back to.
     pub(super) fn follow_edits(&mut self, schedule: Schedule<'_>, set_back: SetBack, zone: &Zone) -> Option<i64> {
         let (Schedule { of, calendar, anchor, now, .. }, history) = (schedule, self.history.as_mut()?);
         let followed = std::mem::replace(&mut history.revision, of.chain.revision());
@@ -85,7 +86,8 @@ impl Quota {
             let unit = unit_at(edits.partition_point(|edit| edit.revision <= followed));
             self.period.number = self.period.number.min(unit.number_at(anchor, back_to_s));
         }
-        // The chain has no former caps. The row knows its own, and is reviewed after each edit that may change it.
+        // The policy chain doesn't store earlier overage caps. The row stores its own, and is revisited after each edit
+        // that may change it.
         let (mut reached_s, overage) = (None, self.books.prepaid.journal.idle_overage);
         for (at, edit) in edits.iter().enumerate() {
             let local_s = if edit.revision <= set_back.revision { edit.local_s.min(back_to_s) } else { edit.local_s };
@@ -106,7 +108,8 @@ impl Quota {
         reached_s
     }
 
-    /// With `keeps_count`, the period gets its number anew, and nothing is renewed.
+    /// Moves the quota to the period that contains the shard's date. With `keeps_count`, the current period is only
+    /// renumbered, and the count is not renewed.
     pub(super) fn move_to_date(
         &mut self,
         schedule: Schedule<'_>,
@@ -123,12 +126,13 @@ impl Quota {
         self.move_tally(unit, zone, anchor);
         self.pay_in_skipped_periods(schedule, zone, number);
         self.begin_period(number, (of.terms(self.plan.as_deref()).limit(), self.unlisted_overage(of)), now);
-        // Only a damaged row is further ahead than newer data on the zone can explain.
+        // Cap the period number. Newer time zone data can put a row one period ahead, but only a damaged row is
+        // further.
         self.period = unit.numbered(zone, anchor, self.period.number.min(number + 1));
     }
 
-    /// Lets each period before the `present` one pay a debt with its overage, on a line of its own. The closer reads a
-    /// row in each period that is kept, so it skips one only if the date has jumped or the cluster was down.
+    /// Lets each skipped period before `present` pay off debt with its overage, on its own billing line. The period
+    /// closer reads a row in every kept period, so one is skipped only if the date jumped or the cluster was down.
     fn pay_in_skipped_periods(&mut self, schedule: Schedule<'_>, zone: &Zone, present: i64) {
         let Schedule { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
         let limit = of.terms(self.plan.as_deref()).limit();
@@ -146,8 +150,8 @@ impl Quota {
         }
     }
 
-    /// Gives the tally the end that the present period has in this calendar. If an edit has moved that into the past,
-    /// it ends the period.
+    /// Updates the end of the current tally to that of its period in this calendar. If an edit has moved the end into
+    /// the past, the period ends at the edit.
     fn move_tally(&mut self, unit: PeriodUnit, zone: &Zone, anchor: Option<Anchor>) {
         if let Some(tally) = self.books.present() {
             let number = unit.bounded(anchor, self.period.number);
@@ -157,8 +161,8 @@ impl Quota {
         }
     }
 
-    /// Renews the count if this period is a later one. Each period that is skipped pays the limit and this overage of
-    /// the debt.
+    /// Starts the period `number` with a fresh count, if it is later than the current one. Each skipped period pays off
+    /// `limit` plus `overage_cap` of the debt.
     pub(super) fn begin_period(&mut self, number: i64, (limit, overage_cap): (u64, u64), now: ShardTime) {
         let Ok(passed @ 1..) = u64::try_from(number.saturating_sub(self.period.number)) else { return };
         self.history.iter_mut().for_each(|history| history.told_under.clear());

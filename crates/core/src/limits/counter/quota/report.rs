@@ -1,11 +1,12 @@
-//! What a result says of a quota.
+//! Builds a check's result for a quota: the remaining units, the waits and the usage.
 
 use super::{Quota, sources::Source};
 use crate::limits::bounds::{BURST_MAX, RETURN_RETRY_US};
 use crate::limits::results::{Beyond, ItemResult, Metered, Usage};
 
 impl Quota {
-    /// Returns a time after which `cost` fits into a later period, beside what is left of the debt. `None` means never.
+    /// Returns the microseconds after which `cost` fits into a later period, together with the remaining debt. `None`
+    /// means never.
     fn until_renewed_us(&self, limit: u64, cost: u64) -> Option<u64> {
         let fresh = limit.saturating_add(self.read.overage_cap);
         let wait_us = |credits: u64| {
@@ -15,12 +16,12 @@ impl Quota {
             let further = if lacking == 0 { 0 } else { (paid > 0).then(|| lacking.div_ceil(paid))? };
             Some(self.until_end_us().saturating_add(further.saturating_mul(self.read.longest_period_ms() * 1_000)))
         };
-        // The credits count only if they last that long.
+        // Count the credits only if none of them expires before then.
         let then_ms = self.read.date_ms.saturating_add(wait_us(self.credits())? / 1_000);
         if self.books.credits.balance(then_ms) == self.credits() { wait_us(self.credits()) } else { wait_us(0) }
     }
 
-    /// Returns what the key has besides its allowance, unless it is a plain quota.
+    /// Returns the split into allowance, credits and overage, or `None` for a plain quota that has only an allowance.
     fn beyond(&self, limit: u64) -> Option<Beyond> {
         let (prepaid, overage) = (self.paid_by(Source::is_credits), self.paid_by(Source::is_overage));
         let beyond = Beyond {

@@ -1,5 +1,5 @@
-//! Tells when a key's credits are low or have run out, and when its overage has reached the cap. What is only reserved
-//! doesn't count.
+//! Publishes events when a key's credits are low or exhausted, and when its overage has reached the cap. Units that are
+//! only reserved don't count as spent.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,11 +8,11 @@ use crate::limits::{LimitEvent, LimitNotice, counter::Subject};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shortages {
-    /// The credits that the key had after its last purchase. It is 0 once they are all gone.
+    /// The key's credit balance after its last purchase. It is 0 once the credits are used up.
     funded: u64,
     is_low_told: bool,
     is_end_told: bool,
-    /// The cap that was told in this period.
+    /// The overage cap for which an event was published in this period, or 0.
     told_cap: u64,
 }
 
@@ -23,14 +23,15 @@ impl Shortages {
 }
 
 impl Quota {
-    /// Returns the credits that are left and the overage, without what is reserved.
+    /// Returns the remaining credits and the used overage as they would be if all reservations were released.
     fn firm(&self) -> (u64, u64) {
         let of = |quota: &Quota| (quota.credits(), quota.paid_by(Source::is_overage));
         let (credits, overage) = if self.ledger.is_empty() { of(self) } else { of(&self.without(self.ledger.total())) };
         (credits.saturating_add(self.reserved_earlier()), overage)
     }
 
-    /// Returns the most credits that calls from before the last reset or from earlier periods may give back.
+    /// Returns the most credits that reservations from before the last reset, or from earlier periods, may still give
+    /// back.
     fn reserved_earlier(&self) -> u64 {
         let of_tally = |tally: &Tally| {
             let (unsettled, before_reset) = (tally.unsettled.total(), tally.before_reset.sum(Source::can_return));
@@ -48,21 +49,22 @@ impl Quota {
 
     pub(super) fn note_purchase(&mut self) {
         if !self.read.tells_no_shortages() {
-            // A purchase that a debt has swallowed runs out at once.
+            // Use at least 1, so that a purchase that went entirely into a debt is reported as exhausted at once.
             let (funded, shortages) = (self.firm().0.max(1), &mut self.books.prepaid.shortages);
             (shortages.funded, shortages.is_end_told) = (funded, false);
         }
     }
 
-    /// Credits that have come back, or that are older than their shard's format, count like a purchase.
+    /// Starts tracking credits that have no recorded purchase, as if they were just bought. They were given back, or
+    /// predate the format that publishes shortages.
     pub(super) fn watch_credits(&mut self) {
         if self.books.prepaid.shortages.funded == 0 && self.credits() > 0 {
             self.note_purchase();
         }
     }
 
-    /// Returns whether the refusal of this cost has to be told as the end of the credits, and as the cap. A cost that
-    /// could never fit says nothing of either.
+    /// Returns whether denying `cost` must publish that the credits are exhausted, and whether it must publish that the
+    /// overage is capped. A cost that could never fit triggers neither.
     pub(super) fn shortages_at_refusal(&self, cost: u64) -> [bool; 2] {
         let (Shortages { funded, is_end_told, told_cap, .. }, read) = (&self.books.prepaid.shortages, &self.read);
         let untold = [*funded > 0 && !is_end_told, *told_cap < read.overage_cap];
@@ -73,7 +75,8 @@ impl Quota {
         untold.map(|is_untold| is_untold && is_short)
     }
 
-    /// Returns the shortages that were not told, and counts them as told.
+    /// Returns the shortage events that are due, and marks them as published. `refused` is the cost of a check that was
+    /// just denied.
     pub(crate) fn take_shortages(&mut self, of: &Subject<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
         let (cap, has_overage) = (self.read.overage_cap, self.paid_by(Source::is_overage) > 0);
         let may_be_short = self.books.prepaid.shortages.funded > 0 || has_overage || refused.is_some();

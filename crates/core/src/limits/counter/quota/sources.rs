@@ -1,4 +1,4 @@
-//! Says what has paid for the units of a count, in the order in which they were taken.
+//! Tracks which source paid for each unit of a quota's count, in the order in which the units were charged.
 
 use std::{mem::discriminant, ops::Range};
 
@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::bounds::SOURCES_MAX;
 
-/// The cheapest comes first.
+/// A way to pay for a unit of a quota. The variants are ordered from the cheapest to the most expensive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Source {
-    /// The allowance of this period, or as a debt that of a later one.
+    /// The allowance of this period or, for a debt, that of a later one.
     Allowance,
     Credits {
         expires_ms: u64,
@@ -20,7 +20,8 @@ pub(super) enum Source {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sources(pub(super) Vec<(Source, u64)>);
 
-/// Stands for credits that were spent and then revoked. They have always expired, so they come back to nobody.
+/// A marker for credits that were spent and then revoked. It counts as always expired, so giving it back returns
+/// nothing to the key.
 const FORFEITED: Source = Source::Credits { expires_ms: 0 };
 
 impl FromIterator<(Source, u64)> for Sources {
@@ -30,12 +31,12 @@ impl FromIterator<(Source, u64)> for Sources {
 }
 
 impl Sources {
-    /// Returns the sources of a count that has only the debt that it began with.
+    /// Returns the sources of a count that consists only of a carried-over debt.
     pub(super) fn of_debt(debt: u64) -> Sources {
         (debt > 0).then_some((Source::Allowance, debt)).into_iter().collect()
     }
 
-    /// Removes the dearest `units`, the latest first, and returns them.
+    /// Removes the `units` with the most expensive sources, latest first, and returns them.
     pub(super) fn pop_dearest(&mut self, mut units: u64) -> Sources {
         let mut free = Sources::default();
         while let Some(dearest) = self.0.iter().map(|(source, _)| *source).max().filter(|_| units > 0) {
@@ -46,7 +47,8 @@ impl Sources {
         free
     }
 
-    /// Adds other units without their order. Unlike [`Sources::append`], it keeps each source exactly.
+    /// Adds the units of `other` without keeping their order. Unlike [`PaymentSources::append`], it never merges
+    /// credits with different expiries.
     pub(super) fn merge(&mut self, other: Sources) {
         for (source, units) in other.0 {
             match self.0.iter_mut().find(|(own, _)| *own == source) {
@@ -60,21 +62,22 @@ impl Sources {
         self.pop(units, Source::is_any)
     }
 
-    /// Lets a source pay for the first `units` of overage, and returns how many there were.
+    /// Reassigns up to `units` of the earliest overage to the source `by`, and returns how many it reassigned.
     pub(super) fn cover_overage(&mut self, by: Source, units: u64) -> u64 {
         let covered = self.sum(Source::is_overage).min(units);
         self.replace(Source::Overage, 0..units, by);
         covered
     }
 
-    /// Keeps `units` of the credits with this expiry from coming back. They were spent before the last `later`.
+    /// Marks `units` of the spent credits with this expiry as revoked, so that they can't be given back. They are the
+    /// ones just before the last `later` units.
     pub(super) fn forfeit(&mut self, expires_ms: u64, later: u64, units: u64) {
         let credits = Source::Credits { expires_ms };
         let end = self.sum(|source| source == credits).saturating_sub(later);
         self.replace(credits, end.saturating_sub(units)..end, FORFEITED);
     }
 
-    /// Gives another source to the units of one source that have these places among its units.
+    /// Reassigns some units of the source `target` to the source `by`. `positions` counts only the units of `target`.
     fn replace(&mut self, meant: Source, places: Range<u64>, by: Source) {
         let mut passed = 0_u64;
         for (source, own) in std::mem::take(&mut self.0) {
@@ -98,7 +101,7 @@ impl Sources {
         }
     }
 
-    /// Joins the first two parts that have the same kind of source.
+    /// Shortens the list by merging the first two entries that have the same kind of source.
     fn join_oldest(&mut self) {
         let kind = |at: usize| (discriminant(&self.0[at].0), self.0[at].0 == FORFEITED);
         let mut pairs = (1..self.0.len()).flat_map(|later| (0..later).map(move |earlier| (earlier, later)));
@@ -111,7 +114,7 @@ impl Sources {
         later.0.into_iter().for_each(|(source, units)| self.push(source, units));
     }
 
-    /// Removes the last `units` whose source is meant, and returns them.
+    /// Removes the last `units` whose source satisfies `is_selected`, and returns them.
     pub(super) fn pop(&mut self, mut units: u64, is_meant: impl Fn(Source) -> bool) -> Sources {
         let mut popped = Vec::new();
         for (source, own) in self.0.iter_mut().rev().filter(|(source, _)| is_meant(*source)) {
@@ -127,7 +130,7 @@ impl Sources {
         self.0.iter().filter(|(source, _)| is_meant(*source)).fold(0, |sum, (_, units)| sum.saturating_add(*units))
     }
 
-    /// Returns the expiries and the units of the credits.
+    /// Returns the entries that credits paid for, as pairs of an expiry date and a number of units.
     pub(super) fn credits(&self) -> impl Iterator<Item = (u64, u64)> {
         self.0.iter().filter_map(|&(source, units)| match source {
             Source::Credits { expires_ms } => Some((expires_ms, units)),
@@ -149,7 +152,7 @@ impl Source {
         matches!(self, Source::Credits { .. })
     }
 
-    /// Returns whether these are credits that the key gets back with an estimate.
+    /// Returns whether these are credits that the key gets back when an estimate is lowered.
     pub(super) fn can_return(self) -> bool {
         self.is_credits() && self != FORFEITED
     }

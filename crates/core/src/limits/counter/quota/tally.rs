@@ -13,31 +13,31 @@ use crate::limits::policy::{Day, Period, PeriodUnit};
 use crate::limits::results::PeriodCount;
 use crate::time::ShardTime;
 
-/// The times until which leases can be settled are rounded up to this, so that their list is short.
+/// The granularity to which the settlement deadlines of leases are rounded up, so that their list stays short.
 const GRAIN_US: u64 = 300_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tally {
-    /// The first epoch of the period names the tally. Each step begins a further one.
+    /// The period's first epoch, which identifies the tally. Each journal step starts a further epoch.
     pub(crate) first_epoch: u64,
-    /// Its last epoch.
+    /// The period's latest epoch.
     pub(super) epoch: u64,
-    /// The sources have its `prepaid` and its `overage`.
+    /// The period's totals. Its `prepaid` and `overage` are not maintained here, but computed from the sources.
     pub(super) count: PeriodCount,
     pub(crate) last_day: Day,
     pub(crate) has_ended: bool,
-    /// What counts since the last reset, with the debt that the period began with.
+    /// The sources that paid for the units since the last reset, including the debt that the period began with.
     pub(super) sources: Sources,
-    /// What was charged before a reset stays charged.
+    /// The sources that paid for the units before the last reset, which are still billed.
     pub(super) before_reset: Sources,
-    /// The estimates of the leases that can still be settled.
+    /// The estimates of the leases that can still be settled, by their deadlines.
     pub(super) unsettled: Ending,
     holds: u32,
-    /// Refunds are possible until then, and so is whatever format 3 has left open.
+    /// The time until which a refund, or the settlement of a format 3 lease, can still arrive.
     open_until: ShardTime,
-    /// The day under which the period is listed, and the date at which it is looked at.
+    /// The day under which the period is indexed, and the date at which the period closer next visits it.
     pub(crate) filed: Option<(Day, u64)>,
-    /// The runs of `sources`, and those of `before_reset`.
+    /// Format 5's run boundaries for `sources`, and for `before_reset`.
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub(super) runs: (Runs, Runs),
 }
@@ -71,7 +71,7 @@ impl Tally {
         }
     }
 
-    /// The period has these bounds now. Its start stays, unless the date was set back before it.
+    /// Updates the period's unit and end. Its start stays, unless the date was set back to before it.
     pub(super) fn follow(&mut self, (unit, period, last_day): (PeriodUnit, Period, Day)) {
         let has_moved = self.count.end_ms != period.end_ms;
         (self.count.unit, self.count.end_ms, self.last_day) = (unit, period.end_ms, last_day);
@@ -90,7 +90,7 @@ impl Tally {
         BilledPlan { name: self.count.plan.clone(), limit: self.count.limit }
     }
 
-    /// Without a plan, it keeps its own.
+    /// Sets the plan on the period's billing line. `None` leaves it unchanged.
     pub(super) fn bill_under(&mut self, plan: Option<BilledPlan>) {
         if let Some(BilledPlan { name, limit }) = plan {
             (self.count.plan, self.count.limit) = (name, limit);
@@ -105,9 +105,10 @@ impl Tally {
         (self.first_epoch..=self.epoch).contains(&epoch)
     }
 
-    /// Keeps the period from overlapping the one before, unless the date was set back into that.
+    /// Moves the period's start so that it doesn't overlap the previous period, unless the date was set back into that
+    /// one.
     pub(crate) fn begin_after(&mut self, earlier_end_ms: u64, date_ms: u64, shortest_ms: u64) {
-        // An edit ends a period at the next full second.
+        // Allow for one second, because a policy edit ends a period at the next full second.
         if earlier_end_ms <= date_ms + 1_000 && earlier_end_ms + shortest_ms <= self.count.end_ms {
             self.count.start_ms = self.count.start_ms.max(earlier_end_ms);
         }
@@ -141,7 +142,8 @@ impl Tally {
         self.unsettled.lapse(now);
     }
 
-    /// Returns for how long the count may still change once the period has ended. Nobody knows that of a hold.
+    /// Returns for how long a refund or a settlement may still change the totals. A hold has no known end, so it counts
+    /// as at least [`SETTLE_ROUNDING_US`].
     pub(crate) fn may_change_for_us(&self, now: ShardTime) -> u64 {
         let until = self.unsettled.last_end().map_or(self.open_until, |end| end.max(self.open_until));
         let us = until.since_us(now).max(if self.has_holds() { GRAIN_US } else { 0 });
@@ -152,15 +154,15 @@ impl Tally {
         self.has_ended && self.may_change_for_us(now) == 0
     }
 
-    /// Returns a later date at which it may be final. Whole seconds keep that date the same from one command to the
-    /// next.
+    /// Returns the next date at which the period may have become final. It is rounded up to whole seconds, so that it
+    /// stays the same from one command to the next.
     pub(crate) fn due_ms(&self, now: ShardTime, date_ms: u64) -> u64 {
         let quiet_ms = if self.has_ended { date_ms + self.may_change_for_us(now) / 1_000 } else { date_ms };
         self.count.end_ms.max((quiet_ms + 1).next_multiple_of(1_000))
     }
 }
 
-/// Returns a time after which a claim can't be settled any more.
+/// Returns the deadline after which a claim can no longer be settled.
 pub(super) fn settled_by(claim: &Claim) -> ShardTime {
     ShardTime(claim.ends_at.plus_us(LATE_SETTLE_US).0.div_ceil(GRAIN_US).saturating_mul(GRAIN_US))
 }

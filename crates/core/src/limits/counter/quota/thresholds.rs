@@ -1,16 +1,18 @@
-//! A threshold is told once in a period, and again only under a higher limit.
+//! Publishes an event when a key's usage reaches a percentage of its allowance. Each threshold is published once in a
+//! period, and again only under a higher limit.
 
 use super::Quota;
 use crate::limits::{LimitEvent, LimitNotice, counter::Subject};
 
 impl Quota {
-    /// Returns the policy's thresholds that can still be told under this limit, as in `told`.
+    /// Returns the policy's thresholds that can still be published under this limit, as a bit set in which bit n stands
+    /// for n %.
     fn untold(&self, limit: u64) -> u128 {
         let under_less = self.history.iter().flat_map(|it| &it.told_under).filter(|(_, then)| *then < limit);
         self.read.thresholds & under_less.fold(!self.told, |bits, (percent, _)| bits | 1 << percent.min(&100))
     }
 
-    /// Counts these thresholds as told under this limit.
+    /// Marks these thresholds as published under this limit.
     pub(super) fn note_told(&mut self, thresholds: u128, limit: u64) {
         self.told |= thresholds;
         if let Some(history) = &mut self.history {
@@ -19,19 +21,19 @@ impl Quota {
         }
     }
 
-    /// Returns whether a refusal of `cost` has to be told.
+    /// Returns whether denying `cost` has to publish an event.
     pub(crate) fn owes_notice(&self, limit: u64, cost: u64) -> bool {
         self.owes_threshold(limit, cost) || self.shortages_at_refusal(cost).contains(&true)
     }
 
-    /// Returns whether it has to be told as the threshold of 100 %.
+    /// Returns whether denying `cost` has to publish the threshold of 100 %.
     fn owes_threshold(&self, limit: u64, cost: u64) -> bool {
-        // A cost that can never fit says nothing of what is used.
+        // The denial of a cost that could never fit doesn't show that the quota is used up.
         let can_fit = cost <= limit || limit == 0 || self.history.is_none();
         can_fit && self.untold(limit) & 1 << 100 != 0 && !self.fits_without(limit, cost, self.ledger.total())
     }
 
-    /// Returns the thresholds that are reached and were not told, and counts them as told.
+    /// Returns an event for each threshold that is newly reached, and marks those as published.
     pub(crate) fn take_reached(&mut self, of: &Subject<'_>, limit: u64, refused: Option<u64>) -> Vec<LimitNotice> {
         let is_refused = refused.is_some_and(|cost| self.owes_threshold(limit, cost));
         let (untold, used) = (self.untold(limit), self.used());
