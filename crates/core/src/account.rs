@@ -1,12 +1,12 @@
-//! The names of accounts and keys.
+//! Validated account names and idempotency keys.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An account. Its length is one byte in a row's key.
+/// The maximum length of an account name. A row's key stores that length in one byte.
 pub const ACCOUNT_BYTES_MAX: usize = 255;
-/// A key, unquoted.
+/// The maximum length of an idempotency key, without quotes.
 pub const KEY_BYTES_MAX: usize = 255;
 
 /// The account that a call is made for. Accounts never see each other's records.
@@ -14,12 +14,12 @@ pub const KEY_BYTES_MAX: usize = 255;
 #[serde(try_from = "String")]
 pub struct Account(String);
 
-/// The caller's name for its request, without quotes. [`Key::parse`] also accepts the quoted form.
+/// An idempotency key: the caller's name for its request, without quotes. [`Key::parse`] also accepts the quoted form.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Key(String);
 
-/// Completes "the account …" or "the key …".
+/// Why an account name or a key is invalid. The message is meant to follow "the account" or "the key".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("must be 1 to 255 bytes long, not {0}")]
@@ -65,19 +65,19 @@ impl Key {
         Ok(Key(bare))
     }
 
-    /// The bare form.
+    /// Returns the key without quotes.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// A key read from a row.
+    /// Wraps a key that was read from a row, without validating it again.
     pub(crate) fn stored(bare: &str) -> Key {
         Key(bare.to_owned())
     }
 }
 
-/// The sending node has checked the name already. It is checked again because a row's key has only one byte for its
-/// length.
+/// The sending node has already validated the name. It is validated again because a row's key has only one byte for the
+/// name's length.
 impl TryFrom<String> for Account {
     type Error = NameError;
 
@@ -87,7 +87,7 @@ impl TryFrom<String> for Account {
     }
 }
 
-/// From the bare form.
+/// Validates a key that has already been unquoted.
 impl TryFrom<String> for Key {
     type Error = NameError;
 
@@ -161,7 +161,7 @@ mod tests {
         }
         assert_eq!(Account::parse(""), Err(NameError::Length(0)));
         assert_eq!(Account::parse(&"ü".repeat(128)), Err(NameError::Length(256)));
-        // Length is of the bare form.
+        // The length limit applies to the key without its quotes.
         assert_eq!(key(&format!("\"{}\"", "a".repeat(255))).map(|key| key.len()), Ok(255));
         assert_eq!(key(&"a".repeat(256)), Err(NameError::Length(256)));
         for control in ["a\0", "\n", "a\tb", "\u{7f}", "\u{85}"] {

@@ -1,4 +1,4 @@
-//! What the system shard knows of backups: the last good one, and which node takes the next scheduled one.
+//! The system shard's backup state: the last successful backup, and which node takes the next scheduled one.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,11 @@ use crate::{
 
 const US_PER_S: u64 = 1_000_000;
 
-/// The row of the system shard.
+/// The state of the cluster's backups, stored as one row of the system shard.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backups {
     pub last: Option<GoodBackup>,
-    /// The last good backup of the schedule began at this time.
+    /// When the last successful scheduled backup began.
     scheduled_at: Option<ShardTime>,
     turn: Option<BackupLease>,
 }
@@ -29,12 +29,12 @@ pub struct Backups {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GoodBackup {
     pub id: String,
-    /// The backup has everything that was acknowledged before this wall time.
+    /// When the backup began, in Unix milliseconds. It contains every write that was acknowledged before then.
     pub began_ms: u64,
     pub bytes: u64,
 }
 
-/// A lease on the next scheduled backup.
+/// A node's exclusive lease on taking the next scheduled backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct BackupLease {
     node: NodeId,
@@ -44,16 +44,18 @@ struct BackupLease {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
-    /// Takes or extends the turn, if a backup is due and no other node has the turn.
+    /// Acquires or extends the lease on the next scheduled backup, if a backup is due and no other node holds the
+    /// lease.
     TakeTurn { node: NodeId, every_s: u32, lease_s: u32 },
-    /// Notes a good backup. A scheduled one ends its node's turn, and the next one is due an interval after it began.
+    /// Records a successful backup. A scheduled backup also releases its node's lease, and the next one is due one
+    /// interval after this one began.
     Note { backup: GoodBackup, scheduled_by: Option<NodeId> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupReply {
     Done,
-    /// The turn can't be had for this long.
+    /// The lease is not available for this many microseconds.
     Wait {
         us: u64,
     },
@@ -89,17 +91,18 @@ pub fn backups(rows: &(impl ReadRows + ?Sized)) -> Result<Backups, RowsError> {
     Ok(read(rows, &keys::BACKUPS)?.unwrap_or_default())
 }
 
-/// How the secrets of gates, and the secrets, headers and passwords of endpoints, are protected in a set of rows.
+/// A summary of how the secrets in a set of rows are protected: the secrets of gates, and the secrets, headers and
+/// passwords of endpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Secrets {
-    /// The ids of the keys that are needed to read them.
+    /// The ids of the encryption keys that are needed to decrypt the secrets.
     pub key_ids: BTreeSet<u32>,
-    /// This many are not encrypted.
+    /// The number of secrets that are stored unencrypted.
     pub clear: u64,
 }
 
 impl Secrets {
-    /// Takes note of a row of any kind.
+    /// Adds the secrets of a row to the summary. Rows that can't contain secrets are ignored.
     pub fn note(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), RowsError> {
         let values = match keys::Kind::of(key).filter(|_| table == Table::State) {
             Some(keys::Kind::Endpoint) => sealed_values(key, value)?,

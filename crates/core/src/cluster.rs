@@ -17,12 +17,12 @@ use crate::{
 pub const DATA_SHARDS_DEFAULT: u16 = 8;
 /// With the supported cluster sizes, more shards than this only add heartbeats.
 pub const DATA_SHARDS_MAX: u16 = 64;
-/// A cluster is founded with one of these numbers of nodes. More nodes can join later.
+/// The numbers of nodes with which a cluster can be bootstrapped. More nodes can join later.
 pub const CLUSTER_SIZES: [usize; 3] = [1, 3, 5];
-/// A cluster of three or more nodes is founded with this many voters in each shard.
+/// The initial number of voters in each shard, in a cluster of three or more nodes.
 pub const REPLICATION_FACTOR: usize = 3;
 
-/// A node's number in the configuration, 1 or greater. It stays when the node is replaced.
+/// A node's number in the configuration, 1 or greater. A replacement for the node keeps the number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeId(pub u16);
@@ -39,12 +39,12 @@ impl fmt::Display for NodeId {
 #[serde(transparent)]
 pub struct Generation(pub u32);
 
-/// A Raft member: one replica on a node in one of its generations, packed into the id that the Raft library wants.
+/// A Raft member: one replica on one generation of a node. It is packed into a `u64` for the Raft library.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId {
     pub node: NodeId,
     pub generation: Generation,
-    /// The [serial](crate::layout::Replica::serial) of the replica. Those of the founding have 0.
+    /// The [serial](crate::layout::Replica::serial) of the replica. It is 0 for replicas created at bootstrap.
     pub serial: u16,
 }
 
@@ -73,27 +73,28 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// A node in the manifest and in the registry.
+/// A node as it is listed in the manifest and in the system shard's node registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
     pub id: NodeId,
     pub generation: Generation,
-    /// A random number, drawn when the data directory was created. It tells this directory from any other.
+    /// A random number, generated when the data directory was created, that identifies this directory uniquely.
     pub incarnation: u128,
-    /// `host:port` of its HTTP API, as clients reach it.
+    /// The `host:port` at which clients reach the node's HTTP API.
     pub http_address: String,
-    /// `host:port` of its peer port.
+    /// The `host:port` at which other nodes reach this node.
     pub peer_address: String,
 }
 
-/// The cluster's configuration. The founder decides it once, and every member stores it before the first entry.
+/// The cluster's initial configuration. The bootstrap node decides it once, and every member stores it before its first
+/// log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub cluster_id: u128,
     pub data_shards: u16,
-    /// By ascending id.
+    /// The nodes, sorted by id.
     pub nodes: Vec<NodeEntry>,
-    /// The cluster's format when this node became a member. The system shard says whether it has risen since.
+    /// The cluster's storage format when this node became a member. The system shard records any later upgrade.
     #[serde(default, skip_serializing_if = "Format::is_default")]
     pub format: Format,
 }
@@ -104,9 +105,11 @@ impl Manifest {
         (0..=self.data_shards).map(ShardId)
     }
 
-    /// The nodes that vote in a shard at the founding, in the order in which they should lead it. The first one
-    /// initialises the shard. Shard g starts at node g mod n, and in every other round the followers swap places. So
-    /// leaders are spread evenly, even when a node is down.
+    /// Returns the initial voters of a shard, in order of preference for leadership. The first one initialises the
+    /// shard.
+    ///
+    /// With n nodes, the list for shard g starts at node g mod n, and in every second group of n shards the followers
+    /// are listed in reverse. So leaders are spread evenly, even when a node is down.
     pub fn voters(&self, shard: ShardId) -> Vec<NodeId> {
         let count = self.nodes.len();
         let replicas = if count >= REPLICATION_FACTOR { REPLICATION_FACTOR } else { 1 };
@@ -118,7 +121,8 @@ impl Manifest {
         voters
     }
 
-    /// The nodes that hold a shard's state: the voters, and for the system shard all other nodes as learners.
+    /// Returns the nodes that initially hold a replica of a shard: the voters, and for the system shard all other nodes
+    /// as learners.
     pub fn holders(&self, shard: ShardId) -> Vec<NodeId> {
         let mut holders = self.voters(shard);
         if shard.is_system() {
@@ -128,7 +132,8 @@ impl Manifest {
         holders
     }
 
-    /// The data shard of an account. If its name is an application's id, the id contains the shard.
+    /// Returns the data shard of an account. If the account name is an application id, that is the shard encoded in the
+    /// id.
     pub fn account_shard(&self, account: &str) -> ShardId {
         match AppId::parse(account).map(|id| id.shard()) {
             Some(shard) if self.holds_data(shard) => shard,
@@ -136,13 +141,13 @@ impl Manifest {
         }
     }
 
-    /// The shard for a new application without a uid. `seed` is the call's idempotency key, so that a repeated call
+    /// Returns the shard for a new application without a uid. `seed` is the request's idempotency key, so that a retry
     /// gets the same shard.
     pub fn unnamed_app_shard(&self, seed: &[u8]) -> ShardId {
         self.place(&[seed])
     }
 
-    /// The shard of an application; `None` if its id is not from this cluster.
+    /// Returns the shard of an application, or `None` if its id is not from this cluster.
     pub fn app_shard(&self, app: &AppRef) -> Option<ShardId> {
         match app {
             AppRef::Operational => Some(ShardId::SYSTEM),
@@ -151,7 +156,7 @@ impl Manifest {
         }
     }
 
-    /// The data shard that made an id; `None` if it is not from this cluster.
+    /// Returns the data shard that created an id, or `None` if the id is not from this cluster.
     pub fn id_shard(&self, id: &Id) -> Option<ShardId> {
         Some(id.shard()).filter(|shard| self.holds_data(*shard))
     }

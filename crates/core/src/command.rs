@@ -31,18 +31,19 @@ use crate::{
     },
 };
 
-/// The most commands in one log entry.
+/// The maximum number of commands in one log entry.
 pub const BATCH_COMMANDS_MAX: usize = 512;
-/// The most encoded bytes in a log entry of several commands. A larger command gets an entry of its own.
+/// The maximum encoded size of a log entry with several commands. A larger command gets an entry of its own.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// No command is larger. The largest is a received event with its headers.
+/// The maximum size of one command. The largest command is an incoming webhook with its headers.
 pub const COMMAND_BYTES_MAX: usize = 7 << 19;
 
-/// The most rows that the commands of one entry may write, by their estimates, so that an entry is applied within a few
-/// milliseconds. A single command may exceed it.
+/// The maximum estimated number of rows that the commands of one entry may write, so that an entry is applied within a
+/// few milliseconds. A single command may exceed it.
 pub const BATCH_ROWS_MAX: usize = 2_000;
 
-/// The content of one Raft entry: the leader's stamp, and a batch of commands that are applied in order at that stamp.
+/// The content of one Raft entry: the leader's timestamp, and a batch of commands that are applied in order at that
+/// time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryBatch {
     pub stamp: ShardTime,
@@ -52,7 +53,7 @@ pub struct EntryBatch {
     pub term: u64,
 }
 
-/// A change of one shard. It is stored as positional MessagePack, so fields and variants may only be added at the end.
+/// A change to one shard. It is stored as positional MessagePack, so fields and variants may only be added at the end.
 /// The golden tests fail otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
@@ -65,7 +66,7 @@ pub enum Command {
     Refund(RefundCommand),
     Reset(ResetCommand),
     CopyPolicies(CopyPolicies),
-    /// Handles the rows of the expiry table that are due at `up_to`, at most `limit` of them.
+    /// Processes at most `limit` rows of the expiry table that are due at or before `up_to`.
     Expire {
         up_to: ShardTime,
         limit: u32,
@@ -83,7 +84,7 @@ pub enum Command {
     Spend(SpendCommand),
     #[serde(rename = "Credit")]
     GiveBack(GiveBackCommand),
-    /// Lets the job or removal go on whose turn it is.
+    /// Runs one batch of the next background task in the queue: a redelivery job or a bulk deletion.
     RunPieces,
     RaiseFormat(RaiseFormat),
     Reencrypt(Reencrypt),
@@ -118,12 +119,13 @@ pub enum Reply {
     CopyPolicies {
         synced_revision: u64,
     },
-    /// How many rows of the expiry table were handled.
+    /// The number of rows of the expiry table that were processed.
     Expire {
         removed: u32,
     },
     System(SystemReply),
-    /// The command belongs on the other kind of shard: a bug of the sender; nothing was changed.
+    /// The command is for a data shard but reached the system shard, or the reverse. That is a bug in the sender, and
+    /// nothing was changed.
     Misrouted,
     Begin(BeginReply),
     Complete(CompleteReply),
@@ -131,32 +133,32 @@ pub enum Reply {
     Extend(ExtendReply),
     DeleteRecord(DeleteRecordReply),
     Webhook(Box<WebhookReply>),
-    /// How many of the outcomes changed something.
+    /// The number of delivery outcomes that changed any state.
     RecordOutcomes {
         recorded: u32,
     },
-    /// The revision of the shard's copy afterwards.
+    /// The revision of the shard's copy of the operational endpoints after the command.
     CopyOperational {
         revision: u64,
     },
     SettleRecord(SettleRecordReply),
-    /// The spends were taken.
+    /// The tokens that the leader had admitted from memory were charged to their buckets.
     Spend,
     RunPieces,
-    /// The shard's format afterwards.
+    /// The shard's storage format after the command.
     RaiseFormat(Format),
-    /// How many values were replaced. `None`: the shard's format doesn't have this command yet.
+    /// The number of secrets that were replaced, or `None` if the shard's format doesn't support this command yet.
     Reencrypt(Option<u32>),
     Ahead,
-    /// `None`: the shard was never restored.
+    /// The record of the shard's restore, or `None` if the shard was never restored from a backup.
     Resume(Option<Box<Restored>>),
     Lease(Vec<LeaseOutcome>),
-    /// `None`: the assignments are stored.
+    /// Why the plan assignments were rejected, or `None` if they were stored.
     Assign(Option<Refusal>),
     Noted,
-    /// Whether the hold had that attempt.
+    /// Whether the hold belonged to the attempt that the command named.
     EndHold(bool),
-    /// Whether the attempt was admitted.
+    /// Whether the named attempt of the cross-shard check was admitted.
     Fence(bool),
     AddCredits(CreditsReply),
     Ban(BanReply),
@@ -199,26 +201,27 @@ operations! {
     Resume(Resume) -> Option<Restored> { Reply::Resume(restored) => restored.map(|restored| *restored) }
 }
 
-/// Upper bound of what an encoded command or item takes besides its strings: tags, lengths, integers.
+/// An upper bound on the encoded size of a command or item without its strings: tags, lengths and integers.
 const FIXED_BYTES: usize = 96;
-/// What each part of a stored response takes besides its text: a tag and a length.
+/// The encoding overhead of each part of a stored response: a tag and a length.
 const PART_BYTES: usize = 12;
 
-/// What a publish takes besides its message and the names in its request. Most of it is the application's name.
+/// The encoded size of a publish command without its message and its idempotency scope and key. Most of it is the
+/// application's name.
 const PUBLISH_BYTES: usize = 512;
-/// What an outcome takes besides its texts: four ids, integers and variant names.
+/// The encoded size of a delivery outcome without its strings: four ids, integers and variant names.
 const OUTCOME_BYTES: usize = 256;
 
-/// Rows that a message writes, and more rows for each endpoint that it goes to.
+/// The estimated number of rows that publishing a message writes, plus `ROWS_PER_DELIVERY` for each endpoint.
 const ROWS_PER_MESSAGE: usize = 6;
 const ROWS_PER_DELIVERY: usize = 4;
-/// Rows that any other command writes.
+/// The estimated number of rows written by a command that has no estimate of its own.
 const ROWS_OF_OTHERS: usize = 4;
 
 /// The caller of a command. Shared resources are divided fairly between callers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Caller<'c> {
-    /// An account. For rate limits it is the beginning of the bucket's key, up to the first colon.
+    /// An account. For rate limits, the account is the part of the bucket's key before the first colon.
     Account(&'c str),
     App(AppId),
     /// The cluster itself.
@@ -238,7 +241,8 @@ impl<'c> Caller<'c> {
         items.first().map_or(Caller::Cluster, |item| Caller::of_bucket(&item.key))
     }
 
-    /// The key of an account's bucket is the account's name, or begins with the name and a colon.
+    /// Returns the account that owns a bucket. The bucket's key is the account's name, or begins with that name and a
+    /// colon.
     fn of_bucket(key: &'c str) -> Caller<'c> {
         Caller::Account(key.split(':').next().unwrap_or(key))
     }
@@ -253,8 +257,8 @@ fn size_of_response(response: &Response) -> usize {
 }
 
 impl Command {
-    /// Whether it is for this shard. The system shard has policies as they are written, nodes, event types and
-    /// operational endpoints; data shards have everything else.
+    /// Returns whether the command may be applied on this kind of shard. The system shard holds the primary copy of the
+    /// policies, the nodes, event types and operational endpoints. Data shards hold everything else.
     pub(crate) fn belongs_on(&self, shard: ShardId) -> bool {
         match self {
             Command::Expire { .. }
@@ -296,9 +300,9 @@ impl Command {
         }
     }
 
-    /// Whether a caller can use it to add data. A node refuses such commands while its disk is nearly full. Commands
-    /// that remove data, return tokens or finish something are always accepted, and so are those that nodes send by
-    /// themselves.
+    /// Returns whether a caller can use this command to add data. A node refuses such commands while its disk is nearly
+    /// full. Commands that remove data, return tokens or finish an operation are always accepted, and so are those that
+    /// nodes send on their own.
     pub fn grows(&self) -> bool {
         match self {
             Command::Check(_)
@@ -341,7 +345,7 @@ impl Command {
             | Command::EndHold(_)
             | Command::Fence(_)
             | Command::ForgetOutcome(_)
-            // Their checks were answered: they are logged whatever the disk says.
+            // These record checks that were already admitted, so they must be logged even if the disk is nearly full.
             | Command::Spend(_)
             | Command::Ahead(_) => false,
         }
@@ -394,7 +398,7 @@ impl Command {
         }
     }
 
-    /// The application to whose endpoints it publishes.
+    /// Returns the application to which this command publishes webhook messages, if any.
     pub fn publishes_to(&self) -> Option<AppRef> {
         match self {
             Command::Webhook(command) => match &command.action {
@@ -411,8 +415,8 @@ impl Command {
         }
     }
 
-    /// An estimate of the rows that it writes. If it publishes, this is an upper bound for an application with this
-    /// many `endpoints`.
+    /// Estimates how many rows the command writes. For a command that publishes, this is an upper bound for an
+    /// application with this many `endpoints`.
     pub fn rows_estimate(&self, endpoints: usize) -> usize {
         let fan_out = |messages: usize| messages * (ROWS_PER_MESSAGE + ROWS_PER_DELIVERY * endpoints);
         match self {
@@ -425,7 +429,7 @@ impl Command {
                 ROWS_OF_OTHERS + fan_out(publishing.all().count())
             }
             Command::RecordOutcomes(record) => record.outcomes.iter().map(DeliveryOutcome::rows_estimate).sum(),
-            // They may tell operational endpoints.
+            // Changing an endpoint may also publish an event to the operational endpoints.
             Command::Webhook(command)
                 if matches!(command.action, Action::PutEndpoint(_) | Action::PatchEndpoint(_)) =>
             {
@@ -440,7 +444,7 @@ impl Command {
         }
     }
 
-    /// An upper bound of the encoded size in bytes. It doesn't encode the frequent commands.
+    /// Returns an upper bound on the encoded size in bytes. Frequent commands are estimated without encoding them.
     pub fn size_estimate(&self) -> usize {
         let items = |items: &[CheckItem]| {
             let plan = |item: &CheckItem| item.options.plan.name().map_or(0, str::len);
@@ -512,7 +516,7 @@ impl Command {
                 Command::RecordOutcomes(record) => {
                     record.outcomes.iter().map(|outcome| OUTCOME_BYTES + outcome.bytes()).sum()
                 }
-                // Rare and large, so they are encoded and measured.
+                // These commands are rare and large, so encode them to get their exact size.
                 Command::CopyPolicies(_)
                 | Command::System(_)
                 | Command::CopyOperational(_)

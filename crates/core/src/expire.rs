@@ -1,5 +1,5 @@
-//! Expire: handles the due rows of the expiry table. The row's module decides whether the row is removed, changed, or
-//! checked again later.
+//! The `Expire` command, which processes the due entries of the expiry table. Each entry points to a row, and the
+//! module that owns that row decides whether to remove it, change it or check it again later.
 
 use bytes::Bytes;
 
@@ -9,26 +9,26 @@ use crate::{
     time::ShardTime,
 };
 
-/// The most rows that one `Expire` may handle, so that its entry doesn't delay the next ones.
+/// The maximum number of rows that one `Expire` processes, so that its log entry doesn't delay the following ones.
 pub const ROWS_MAX: u32 = 4_096;
-/// A limit for the rows that one `Expire` changes, plus the KiB that it reads. A message is removed with its deliveries
-/// and attempts, so thousands of messages in one entry would delay the next ones.
+/// The work budget of one `Expire`: the rows that it changes plus the KiB that it reads. A message is removed with its
+/// deliveries and attempts, so removing thousands of messages in one log entry would delay the following ones.
 const WORK_MAX: usize = 8_192;
-/// Rows of the expiry table read at a time.
+/// The number of rows that one scan of the expiry table reads.
 const CHUNK_ROWS: u32 = 256;
 
-/// What happens to a row that is due.
+/// What to do with a row whose entry in the expiry table is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is still needed, and is due again at this time.
+    /// Keep the row, and check it again at this time.
     FileAt(ShardTime),
     Remove,
-    /// Nothing: the row is gone, or it is needed and has no due time any more.
+    /// Do nothing: the row is already gone, or it is still needed and no longer expires.
     Leave,
 }
 
-/// Handles the rows that are due at `up_to`, at most `limit`. `look_again` decides about each row and returns how much
-/// work that was, in the units of [`WORK_MAX`]. Returns how many rows were handled.
+/// Processes at most `limit` rows that are due at or before `up_to`, and returns how many it processed.
+/// `process_due_row` decides what happens to each row, and returns the work that it did, in the units of [`WORK_MAX`].
 pub(crate) fn expire(
     rows: &mut dyn Rows,
     up_to: ShardTime,

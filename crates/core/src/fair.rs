@@ -1,13 +1,13 @@
-//! Shares limited resources fairly between callers: a caller that asks for a lot only delays itself.
+//! Shares limited resources fairly between callers, so that a caller that asks for a lot only delays itself.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// A queue in which callers take turns (round robin). Each caller has its own line.
+/// A fair queue: each caller has its own FIFO queue, and the callers are served round robin.
 #[derive(Debug)]
 pub struct Turns<K, T> {
-    /// There are no empty lines.
+    /// The queue of each caller. Empty queues are removed.
     lines: BTreeMap<K, VecDeque<T>>,
-    /// The order of turns. Each caller with a line is in it once.
+    /// The order in which callers are served. Each caller with queued items appears once.
     order: VecDeque<K>,
 }
 
@@ -30,7 +30,8 @@ impl<K: Ord + Copy, T> Turns<K, T> {
         self.next_turn_if(|_, _| true)
     }
 
-    /// The first item in turn that `fits`. Callers whose next item doesn't fit keep their turn.
+    /// Pops the item of the first caller whose next item satisfies `fits`. Callers that are skipped keep their
+    /// position.
     pub fn next_turn_if(&mut self, mut fits: impl FnMut(K, &T) -> bool) -> Option<T> {
         let first = |caller: &K| self.lines.get(caller).and_then(VecDeque::front);
         let place = self.order.iter().position(|caller| first(caller).is_some_and(|item| fits(*caller, item)))?;
@@ -50,8 +51,8 @@ impl<K: Ord + Copy, T> Turns<K, T> {
     }
 }
 
-/// How much of a budget each caller uses. A caller may take at most as much as then remains for the others: one alone
-/// gets half, two get a third each, and there is always some left for the next one.
+/// A budget that callers share fairly. A caller may hold at most as much as remains free afterwards. So a single caller
+/// gets half, two callers get a third each, and some is always left for a new caller.
 #[derive(Debug)]
 pub struct Shares<K> {
     max: usize,
@@ -64,8 +65,8 @@ impl<K: Ord + Copy> Shares<K> {
         Shares { max, used: 0, by_caller: BTreeMap::new() }
     }
 
-    /// Whether it is fair that a caller takes this much more. A caller that has nothing may always take some, if there
-    /// is [room](Shares::has_room).
+    /// Returns whether a caller stays within its fair share if it takes `amount` more. A caller that holds nothing
+    /// always does, so also check [`FairBudget::has_capacity`].
     pub fn may_take(&self, caller: K, amount: usize) -> bool {
         let own = self.by_caller.get(&caller).copied().unwrap_or_default();
         is_fair(own, amount, self.max.saturating_sub(self.used + amount))
@@ -91,7 +92,7 @@ impl<K: Ord + Copy> Shares<K> {
     }
 }
 
-/// Whether a caller that has `own` may take `more`, if `left` remains afterwards.
+/// Returns whether a caller that holds `own` may take `more`, if that leaves `left` free.
 pub fn is_fair(own: usize, more: usize, left: usize) -> bool {
     own == 0 || own + more <= left
 }

@@ -1,20 +1,20 @@
-//! Seeded faults: deliberate mistakes, each in one line next to the correct code. They show that the tests would find
-//! them.
+//! Fault injection: deliberate bugs, each in one line next to the correct code. They prove that the tests would catch
+//! such a bug.
 //!
-//! A fault can only be chosen with the feature `faults`, when a process starts. Without that feature [`active`] is
-//! `false` at compile time, and the binary contains none of this.
+//! A fault can only be enabled in a build with the `faults` feature, when the process starts. Without that feature
+//! [`active`] is `false` at compile time, and the binary contains none of this.
 
-/// A deliberate mistake. All nodes of a cluster make the same one, so replicas still agree even if it is in `apply`.
+/// A deliberate bug. All nodes of a cluster have the same one, so replicas still agree even if the bug is in `apply`.
 /// The only exception is [`Fault::ApplyByChance`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// The log writer reports success before anything is on disk.
     SkipFsync,
-    /// Any replica answers reads, even if it lags.
+    /// Any replica serves reads, even if it lags behind the leader.
     ReadWithoutReadIndex,
-    /// A leader answers as soon as it hands an entry to its log.
+    /// A leader replies as soon as it has proposed an entry, before the entry is applied.
     AnswerBeforeApply,
-    /// Tokens are not checked: any caller may complete, abandon and extend.
+    /// Fencing tokens are not checked, so any caller may complete, abandon or extend an attempt.
     ForgetToken,
     /// A new leader begins with full buckets.
     RefillOnLeaderChange,
@@ -22,107 +22,111 @@ pub enum Fault {
     ApplyForwardedTwice,
     /// A new leader skips the deliveries that are already due.
     DropDueOnLeaderChange,
-    /// A command that misses its deadline is reported as not applied, even after it was handed over.
+    /// A command that misses its deadline is reported as not applied, even if it was already proposed and may still
+    /// commit.
     RefuseAfterHandOver,
-    /// An aborted hold returns its tokens twice. With this fault, checks over several shards hold without reading
-    /// first, because otherwise too few holds are aborted to show it.
+    /// An aborted hold returns its tokens twice. With this fault, cross-shard checks take their holds without reading
+    /// the buckets first, because otherwise too few holds are aborted to expose it.
     AbortTwice,
-    /// A request_id that was refunded still passes as admitted.
+    /// A retried check is still admitted under its `request_id` after that id was refunded.
     PassRefunded,
     /// The shard clock follows the wall clock.
     ClockFollowsWall,
-    /// A completion is stored without its messages.
+    /// Completing an idempotency key stores the response, but doesn't publish its webhook messages.
     CompleteWithoutMessages,
     /// Now and then two messages to an endpoint get the same sequence number.
     NumberTwice,
     /// `apply` stores something that differs between nodes, like the order of a `HashMap`.
     ApplyByChance,
-    /// A new leader takes nothing for what the former one admitted from memory.
+    /// A new leader doesn't charge the debit for the checks that the previous leader admitted from memory.
     ForgetAdvance,
-    /// It takes it in the end, but doesn't keep it back until the former leader is silent.
+    /// A new leader charges the debit eventually, but doesn't withhold it while the previous leader may still be
+    /// admitting.
     KeepNothingBack,
-    /// A leader answers from memory however long ago a majority answered it.
+    /// A leader admits checks from memory even after its leader lease has expired.
     IgnoreLease,
-    /// What was admitted from memory counts against the advance until it is sent, not until it is applied.
+    /// Tokens admitted from memory count against the advance only until their flush is sent, instead of until it is
+    /// applied.
     CountUntilSent,
-    /// What was admitted from memory stands behind the other commands of its entry.
+    /// Tokens admitted from memory are logged after the other commands of the same entry, instead of before them.
     LogSpendsLast,
-    /// What was admitted from memory is forgotten if its entry is refused.
+    /// Tokens admitted from memory are forgotten if the log rejects their entry.
     ForgetRefusedSpends,
-    /// An entry of checks doesn't wait for the one before it.
+    /// A log entry with checks is proposed while the previous one is still in flight.
     TwoEntriesInFlight,
-    /// A gate calls the API before the idempotency key is its own.
+    /// A gate calls the upstream before it has acquired the idempotency key.
     CallBeforeBegin,
     /// Now and then a message to an ordered endpoint doesn't wait for those before it.
     JumpTheQueue,
-    /// A job forgets a message now and then.
+    /// A redelivery job occasionally skips a message.
     SkipInJob,
-    /// A consumer that polls goes on behind what it has read, not behind what it has committed.
+    /// A polling consumer continues after the last message that it read, instead of the last one that it committed.
     CommitOnRead,
-    /// `apply` writes a row of the newest format, although the shard has not risen to it.
+    /// `apply` writes a row in the newest format, although the shard has not been upgraded to it.
     RowBeforeRise,
-    /// A key without a row pays no debit.
+    /// A key without a stored bucket row is not charged the debit after a leader crash.
     DebitOnlyRows,
-    /// Unlogged tokens count as refilled until now, not until the lease was renewed.
+    /// The refill offsets unlogged tokens up to the current time, instead of only up to the last renewal of the leader
+    /// lease.
     RefillBeyondLease,
     /// A policy changes while its buckets have unlogged tokens.
     ChangeUndrained,
     /// A shard closes while its buckets have unlogged tokens.
     CloseUndrained,
-    /// A bucket leaves the leader's memory with its unlogged tokens.
+    /// A bucket is evicted from the leader's cache while it has unlogged tokens.
     EvictUnlogged,
-    /// A hold in memory that is given back adds its tokens to the bucket.
+    /// Releasing an in-memory hold adds its tokens to the bucket.
     GiveBackAdds,
-    /// The commands of an entry ignore the holds in memory.
+    /// Commands that go through the log ignore the tokens that in-memory holds have reserved.
     LogIgnoresHolds,
-    /// A replica that is added has the name that one of the shard had on that node before.
+    /// A new replica reuses the member id of an earlier replica of the same shard on that node.
     ReuseReplicaName,
-    /// A restored shard goes on from the fencing token in the backup.
+    /// A restored shard continues from the fencing token in the backup, so it can issue a token twice.
     TokensFromBackup,
     /// A bucket is full after a change of its plan.
     SwitchRefills,
-    /// A settle charges nothing beyond the estimate.
+    /// Settling a reservation never charges more than the estimate.
     ForgetDebt,
-    /// The release of a lease that has expired frees the slot of another.
+    /// Releasing an expired lease frees the concurrency slot of another lease.
     ReleaseAnySlot,
-    /// The date follows the wall clock that is furthest ahead.
+    /// The date for quotas follows the wall clock of whichever node is furthest ahead.
     DateByOneClock,
-    /// What comes back to a quota goes to the present period, whichever was charged.
+    /// A refund to a quota is credited to the current period, instead of the period that was charged.
     RefundToNextPeriod,
-    /// A node forgets its local bucket whenever the bucket's shard answers again.
+    /// A node resets its local fallback bucket whenever the bucket's shard becomes reachable again.
     LocalShareAnew,
-    /// The first two requests of a batch get each other's answers.
+    /// The first two requests of a batch get each other's responses.
     BatchLinesSwapped,
-    /// A hold that its node has left counts as spent, whatever the deciding shard knows.
+    /// A hold that its coordinator has abandoned is committed without querying the shard that decided the check.
     CommitUnasked,
-    /// Now and then an inbox takes an event that it has for a new one.
+    /// An inbox occasionally stores a duplicate event as a new one.
     StoreDuplicate,
-    /// A gate answers 200 to an event that its shard has not taken in time.
+    /// A gate responds 200 to an incoming webhook that its shard has not stored in time.
     AnswerUnstored,
-    /// A period is final as soon as it has ended, although its reservations are still open.
+    /// A quota period is finalised as soon as it ends, although it still has open reservations.
     CloseEarly,
-    /// A call that adds credits takes effect each time that it is repeated.
+    /// A request that adds credits takes effect again on every retry.
     AddCreditsTwice,
     /// A ban ends as soon as its bucket is full again.
     ForgetBan,
 }
 
-/// Whether the log refuses the entry that is proposed now. openraft seldom does so while a leadership goes on, and then
-/// for moments; simulations have it happen often.
+/// Returns whether to simulate that the log rejects the entry being proposed. openraft does that only rarely and
+/// briefly while a node stays leader, so simulations make it happen often.
 #[cfg(not(feature = "faults"))]
 #[inline(always)]
 pub fn refuses_entry() -> bool {
     false
 }
 
-/// Whether this process makes the mistake.
+/// Returns whether the fault is enabled in this process.
 #[cfg(not(feature = "faults"))]
 #[inline(always)]
 pub const fn active(_fault: Fault) -> bool {
     false
 }
 
-/// For [`Fault::ApplyByChance`], which makes it differ between nodes.
+/// Returns 0. With [`Fault::ApplyByChance`] enabled, the value is random, so it differs between nodes.
 #[cfg(not(feature = "faults"))]
 #[inline(always)]
 pub const fn by_chance() -> u64 {
@@ -147,11 +151,11 @@ mod chosen {
 
     const NONE: u8 = u8::MAX;
     static CHOSEN: AtomicU8 = AtomicU8::new(NONE);
-    /// 0: none is.
+    /// The log rejects one in this many entries, or none if this is 0.
     static REFUSED_EVERY: AtomicU64 = AtomicU64::new(0);
     static PROPOSED: AtomicU64 = AtomicU64::new(0);
 
-    /// From now on, one entry in `every` is refused.
+    /// Makes the log reject one in `every` entries from now on.
     pub fn refuse_entries(every: u64) {
         REFUSED_EVERY.store(every, Ordering::Relaxed);
     }
@@ -161,17 +165,17 @@ mod chosen {
         every != 0 && PROPOSED.fetch_add(1, Ordering::Relaxed).is_multiple_of(every)
     }
 
-    /// Chooses the fault of this process. Call it before anything else runs.
+    /// Enables a fault in this process. Call it before anything else runs.
     pub fn choose(fault: Fault) {
         CHOSEN.store(fault as u8, Ordering::Relaxed);
     }
 
-    /// Whether this process makes the mistake.
+    /// Returns whether the fault is enabled in this process.
     pub fn active(fault: Fault) -> bool {
         CHOSEN.load(Ordering::Relaxed) == fault as u8
     }
 
-    /// 0, or with the fault now and then 1.
+    /// Returns 0, or a random bit if [`Fault::ApplyByChance`] is enabled.
     #[allow(clippy::disallowed_types, reason = "the lint forbids this very mistake")]
     pub fn by_chance() -> u64 {
         use std::hash::{BuildHasher as _, RandomState};
@@ -294,7 +298,7 @@ mod chosen {
         }
     }
 
-    /// Makes every bucket full, like a leader that loses its buckets with its memory.
+    /// Resets every bucket to full, like a leader that keeps its buckets only in memory and loses them.
     pub fn forget_buckets(rows: &mut dyn Rows) -> Result<(), RowsError> {
         const PAGE: usize = 1_024;
         loop {

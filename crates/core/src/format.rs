@@ -1,8 +1,9 @@
-//! A format is one number for everything that two builds must agree on: rows, log entries, snapshots, messages between
-//! nodes, and what `apply` does.
+//! The storage format: one version number for everything that two builds must agree on. It covers rows, log entries,
+//! snapshots, messages between nodes, and the behaviour of `apply`.
 //!
-//! Each shard has its format in a row. `apply` asks that row and never the build, so replicas of different builds stay
-//! equal. Only the modules that are named for a former format ask, and they have what only that format does.
+//! Each shard stores its format in a row. `apply` goes by that row and never by the build, so replicas that run
+//! different builds stay identical. Only the modules named after an older format (`format2` and so on) check the
+//! format, and they contain the behaviour that is specific to it.
 
 use std::fmt;
 
@@ -16,118 +17,126 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Format(pub u16);
 
-/// Something that a cluster or a shard does only from a certain format on.
+/// A feature that a cluster or a shard supports only from a certain format on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Capability {
     /// A leader admits checks from memory while its shard is open.
     AnsweringAhead,
-    /// The buckets of one key are on one shard.
+    /// All rate-limit buckets of one key are on the same shard.
     PlacementByKey,
-    /// Policies have plans, quotas and slots, checks have leases, and results have their usage.
+    /// Policies can have plans, quotas and slots, checks can take leases, and results report usage.
     Plans,
     /// Nodes join and leave, and replicas move.
     MovingReplicas,
     AuditLog,
-    /// A cluster can be backed up, and a restored one has this format at least.
+    /// A cluster can be backed up. A restored cluster has at least this format.
     Backups,
     Reencryption,
-    /// The uid of an application may be any account.
+    /// Any valid account name can be the uid of an application.
     AccountsAsUids,
-    /// A job chooses messages by their attempts.
+    /// A redelivery job can select messages by the results of their attempts.
     ChosenMessages,
-    /// A resend leaves the schedule of a delivery's retries alone.
+    /// A manual resend doesn't change a delivery's retry schedule.
     SeparateResends,
     /// An endpoint can't have credentials both in its URL and in a header.
     OneCredential,
-    /// Gates have the fields that `GateSpec::needs` names, and are part of fingerprints.
+    /// Gates support the fields that `GateSpec::required_format` checks for, and the gate is part of a request's
+    /// fingerprint.
     GateOptions,
-    /// The texts of Envoy's domains may use all of YAML.
+    /// Envoy rate-limit domains may be written in full YAML syntax.
     DomainYaml,
-    /// Nodes tell the console of their recent activity.
+    /// Nodes report their recent activity to the console.
     NodeActivity,
-    /// A bucket keeps what is reserved apart from what is spent, and a window carries a debt.
+    /// A bucket tracks reserved tokens separately from spent ones, and a window can carry a debt.
     Ledger,
-    /// A hold in the log ends as its check did.
+    /// A logged hold is committed or aborted according to the decision on its cross-shard check.
     DecidedHolds,
-    /// A quota follows each edit from the time of that edit, and what comes back to a period lowers the debt that it
-    /// left.
+    /// An edit to a quota takes effect from the time of that edit, and a refund to a period reduces the debt that the
+    /// period left.
     DatedQuotas,
-    /// A bucket pays a crash under the right plan and only once, and no debt arises before it has paid.
+    /// A bucket is charged the debit for a leader crash exactly once and under the right plan, and can't go into debt
+    /// before that.
     ExactDebits,
-    /// The date of quotas leaps or goes back only at an operator's order.
+    /// The date for quotas jumps ahead or goes back only when an operator orders it.
     GuardedDate,
-    /// A node tells others which keys it has for secrets.
+    /// Nodes tell each other which encryption keys they have.
     ComparedKeys,
-    /// A bound token can't settle, extend or refund what others have taken from its keys.
+    /// An API token that is bound to certain keys can't settle, extend or refund what other callers were charged on
+    /// those keys.
     GuardedCosts,
-    /// The record of a gate's key names its request, and the console's traffic the reasons of refusals.
+    /// An idempotency record written by a gate describes its request, and the console's traffic view shows why requests
+    /// were refused.
     Explanations,
-    /// The routes of gates receive webhooks.
+    /// Gate routes can receive webhooks.
     Inboxes,
     /// Quotas keep closed periods, and have overage and credits.
     Billing,
-    /// Gates ask an API who calls, and have the other fields that `GateSpec::needs` names for paid APIs.
+    /// Gates can call an API to identify the caller, and support the other fields for paid APIs that
+    /// `GateSpec::required_format` checks for.
     PaidGates,
-    /// The large responses of idempotency keys are compressed in entries and rows.
+    /// Large responses of idempotency keys are compressed in log entries and rows.
     CompressedResponses,
-    /// A reset can spare quotas and slots. Gates have `resets` and the filter `nfkc`.
+    /// A reset can leave quotas and slots unchanged. Gates have `resets` and the filter `nfkc`.
     Logins,
-    /// A settlement of an idempotency key publishes messages.
+    /// Settling an idempotency key can publish webhook messages.
     SettledMessages,
-    /// An inbox keeps a copy of an event for each subscriber, and knows its route and its secret. Routes have what
-    /// `ReceiveSpec::needs_subscribers` names.
+    /// An inbox keeps a copy of an event for each subscriber, and records its route and its secret. Routes support the
+    /// fields that `ReceiveSpec::needs_subscribers` checks for.
     Subscribers,
-    /// An inbox tells subscribers apart by their secrets, and orders the events of each. Secrets have successors.
+    /// An inbox identifies subscribers by their secrets, and orders each subscriber's events separately. A secret can
+    /// have a successor.
     SubscriberSecrets,
     /// The failed probes of an inbox are listed, and an event that keeps failing is woken less often.
     ListedProbes,
-    /// Deliveries that wait for a retry can be woken.
+    /// Deliveries that are waiting for a retry can be woken for an early attempt.
     Waking,
-    /// Nodes tell the console of the traffic of gates.
+    /// Nodes report the traffic of their gates to the console.
     GateTraffic,
-    /// A reservation names what it costs if it expires, and a gate's limit has `background`.
+    /// A reservation can state its cost in case it expires, and a gate's limit has `background`.
     FailedCalls,
-    /// What comes back to a quota leaves no overage that was never owed. Periods don't overlap, know the debt that they
-    /// began with, and are known to be lost.
+    /// A refund to a quota also removes the overage that it makes unnecessary. Periods don't overlap, record their
+    /// opening debt, and are marked if they were lost.
     ExactBills,
-    /// Purchases of credits are listed and revoked, and events tell of credits and of the overage's cap.
+    /// Purchases of credits can be listed and revoked, and events report on credits and on the overage cap.
     Purchases,
     /// A deleted policy can be restored.
     DeletedPolicies,
-    /// The entries of configuration files have owners.
+    /// Items that come from configuration files record their owner.
     Owners,
-    /// A policy exempts ranges of addresses.
+    /// A policy can exempt IP address ranges.
     ExemptRanges,
-    /// A quota follows its steps again when an estimate comes back, and its purchases know their order.
+    /// A quota replays its journal when an estimate is refunded, and its purchases record their order.
     Journals,
-    /// The policies that have had one name are told apart: in lists of periods, in events, by the calls that they have
-    /// admitted, and when they are purged or restored.
+    /// The generations of a policy name are distinguished: in lists of periods, in events, in the requests that they
+    /// have admitted, and when they are purged or restored.
     Namesakes,
-    /// The large payloads of messages are compressed in entries and rows, and large responses are not hashed.
+    /// Large message payloads are compressed in log entries and rows, and large responses are not hashed.
     CompressedPayloads,
     /// A data directory has blob files, which older releases neither free nor recover.
     BlobFiles,
-    /// The owner of a gate can say how its upstream reads requests, with `guesses`, `"paths": "rails"` and the filter `stem`.
+    /// A gate can declare how its upstream interprets requests, with `guesses`, `"paths": "rails"` and the filter
+    /// `stem`.
     StatedReadings,
-    /// A write of a policy can name the revision that it replaces.
+    /// A write to a policy can be conditional on the revision that it replaces.
     ConditionalPolicies,
-    /// A period that is kept pays a debt with its overage even if the date jumps over it.
+    /// A retained quota period pays off debt with its overage, even if the date skips that period.
     SkippedPeriods,
-    /// A quota's journal keeps the steps from a debt on until the period ends.
+    /// Once a quota is in debt, its journal keeps all steps until the period ends.
     JournaledDebts,
     /// An endpoint can have a filter, a template or a preset, and OAuth.
     EndpointOptions,
     /// A shard counts each endpoint's deliveries by their status.
     DeliveryCounts,
-    /// A rate's policy can be a shadow, which counts and never refuses.
+    /// A rate policy can run in shadow mode, in which it counts requests but never refuses them.
     Shadows,
-    /// Nodes tell each other of the requests that a shadow could not check.
+    /// Nodes report to each other the requests that a shadow policy could not check.
     UncheckedShadows,
-    /// A node can ask the others for the refusals of one policy, and for the most frequent ones.
+    /// A node can query the others for the refusals of one policy, and for the most frequent refusals.
     SelectedRefusals,
-    /// A key of a rate can be banned.
+    /// A key can be banned under a rate policy.
     Bans,
-    /// Nodes tell each other which keys they have refused, and a peek can ask for the plan that has counted a key.
+    /// Nodes report to each other which keys they have refused, and a peek can request the plan under which a key was
+    /// counted.
     Support,
     /// The system shard lets a node replace its data directory without an operator.
     SelfHealing,
@@ -137,14 +146,14 @@ pub enum Capability {
     ListedBans,
     /// An endpoint can have a second signature, and its OAuth client a resource.
     SecondSignatures,
-    /// An `abandon` can retire its attempt's id.
+    /// An `abandon` can retire its attempt id, so that the id can't acquire the key again.
     RetiredAttempts,
     /// A gate can have its own header for idempotency keys, and its own body for a 429.
     GateContracts,
 }
 
 impl Capability {
-    /// Returns the first format that has it.
+    /// Returns the first format that supports this capability.
     pub const fn format(self) -> Format {
         match self {
             Capability::AnsweringAhead
@@ -212,9 +221,9 @@ impl Capability {
 }
 
 impl Format {
-    /// A shard has this format from its [conversion](crate::format1) until its replicas are equal.
+    /// The format of a shard from its [conversion](crate::format1) until its replicas are identical.
     pub const ONE: Format = Format(1);
-    /// This format doesn't name itself anywhere, so it is the default wherever a format is missing.
+    /// Data in this format carries no format number, so this is the default wherever the number is missing.
     pub const TWO: Format = Format(2);
     pub const THREE: Format = Format(3);
     pub const FOUR: Format = Format(4);
@@ -255,8 +264,8 @@ impl fmt::Display for Format {
     }
 }
 
-/// Raises the format of a shard, and never lowers it. A node proposes this only after every member has promised to
-/// stay at a build that supports the format.
+/// A command that upgrades the format of a shard, and never lowers it. A node proposes it only after every member has
+/// committed to running a build that supports the format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseFormat {
     pub to: Format,

@@ -1,4 +1,4 @@
-//! What format 2 does differently.
+//! The behaviour that is specific to storage format 2.
 
 use crate::{
     format::{Capability, Format},
@@ -13,12 +13,12 @@ impl Placement {
 }
 
 impl Format {
-    /// Returns whether a shard is never opened for answers from memory.
+    /// Returns whether this format predates answering checks from the leader's memory.
     pub(crate) fn never_opens(self) -> bool {
         !self.has(Capability::AnsweringAhead)
     }
 
-    /// Returns whether the result of a bucket lacks its usage, and the wait for a further token.
+    /// Returns whether check results in this format omit the bucket's usage and the time until its next token.
     pub(crate) fn has_short_results(self) -> bool {
         !self.has(Capability::Plans)
     }

@@ -1,7 +1,7 @@
 //! The ids that `apply` creates. They sort by the shard's clock, can't be guessed, and contain their shard.
 //!
-//! An id is a prefix that names its kind, and 20 bytes in base62: the clock in µs, a counter for ids at the same time,
-//! the shard, and a nonce from the command.
+//! An id is a prefix that names its kind, and 20 bytes in base62: the shard clock in µs, a counter that separates ids
+//! of the same instant, the shard, and a nonce from the command.
 
 use std::fmt;
 
@@ -10,20 +10,21 @@ use serde::{Deserialize, Serialize};
 use crate::{shard_id::ShardId, time::ShardTime, trace::TraceContext};
 
 const ID_LEN: usize = 20;
-/// The length of 160 bits in base62.
+/// The number of base62 digits that 160 bits need.
 const TEXT_LEN: usize = 27;
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// The random part of an id. The node that receives a call draws it.
+/// The random part of an id. The node that receives the request generates it.
 pub type Nonce = [u8; 6];
 
-/// Values for new rows that a command contains, because `apply` has no clock and no randomness.
+/// The non-deterministic inputs for creating rows. A command carries them, because `apply` has no clock and no
+/// randomness.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stamp {
     pub nonce: Nonce,
-    /// Display time.
+    /// The wall-clock time in Unix milliseconds, only for display.
     pub wall_ms: u64,
-    /// What caused it, if that is traced.
+    /// The trace context of the request that caused the change, if it is traced.
     pub trace: Option<TraceContext>,
 }
 
@@ -56,7 +57,7 @@ impl Id {
         ShardId(u16::from_be_bytes([self.0[12], self.0[13]]))
     }
 
-    /// The shard's clock when it was made.
+    /// Returns the time on the shard clock at which the id was created.
     pub fn at(&self) -> ShardTime {
         let [at @ .., _, _, _, _, _, _, _, _, _, _, _, _] = self.0;
         ShardTime(u64::from_be_bytes(at))
@@ -117,12 +118,12 @@ macro_rules! id_type {
         impl $name {
             pub const PREFIX: &str = $prefix;
 
-            /// `None` if the text is not an id of this kind.
+            /// Parses an id. Returns `None` if the text is not an id of this kind.
             pub fn parse(text: &str) -> Option<$name> {
                 Id::parse(text.strip_prefix($prefix)?).map($name)
             }
 
-            /// The shard that created it and still holds what it names.
+            /// Returns the shard that created the id, which also stores the object.
             pub fn shard(&self) -> ShardId {
                 self.0.shard()
             }
@@ -147,29 +148,29 @@ id_type!(AppId, "app_");
 id_type!(EndpointId, "ep_");
 id_type!(MessageId, "msg_");
 id_type!(
-    /// An attempt to deliver a message. Attempts on idempotency keys are something else.
+    /// The id of an attempt to deliver a message. It is unrelated to attempts on idempotency keys.
     DeliveryAttemptId,
     "atmpt_"
 );
 
 id_type!(
-    /// A job that sends messages again. In Svix's API it is a background task.
+    /// The id of a redelivery job, which Svix's API calls a background task.
     JobId,
     "qtask_"
 );
 
 id_type!(
-    /// A token for the page where customers manage their endpoints.
+    /// The id of a token for the portal, where customers manage their endpoints.
     PortalTokenId,
     "appsk_"
 );
 
 impl AppId {
-    /// The owner of operational endpoints and of the messages to them, on every shard.
+    /// The id of the built-in application that owns the operational endpoints and their messages, on every shard.
     pub const OPERATIONAL: AppId = AppId(Id::ZERO);
 }
 
-/// Whether a name would be read as an id where both are accepted.
+/// Returns whether a name would be parsed as an id where both names and ids are accepted.
 pub(crate) fn is_id(text: &str) -> bool {
     AppId::parse(text).is_some()
         || EndpointId::parse(text).is_some()

@@ -1,8 +1,8 @@
 //! A JSON document whose strings have placeholders, like `{"text": "Order {payload.order.id} is paid"}`. Endpoints and
 //! gates each have their own placeholders.
 //!
-//! A template is cut into pieces of fixed JSON and placeholders. Rendering only joins them, and every value is written
-//! as JSON or escaped for a string, so no value can change the document's structure.
+//! A template is parsed into segments of fixed JSON and placeholders. Rendering only joins them, and every value is
+//! written as JSON or escaped for a string, so no value can change the document's structure.
 
 use std::borrow::Cow;
 
@@ -10,16 +10,16 @@ const BYTES_MAX: usize = 16 << 10;
 const DEPTH_MAX: usize = 32;
 const PLACEHOLDERS_MAX: usize = 100;
 
-/// Knows the placeholders that one kind of template may have.
+/// The set of placeholders that one kind of template accepts.
 pub(crate) trait Placeholders {
     type Placeholder;
-    /// Lists them all for an error.
+    /// A list of all valid placeholders, for error messages.
     const ALL: &str;
     const EXAMPLE: &str;
-    /// What their names begin with.
+    /// The prefixes of the placeholder names.
     const PREFIXES: &[&str];
 
-    /// Returns `None` for an unknown name. An error completes "the template …".
+    /// Parses a placeholder name. Returns `None` if it is unknown. An error message is meant to follow "the template".
     fn parse(&mut self, name: &str) -> Result<Option<Self::Placeholder>, String>;
 }
 
@@ -38,7 +38,7 @@ enum Piece<P> {
 }
 
 impl<P> JsonTemplate<P> {
-    /// Reads valid JSON. An error completes "the template …".
+    /// Parses a template from `text`, which must be valid JSON. An error message is meant to follow "the template".
     pub(crate) fn parse(mut text: &str, known: &mut impl Placeholders<Placeholder = P>) -> Result<Self, String> {
         if text.len() > BYTES_MAX {
             return Err(format!("must have at most {BYTES_MAX} bytes"));
@@ -61,7 +61,7 @@ impl<P> JsonTemplate<P> {
         Ok(template)
     }
 
-    /// Adds the JSON between two strings, and counts its brackets.
+    /// Appends the JSON between two strings, and tracks the nesting depth of its brackets.
     fn add_structure(&mut self, json: &str, depth: &mut usize) -> Result<(), String> {
         for byte in json.bytes() {
             *depth = (*depth + usize::from(b"[{".contains(&byte))).saturating_sub(b"]}".contains(&byte).into());
@@ -125,7 +125,7 @@ pub(crate) fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-/// Returns a text as it stands between the quotes of a JSON string.
+/// Escapes text for use inside a JSON string, without adding the quotes.
 fn escaped(text: &str) -> String {
     let quoted = quoted(text);
     quoted[1..quoted.len() - 1].to_owned()

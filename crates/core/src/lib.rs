@@ -1,6 +1,6 @@
-//! The domain of Onceward as pure code: what a command does to a shard's rows, and what it answers.
+//! Onceward's domain logic as pure code: how each command changes a shard's rows, and which reply it returns.
 //!
-//! The input is a command, the stamp of its log entry and the shard's rows. The output is changed rows and a reply.
+//! The input is a command, the timestamp of its log entry and the shard's rows. The output is changed rows and a reply.
 //! Nothing here knows about HTTP, Raft, RocksDB, tokio, clocks or randomness: everything that varies is an argument.
 
 mod account;

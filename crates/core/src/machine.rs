@@ -40,7 +40,7 @@ pub struct Machine {
     format: Format,
     limits: LimitsState,
     subscribers: Subscribers,
-    /// The keys of changed rows that some task may be waiting for. [`Machine::take_moved`] collects them.
+    /// The keys of changed rows that some task may be waiting for. [`Machine::take_changed_keys`] collects them.
     moved: Vec<Bytes>,
 }
 

@@ -1,4 +1,5 @@
-//! Names that callers choose: uids, event ids, event types, channels and tags. Paths name things by id or by uid.
+//! Names that callers choose: uids, event ids, event types, channels and tags. A URL path refers to an object by its id
+//! or its uid.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,10 +9,11 @@ use crate::{
     id::{AppId, EndpointId, MessageId, is_id},
 };
 
-/// A uid, an event id or the name of an event type. An application's uid is an account's name, so it has at most 255.
+/// The maximum length of a uid, an event id or the name of an event type. An application's uid is also an account name,
+/// so it is limited to 255 bytes.
 pub const NAME_BYTES_MAX: usize = 256;
 pub const APP_UID_BYTES_MAX: usize = 255;
-/// A channel or a tag.
+/// The maximum length of a channel or a tag.
 pub const LABEL_BYTES_MAX: usize = 128;
 
 /// A uid, an event id or the name of an event type: letters, digits, `-`, `_` and `.`, as in Svix. Only the uid of an
@@ -20,7 +22,7 @@ pub const LABEL_BYTES_MAX: usize = 128;
 #[serde(try_from = "String")]
 pub struct Name(String);
 
-/// Completes "the uid …".
+/// Why a name is invalid. The message is meant to follow a subject such as "the uid".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("must be 1 to {max} characters long, not {len}")]
@@ -32,27 +34,27 @@ pub enum NameError {
 }
 
 impl Name {
-    /// An event type or an event id. Unlike a uid it may look like an id.
+    /// Parses an event type or an event id. Unlike a uid, it may look like a generated id.
     pub fn parse(text: &str) -> Result<Name, NameError> {
         Name::parse_within(text, NAME_BYTES_MAX)
     }
 
-    /// The uid of an application: the name of any account.
+    /// Parses the uid of an application, which may be any valid account name.
     pub fn parse_app_uid(text: &str) -> Result<Name, account::NameError> {
         Account::parse(text).map(|_| Name(text.to_owned()))
     }
 
-    /// The format from which an application can have this uid.
+    /// Returns the oldest storage format in which an application can have this uid.
     pub fn format_as_app_uid(&self) -> Format {
         if is_id(&self.0) { Capability::AccountsAsUids.format() } else { self.format() }
     }
 
-    /// The format from which nodes can decode this name.
+    /// Returns the oldest storage format in which nodes can decode this name.
     fn format(&self) -> Format {
         if has_svix_charset(&self.0) { Format::TWO } else { Capability::AccountsAsUids.format() }
     }
 
-    /// The uid of an endpoint. Before format 3, the uids of applications follow the same rules.
+    /// Parses the uid of an endpoint. Before format 3, the uids of applications follow the same rules.
     pub fn parse_uid(text: &str) -> Result<Name, NameError> {
         let uid = Name::parse_within(text, APP_UID_BYTES_MAX)?;
         if is_id(text) { Err(NameError::IsId) } else { Ok(uid) }
@@ -86,17 +88,17 @@ impl TryFrom<String> for Name {
     }
 }
 
-/// A channel: letters, digits, and `-_.:+`.
+/// Validates a channel name, which may contain letters, digits, and `-_.:+`.
 pub fn check_channel(text: &str) -> Result<(), LabelError> {
     check_label(text, "-_.:+")
 }
 
-/// A tag: letters, digits, and `-_./\\#`.
+/// Validates a tag, which may contain letters, digits, and `-_./\\#`.
 pub fn check_tag(text: &str) -> Result<(), LabelError> {
     check_label(text, "-_./\\#")
 }
 
-/// Completes "the channel …" or "the tag …".
+/// Why a channel or a tag is invalid. The message is meant to follow "the channel" or "the tag".
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum LabelError {
     #[error("must be 1 to {LABEL_BYTES_MAX} characters long, not {0}")]
@@ -115,10 +117,10 @@ fn check_label(text: &str, marks: &'static str) -> Result<(), LabelError> {
     }
 }
 
-/// An application in a path.
+/// A reference to an application, as it is given in a URL path.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum AppRef {
-    /// If no application has this id, it names the one whose uid reads like the id.
+    /// An application id. If no application has this id, it refers to the application whose uid is the same text.
     Id(AppId),
     Uid(Name),
     /// The cluster itself, to which operational endpoints belong.
@@ -142,7 +144,7 @@ impl AppRef {
         Name::try_from(text.to_owned()).map(AppRef::from)
     }
 
-    /// The format from which nodes can decode it.
+    /// Returns the oldest storage format in which nodes can decode this reference.
     pub fn format(&self) -> Format {
         match self {
             AppRef::Uid(uid) => uid.format(),
@@ -151,7 +153,7 @@ impl AppRef {
     }
 }
 
-/// What a path with this name refers to.
+/// Treats the name as an application id if it parses as one, and as a uid otherwise.
 impl From<Name> for AppRef {
     fn from(name: Name) -> AppRef {
         AppId::parse(name.as_str()).map_or(AppRef::Uid(name), AppRef::Id)
@@ -205,7 +207,7 @@ mod tests {
         assert_eq!(Name::parse_uid(&id.to_string()), Err(NameError::IsId));
         assert_eq!(AppRef::parse(&id.to_string()), Ok(AppRef::Id(id)));
         assert_eq!(AppRef::parse("acme"), Ok(AppRef::Uid(Name("acme".into()))));
-        // An id of another kind is at most a uid that nobody can have.
+        // An id of another kind parses as a uid, but no endpoint can have that uid.
         assert!(matches!(EndpointRef::parse(&id.to_string()), Ok(EndpointRef::Uid(_))));
     }
 }

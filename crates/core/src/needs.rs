@@ -1,7 +1,7 @@
-//! Says which capability a command or a query needs, as the first format that has it. Nodes of older formats could not
-//! decode it, so the router refuses it until the cluster has risen.
+//! The oldest storage format that each command or query requires. Nodes of an older format could not decode the
+//! request, so the router rejects it until the cluster's format has been upgraded.
 //!
-//! The matches are exhaustive, so that a new variant has to be decided here.
+//! The matches are exhaustive, so that adding a variant forces a decision about its format.
 
 use crate::{
     command::Command,
@@ -13,7 +13,7 @@ use crate::{
     webhooks::{NewMessage, Verdict, WebhookQuery},
 };
 
-/// Every cluster has this format.
+/// The baseline format, which every cluster supports.
 const ANY: Format = Format::TWO;
 
 impl Command {
@@ -63,9 +63,9 @@ impl Command {
             Command::Ban(_) => Capability::Bans.format(),
             Command::AddCredits(_) => Capability::Billing.format(),
             Command::RevokeCredits(_) => Capability::Purchases.format(),
-            // Its sender has asked all members.
+            // The sender has already checked that all members support the new format.
             Command::RaiseFormat(_) => ANY,
-            // These copy what the system shard has accepted.
+            // These only copy data that the system shard has already accepted.
             Command::CopyPolicies(_) | Command::CopyOperational(_) => ANY,
             Command::EndLapsingHold(_)
             | Command::Refund(_)

@@ -1,5 +1,5 @@
-//! Which reply answers which request. Requests travel as variants of one enum and replies as variants of another, but
-//! who sends a request gets the type that answers it.
+//! Pairs each request with the type of its reply. Requests travel as variants of one enum and replies as variants of
+//! another, but the sender gets back the concrete reply type.
 
 use crate::command::{Command, Reply};
 
@@ -7,17 +7,18 @@ use crate::command::{Command, Reply};
 pub trait Operation: Into<Command> {
     type Reply;
 
-    /// Takes the reply to this command out of what `apply` answered.
+    /// Extracts this command's reply from the [`Reply`] enum that `apply` returned.
     fn reply(reply: Reply) -> Result<Self::Reply, OtherReply>;
 }
 
-/// What came back answers another request than the one that was sent: a bug, after which nobody knows what was done.
-/// It says nothing of the reply, which may hold secrets.
+/// The error when a reply doesn't match the type of its request. That is a bug, and the effect of the request is
+/// unknown. The error doesn't include the reply, which may contain secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a request was answered by the reply to another one")]
 pub struct OtherReply;
 
-/// Says of each variant of [`Command`] which type it holds, and what it is answered.
+/// Implements [`Operation`] for each variant of [`Command`], given the type that the variant wraps and the type of its
+/// reply.
 macro_rules! operations {
     ($($variant:ident($command:ty) -> $reply:ty { $pattern:pat => $value:expr })*) => {$(
         impl From<$command> for Command {
@@ -39,7 +40,8 @@ macro_rules! operations {
     )*};
 }
 
-/// Takes what was asked for out of an enum of answers. Each type stands for one variant, so the wanted type says which.
+/// Implements `TryFrom` for extracting values from an enum of query answers. Each target type corresponds to one
+/// variant, so the type selects the variant.
 macro_rules! answers {
     ($answer:ident: $($type:ty { $pattern:pat => $value:expr })*) => {$(
         impl TryFrom<$answer> for $type {

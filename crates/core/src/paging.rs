@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use crate::rows::{ReadRows, Row, RowsError, Table};
 
-/// Rows that one page may read: some milliseconds of work. If a filter matches few rows, pages are short rather than
-/// slow.
+/// The maximum number of rows that one page may read, which is a few milliseconds of work. If a filter matches few
+/// rows, pages are short rather than slow.
 pub const PAGE_READS_MAX: usize = 2_000;
-/// Bytes of rows that one page may read.
+/// The maximum total size of the rows that one page may read.
 pub const PAGE_READ_BYTES_MAX: usize = 4 << 20;
 
 /// Counts the rows and bytes that are read, so that a page ends after enough work.
@@ -24,7 +24,8 @@ impl<'r> CountedRows<'r> {
         CountedRows { rows, reads: Cell::new(0), bytes: Cell::new(0) }
     }
 
-    /// Whether a page has read enough. Check this after a chunk of rows, so that each page makes progress.
+    /// Returns whether the page has used up its read budget. Check this after a batch of rows, so that each page makes
+    /// progress.
     pub(crate) fn are_enough(&self) -> bool {
         self.reads.get() >= PAGE_READS_MAX || self.bytes.get() >= PAGE_READ_BYTES_MAX
     }

@@ -1,17 +1,18 @@
-//! Placement says which data shard has a bucket.
+//! Maps each rate-limit bucket to a data shard by hashing.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::shard_id::ShardId;
 
-/// What chooses the shard of a policy's buckets. It is fixed when the policy is created.
+/// Which parts of a bucket's name are hashed to choose its shard. It is fixed when the policy is created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placement {
-    /// This is the placement of policies from before format 3, and of rates that stand for a policy.
+    /// The policy name and the key are hashed. This is used for policies from before format 3, and for rates that are
+    /// given inline instead of a policy.
     #[default]
     PolicyAndKey,
-    /// All limits of one key are on one shard.
+    /// Only the key is hashed, so all limits of one key are on the same shard.
     Key,
 }
 
@@ -35,7 +36,7 @@ impl Placement {
     }
 }
 
-/// A shard's place among the data shards. With it, the shard refuses the buckets of other shards.
+/// A shard's id and the number of data shards. The shard needs both to reject buckets that hash to another shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seat {
     pub shard: ShardId,
@@ -49,7 +50,7 @@ impl Seat {
 }
 
 impl Default for Seat {
-    /// Returns the seat of a cluster's only data shard.
+    /// Returns the position of the only data shard in a cluster that has just one.
     fn default() -> Seat {
         Seat { shard: ShardId(1), data_shards: 1 }
     }
@@ -59,7 +60,8 @@ pub(crate) fn place(parts: &[&[u8]], data_shards: u16) -> ShardId {
     ShardId(1 + (stable_hash(parts) % u64::from(data_shards)) as u16)
 }
 
-/// XXH3-64, seed 0, over the parts, each behind its length (u32 little-endian): `a_b`+`c` differs from `a`+`b_c`.
+/// Hashes the parts with XXH3-64, seed 0. Each part is prefixed with its length (u32 little-endian), so `a_b`+`c`
+/// differs from `a`+`b_c`.
 fn stable_hash(parts: &[&[u8]]) -> u64 {
     let (mut short, mut long) = ([0; 128], Vec::new());
     let bytes = parts.iter().map(|part| part.len() + 4).sum();

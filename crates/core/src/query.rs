@@ -29,45 +29,47 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub enum Query {
-    /// System shard: one policy.
+    /// Reads one policy from the system shard.
     Policy {
         name: String,
     },
-    /// System shard: policies by name, at most `limit`, starting after the name `after`.
+    /// Lists at most `limit` policies of the system shard in name order, starting after the name `after`.
     Policies {
         after: Option<String>,
         limit: u32,
     },
-    /// System shard: the changes after revision `since`, in order, about `bytes_max` bytes of them. There is always at
-    /// least one change if there are any, so that a caller can go on from the last one.
+    /// Lists the system shard's policy changes after revision `since`, in order, up to about `bytes_max` bytes. If
+    /// there are any changes, at least one is returned, so that the caller always makes progress.
     PolicyChanges {
         since: u64,
         bytes_max: u32,
     },
-    /// Data shard: the revision up to which it has every policy.
+    /// Reads the revision up to which a data shard has copied all policy changes.
     SyncedRevision,
-    /// System shard: the node registry.
+    /// Reads the node registry from the system shard.
     Nodes,
-    /// Any shard.
+    /// Reads the shard clock and the next expiry time from any shard.
     Clock,
-    /// Data shard: one idempotency record.
+    /// Reads one idempotency record from a data shard.
     Record {
         account: Account,
         key: Key,
     },
-    /// Data shard: the stored response of a completed record, if its fingerprint is this one.
+    /// Reads the stored response of a completed idempotency record from a data shard, if the record has this
+    /// fingerprint.
     Replay {
         account: Account,
         key: Key,
         fingerprint: String,
     },
-    /// Data shard: whether the attempt with `token` no longer holds the key.
+    /// Asks a data shard whether the attempt with `token` no longer holds the idempotency key.
     HasMovedOn {
         account: Account,
         key: Key,
         token: u64,
     },
-    /// Data shard: records of an account, at most `limit`, starting after the key `after`; all, or those in one state.
+    /// Lists at most `limit` idempotency records of an account on a data shard, starting after the key `after`, and
+    /// optionally only those in one state.
     Records {
         account: Account,
         state: Option<RecordState>,
@@ -75,56 +77,57 @@ pub enum Query {
         limit: u32,
     },
     Webhook(WebhookQuery),
-    /// Data shard: the answer that a check would get now.
+    /// Computes on a data shard the result that a rate-limit check would get now, without taking tokens.
     Peek(PeekQuery),
-    /// System shard.
+    /// Reads the header row of the gate configuration from the system shard.
     GatesHead,
-    /// System shard: gates by name, starting after `after`.
+    /// Lists the system shard's gates in name order, starting after `after`.
     Gates {
         after: Option<GateName>,
     },
-    /// Data shard: the first indeterminate records of all accounts, at most `limit`.
+    /// Lists the first `limit` indeterminate idempotency records of a data shard, across all accounts.
     Unsettled {
         limit: u32,
     },
-    /// From format 3 on: the confidential values of the endpoints after this one.
+    /// Lists the secrets of the endpoints after `after`, on any shard. Requires format 3.
     Confidential {
         after: Option<EndpointKey>,
     },
-    /// System shard, from format 3 on: the stored layout and the node registry.
+    /// Reads the stored layout and the node registry from the system shard. Requires format 3.
     Layout,
-    /// System shard, from format 3 on.
+    /// Lists audit events from the system shard. Requires format 3.
     Audit(AuditQuery),
-    /// System shard, from format 3 on.
+    /// Reads the backup state from the system shard. Requires format 3.
     Backups,
-    /// Any shard, from format 3 on.
+    /// Reads the record of the latest restore from any shard. Requires format 3.
     Restored,
-    /// Data shard, from format 3 on.
+    /// Lists plan assignments on a data shard. Requires format 3.
     Assignments(AssignmentsQuery),
-    /// Data shard, from format 4 on.
+    /// Lists quota periods on a data shard. Requires format 4.
     Periods(PeriodsQuery),
-    /// Data shard, from format 5 on like the queries below.
+    /// Lists purchases of credits on a data shard. Requires format 5.
     Purchases(PurchasesQuery),
-    /// Data shard.
+    /// Reads whether a data shard has assignments, credits or quota usage for a policy, and which of its plans are in
+    /// use. Requires format 5.
     Holdings {
         policy: PolicyName,
     },
-    /// System shard: the deleted policies of this name that can be restored.
+    /// Lists the system shard's deleted policies of this name that can still be restored. Requires format 5.
     DeletedPolicies {
         name: PolicyName,
     },
-    /// System shard: the owner of each entry in a section of the configuration.
+    /// Reads from the system shard the owner of each item in a section of the configuration. Requires format 5.
     Owners {
         section: String,
     },
-    /// Data shard, from format 6 on.
+    /// Lists the generations of a policy name on a data shard. Requires format 6.
     Namesakes(limits::NamesakesQuery),
-    /// Data shard, from format 8 on.
+    /// Lists banned keys on a data shard. Requires format 8.
     Bans(limits::BansQuery),
 }
 
 impl Query {
-    /// Whether a shard of this kind can answer it.
+    /// Returns whether this kind of shard, system or data, can answer the query.
     fn belongs_on(&self, shard: ShardId) -> bool {
         match self {
             Query::Clock | Query::Confidential { .. } | Query::Restored => true,
@@ -156,7 +159,7 @@ impl Query {
         }
     }
 
-    /// Whether it may read many rows, which takes some milliseconds.
+    /// Returns whether the query may read many rows, which takes a few milliseconds.
     pub fn is_list(&self) -> bool {
         match self {
             Query::Policies { .. }
@@ -195,12 +198,12 @@ impl Query {
 #[serde(remote = "Self")]
 pub enum Answer {
     Policy(Option<Policy>),
-    /// `more`: the list continues after the last one.
+    /// A page of policies. `more` is true if the list continues after it.
     Policies {
         policies: Vec<Policy>,
         more: bool,
     },
-    /// Every change in (`from`, `to`]; `head` is the newest revision.
+    /// Every policy change with a revision in (`from`, `to`]. `head` is the newest revision.
     PolicyChanges {
         from: u64,
         to: u64,
@@ -208,14 +211,14 @@ pub enum Answer {
         head: u64,
     },
     SyncedRevision(u64),
-    /// By ascending id.
+    /// The registered nodes, sorted by id.
     Nodes(Vec<NodeRecord>),
-    /// The shard clock in the rows, and when the first row is due.
+    /// The stored shard clock, and when the first entry of the expiry table is due.
     Clock {
         clock: ShardTime,
         next_due: Option<ShardTime>,
     },
-    /// The query belongs on the other kind of shard: a bug of the sender.
+    /// The query is for a data shard but reached the system shard, or the reverse. That is a bug in the sender.
     Misrouted,
     Record(Option<RecordView>),
     Replay(Option<Replay>),
@@ -223,7 +226,7 @@ pub enum Answer {
     Records(RecordPage),
     Webhook(WebhookAnswer),
     Peek(CheckReply),
-    /// `None` if there never was a gate.
+    /// The header row of the gate configuration, or `None` if no gate was ever created.
     GatesHead(Option<GatesHead>),
     Gates(GatePage),
     Unsettled(Vec<Unsettled>),
@@ -233,7 +236,7 @@ pub enum Answer {
     Backups(Box<Backups>),
     Restored(Option<Box<Restored>>),
     Assignments(Vec<(String, Assignment)>),
-    /// `None`: the shard does not have that revision of the policy.
+    /// A page of quota periods, or `None` if the shard doesn't have the requested revision of the policy.
     Periods(Option<PeriodsPage>),
     Purchases(Result<PurchasesPage, limits::CreditsRefusal>),
     Holdings(Holdings),
@@ -316,11 +319,11 @@ pub fn answer(shard: ShardId, rows: &dyn ReadRows, query: &Query) -> Result<Answ
         Query::DeletedPolicies { name } => Answer::DeletedPolicies(system::deleted_policies(rows, name.as_str())?),
         Query::Owners { section } => Answer::Owners(system::owners(rows, section)?),
         Query::Namesakes(query) => Answer::Namesakes(query.answer(rows)?),
-        // Only a committed entry ends a month. By a later clock, a charge could still be on its way into the log, or a
-        // restart could take that time back.
+        // Use the stored clock, so that only a committed entry can close a quota period. With a later time, a charge
+        // could still be on its way into the log, or a restart could set the clock back.
         Query::Periods(periods) => Answer::Periods(periods.answer(rows, ShardTime::ZERO)?),
-        // These use the clock in the rows. A leader knows the present time of its shard, and calls `answer` of these
-        // three directly.
+        // These three use the stored clock. A leader knows the current time of its shard, so it calls their `answer`
+        // methods directly.
         Query::Peek(peek) => Answer::Peek(peek.answer(rows, &mut DecodedPolicies::default(), None, ShardTime::ZERO)?),
         Query::Purchases(purchases) => Answer::Purchases(purchases.answer(rows, ShardTime::ZERO)?),
         Query::Bans(bans) => Answer::Bans(bans.answer(rows, ShardTime::ZERO)?),

@@ -7,35 +7,37 @@ use crate::{
     rows::{ReadRows, Rows, RowsError, Table, read},
 };
 
-/// What a shard remembers of the latest restore.
+/// A shard's record of its latest restore from a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restored {
-    /// Tells people where the rows came from.
+    /// A description of where the restored data came from, for display.
     pub source: String,
     pub former_cluster_id: u128,
-    /// Display time. What the old cluster did from then on may be missing.
+    /// The wall-clock time from which the old cluster's writes may be missing, in Unix milliseconds. It is only for
+    /// display.
     pub lost_from_wall_ms: u64,
     pub restored_wall_ms: u64,
-    /// How many records were in progress or indeterminate. The system shard has the sum of all shards.
+    /// The number of idempotency records that were in progress or indeterminate at the restore. On the system shard, it
+    /// is the total for all shards.
     pub indeterminate: u64,
-    /// No webhook is sent.
+    /// Whether all webhook deliveries are paused.
     pub holds_deliveries: bool,
-    /// A key without a record counts as indeterminate.
+    /// Whether an idempotency key without a record is treated as indeterminate.
     pub doubts_keys: bool,
 }
 
 impl Restored {
-    /// A later restore would leave too few tokens. This is in the year 2112.
+    /// The latest supported restore time, which is in the year 2112. A later one would leave too few fencing tokens.
     pub const WALL_MS_MAX: u64 = (1 << 52) / 1_000;
 
-    /// Returns `None` for a shard that was never restored.
+    /// Reads the record. Returns `None` for a shard that was never restored.
     pub fn of(rows: &(impl ReadRows + ?Sized)) -> Result<Option<Restored>, RowsError> {
         read(rows, &keys::RESTORED)
     }
 
-    /// Fencing tokens and sequence numbers go on above this number, which is the time of the restore in microseconds. A
-    /// shard counts far slower than that clock, so no earlier cluster has reached it, not even another restore of the
-    /// same rows.
+    /// Returns the number above which fencing tokens and sequence numbers continue: the time of the restore in
+    /// microseconds. A shard's counters grow far slower than that clock, so no earlier cluster has reached this number,
+    /// not even another restore of the same backup.
     pub fn floor(&self) -> u64 {
         self.restored_wall_ms.min(Restored::WALL_MS_MAX) * 1_000
     }

@@ -13,7 +13,7 @@ use crate::{
 pub enum Table {
     /// Rows by key, see [`crate::codec::keys`].
     State,
-    /// Due times, ordered: what [`crate::command::Command::Expire`] walks.
+    /// An index of rows by expiry time, which [`crate::command::Command::Expire`] scans.
     Expiry,
 }
 
@@ -33,10 +33,10 @@ pub type Row = (Bytes, Bytes);
 pub trait ReadRows {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError>;
 
-    /// Rows whose key starts with `prefix` and is greater than `after`, in key order, at most `limit`.
+    /// Returns at most `limit` rows whose key starts with `prefix` and is greater than `after`, in key order.
     fn scan(&self, table: Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, RowsError>;
 
-    /// Rows whose key starts with `prefix` and is less than `before`, in descending key order, at most `limit`.
+    /// Returns at most `limit` rows whose key starts with `prefix` and is less than `before`, in descending key order.
     fn scan_back(
         &self,
         table: Table,
@@ -55,12 +55,12 @@ pub trait Rows: ReadRows {
     fn read_ahead(&self, _keys: &[Bytes]) {}
 }
 
-/// The decoded row at `key` of [`Table::State`].
+/// Reads and decodes the row at `key` of [`Table::State`].
 pub(crate) fn read<T: DeserializeOwned>(rows: &(impl ReadRows + ?Sized), key: &[u8]) -> Result<Option<T>, RowsError> {
     rows.get(Table::State, key)?.map(|bytes| decode(key, &bytes)).transpose()
 }
 
-/// A row of [`Table::State`], decoded.
+/// Decodes a row of [`Table::State`], and reports a failure as corruption.
 pub(crate) fn decode<T: DeserializeOwned>(key: &[u8], bytes: &[u8]) -> Result<T, RowsError> {
     codec::decode(bytes).map_err(|error| corrupt(Table::State, key, &error.to_string()))
 }
@@ -69,7 +69,7 @@ pub(crate) fn corrupt(table: Table, key: &[u8], detail: &str) -> RowsError {
     RowsError::Corrupt { table, key: key.to_vec(), detail: detail.to_owned() }
 }
 
-/// Returns the stamp that the rows have reached.
+/// Returns the stored shard clock: the latest timestamp of any applied entry.
 pub(crate) fn read_clock(rows: &(impl ReadRows + ?Sized)) -> Result<ShardTime, RowsError> {
     Ok(read(rows, &keys::CLOCK)?.unwrap_or_default())
 }

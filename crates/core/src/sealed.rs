@@ -1,24 +1,24 @@
 //! Confidential values: signing keys, passwords, the values of headers.
 //!
-//! The node that receives such a value encrypts it, and the node that uses it decrypts it. What lies in between sees it
-//! only like this: commands, the log, rows, snapshots, and messages between nodes.
+//! The node that receives such a value encrypts it, and the node that uses it decrypts it. Everything in between sees
+//! only the sealed form: commands, the log, rows, snapshots, and messages between nodes.
 
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// How much longer an encrypted value is: by the tag that shows changes.
+/// The size of the authentication tag that encryption appends to a value.
 const TAG_BYTES: usize = 16;
 
-/// A confidential value. Values that are equal are also equal when they are encrypted by the same key, so that a
-/// repeated call is recognised.
+/// A confidential value, encrypted if the node had a key. Encryption is deterministic: equal values under the same key
+/// have equal ciphertexts, so that a retried request is recognised.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Sealed {
-    /// The node that received it had no key.
+    /// The plaintext, because the node that received the value had no encryption key.
     Clear(Bytes),
     Encrypted {
-        /// The id of the key.
+        /// The id of the encryption key.
         key: u32,
         #[serde(with = "serde_bytes")]
         nonce: [u8; 24],
@@ -26,18 +26,18 @@ pub enum Sealed {
     },
 }
 
-/// What a value is for. What was encrypted for one use can't be decrypted for another, so somebody who can change the
-/// files of a node can't have a signing key shown as a header.
+/// What a secret is used for. A value that was encrypted for one purpose can't be decrypted for another. So an attacker
+/// who can edit a node's files can't make it reveal a signing key as a header value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Use {
     Signing,
     Header,
     Password,
-    /// A secret that a gate shares with a provider of webhooks. Format 4.
+    /// A secret that a gate shares with a provider of webhooks. Requires format 4.
     Receiving,
-    /// The secret of an OAuth client. Format 7.
+    /// The secret of an OAuth client. Requires format 7.
     ClientSecret,
-    /// The secret of an endpoint's second signature. Format 8.
+    /// The secret of an endpoint's second signature. Requires format 8.
     SecondSignature,
 }
 
@@ -49,7 +49,7 @@ pub struct Replacement {
 }
 
 impl Sealed {
-    /// The length of the value.
+    /// Returns the length of the plaintext in bytes.
     pub fn value_len(&self) -> usize {
         match self {
             Sealed::Clear(value) => value.len(),

@@ -9,13 +9,13 @@ pub trait Clock: Send + Sync + 'static {
     fn monotonic_us(&self) -> u64;
     /// Milliseconds since the Unix epoch. It may jump; use it only for display times and [`crate::time::ClockPair`].
     fn wall_ms(&self) -> u64;
-    /// Returns how long the machine has been running, or `None` if it can't tell one boot from another.
+    /// Returns how long the machine has been running, or `None` if the platform has no boot id.
     fn uptime(&self) -> Option<Uptime> {
         None
     }
 }
 
-/// Unpredictable numbers for ids and nonces.
+/// A source of unpredictable numbers for ids and nonces.
 pub trait Entropy: Send + Sync + 'static {
     fn nonce(&self) -> u128;
 }

@@ -2,7 +2,7 @@
 
 use ring::digest::{Context, SHA256};
 
-/// A hash that is being computed.
+/// An incremental SHA-256 hasher.
 #[derive(Clone)]
 pub struct Sha256(Context);
 

@@ -1,11 +1,12 @@
-//! This module defines the id of a shard. It is separate from `cluster` because the ids of webhooks contain one, and
+//! The id of a shard. It is separate from `cluster` to avoid a dependency cycle: webhook ids contain a shard id, and
 //! `cluster` places data by those ids.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A Raft group and its state: 0 is the system shard, 1 … n hold the data.
+/// The id of a shard, which is a Raft group and its state. Shard 0 is the system shard, and shards 1 to n hold the
+/// data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ShardId(pub u16);

@@ -1,5 +1,5 @@
-//! How the work on a command or query ends early: it is refused, which is an answer, or its rows can't be read, which
-//! is fatal.
+//! The two ways in which a command or query ends early. A refusal is an ordinary reply to the caller, while a failure
+//! to read rows is fatal.
 
 use crate::rows::RowsError;
 
@@ -15,7 +15,7 @@ impl<Refusal> From<RowsError> for Stop<Refusal> {
 }
 
 impl<Refusal> Stop<Refusal> {
-    /// The refusal, to be answered; an error stays one.
+    /// Returns a refusal as `Ok`, so that it can be sent as the reply, and a storage error as `Err`.
     pub(crate) fn refusal(self) -> Result<Refusal, RowsError> {
         match self {
             Stop::Refused(refusal) => Ok(refusal),

@@ -1,18 +1,17 @@
-//! The place in a distributed trace from which something was caused
-//! ([W3C Trace Context](https://www.w3.org/TR/trace-context/)).
+//! The span of a distributed trace that caused a change ([W3C Trace Context](https://www.w3.org/TR/trace-context/)).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A span of a trace that is recorded. What isn't traced has none.
+/// The ids of a span in a sampled trace. Requests that aren't traced have no context.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TraceContext {
     pub trace_id: u128,
     pub span_id: u64,
 }
 
-/// As the header `traceparent` has it.
+/// Formats the context as the value of a `traceparent` header.
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "00-{:032x}-{:016x}-01", self.trace_id, self.span_id)

@@ -1,13 +1,14 @@
-//! What the audit log says about one call.
+//! The audit log's record of one API request.
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::NodeId;
 
-/// It has no part of a body or a query, because those may contain secrets.
+/// One API request in the audit log. It includes nothing from the body or the query string, because those may contain
+/// secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The time by the clock of the node that was called.
+    /// The wall-clock time of the node that handled the request, in Unix milliseconds.
     pub wall_ms: u64,
     pub node: NodeId,
     pub request_id: String,
@@ -15,24 +16,24 @@ pub struct Event {
     /// The address of the client.
     pub client: String,
     pub method: String,
-    /// It is percent-encoded, as it was sent.
+    /// The request path, percent-encoded as it was sent.
     pub path: String,
-    /// These are the names that the path lacks, such as the id of an endpoint that was created.
+    /// Identifiers that are not in the path, as names and values, such as the id of a newly created endpoint.
     pub about: Vec<(String, String)>,
-    /// The status of the answer. `None`: the call has started.
+    /// The HTTP status of the response, or `None` if only the start of the request has been recorded.
     pub status: Option<u16>,
 }
 
-/// Who made a call.
+/// Who made a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Actor {
-    /// The node has no tokens.
+    /// An unauthenticated caller, on a node that has no API tokens configured.
     Anybody,
     Token {
         name: String,
         account: Option<String>,
     },
-    /// `link` names the customer's token, and opens nothing.
+    /// A customer who uses the portal. `link` identifies the portal token, but grants no access itself.
     Customer {
         link: String,
         account: String,
@@ -44,7 +45,7 @@ pub enum Outcome {
     Started,
     Done,
     Refused,
-    /// The cluster could not do it.
+    /// The cluster was unavailable, so the request was not executed.
     Unavailable,
     Unknown,
 }
@@ -62,7 +63,7 @@ impl Event {
 }
 
 impl Actor {
-    /// Returns the name of a configured token.
+    /// Returns the name of the API token, if the actor used one from the configuration.
     pub fn token(&self) -> Option<&str> {
         match self {
             Actor::Token { name, .. } => Some(name),

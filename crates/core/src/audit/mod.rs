@@ -1,7 +1,8 @@
-//! The audit log: rows of the system shard that say who changed the configuration or read a secret.
+//! The audit log: rows of the system shard that record who changed the configuration or read a secret.
 //!
-//! Events are numbered in the order in which they are stored. Each lies in a [`Section`], and pushes only older events
-//! of its own section out. The event that says how a call ended replaces the one that says that it started.
+//! Events are numbered in the order in which they are stored. Each belongs to an [`AuditSection`] of bounded size, and
+//! evicts only older events of its own section. The event with a request's result replaces the event that recorded the
+//! start of that request.
 
 mod event;
 
@@ -18,22 +19,22 @@ use crate::{
 
 /// A section keeps at most this many events.
 pub const SECTION_EVENTS_MAX: u64 = 25_000;
-/// A section keeps at most this many bytes, because every node has a copy. A usual event has 200.
+/// A section keeps at most this many bytes, because every node has a copy. A typical event takes 200 bytes.
 pub const SECTION_BYTES_MAX: u64 = 8 << 20;
 pub const PAGE_MAX: u32 = 250;
-/// An event that is sent again is looked for among this many of the newest in its section.
+/// How many of a section's newest events are searched for a duplicate when an event is resent.
 const RESENT_SEARCH_MAX: usize = 256;
 
-/// The number of a section is a part of its keys.
+/// A partition of the audit log with its own size limit. Its discriminant is part of its row keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Section {
-    /// It has the work of operators: policies, gates, nodes and backups.
+    /// Actions of operators: on policies, gates, nodes and backups.
     Cluster = 0,
-    /// It has what programs do all day, such as creating applications.
+    /// Routine actions of backend services, such as creating applications.
     Services = 1,
-    /// It has all calls of customers, and of tokens that are bound to an account.
+    /// All requests from customers, and from API tokens that are bound to an account.
     Tenants = 2,
-    /// It has the calls of other tokens that lack the right.
+    /// Requests from other API tokens that lacked the required permission.
     Forbidden = 3,
 }
 
@@ -57,7 +58,7 @@ impl Section {
         keys::audit_event(self as u8, number)
     }
 
-    /// Returns at most `limit` rows, beginning next to the number that `from` names.
+    /// Returns at most `limit` rows of this section, starting just after or before the cursor `from`.
     fn scan(self, rows: &dyn ReadRows, from: Cursor, limit: usize) -> Result<Vec<Row>, RowsError> {
         let prefix = &self.key(0)[..2];
         match from {
@@ -77,7 +78,7 @@ struct Head {
 struct Totals {
     events: u64,
     bytes: u64,
-    /// The section has no events up to this number, so a scan need not step over their deleted rows.
+    /// All events up to this number have been evicted, so scans can skip their tombstones.
     dropped_through: u64,
 }
 
@@ -89,18 +90,18 @@ impl Totals {
     }
 }
 
-/// Appends an event.
+/// A command that appends an event to the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCommand {
     pub section: Section,
     pub event: Box<Event>,
-    /// The number of the event that says that this call has started.
+    /// The number of the event that recorded the start of this request, and that the new event replaces.
     pub replaces: Option<u64>,
-    /// An earlier copy of this command may have been applied.
+    /// Whether this is a retry, so that an earlier copy of the command may already have been applied.
     pub is_resent: bool,
 }
 
-/// The number of the event. `None`: the shard's format has no audit log yet.
+/// The number of the stored event, or `None` if the shard's format has no audit log yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditReply(pub Option<u64>);
 
@@ -137,7 +138,8 @@ impl AuditCommand {
     }
 }
 
-/// Records a restore. The numbers jump, so that a reader who goes on behind an event of the old cluster misses none.
+/// Appends an event for a restore. The event numbers jump ahead, so that a reader whose cursor is from the old cluster
+/// misses no new events.
 pub fn note_restore(rows: &mut dyn Rows, node: NodeId, restored: &Restored) -> Result<(), RowsError> {
     let head: Head = read(rows, &keys::AUDIT_HEAD)?.unwrap_or_default();
     let head = Head { last_number: head.last_number.max(restored.floor()), ..head };
@@ -161,10 +163,10 @@ fn number_in(key: &[u8]) -> Result<u64, RowsError> {
     number.ok_or_else(|| corrupt(Table::State, key, "this is not the key of an audit event"))
 }
 
-/// Asks for a page of events.
+/// A query for one page of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditQuery {
-    /// `None` asks for all sections.
+    /// The section to list, or `None` for all sections.
     pub section: Option<Section>,
     pub from: Cursor,
     pub limit: u32,
@@ -172,9 +174,9 @@ pub struct AuditQuery {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cursor {
-    /// The page has greater numbers, the oldest event first.
+    /// Lists the events after this number, oldest first.
     After(u64),
-    /// The page has smaller numbers, the newest event first.
+    /// Lists the events before this number, newest first.
     Before(u64),
 }
 
@@ -185,7 +187,7 @@ impl Cursor {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditPage(pub Vec<Entry>);
 
-/// An event, with its place in the log.
+/// An audit event with its number and section.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub number: u64,

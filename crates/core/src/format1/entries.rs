@@ -1,4 +1,4 @@
-//! Converts log entries.
+//! Converts log entries from format 1 to format 2.
 
 use bytes::Bytes;
 use rmpv::Value;
@@ -8,7 +8,7 @@ use super::values::{
 };
 use crate::{codec, command::EntryBatch};
 
-/// Converts an encoded [`EntryBatch`]. One that is converted already is returned as it is.
+/// Converts an encoded [`EntryBatch`]. An entry that is already converted is returned unchanged.
 pub fn convert_entry(entry: &Bytes) -> Converted<Bytes> {
     let mut batch = parse(entry)?;
     if list(&mut batch)?.len() != 3 {
@@ -20,7 +20,8 @@ pub fn convert_entry(entry: &Bytes) -> Converted<Bytes> {
     Ok(codec::encode(&codec::decode::<EntryBatch>(&write(&batch))?))
 }
 
-/// A peek changed nothing, and is no command any more.
+/// Returns whether a format 1 command is a peek. Peeks change nothing and are not commands in format 2, so they are
+/// dropped.
 fn is_peek(command: &mut Value) -> bool {
     matches!(variant(command), Some(("Check", check)) if check[0].as_str() == Some("Peek"))
 }
@@ -28,7 +29,7 @@ fn is_peek(command: &mut Value) -> bool {
 fn command(command: &mut Value) -> Converted {
     match variant(command) {
         Some(("Check", check)) => {
-            // The mode goes.
+            // Remove the check's `mode` field.
             fields(check, 3)?.remove(0);
             Ok(())
         }
@@ -39,7 +40,7 @@ fn command(command: &mut Value) -> Converted {
         Some(("Webhook", webhook)) => action(&mut fields(webhook, 4)?[0]),
         Some(("RecordOutcomes", record)) => list(&mut fields(record, 4)?[0])?
             .iter_mut()
-            // `asked` comes after `tries_before`.
+            // Insert the field `asked` after `tries_before`.
             .try_for_each(|outcome| fields(outcome, 7).map(|outcome| outcome.insert(4, Value::Nil))),
         Some(("CopyOperational", copy)) => {
             list(&mut fields(copy, 2)?[1])?.iter_mut().try_for_each(|copied| endpoint(&mut fields(copied, 8)?[2..]))
@@ -48,13 +49,14 @@ fn command(command: &mut Value) -> Converted {
     }
 }
 
-/// A `NewMessage` gains an ordering key.
+/// Converts a `NewMessage` by appending its ordering key field.
 fn new_message(message: &mut Value) -> Converted {
     append(message, 6, [Value::Nil])
 }
 
 fn action(action: &mut Value) -> Converted {
-    // Changes of endpoints gain the retention of their operational events. Format 1 had no such events.
+    // In format 2, commands that change an endpoint carry the retention of the operational events that they cause.
+    // Format 1 had no such events.
     let retention = || [Value::from(0)];
     match variant(action) {
         Some(("CreateEndpoint", create)) => {
@@ -71,7 +73,7 @@ fn action(action: &mut Value) -> Converted {
             append(put, 5, retention())
         }
         Some(("PatchEndpoint", change)) => {
-            // A patch gains a password after its URL, and at its end an ordering and a retry schedule.
+            // Add a password field after the patch's URL, and an ordering and a retry schedule at its end.
             let patch = &mut fields(change, 3)?[2];
             append(patch, 8, [Value::Nil, Value::Nil])?;
             list(patch)?.insert(2, Value::Nil);
@@ -85,7 +87,7 @@ fn action(action: &mut Value) -> Converted {
         }
         Some(("Publish", publish)) => {
             new_message(&mut fields(publish, 3)?[1])?;
-            // It goes to all endpoints, not `only` to one.
+            // Leave the new field `only` empty, so that the message goes to all endpoints.
             append(publish, 3, [Value::Nil])
         }
         Some(("EventType", change)) => match variant(change) {

@@ -3,9 +3,9 @@
 //! Both formats write structs as MessagePack arrays, so the conversion inserts and removes elements. It checks the
 //! length of every array that it changes, and so refuses data of any other format.
 //!
-//! A node that was killed has entries that it answered but whose rows are not on its disk. They are converted and
-//! applied again, and must then make the same ids as before. The few rules that decide how many ids an entry makes
-//! therefore ask [`is_replaying`].
+//! A node that was killed has entries that it acknowledged, but whose rows are not on its disk. They are converted and
+//! applied again, and must then generate the same ids as before. So the few rules that affect how many ids an entry
+//! generates check [`is_replaying`].
 
 mod entries;
 mod rows;
@@ -21,15 +21,17 @@ use crate::{
     webhooks::Verdict,
 };
 
-/// Format 1 had only these operational events. It stored them if there was any operational endpoint.
+/// The only operational event types of format 1. That format stored them whenever any operational endpoint existed.
 pub(crate) const NOTICES: [&str; 2] = ["endpoint.disabled", "message.attempt.exhausted"];
 
-/// Whether the entry that is being applied was converted. Every other entry names its leader's term.
+/// Returns whether the entry being applied was converted from format 1. Converted entries have term 0, while all others
+/// carry their leader's term.
 pub(crate) fn is_replaying(rows: &dyn Rows) -> Result<bool, RowsError> {
     Ok(Format::of(rows)? == Format::ONE && limits::read_succession(rows)?.term == 0)
 }
 
-/// Returns what an attempt means for its endpoint. In format 1, every failed attempt counted towards disabling it.
+/// Returns how an attempt's result counts for the health of its endpoint. In format 1, every failed attempt counted
+/// towards disabling the endpoint.
 pub(crate) fn verdict_on_endpoint(rows: &dyn Rows, verdict: Verdict) -> Result<Verdict, RowsError> {
     Ok(if matches!(verdict, Verdict::Retry { .. }) && is_replaying(rows)? { Verdict::Exhausted } else { verdict })
 }

@@ -1,5 +1,5 @@
-//! Converts the rows of a shard in place, piece by piece. A row says how far that has come, so the caller only has to
-//! write each piece atomically.
+//! Converts the rows of a shard in place, in batches. A cursor row records the progress, so the caller only has to
+//! write each batch atomically.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -23,8 +23,8 @@ use crate::{
     time::ShardTime,
 };
 
-/// These kinds differ, and are converted in this order. Policies come last, because converting a bucket reads its
-/// policy.
+/// The row kinds that differ between the formats, in the order of conversion. Policies come last, because converting a
+/// bucket reads its policy.
 const KINDS: [Kind; 11] = [
     Kind::Bucket,
     Kind::Endpoint,
@@ -40,7 +40,7 @@ const KINDS: [Kind; 11] = [
 ];
 const PIECE_ROWS: usize = 2_048;
 
-/// An amount of converted rows.
+/// The number and total size of some converted rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Piece {
     pub rows: u64,
@@ -54,7 +54,7 @@ impl Piece {
     }
 }
 
-/// Converts all rows that are left without storing them, and returns how many they are.
+/// Converts all remaining rows as a dry run, and returns their number and size.
 pub fn measure(rows: &dyn ReadRows) -> Result<Piece, RowsError> {
     let mut all = Piece::default();
     if Format::of(rows)? == Format::ONE {
@@ -69,7 +69,8 @@ pub fn measure(rows: &dyn ReadRows) -> Result<Piece, RowsError> {
     }
 }
 
-/// Converts and stores the next rows. After the last ones, it gives the shard [`Format::ONE`] and returns `None`.
+/// Converts and stores the next batch of rows. When none are left, it sets the shard to [`Format::ONE`] and returns
+/// `None`.
 pub fn convert_piece(rows: &mut dyn Rows) -> Result<Option<Piece>, RowsError> {
     if Format::of(rows)? == Format::ONE {
         return Ok(None);
@@ -88,7 +89,7 @@ pub fn convert_piece(rows: &mut dyn Rows) -> Result<Option<Piece>, RowsError> {
     Ok(Some(piece))
 }
 
-/// Returns the converted rows that follow the key `after`. There are none at the end.
+/// Returns the next batch of converted rows after the key `after`. The batch is empty when no rows are left.
 fn next_piece(rows: &dyn ReadRows, after: Option<&[u8]>) -> Result<Vec<Row>, RowsError> {
     let first = after.and_then(|key| KINDS.iter().position(|kind| Kind::of(key) == Some(*kind))).unwrap_or(0);
     let mut converter = Converter { rows, chains: BTreeMap::new() };
@@ -121,7 +122,7 @@ impl Converter<'_> {
                 edit(old, |row| bucket(row, chain, name))
             }
             Kind::Message => {
-                // A message gains an ordering key and the size of its payload.
+                // Append two fields to the message: its ordering key and the size of its payload.
                 let payload_bytes = self.payload_bytes(key)?.map_or(Value::Nil, Value::from);
                 edit(old, |row| append(row, 7, [Value::Nil, payload_bytes]))
             }
@@ -138,7 +139,8 @@ impl Converter<'_> {
         Ok(chain.as_ref())
     }
 
-    /// The keys of messages and of due deliveries begin with the application's id, and end with the message's.
+    /// Returns the payload size of the message that `key` refers to. The keys of messages and of due deliveries begin
+    /// with the application's id, and end with the message's id.
     fn payload_bytes(&self, key: &[u8]) -> Result<Option<u32>, RowsError> {
         let message = keys::last_id(key);
         let Some((app, message)) = keys::ids(key).next().zip(message) else {
@@ -158,21 +160,21 @@ fn edit(old: &[u8], change: impl FnOnce(&mut Value) -> Converted) -> Converted<B
 fn other(kind: Kind, row: &mut Value) -> Converted {
     match kind {
         Kind::Endpoint => endpoint(&mut fields(row, 7)?[1..]),
-        // It gains its jobs, its queued messages, and what a consumer has committed.
+        // Append the endpoint's jobs, its number of queued messages, and the position that a consumer has committed.
         Kind::EndpointState => append(row, 2, [Value::Array(Vec::new()), 0.into(), 0.into()]),
-        // It gains `asked_from`, `asked` and its place in a queue.
+        // Append `asked_from`, `asked` and the delivery's position in an ordering queue.
         Kind::Delivery => append(row, 4, [Value::Nil, 0.into(), Value::Nil]),
-        // It gains `is_asked`.
+        // Insert the field `is_asked`.
         Kind::Attempt => fields(row, 3).map(|attempt| attempt.insert(2, false.into())),
         Kind::Request => match variant(&mut fields(row, 3)?[2]) {
             Some(("Endpoint", reply)) => endpoint_spec(&mut fields(&mut fields(reply, 2)?[0], 5)?[2]),
             Some(("EventType", reply)) => event_type_spec(&mut fields(&mut fields(reply, 2)?[0], 4)?[1]),
-            // The message gains an ordering key.
+            // Append the message's ordering key field.
             Some(("Published", reply)) => append(&mut fields(reply, 2)?[0], 7, [Value::Nil]),
             _ => Ok(()),
         },
         Kind::EventType => event_type_spec(&mut fields(row, 3)?[0]),
-        // Their number gains a revision.
+        // The plain count of event types becomes a pair of the count and a revision.
         Kind::EventTypes if row.is_u64() => {
             *row = Value::Array(vec![row.clone(), 0.into()]);
             Ok(())
@@ -181,7 +183,7 @@ fn other(kind: Kind, row: &mut Value) -> Converted {
     }
 }
 
-/// A bucket gains an advance, its tokens gain their capacity, and its grants lose their epoch.
+/// Converts a bucket: adds its advance, adds the capacity to its token state, and removes the epoch from its grants.
 fn bucket(row: &mut Value, chain: Option<&Chain>, key: &str) -> Converted {
     let old = fields(row, 6)?;
     let burst = chain.map_or(1, |chain| chain.burst(old[1].as_u64().unwrap_or(0), key));
@@ -194,12 +196,12 @@ fn bucket(row: &mut Value, chain: Option<&Chain>, key: &str) -> Converted {
     append(row, 6, [Value::Nil])
 }
 
-/// A policy with its latest revisions.
+/// A policy with its latest revisions, as format 1 stored it.
 #[derive(Deserialize)]
 struct Chain {
     created_revision: u64,
-    /// This sums up the revisions before `earlier`. Format 2 lets no token come back for a time whose terms it doesn't
-    /// know.
+    /// A summary of the revisions before `earlier`. It is ignored, because format 2 refills no tokens for a time whose
+    /// limit it doesn't know.
     _past: IgnoredAny,
     newest: Link,
     earlier: Vec<Link>,
@@ -217,7 +219,8 @@ impl Chain {
         self.earlier.iter().chain([&self.newest])
     }
 
-    /// Returns the capacity that a key had at a revision or, if it was denied then, last before it.
+    /// Returns the capacity that a key had at a revision. If the key had no limit then, returns its last capacity
+    /// before that.
     fn burst(&self, revision: u64, key: &str) -> u64 {
         let known = self.links().rev().filter(|link| link.revision <= revision);
         let burst = known.chain(self.links()).find_map(|link| match link.spec.counted(key, None) {

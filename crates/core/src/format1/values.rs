@@ -16,7 +16,7 @@ pub(super) fn parse(bytes: &[u8]) -> Converted<Value> {
     if version != FORMAT_VERSION {
         return Err(DecodeError::UnknownVersion(version));
     }
-    // rmpv counts each level twice.
+    // rmpv counts each nesting level twice.
     let value = rmpv::decode::read_value_with_max_depth(&mut body, 2 * DEPTH_MAX).map_err(malformed)?;
     if body.is_empty() { Ok(value) } else { Err(DecodeError::TrailingBytes) }
 }
@@ -57,19 +57,20 @@ pub(super) fn append<const N: usize>(value: &mut Value, count: usize, added: [Va
     Ok(())
 }
 
-/// An `EndpointSpec` gains a password after its URL, and at its end an ordering, a retry schedule and `polled`.
+/// Converts an `EndpointSpec`: inserts a password after its URL, and appends an ordering, a retry schedule and
+/// `polled`.
 pub(super) fn endpoint_spec(spec: &mut Value) -> Converted {
     append(spec, 7, ["BestEffort".into(), Value::Nil, false.into()])?;
     list(spec)?.insert(1, Value::Nil);
     Ok(())
 }
 
-/// An `EventTypeSpec` gains `validates`.
+/// Converts an `EventTypeSpec` by appending the field `validates`.
 pub(super) fn event_type_spec(spec: &mut Value) -> Converted {
     append(spec, 6, [false.into()])
 }
 
-/// Converts these fields of an endpoint, which follow each other: spec, headers, secret and former secrets.
+/// Converts four consecutive fields of an endpoint: its spec, headers, secret and previous secrets.
 pub(super) fn endpoint(fields: &mut [Value]) -> Converted {
     endpoint_spec(&mut fields[0])?;
     headers(&mut fields[1])?;
@@ -77,13 +78,13 @@ pub(super) fn endpoint(fields: &mut [Value]) -> Converted {
     list(&mut fields[3])?.iter_mut().try_for_each(|former| secret(&mut self::fields(former, 2)?[0]))
 }
 
-/// The value of each header becomes a `Sealed`. Nil removes a header, and stays.
+/// Wraps the value of each header in a `Sealed`. Nil means that the header is removed, and is left unchanged.
 pub(super) fn headers(headers: &mut Value) -> Converted {
     let Value::Map(entries) = headers else { return Err(malformed("headers are expected")) };
     entries.iter_mut().filter(|(_, value)| !value.is_nil()).try_for_each(|(_, value)| seal(value))
 }
 
-/// The bytes of a key become a `Secret`.
+/// Wraps the raw bytes of a signing key in a `Secret`.
 pub(super) fn secret(key: &mut Value) -> Converted {
     seal(key)?;
     *key = Value::Array(vec!["Hmac".into(), key.clone()]);

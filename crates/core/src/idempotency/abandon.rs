@@ -14,8 +14,8 @@ pub struct AbandonCommand {
     pub account: Account,
     pub key: Key,
     pub token: u64,
-    /// The caller will not use this attempt's id again. So a `begin` that has it is a late copy, and must not get the
-    /// key: nobody would do the work or free it.
+    /// Whether to retire the attempt's id, which the caller will not use again. A later `begin` with that id is a
+    /// delayed duplicate and must not acquire the key, because no caller would do the work or free the key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retires: bool,
 }

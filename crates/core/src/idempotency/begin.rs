@@ -45,7 +45,7 @@ pub enum BeginReply {
     Completed,
     Indeterminate,
     FingerprintMismatch,
-    /// This attempt has abandoned the key for good.
+    /// This attempt has already abandoned the key and retired its id, so it can't acquire the key again.
     Retired,
 }
 

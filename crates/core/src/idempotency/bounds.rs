@@ -8,7 +8,8 @@ pub const FINGERPRINT_BYTES_MAX: usize = 128;
 pub const ATTEMPT_ID_BYTES_MAX: usize = 64;
 /// The most retired attempts that a key remembers. It forgets the oldest first.
 pub const RETIRED_ATTEMPTS_MAX: usize = 32;
-/// How long a free key remembers them. Each 401 behind a gate leaves such a row, so it must not stay for days.
+/// The longest time for which a free key remembers its retired attempts. Each 401 from a gate's upstream leaves such a
+/// row, so the row must not stay for days.
 pub const RETIRED_FOR_US_MAX: u64 = 3_600_000_000;
 
 pub const LEASE_MS_MIN: u64 = 100;
@@ -22,9 +23,9 @@ pub const TTL_MS_DEFAULT: u64 = 86_400_000;
 /// The longest that a `begin` may wait for another attempt of the same key to end.
 pub const WAIT_MS_MAX: u64 = 30_000;
 
-/// The greatest fencing token. Tokens are JSON numbers, and every client reads those exactly up to here (RFC 8259,
-/// section 6). Counting from 1 is not expected to reach 2⁴⁰, which leaves room for a restored shard to continue above
-/// [`crate::restore::Restored::floor`].
+/// The greatest fencing token. Tokens are JSON numbers, and every client reads those exactly up to this value (RFC
+/// 8259, section 6). Counting from 1 is not expected to reach 2⁴⁰, which leaves enough numbers for a restored shard to
+/// continue above [`crate::restore::RestoreRecord::floor`].
 pub const TOKEN_MAX: u64 = (1 << 53) - 1;
 
 /// The largest body of a stored response, after base64 is decoded.

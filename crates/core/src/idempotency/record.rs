@@ -24,8 +24,8 @@ pub(crate) struct Record {
     pub(super) created_wall_ms: u64,
     pub(super) ttl_us: u64,
     pub(super) state: StoredState,
-    /// The attempts that can't get this key again, the oldest first. They stand in this row, so that a `begin` needs no
-    /// second read.
+    /// The ids of the attempts that may not acquire this key again, oldest first. They are stored in this row, so that
+    /// a `begin` needs no second read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) retired: Vec<AttemptId>,
 }
@@ -36,7 +36,7 @@ pub(super) enum StoredState {
     /// The lease ended without an outcome. The work may have been done, so no retry may start.
     Indeterminate(Attempt),
     Completed(Completion),
-    /// The key is free. Its row stays until this time, only for the ids of its retired attempts.
+    /// The key is free. Its row is kept until this time, only to remember the ids of its retired attempts.
     Freed(ShardTime),
 }
 
@@ -87,7 +87,7 @@ pub(super) struct Completion {
     /// The approximate uncompressed size of the stored response, so that it is known without reading the response's
     /// row.
     pub(super) response_bytes: u32,
-    /// The webhook messages that were published with the completion, which a retry of it is told again.
+    /// The webhook messages that were published with the completion. A retry of the completion gets the same list.
     #[serde(default)]
     pub(super) messages: Vec<PublishedMessage>,
 }

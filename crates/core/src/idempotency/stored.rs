@@ -114,7 +114,7 @@ impl StoredResponse {
     }
 }
 
-// This is written by hand, because serde's derived code for an untagged enum would buffer each value and then parse it
+// Implemented manually, because serde's derived code for an untagged enum would buffer each value and then parse it
 // again.
 impl<'de> Deserialize<'de> for StoredResponse {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

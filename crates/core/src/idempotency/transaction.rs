@@ -45,7 +45,7 @@ impl RecordSlot {
         }
     }
 
-    /// Returns the attempts that can't get the key again.
+    /// Returns the ids of the attempts that may not acquire this key again.
     pub(super) fn retired(&self) -> &[AttemptId] {
         self.stored.as_ref().map_or(&[], |record| &record.retired)
     }

@@ -1,7 +1,8 @@
-//! The layout says which nodes a cluster has, and which of them have the replicas of each shard.
+//! The cluster layout: which nodes the cluster has, and which of them hold the replicas of each shard.
 //!
-//! It is one row of the system shard, and is replaced as a whole. [`orders`] are what people change in it, and [`plan`]
-//! chooses the moves that follow. A cluster that never changed has no such row: its layout follows from the manifest.
+//! The layout is one row of the system shard, and is always replaced as a whole. Operators edit it through [`changes`],
+//! and [`plan`] chooses the replica moves that follow. A cluster whose layout never changed has no such row, and
+//! derives its layout from the manifest.
 
 mod orders;
 mod plan;
@@ -18,38 +19,40 @@ use crate::{
     system::NodeRecord,
 };
 
-/// Every node has links to all others, and a replica of the system shard.
+/// The maximum number of nodes. Every node has connections to all others, and a replica of the system shard.
 pub const NODES_MAX: usize = 32;
-/// A shard may have this many replicas.
+/// The supported replication factors.
 pub const REPLICA_COUNTS: [u8; 2] = [3, 5];
-/// No shard has more voters, except during a move.
+/// The maximum number of voters in a shard, except during a move.
 pub const VOTERS_MAX: usize = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
-    /// It grows by one with each change. The layout that follows from the manifest has 0.
+    /// The version of the layout, incremented by each change. The layout that is derived from the manifest has revision
+    /// 0.
     pub revision: u64,
-    /// Each data shard should have this many replicas, if there are enough nodes.
+    /// The replication factor: how many replicas each data shard should have, if there are enough nodes.
     pub replicas: u8,
     pub nodes: BTreeMap<NodeId, LayoutNode>,
-    /// These nodes join once they answer at this peer address from an empty data directory.
+    /// The nodes that are expected to join, with their peer addresses. Each is admitted once it responds at that
+    /// address with an empty data directory.
     pub awaited: BTreeMap<NodeId, String>,
-    /// The index is the shard's id.
+    /// The replicas of each shard, indexed by shard id.
     pub shards: Vec<ShardLayout>,
-    /// The cluster was restored on one node, and its shards have yet to reach the others.
+    /// Whether the cluster was restored on one node, and its shards have yet to be copied to the others.
     pub is_forming: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutNode {
-    /// The registry has a later generation if the node was replaced.
+    /// The node's identity and addresses. If the node was replaced, the node registry has a later generation.
     pub entry: NodeEntry,
-    /// It is empty if the node names none.
+    /// The node's availability zone, or empty if it has none configured.
     pub zone: String,
-    /// The node gives all its replicas away, and then leaves the cluster.
+    /// Whether the node is moving all its replicas to other nodes, after which it leaves the cluster.
     pub is_draining: bool,
-    /// It joined later, so its peer address is the one that it was ordered with, and not the one that it names for
-    /// itself.
+    /// Whether the node joined after bootstrap. Its peer address is then the one that the operator gave when adding it,
+    /// not the one that the node advertises.
     pub has_joined: bool,
 }
 
@@ -63,10 +66,10 @@ pub struct ShardLayout {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
     pub node: NodeId,
-    /// It is a part of the replica's name in Raft. So a shard that comes back to a node doesn't use a name whose votes
-    /// were deleted.
+    /// A number that is unique within the shard, and is part of the replica's Raft member id. So if a shard returns to
+    /// a node, it doesn't reuse an id whose votes were deleted.
     pub serial: u16,
-    /// Voters campaign in the order of their places.
+    /// The replica's election priority. Voters campaign in ascending order of this number.
     pub place: u8,
     pub role: Role,
 }
@@ -74,11 +77,11 @@ pub struct Replica {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     Voter,
-    /// It votes once it has caught up.
+    /// The replica is being added, and becomes a voter once it has caught up.
     Joining,
-    /// It stops voting once those that join have caught up. Its node keeps it until the move is finished.
+    /// The replica stops voting once the joining replicas have caught up. Its node keeps it until the move is finished.
     Leaving,
-    /// Only the system shard has replicas that never vote.
+    /// The replica never votes. Only the system shard has such replicas.
     Learner,
 }
 
@@ -103,7 +106,7 @@ impl ShardLayout {
         self.replicas.iter().any(|replica| matches!(replica.role, Role::Joining | Role::Leaving))
     }
 
-    /// Adds a replica under a new name, at the first place that is free.
+    /// Adds a replica with a new serial and the first free election priority.
     fn add(&mut self, node: NodeId, role: Role) {
         if !faults::active(Fault::ReuseReplicaName) {
             self.last_serial += 1;
@@ -120,7 +123,7 @@ impl ShardLayout {
 }
 
 impl Layout {
-    /// Returns the layout with which the cluster was founded.
+    /// Returns the layout with which the cluster was bootstrapped.
     pub fn founded(manifest: &Manifest) -> Layout {
         let shard = |id| {
             let voters = manifest.voters(id);
@@ -146,7 +149,7 @@ impl Layout {
     }
 
     /// Returns the first layout of a restored cluster. `manifest` names the one node that has the data, and the
-    /// `others` join by themselves.
+    /// `others` join automatically.
     pub fn restored(manifest: &Manifest, replicas: u8, others: BTreeMap<NodeId, String>) -> Layout {
         Layout { revision: 1, replicas, is_forming: !others.is_empty(), awaited: others, ..Layout::founded(manifest) }
     }
@@ -174,7 +177,7 @@ impl Layout {
         self.shards[1..].iter().filter(|shard| shard.on(node).is_some()).count()
     }
 
-    /// Returns the layout with the newest generation of each node.
+    /// Returns a copy of the layout in which each node has its newest generation from the node registry.
     pub fn with_registry(&self, records: &[NodeRecord]) -> Layout {
         let mut layout = self.clone();
         for NodeRecord { entry, .. } in records {
@@ -203,14 +206,14 @@ impl Layout {
         (named(&Role::will_vote), named(&|role| shard.is_system() && !role.will_vote()))
     }
 
-    /// Makes an awaited node a member, with a replica of the system shard.
+    /// Makes a node that was expected to join a member, and gives it a replica of the system shard.
     pub fn admit(&mut self, entry: NodeEntry, zone: String) {
         self.awaited.remove(&entry.id);
         self.shards[0].add(entry.id, Role::Learner);
         self.nodes.insert(entry.id, LayoutNode { entry, zone, is_draining: false, has_joined: true });
     }
 
-    /// Lets the draining nodes go that vote nowhere any more, and returns them.
+    /// Removes the draining nodes that no longer vote in any shard, and returns their ids.
     pub fn release_drained(&mut self) -> Vec<NodeId> {
         let votes = |node| self.shards.iter().any(|shard| shard.on(node).is_some_and(|it| it.role != Role::Learner));
         let drained = self.nodes.iter().filter(|(id, node)| node.is_draining && !votes(**id));
@@ -234,7 +237,8 @@ impl Layout {
         }
     }
 
-    /// Turns a move around. That is always safe, because both nodes keep their replicas until the move is finished.
+    /// Reverses the move that is under way. That is always safe, because both nodes keep their replicas until the move
+    /// is finished.
     pub fn reverse_move(&mut self, shard: ShardId) {
         for replica in &mut self.shards[usize::from(shard.0)].replicas {
             replica.role = match replica.role {
@@ -245,7 +249,7 @@ impl Layout {
         }
     }
 
-    /// The shard has committed the members that [`Layout::members`] names.
+    /// Completes a move. Call it once the shard has committed the membership that [`Layout::members`] returns.
     pub fn finish_move(&mut self, shard: ShardId) {
         let replicas = &mut self.shards[usize::from(shard.0)].replicas;
         replicas.retain(|replica| shard.is_system() || replica.role.will_vote());

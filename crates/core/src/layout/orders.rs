@@ -1,18 +1,19 @@
-//! What people can change in a layout, and when they are refused.
+//! The changes that an operator can make to the layout, and their validation.
 
 use std::collections::BTreeSet;
 
 use super::{Layout, NODES_MAX};
 use crate::{cluster::NodeId, format::Capability};
 
-/// Repeating an order changes nothing.
+/// An operator's change to the layout. Applying the same change twice has no further effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// For a member, this changes its address and ends its draining.
+    /// Adds a node. For an existing member, it updates the address and cancels any draining.
     Join { node: NodeId, peer_address: String },
-    /// It drains all of them or none. For an awaited node, this ends the wait.
+    /// Drains all of these nodes, or none if that fails for any of them. For a node that has not joined yet, it cancels
+    /// the join.
     Drain { nodes: Vec<NodeId> },
-    /// The number is one of [`REPLICA_COUNTS`](super::REPLICA_COUNTS).
+    /// Sets the replication factor, which must be one of [`REPLICA_COUNTS`](super::REPLICA_COUNTS).
     Replicas(u8),
 }
 
@@ -43,7 +44,7 @@ fn list(nodes: &[NodeId]) -> String {
 }
 
 impl Layout {
-    /// Changes the layout as ordered. `healthy` are the nodes that answer and have room.
+    /// Applies an operator's change to the layout. `healthy` are the nodes that respond and have free disk space.
     pub fn obey(&mut self, order: &Order, healthy: &BTreeSet<NodeId>) -> Result<(), OrderRefusal> {
         match *order {
             Order::Join { node, ref peer_address } => self.join(node, peer_address, healthy),
@@ -90,7 +91,7 @@ impl Layout {
         if node.is_draining {
             return Ok(());
         }
-        // A cluster that has never had enough nodes for its replicas may go back to one.
+        // A cluster with fewer nodes than its replication factor may shrink down to one node.
         let (left, replicas) = (others.len(), usize::from(self.replicas));
         let needed = if left + 1 >= replicas { replicas } else { left.max(1) };
         if left < needed {

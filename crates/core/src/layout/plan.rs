@@ -1,24 +1,25 @@
-//! This module chooses the next move. It balances zones first, then the number and the bytes of replicas, and then
-//! leaders.
+//! The rebalancer, which chooses the next replica move. It balances zones first, then the number and size of the
+//! replicas on each node, and then leaders.
 //!
-//! A move that only balances lowers a sum of squares, so there is an end to them.
+//! Every move that is made only for balance lowers a sum of squares, so rebalancing always terminates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Layout, Role, ShardLayout, VOTERS_MAX};
 use crate::cluster::{NodeId, ShardId};
 
-/// Each copy keeps up to one core of its sender busy.
+/// The maximum number of replicas that are copied at once after a restore. Each copy keeps up to one core of its sender
+/// busy.
 const PARALLEL_COPIES_MAX: usize = 8;
 
-/// What the nodes say of themselves at one moment.
+/// The health, leaders and shard sizes that the nodes report at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// These nodes answer and have room.
+    /// The nodes that respond and have free disk space.
     pub healthy: BTreeSet<NodeId>,
-    /// These nodes answer and vote, but take no replica.
+    /// The nodes whose disks are full. They respond and vote, but get no new replicas.
     pub full: BTreeSet<NodeId>,
-    /// No leaders are spread to these nodes.
+    /// The nodes to which leader balancing must not transfer any shard.
     pub on_probation: BTreeSet<NodeId>,
     pub leaders: BTreeMap<ShardId, NodeId>,
     pub bytes: BTreeMap<ShardId, u64>,
@@ -30,7 +31,7 @@ impl Survey {
     }
 }
 
-/// A shard gains a voter, loses one, or both.
+/// A membership change in which a shard gains a voter, loses one, or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Move {
     pub shard: ShardId,
@@ -38,23 +39,24 @@ pub struct Move {
     pub to: Option<NodeId>,
 }
 
-/// The move with the least of these comes first.
+/// The priority of a candidate move. Fields are compared in order, and the lowest rank is chosen first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     only_balances: bool,
     gives_up_staying: bool,
     gives_up_live: bool,
     gives_up_healthy: bool,
-    /// These two are what the move adds to the sums of squares: of the shard's voters in each zone, and of the replicas
-    /// on each node.
+    /// `zones` and `load` measure how the move changes two sums of squares: of the shard's voters in each zone, and of
+    /// the replicas on each node. Negative values improve the balance.
     zones: i64,
     load: i64,
-    /// The bytes of the node that gets the replica, less those of the node that gives it.
+    /// The bytes stored on the target node, minus those on the source node.
     bytes: i128,
 }
 
 impl Layout {
-    /// Returns the move to begin now. One shard moves at a time, and one without a leader holds up no other.
+    /// Returns the next move to begin, if any. Only one shard moves at a time, but a shard without a leader doesn't
+    /// block the others.
     pub fn next_move(&self, survey: &Survey) -> Option<Move> {
         let led = || self.shard_ids().filter(|shard| survey.leaders.contains_key(shard));
         if led().any(|shard| self.shard(shard).is_moving()) {
@@ -67,7 +69,8 @@ impl Layout {
         useful.min_by(|(a, _), (b, _)| a.cmp(b)).map(|(_, chosen)| chosen)
     }
 
-    /// Returns a copy that a restored cluster may begin beside the moves under way, because it isn't ready yet.
+    /// Returns a further replica to copy in parallel with the running moves. Only a restored cluster does this, while
+    /// it is still forming and so isn't ready yet.
     pub fn next_parallel_copy(&self, survey: &Survey) -> Option<Move> {
         if !self.is_forming || self.shards.iter().filter(|shard| shard.is_moving()).count() >= PARALLEL_COPIES_MAX {
             return None;
@@ -77,7 +80,7 @@ impl Layout {
         copies.min_by_key(|copy| self.rank(*copy, survey))
     }
 
-    /// Returns how many voters all shards have, and how many they need once the awaited nodes have joined.
+    /// Returns the total number of voters in all shards, and the number needed once all expected nodes have joined.
     pub fn copies(&self) -> (usize, usize) {
         let wanted = (self.staying().count() + self.awaited.len()).min(self.replicas.into());
         let present = self
@@ -87,7 +90,7 @@ impl Layout {
         (present.map(|voters| voters.count().min(wanted)).sum(), wanted * self.shards.len())
     }
 
-    /// Returns a data shard whose leader has too many, and the voter that should take it over.
+    /// Returns a data shard whose leader leads too many shards, and the voter that should take it over.
     pub fn next_handover(&self, survey: &Survey) -> Option<(ShardId, NodeId)> {
         let led = || survey.leaders.iter().filter(|(shard, _)| !shard.is_system());
         let leads = |node: NodeId| led().filter(|(_, leader)| **leader == node).count();
@@ -101,7 +104,7 @@ impl Layout {
         })
     }
 
-    /// Returns whether no node joins or drains, and no replica has to move.
+    /// Returns whether no node is joining or draining, and no replica has to move.
     pub fn is_settled(&self) -> bool {
         let all_well = Survey {
             healthy: self.nodes.keys().copied().collect(),
@@ -115,8 +118,8 @@ impl Layout {
                 && self.next_move(&all_well).is_none())
     }
 
-    /// Returns the shards in which `node` votes, and in which the `live` other nodes are no majority. During a move,
-    /// both the old and the new voters need one.
+    /// Returns the shards that would lose their quorum without `node`, given which other nodes are `live`. During a
+    /// move, both the old and the new set of voters need a majority.
     pub fn shards_that_need(&self, node: NodeId, live: &BTreeSet<NodeId>) -> Vec<ShardId> {
         let needs = |shard: ShardId, moving: Role| {
             let voters = || self.shard(shard).with_role(Role::Voter).chain(self.shard(shard).with_role(moving));
@@ -136,7 +139,7 @@ impl Layout {
             .collect()
     }
 
-    /// Returns the zones without which a shard would have no majority, each with those shards.
+    /// Returns the zones whose loss would leave some shard without a majority, each with those shards.
     pub fn vital_zones(&self) -> BTreeMap<&str, Vec<ShardId>> {
         let mut vital = BTreeMap::<_, Vec<_>>::new();
         for shard in self.shard_ids() {
@@ -150,7 +153,8 @@ impl Layout {
     }
 
     /// Returns how many voters a shard should have. Four would survive no more failures than three. The system shard
-    /// has five, unless only the number of the other shards would survive the loss of any zone.
+    /// gets five if there are enough nodes, unless five voters couldn't survive the loss of any one zone while the
+    /// replication factor of the data shards could.
     fn voters_wanted(&self, shard: ShardId) -> usize {
         let (nodes, replicas) = (self.staying().count(), usize::from(self.replicas));
         let has_five =
@@ -158,15 +162,15 @@ impl Layout {
         nodes.min(if has_five { VOTERS_MAX } else { replicas })
     }
 
-    /// Returns whether this odd number of voters can be placed so that each zone has a minority.
+    /// Returns whether this odd number of voters can be placed so that no zone has a majority.
     fn can_spread(&self, voters: usize) -> bool {
         let mut sizes = BTreeMap::<&str, usize>::new();
         self.staying().for_each(|node| *sizes.entry(&self.nodes[&node].zone).or_default() += 1);
         sizes.values().map(|size| *size.min(&(voters / 2))).sum::<usize>() >= voters
     }
 
-    /// Returns the moves that bring a shard nearer to its number of voters or keep that, and leave it a majority that
-    /// is up.
+    /// Returns the moves that keep a shard's number of voters or bring it closer to the target, and that leave a
+    /// majority of its voters up.
     fn possible_moves(&self, id: ShardId, survey: &Survey) -> Vec<Move> {
         let shard = self.shard(id);
         let voters: Vec<NodeId> = shard.with_role(Role::Voter).collect();

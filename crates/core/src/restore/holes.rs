@@ -1,7 +1,8 @@
-//! What a data shard can keep if some of its rows are lost.
+//! Salvage: which rows a data shard can keep if some of its rows are lost, and how to repair them.
 //!
-//! The rows of limits and webhooks refer to each other, and a command that misses one ends every replica. So they are
-//! kept whole or not at all. An idempotency key needs only its own rows, and those can be mended.
+//! The rows of rate limits and webhooks refer to each other, and a command that finds one missing crashes every
+//! replica. So they are kept completely or not at all. An idempotency key depends only on its own rows, and those can
+//! be repaired.
 
 use bytes::Bytes;
 
@@ -11,23 +12,26 @@ use crate::{
     rows::{ReadRows, Rows, RowsError, Table, read_clock},
 };
 
-/// Responses may have 256 KiB each.
+/// The number of rows that one batch repairs. It is small because a stored response may have 256 KiB.
 const PIECE_ROWS: usize = 64;
-/// The rows of keys, and those whose due time starts work. Any other row that has lost its due time only stays.
+/// The row kinds that need repair: those of idempotency keys, and those whose expiry triggers work. Any other row that
+/// has lost its entry in the expiry table is merely never removed.
 const MENDED: [Kind; 6] = [Kind::Record, Kind::Response, Kind::Leases, Kind::Hold, Kind::Outcome, Kind::Closer];
 
-/// Returns whether all other rows can stay if those of `from..to` are lost.
+/// Returns whether all other rows can be kept if the rows in `from..to` are lost.
 pub fn spares_other_rows(table: Table, from: &[u8], to: &[u8]) -> bool {
     table == Table::Expiry || is_of_keys(from) && is_of_keys(to)
 }
 
-/// Returns whether a row stays if only the idempotency keys do. [`mend`] gives those their due times.
+/// Returns whether a row is kept when only the idempotency keys are salvaged. [`repair_batch`] recreates their entries
+/// in the expiry table.
 pub fn stays_with_keys(table: Table, key: &Bytes) -> bool {
     table == Table::State
         && (is_of_keys(key) || matches!(Kind::of(key), Some(Kind::Clock | Kind::Format | Kind::Restored)))
 }
 
-/// Returns whether a row of `source`, which is of another time, may fill a hole in `rows`.
+/// Returns whether a row of `source`, an older or newer copy of the shard, may replace a row that is missing from
+/// `rows`.
 pub fn fits_from_other_time(
     rows: &dyn ReadRows,
     source: &dyn ReadRows,
@@ -37,7 +41,8 @@ pub fn fits_from_other_time(
     if !stays_with_keys(table, key) || rows.get(table, key)?.is_some() {
         return Ok(false);
     }
-    // A key may have been used twice, so its other row must be the same in both.
+    // An idempotency key may have been reused, so its other row (the record or the response) must be the same in both
+    // copies.
     let agrees_on = |other: &[u8]| {
         rows.get(table, other).map(|own| own.map(|own| source.get(table, other).ok().flatten() == Some(own)))
     };
@@ -54,7 +59,8 @@ fn is_of_keys(row: &[u8]) -> bool {
     matches!(Kind::of(row), Some(Kind::Record | Kind::Tokens | Kind::Indeterminate | Kind::Response))
 }
 
-/// Mends the next rows that may have lost a partner or their due time. Returns the row to go on after, if any.
+/// Repairs the next batch of rows that may have lost their companion row or their expiry entry. Returns the key after
+/// which to continue, or `None` when done.
 pub fn mend(rows: &mut dyn Rows, after: Option<&[u8]>, wall_ms: u64) -> Result<Option<Bytes>, RowsError> {
     let (now, kind) = (read_clock(rows)?, after.and_then(Kind::of).unwrap_or(MENDED[0]));
     for next in MENDED.into_iter().skip_while(|next| *next != kind) {

@@ -1,7 +1,8 @@
-//! A restore makes a new cluster from old rows. What the old cluster did after them is unknown.
+//! Restoring: creating a new cluster from an old cluster's rows. Whatever the old cluster did after those rows were
+//! saved is unknown.
 //!
-//! [`rewrite`] changes the rows once, before any node runs on them. Afterwards each shard has a [`Restored`] row, which
-//! says what it holds back until a person sends [`Resume`].
+//! [`rewrite`] changes the rows once, before any node runs on them. Afterwards each shard has a [`RestoreRecord`],
+//! which says which activities stay suspended until an operator sends [`Resume`].
 
 pub mod holes;
 mod rewrite;
@@ -18,7 +19,7 @@ use crate::{
 
 const _: () = assert!(Restored::WALL_MS_MAX == TOKEN_MAX / 2 / 1_000);
 
-/// Ends something that a restored shard holds back. It takes effect once, however often it is sent.
+/// A command that lifts one of the restrictions of a restored shard. Sending it again has no further effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resume {
     Deliveries,
@@ -26,8 +27,8 @@ pub enum Resume {
 }
 
 impl Resume {
-    /// Returns the shard's row afterwards. A release of deliveries puts that row into `moved`, which wakes the
-    /// dispatcher.
+    /// Returns the updated restore record. Resuming deliveries adds that record's key to `changed_keys`, which wakes
+    /// the dispatcher.
     pub(crate) fn apply(
         self,
         rows: &mut dyn Rows,

@@ -1,5 +1,6 @@
-//! Makes the rows of an old cluster safe for a new one. The shards may have stopped at different moments, so the system
-//! shard is rewritten first, and the data shards then take its [`Copies`].
+//! Rewrites the rows of an old cluster so that they are safe for a new one. The shards may have been saved at different
+//! moments. So the system shard is rewritten first, and each data shard then takes its configuration from there, as a
+//! [`SystemConfig`].
 
 use std::collections::BTreeMap;
 
@@ -25,12 +26,13 @@ use crate::{
     webhooks::{self, CopyOperational, Subscribers, WebhookTx},
 };
 
-/// These kinds of rows are visited one by one.
+/// The kinds of rows that are rewritten one by one.
 const VISITED: [Kind; 4] = [Kind::Record, Kind::Endpoint, Kind::PortalToken, Kind::Request];
-/// One piece reads this many rows. Endpoints and stored replies may have some kilobytes each.
+/// The number of rows that one batch reads. Endpoints and stored replies may have a few kilobytes each.
 const PIECE_ROWS: usize = 1_024;
 
-/// How far the data shards have copied from the system shard.
+/// The highest revisions of the policies and operational endpoints that any data shard has copied from the system
+/// shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Revisions {
     policies: u64,
@@ -38,7 +40,7 @@ pub struct Revisions {
 }
 
 impl Revisions {
-    /// Adds a data shard.
+    /// Raises the revisions to at least those of this data shard.
     pub fn include(&mut self, rows: &dyn ReadRows) -> Result<(), RowsError> {
         self.policies = self.policies.max(limits::synced_revision(rows)?);
         self.operational = self.operational.max(webhooks::operational_revision(rows)?);
@@ -46,7 +48,7 @@ impl Revisions {
     }
 }
 
-/// Everything that data shards copy from the system shard.
+/// The configuration that data shards copy from the system shard: the policies and the operational endpoints.
 #[derive(Debug)]
 pub struct Copies {
     revision: u64,
@@ -55,8 +57,8 @@ pub struct Copies {
     operational: CopyOperational,
 }
 
-/// Replaces what the system shard knows of the old cluster's nodes and backups. Its revisions go on above those that
-/// were `copied`.
+/// Replaces the system shard's data about the old cluster's nodes and backups. The shard's revisions continue above
+/// those that the data shards had `copied`.
 pub fn rewrite_system(
     rows: &mut dyn Rows,
     manifest: &Manifest,
@@ -92,19 +94,20 @@ pub fn rewrite_system(
     })
 }
 
-/// The rewrite of one data shard. It goes piece by piece, so that the caller can flush the rows in between.
+/// The rewrite of one data shard. It runs in batches, so that the caller can flush the rows in between.
 #[derive(Debug)]
 pub struct DataRewrite {
     seat: Seat,
     now: ShardTime,
     restored: Restored,
-    /// The index in [`VISITED`], and the last row of that kind that is done.
+    /// The cursor: the current index in [`KINDS_TO_REWRITE`], and the last row of that kind that has been rewritten.
     kind: usize,
     after: Option<Bytes>,
 }
 
 impl DataRewrite {
-    /// Raises the shard's format and its tokens, and gives it the copies.
+    /// Starts the rewrite: upgrades the shard's format, raises its fencing token counter, and stores the system shard's
+    /// configuration.
     pub fn begin(
         rows: &mut dyn Rows,
         seat: Seat,
@@ -119,7 +122,8 @@ impl DataRewrite {
         }
         let mut state = LimitsState::default();
         state.seat = seat;
-        // The term 0 leaves the succession as it is. So the first leader adds a debit if the shard is open.
+        // Term 0 doesn't count as a change of leader. So the first real leader charges a debit if the shard was open
+        // for answers from memory.
         state.begin_entry(rows, 0, now)?;
         limits::copy_anew(
             &mut LimitsTx::new(rows, &mut state, now),
@@ -132,7 +136,7 @@ impl DataRewrite {
         Ok(DataRewrite { seat, now, restored: Restored { indeterminate: 0, ..restored.clone() }, kind: 0, after: None })
     }
 
-    /// Rewrites the next rows. After the last ones it stores the shard's [`Restored`] row, and returns it.
+    /// Rewrites the next batch of rows. After the last batch, it stores and returns the shard's [`RestoreRecord`].
     pub fn piece(&mut self, rows: &mut dyn Rows) -> Result<Option<Restored>, RowsError> {
         let Some(&kind) = VISITED.get(self.kind) else {
             self.restored.store(rows);

@@ -1,5 +1,5 @@
-//! Deleted policies that can be restored. Each change of a name tells the data shards which ones it has, so they keep
-//! their rows until a later change leaves them out.
+//! Soft deletion of policies, so that they can be restored. Each change to a policy name lists the name's restorable
+//! policies for the data shards, which keep the rows of those policies until a later change omits them.
 
 use std::collections::BTreeMap;
 
@@ -23,13 +23,14 @@ use crate::{
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Deletion {
-    /// Deletes a policy so that it can be restored.
+    /// Soft-deletes a policy, so that it can be restored.
     Begin { name: PolicyName, wall_ms: u64 },
-    /// Restores a policy. One that has its name meanwhile is deleted, and can be restored in turn.
+    /// Restores a deleted policy. If another policy has taken its name, that one is soft-deleted and can be restored in
+    /// turn.
     Undo { name: PolicyName, created_revision: u64, wall_ms: u64 },
-    /// Gives up all deleted policies of this name.
+    /// Permanently removes all deleted policies of this name.
     Finish { name: PolicyName },
-    /// From format 6 on: gives up one of them.
+    /// Permanently removes one deleted policy of this name. Requires format 6.
     Purge { name: PolicyName, created_revision: u64 },
 }
 
@@ -37,9 +38,9 @@ pub enum Deletion {
 pub struct DeletedPolicy {
     pub created_revision: u64,
     pub deleted_wall_ms: u64,
-    /// It has made way for a policy that was restored.
+    /// Whether the policy was deleted because another policy of the same name was restored.
     pub was_replaced: bool,
-    /// From format 6 on: no policy that had the name after it has been deleted.
+    /// Whether no later policy of the same name has been deleted since. It is always false before format 6.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub is_last: bool,
 }
@@ -49,12 +50,12 @@ struct Row {
     deleted: DeletedPolicy,
     policy: Policy,
     until: ShardTime,
-    /// It is empty for none, and unknown before format 6.
+    /// The policy's owner. It is an empty string if there was none, and `None` before format 6, which didn't record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     owner: Option<String>,
 }
 
-/// The section of the configuration that has the owners of policies.
+/// The configuration section under which the owners of policies are stored.
 const SECTION: &str = "policies";
 
 impl Deletion {
@@ -114,7 +115,8 @@ impl Row {
     }
 }
 
-/// If the name has too many, the youngest goes. So a script that creates and deletes in turn never loses the first.
+/// Stores a deleted policy so that it can be restored. If the name already has too many, the newest of them is dropped.
+/// So a script that repeatedly creates and deletes a policy never loses the original.
 fn keep(rows: &mut dyn Rows, policy: Policy, at: (u64, ShardTime), was_replaced: bool) -> Result<(), RowsError> {
     of_name(rows, policy.name.as_str())?.iter().skip(RESTORABLE_MAX - 1).for_each(|row| row.remove(rows));
     let (created_revision, deleted_wall_ms) = (policy.created_revision, at.0);
@@ -128,7 +130,7 @@ fn keep(rows: &mut dyn Rows, policy: Policy, at: (u64, ShardTime), was_replaced:
     Ok(())
 }
 
-/// Deletes the policy that has a name for good.
+/// Permanently deletes the live policy of this name, without keeping it for a restore.
 pub(super) fn purge_live(rows: &mut dyn Rows, name: &PolicyName) -> Result<PolicyReply, RowsError> {
     if policies::policy(rows, name.as_str())?.is_some() {
         note_successor(rows, name)?;
@@ -136,7 +138,7 @@ pub(super) fn purge_live(rows: &mut dyn Rows, name: &PolicyName) -> Result<Polic
     policies::delete(rows, name)
 }
 
-/// The policy that has this name is about to be deleted, so none of the deleted ones is the last that had it.
+/// Clears `is_last` on the deleted policies of this name, because the live policy of that name is about to be deleted.
 fn note_successor(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsError> {
     for mut row in of_name(rows, name.as_str())?.into_iter().filter(|row| row.deleted.is_last) {
         row.deleted.is_last = false;
@@ -145,7 +147,7 @@ fn note_successor(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsErro
     Ok(())
 }
 
-/// The time of a deleted policy is over.
+/// Removes a deleted policy whose restore period has ended, and has the change copied to the data shards.
 pub(crate) fn look_at_deleted(rows: &mut dyn Rows, key: &Bytes) -> Result<Verdict, RowsError> {
     if let Some(Row { policy, .. }) = read(rows, key)? {
         policies::announce(rows, &policy.name)?;
@@ -161,12 +163,12 @@ fn of_name(rows: &dyn ReadRows, name: &str) -> Result<Vec<Row>, RowsError> {
     scan(rows, &keys::of_any_creation(Kind::DeletedPolicy, name))
 }
 
-/// Returns them in the order in which they were created.
+/// Returns the restorable deleted policies of a name, in the order in which they were created.
 pub fn deleted_policies(rows: &dyn ReadRows, name: &str) -> Result<Vec<DeletedPolicy>, RowsError> {
     Ok(of_name(rows, name)?.into_iter().map(|row| row.deleted).collect())
 }
 
-/// Returns the revisions that have created them, by name.
+/// Returns the `created_revision` of every restorable policy, grouped by name.
 pub(crate) fn all_restorable(rows: &dyn ReadRows) -> Result<BTreeMap<String, Vec<u64>>, RowsError> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for Row { policy, .. } in scan(rows, &Kind::DeletedPolicy.prefix())? {

@@ -1,4 +1,5 @@
-//! The limits for Envoy's rate limit service, by domain. Nodes learn of them together with the gates.
+//! The rate-limit configuration for Envoy's rate limit service, stored per domain. Nodes load the domains together with
+//! the gates.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,17 +16,17 @@ use crate::{
     rows::{ReadRows, Rows, RowsError, Table, decode, read},
 };
 
-/// A domain as stored.
+/// The stored configuration of one Envoy rate-limit domain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Domain {
     pub name: String,
-    /// Increases with every write of any gate or domain.
+    /// The revision of this domain's last write. Gates and domains share one counter.
     pub revision: u64,
-    /// YAML, as somebody wrote it. The sender has checked it.
+    /// The YAML text as the user wrote it. The sender of the command has already validated it.
     pub text: String,
 }
 
-/// `secret` is used if the cluster has none yet.
+/// Creates or replaces a domain. `secret` becomes the cluster's hashing secret if there is none yet.
 pub(super) fn put(rows: &mut dyn Rows, name: &str, text: &str, secret: &HashSecret) -> Result<GateReply, RowsError> {
     let key = keys::domain(name);
     let before: Option<Domain> = read(rows, &key)?;
@@ -49,7 +50,7 @@ pub(super) fn delete(rows: &mut dyn Rows, name: &str) -> Result<GateReply, RowsE
     Ok(GateReply::Deleted { revision: next_revision(rows, &head.secret)? })
 }
 
-/// By name.
+/// Returns all domains, sorted by name.
 pub(super) fn all(rows: &(impl ReadRows + ?Sized)) -> Result<Vec<Domain>, RowsError> {
     let rows = rows.scan(Table::State, &Kind::Domain.prefix(), None, DOMAINS_MAX as usize)?;
     rows.iter().map(|(key, value)| decode(key, value)).collect()

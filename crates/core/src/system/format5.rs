@@ -1,11 +1,11 @@
-//! What the system shard lacks up to format 5.
+//! The behaviour of the system shard that is specific to storage formats up to 5.
 
 use crate::{
     format::{Capability, Format},
     rows::{ReadRows, RowsError},
 };
 
-/// Returns whether a deleted policy knows neither its owner, nor whether it was the last of its name.
+/// Returns whether the shard's format is too old to record a deleted policy's owner and its `is_last` flag.
 pub(super) fn forgets_order_and_owners(rows: &dyn ReadRows) -> Result<bool, RowsError> {
     Ok(!Format::of(rows)?.has(Capability::Namesakes))
 }

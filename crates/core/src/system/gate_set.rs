@@ -1,4 +1,4 @@
-//! A node reads all gates and domains together, because they share one revision.
+//! A consistent view of all gates and Envoy domains. A node reads them together, because they share one revision.
 
 use super::{
     Domain, Gate, GatesHead, domains,
@@ -6,7 +6,7 @@ use super::{
 };
 use crate::rows::{ReadRows, RowsError};
 
-/// All gates and domains at one revision, by name.
+/// All gates and Envoy domains at one revision, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GateSet {
     pub head: GatesHead,
@@ -14,7 +14,7 @@ pub struct GateSet {
     pub domains: Vec<Domain>,
 }
 
-/// All gates and domains. `None` if there is no newer revision than `than`.
+/// Returns all gates and Envoy domains if their revision is greater than `than`, and `None` otherwise.
 pub fn gates_newer(rows: &dyn ReadRows, than: u64) -> Result<Option<GateSet>, RowsError> {
     match head(rows)?.filter(|head| head.revision > than) {
         Some(head) => Ok(Some(GateSet { head, gates: gates::all(rows)?, domains: domains::all(rows)? })),

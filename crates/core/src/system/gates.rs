@@ -1,4 +1,5 @@
-//! The gates on the system shard, by name. Every node has a replica of this shard, so gates are copied nowhere else.
+//! Stores gate configurations on the system shard, by name. Every node has a replica of this shard, so gates need not
+//! be copied to data shards.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,21 +13,22 @@ use crate::{
     sealed::{Replacement, Use},
 };
 
-/// The size of one page of the list, so that an answer fits into a frame between nodes.
+/// The maximum size of one page of gates, so that the answer fits into a frame between nodes.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// A gate as stored.
+/// The stored configuration of one gate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gate {
     pub name: GateName,
-    /// Increases with every write of any gate.
+    /// The revision of this gate's last write. All gates share one counter.
     pub revision: u64,
     pub spec: GateSpec,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GateReply {
-    /// `created`: there was no gate of this name. Storing the same specification again keeps the revision.
+    /// The gate was stored. `created` is true if there was no gate of this name. Storing the same specification again
+    /// keeps the revision.
     Stored {
         gate: Box<Gate>,
         created: bool,
@@ -35,7 +37,7 @@ pub enum GateReply {
         revision: u64,
     },
     NotFound,
-    /// Another gate has this host.
+    /// Another gate already serves this host name.
     HostTaken {
         host: String,
         gate: GateName,
@@ -43,31 +45,32 @@ pub enum GateReply {
     TooMany {
         max: u64,
     },
-    /// A domain is stored. Storing the same text again keeps the revision.
+    /// An Envoy domain was stored. Storing the same text again keeps the revision.
     DomainStored {
         revision: u64,
         created: bool,
     },
 }
 
-/// What all gates have in common.
+/// The header row of the gate configuration, with the state that all gates and Envoy domains share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatesHead {
     /// The newest revision of gates and domains.
     pub revision: u64,
-    /// Drawn with the first of them. It never changes, because accounts and buckets have names that were made with it.
+    /// The hashing secret, generated with the first gate or domain. It never changes, because the names of accounts and
+    /// buckets are derived from it.
     pub secret: HashSecret,
 }
 
-/// Some of the gates, by name.
+/// A page of gates, sorted by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatePage {
     pub gates: Vec<Gate>,
-    /// The list continues behind the last one.
+    /// Whether more gates follow this page.
     pub more: bool,
 }
 
-/// `secret` is used if the cluster has none yet.
+/// Creates or replaces a gate. `secret` becomes the cluster's hashing secret if there is none yet.
 pub(super) fn put(
     rows: &mut dyn Rows,
     name: &GateName,
@@ -102,7 +105,7 @@ pub(super) fn delete(rows: &mut dyn Rows, name: &GateName) -> Result<GateReply, 
     Ok(GateReply::Deleted { revision: next_revision(rows, &head.secret)? })
 }
 
-/// Replaces secrets of a gate by the same ones under another key, and returns how many.
+/// Replaces secrets of a gate with their re-encrypted versions, and returns how many it replaced.
 pub(crate) fn replace_secrets(
     rows: &mut dyn Rows,
     name: &GateName,
@@ -129,7 +132,7 @@ pub(super) fn next_revision(rows: &mut dyn Rows, secret: &HashSecret) -> Result<
     Ok(head.revision)
 }
 
-/// `None` if there never was a gate.
+/// Reads the header row of the gate configuration. Returns `None` if no gate was ever created.
 pub(crate) fn head(rows: &(impl ReadRows + ?Sized)) -> Result<Option<GatesHead>, RowsError> {
     read(rows, &keys::GATES)
 }
@@ -139,14 +142,14 @@ pub(super) fn all(rows: &(impl ReadRows + ?Sized)) -> Result<Vec<Gate>, RowsErro
     rows.iter().map(|(key, value)| decode(key, value)).collect()
 }
 
-/// Gates by name, behind `after`, about [`PAGE_BYTES_MAX`] bytes of them.
+/// Returns a page of gates in name order, starting after `after`, of about [`PAGE_BYTES_MAX`] bytes at most.
 pub(crate) fn gates(rows: &dyn ReadRows, after: Option<&GateName>) -> Result<GatePage, RowsError> {
     let after = after.map(|name| keys::gate(name.as_str()));
     let found = rows.scan(Table::State, &Kind::Gate.prefix(), after.as_deref(), GATES_MAX as usize)?;
     let mut bytes = 0;
     let fits = |(_, value): &&(bytes::Bytes, bytes::Bytes)| {
         bytes += value.len();
-        // The first one always fits, so that the next page gets further.
+        // Always include the first gate, so that paging makes progress.
         bytes == value.len() || bytes <= PAGE_BYTES_MAX
     };
     let page: Vec<Gate> =

@@ -1,5 +1,5 @@
-//! The permits with which nodes heal themselves. A permit begins a replacement, as `onceward replace` does, but it is
-//! for one data directory and lapses.
+//! Permits for self-healing, in which a node replaces its own data directory. A permit starts a replacement as
+//! `onceward replace` does, but it is valid for only one data directory, and expires.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,14 +11,14 @@ use crate::{
     time::ShardTime,
 };
 
-/// How long a permit lasts. That is enough for a damaged node to stop in order and to start again.
+/// How long a permit is valid. That is enough for a damaged node to shut down cleanly and restart.
 pub const PERMIT_US: u64 = 600_000_000;
 
-/// What the registry knows of the healings of one node.
+/// The self-healing state of one node in the node registry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Healing {
     pub permit: Option<Permit>,
-    /// When a permit last let a new directory in.
+    /// When a permit was last used to admit a new data directory.
     pub used_at: Option<ShardTime>,
 }
 
@@ -34,7 +34,8 @@ impl Healing {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permit {
-    /// An empty directory that may be admitted, or a damaged one that may be set aside.
+    /// The data directory that the permit is for: an empty one that may be admitted, or a damaged one that may be
+    /// quarantined.
     pub incarnation: u128,
     pub until: ShardTime,
 }
@@ -45,16 +46,18 @@ impl Permit {
     }
 }
 
-/// Why the registry grants no permit.
+/// Why the node registry refuses to grant a healing permit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoPermit {
-    /// This node is being replaced: either another one, or the same one by an operator.
+    /// The given node is being replaced. It is either another node, or the requesting node if an operator started its
+    /// replacement.
     BeingReplaced(NodeId),
     HealedLately,
 }
 
 impl NoPermit {
-    /// `members` has the records of all nodes that have not been drained.
+    /// Returns why the node of `record` can't get a permit now, if it can't. `members` has the records of all nodes
+    /// that have not been drained.
     pub fn of(record: &NodeRecord, members: &[NodeRecord], every_us: u64, now: ShardTime) -> Option<NoPermit> {
         let is_in_the_way = |other: &&NodeRecord| match other.entry.id == record.entry.id {
             true => other.replace == ReplaceState::Awaited && other.healing.permit.is_none(),
@@ -65,16 +68,17 @@ impl NoPermit {
     }
 }
 
-/// Grants a permit, which replaces the node's earlier one. Only the first permit of a healing is audited. The sender
-/// has made sure that the other nodes can do without this one.
+/// A command that grants a healing permit, which replaces any earlier permit of the node. Only the first permit of a
+/// healing is audited. The sender has already checked that the other nodes can do without this one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantPermit {
     pub node: NodeId,
-    /// The incarnation that the sender has found in the registry.
+    /// The node's current incarnation as the sender read it from the registry. The command is refused if that has
+    /// changed.
     pub former: u128,
     /// See [`Permit::incarnation`].
     pub incarnation: u128,
-    /// The least time between two healings of the node.
+    /// The minimum time between two healings of the node.
     pub every_us: u64,
     pub event: Box<Event>,
 }
@@ -89,7 +93,7 @@ impl GrantPermit {
         if found.entry.incarnation != self.former || NoPermit::of(&found, &members, self.every_us, now).is_some() {
             return Ok(NodeReply::NotAwaited(found));
         }
-        // The empty directory that follows a damaged one belongs to the same healing.
+        // A damaged directory is followed by an empty one. Both permits belong to one healing, so audit only the first.
         if found.healing.permit.is_none() {
             AuditCommand { section: Section::Cluster, event: self.event.clone(), replaces: None, is_resent: false }
                 .apply(rows)?;

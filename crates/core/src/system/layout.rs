@@ -1,4 +1,4 @@
-//! The row of the [`Layout`].
+//! Reads and writes the system shard's [`Layout`] row.
 
 use crate::{
     codec::{self, keys},
@@ -7,9 +7,9 @@ use crate::{
     system::{NodeRecord, ReplaceState, nodes},
 };
 
-/// Stores the layout if it is the next revision, and returns whether it did. The registry gains the nodes that have
-/// joined. It keeps those that have left, so that their directories are refused, and their numbers come back with a
-/// later generation.
+/// Stores the layout if it is the next revision, and returns whether it did. Nodes that have joined are added to the
+/// node registry. Nodes that have left stay in the registry, so that their data directories are refused, and a reused
+/// node id gets a later generation.
 pub(super) fn put(rows: &mut dyn Rows, next: &Layout) -> Result<bool, RowsError> {
     if next.revision != layout(rows)?.map_or(0, |stored| stored.revision) + 1 {
         return Ok(false);
@@ -24,7 +24,7 @@ pub(super) fn put(rows: &mut dyn Rows, next: &Layout) -> Result<bool, RowsError>
     Ok(true)
 }
 
-/// Returns `None` if the cluster is still as it was founded.
+/// Reads the stored layout. Returns `None` if the layout has not changed since the cluster was bootstrapped.
 pub(crate) fn layout(rows: &(impl ReadRows + ?Sized)) -> Result<Option<Layout>, RowsError> {
     read(rows, &keys::LAYOUT)
 }

@@ -1,5 +1,5 @@
-//! The system shard: the policies, the gates, the limits for Envoys, the node registry and the layout. Every node has a
-//! replica of it.
+//! The system shard, which holds the policies, gates, Envoy rate-limit domains, node registry and layout. Every node
+//! has a replica of it.
 
 mod deleted_policies;
 mod domains;
@@ -42,7 +42,7 @@ use crate::{
     time::ShardTime,
 };
 
-/// A change of the system shard.
+/// A command that changes the system shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SystemCommand {
     PutPolicy {
@@ -52,64 +52,65 @@ pub enum SystemCommand {
     DeletePolicy {
         name: PolicyName,
     },
-    /// Drops the tombstones of policies deleted at or before `through`: every data shard has seen them.
+    /// Drops the tombstones of policies that were deleted at or before revision `through`, once every data shard has
+    /// seen those deletions.
     ForgetDeletedPolicies {
         through: u64,
     },
-    /// Writes the manifest into the registry. Repeating it changes nothing.
+    /// Adds the manifest's nodes to the node registry. Repeating it changes nothing.
     RecordManifest {
         manifest: Manifest,
     },
-    /// An operator reports that this node lost its disk. An empty data directory may take its place.
+    /// Records an operator's report that this node lost its disk, which allows an empty data directory to replace it.
     BeginReplace {
         node: NodeId,
     },
-    /// Makes the empty directory with this incarnation the node's next generation.
+    /// Admits the empty data directory with this incarnation as the node's next generation.
     AdmitReplacement {
         entry: NodeEntry,
     },
-    /// The replacement votes in every shard that its predecessor voted in.
+    /// Records that the replacement node votes in every shard that its predecessor voted in.
     FinishReplace {
         node: NodeId,
         generation: Generation,
     },
-    /// The sender has checked the specification.
+    /// Creates or replaces a gate. The sender has already validated the specification.
     PutGate {
         name: GateName,
         spec: Box<GateSpec>,
-        /// Random, for the first gate of a cluster.
+        /// A random hashing secret, which is only stored if the cluster has none yet.
         secret: HashSecret,
     },
     DeleteGate {
         name: GateName,
     },
-    /// The sender has checked the text.
+    /// Creates or replaces an Envoy rate-limit domain. The sender has already validated the text.
     PutDomain {
         name: String,
         text: String,
-        /// As for a gate.
+        /// A random hashing secret, which is only stored if the cluster has none yet.
         secret: HashSecret,
     },
     DeleteDomain {
         name: String,
     },
-    /// From format 3 on: replaces the layout whose revision is one less.
+    /// Replaces the layout, if the stored revision is one less than the new one. Requires format 3.
     PutLayout(Box<Layout>),
-    /// From format 3 on.
+    /// Appends an event to the audit log. Requires format 3.
     Audit(AuditCommand),
-    /// From format 3 on.
+    /// Schedules or records a backup. Requires format 3.
     Backup(BackupCommand),
-    /// From format 5 on.
+    /// Deletes, restores or purges a policy. Requires format 5.
     Deletion(Deletion),
-    /// From format 5 on.
+    /// Records who owns an item of the configuration. Requires format 5.
     SetOwner(SetOwner),
-    /// From format 7 on.
+    /// Writes a policy only if `condition` holds. Requires format 7.
     PutPolicyIf {
         name: PolicyName,
         spec: PolicySpec,
         condition: Condition,
     },
-    /// From format 7 on.
+    /// Permits a node to replace its own data directory. Requires format 7.
     GrantPermit(GrantPermit),
 }
 
@@ -119,7 +120,7 @@ pub enum SystemReply {
     Node(NodeReply),
     Done,
     Gate(GateReply),
-    /// False: another change came first.
+    /// Whether the layout was stored. It is false if another change was applied first.
     LayoutPut(bool),
     Audit(AuditReply),
     Backup(BackupReply),

@@ -1,4 +1,4 @@
-//! The node registry. It says which data directory belongs to which node.
+//! The node registry, which records which data directory belongs to which node.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use crate::{
 pub struct NodeRecord {
     pub entry: NodeEntry,
     pub replace: ReplaceState,
-    /// From format 7 on.
+    /// The node's self-healing state. It is stored from format 7 on.
     #[serde(default, skip_serializing_if = "Healing::is_unused")]
     pub healing: Healing,
 }
@@ -24,7 +24,7 @@ impl NodeRecord {
         NodeRecord { entry, replace, healing: Healing::default() }
     }
 
-    /// Returns the record in another state, without a permit to heal.
+    /// Returns the record with the given replacement state, and with any healing permit removed.
     fn in_state(self, replace: ReplaceState) -> NodeRecord {
         NodeRecord { replace, healing: Healing { permit: None, ..self.healing }, ..self }
     }
@@ -33,17 +33,17 @@ impl NodeRecord {
 /// The progress of a node's replacement, from the lost disk until it votes again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplaceState {
-    /// In service.
+    /// The node is in service, and is not being replaced.
     No,
-    /// Waits for a node with an empty data directory.
+    /// The cluster is waiting for the node to start with an empty data directory.
     Awaited,
-    /// The new directory is admitted, and its shards are being filled.
+    /// The new data directory has been admitted, and its replicas are catching up.
     Filling,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeReply {
-    /// The present record.
+    /// The node's current record.
     Recorded(NodeRecord),
     NotFound,
     /// No replacement of this node was requested, or another data directory was admitted for it.
@@ -61,13 +61,15 @@ pub(super) fn record_manifest(rows: &mut dyn Rows, manifest: &Manifest) -> Resul
     Ok(())
 }
 
-/// Allowed even while a replacement is being filled, because that may lose its disk too.
+/// Starts the replacement of a node. It is allowed even while an earlier replacement is catching up, because that one
+/// may lose its disk too.
 pub(super) fn begin_replace(rows: &mut dyn Rows, node: NodeId) -> Result<NodeReply, RowsError> {
     let Some(found) = read::<NodeRecord>(rows, &keys::node(node))? else { return Ok(NodeReply::NotFound) };
     Ok(record(rows, found.in_state(ReplaceState::Awaited)))
 }
 
-/// Assigns the generation and ignores that of `entry`.
+/// Admits a data directory as the replacement of a node. It assigns the next generation, and ignores the one in
+/// `entry`.
 pub(super) fn admit_replacement(
     rows: &mut dyn Rows,
     entry: &NodeEntry,
@@ -78,7 +80,8 @@ pub(super) fn admit_replacement(
     Ok(match (found.replace, known) {
         (ReplaceState::No | ReplaceState::Filling, true) => NodeReply::Recorded(found),
         (ReplaceState::No | ReplaceState::Filling, false) => NodeReply::NotAwaited(found),
-        // The directory that the node already has keeps its generation. This is how a replacement is cancelled.
+        // The node came back with its existing directory, which keeps its generation. This is how a replacement is
+        // cancelled.
         (ReplaceState::Awaited, true) => record(rows, found.in_state(ReplaceState::Filling)),
         (ReplaceState::Awaited, false) if found.healing.permit.is_some_and(|it| !it.allows(entry.incarnation, now)) => {
             NodeReply::NotAwaited(found)

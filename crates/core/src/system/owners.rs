@@ -1,4 +1,4 @@
-//! The owners of the entries in configuration files. Each section has one row.
+//! Records who owns each item that configuration files define. Each section of the configuration has one row.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use crate::{
     rows::{ReadRows, Rows, RowsError, Table, read},
 };
 
-/// The names in one section that have an owner. One that was deleted by hand keeps it.
+/// The maximum number of names with an owner in one section. An item that was deleted manually keeps its owner, and
+/// still counts.
 pub const OWNED_MAX: usize = 2_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

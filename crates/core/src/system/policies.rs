@@ -14,16 +14,17 @@ use crate::{
     rows::{ReadRows, Rows, RowsError, Table, read},
 };
 
-/// The total size of all encoded policies.
+/// The maximum total size of all encoded policies.
 pub const POLICIES_BYTES_MAX: u64 = 16 << 20;
-/// Rows read at a time when policies are listed.
+/// The number of rows that one scan reads when policies are listed.
 const CHUNK_ROWS: usize = 64;
-/// The size of one page of the list, so that an answer fits into a frame between nodes.
+/// The maximum size of one page of policies, so that the answer fits into a frame between nodes.
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PolicyReply {
-    /// `created`: there was no policy of this name. Storing the same specification again keeps the revision.
+    /// The policy was stored. `created` is true if there was no policy of this name. Storing the same specification
+    /// again keeps the revision.
     Stored {
         policy: Policy,
         created: bool,
@@ -32,23 +33,23 @@ pub enum PolicyReply {
         revision: u64,
     },
     NotFound,
-    /// A limit is reached: at most `max` of `what`.
+    /// The write would exceed a limit. `what` names the limited resource, and `max` is the limit.
     LimitReached {
         what: String,
         max: u64,
     },
-    /// A quota that keeps periods would lose them under another algorithm. Nothing was stored.
+    /// The policy is a quota that keeps closed periods, and the new algorithm would lose them. Nothing was stored.
     KeepsPeriods,
-    /// From format 7 on: the [`Condition`] of the write doesn't hold. Nothing was stored.
+    /// The [`WriteCondition`] doesn't hold, so nothing was stored. It occurs from format 7 on.
     Changed,
 }
 
-/// What a write expects of the policy that it replaces.
+/// The precondition of a conditional write, on the policy that it replaces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
     Absent,
     Present,
-    /// It has one of these revisions.
+    /// The policy exists, and has one of these revisions.
     Revisions(Vec<u64>),
 }
 
@@ -62,7 +63,7 @@ impl Condition {
     }
 }
 
-/// A policy by name.
+/// The row stored under a policy's name: the policy, or a tombstone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum PolicyRow {
     Live(Policy),
@@ -143,7 +144,7 @@ pub(super) fn put(rows: &mut dyn Rows, name: &PolicyName, spec: &PolicySpec) -> 
     store(rows, Policy { name: name.clone(), revision, created_revision, spec: spec.clone(), placement })
 }
 
-/// A write that would change nothing succeeds whatever it expects, so it is safe to retry.
+/// Writes a policy if `condition` holds. A write that would change nothing always succeeds, so it is safe to retry.
 pub(super) fn put_if(
     rows: &mut dyn Rows,
     name: &PolicyName,
@@ -175,7 +176,7 @@ pub(super) fn store(rows: &mut dyn Rows, mut policy: Policy) -> Result<PolicyRep
     Ok(PolicyReply::Stored { created: policy.created_revision == policy.revision, policy })
 }
 
-/// Gives a name the next revision, so that it is copied to the data shards again. Returns that revision.
+/// Assigns the next revision to a policy name, so that it is copied to the data shards again. Returns that revision.
 pub(super) fn announce(rows: &mut dyn Rows, name: &PolicyName) -> Result<u64, RowsError> {
     let mut totals = Totals::read(rows)?;
     let before: Option<PolicyRow> = read(rows, &keys::policy(name.as_str()))?;
@@ -202,7 +203,7 @@ fn limit_reached(totals: &Totals, before: Option<&PolicyRow>, policy: &Policy) -
     if bytes.saturating_add(size_of_policy(policy)) > POLICIES_BYTES_MAX {
         return reached("bytes of policies in all", POLICIES_BYTES_MAX);
     }
-    // Tombstones stay while a shard is unavailable, so creating and deleting policies in turn must have a limit.
+    // Tombstones are kept while a shard is unavailable, so limit how many repeated creates and deletes can leave.
     if before.is_none() && totals.deleted >= POLICIES_MAX {
         return reached("deleted policies that some shard has not seen yet", POLICIES_MAX);
     }
@@ -242,7 +243,7 @@ pub(super) fn forget_deleted(rows: &mut dyn Rows, through: u64) -> Result<(), Ro
 }
 
 /// Returns the newest revision and all policies, for a restore. If a data shard has `copied` revisions that the system
-/// shard has lost, the policies first get new revisions beyond those.
+/// shard has lost, the policies first get new revisions above those.
 pub(crate) fn policies_beyond(rows: &mut dyn Rows, copied: u64) -> Result<(u64, Vec<Policy>), RowsError> {
     let (_, changes, _) = policy_changes(rows, 0, u32::MAX)?;
     let mut policies: Vec<Policy> = changes.into_iter().filter_map(|change| change.policy).collect();
@@ -260,7 +261,7 @@ pub(crate) fn policies_beyond(rows: &mut dyn Rows, copied: u64) -> Result<(u64, 
     Ok((totals.revision, policies))
 }
 
-/// The index by revision, in order, read a chunk at a time.
+/// A cursor that reads the revision index in order, one batch at a time.
 struct Changes {
     after: bytes::Bytes,
     chunk: std::vec::IntoIter<crate::rows::Row>,
@@ -292,8 +293,8 @@ pub(crate) fn policy(rows: &dyn ReadRows, name: &str) -> Result<Option<Policy>, 
     })
 }
 
-/// Live policies by name, starting after `after`, at most `limit` of them and about [`PAGE_BYTES_MAX`] bytes; and
-/// whether there are more.
+/// Returns a page of live policies in name order after `after`, and whether more follow. The page has at most `limit`
+/// policies and about [`PAGE_BYTES_MAX`] bytes.
 pub(crate) fn policies(rows: &dyn ReadRows, after: Option<&str>, limit: u32) -> Result<(Vec<Policy>, bool), RowsError> {
     let mut policies = Vec::new();
     let mut bytes = 0;
@@ -323,8 +324,8 @@ pub(crate) fn policies(rows: &dyn ReadRows, after: Option<&str>, limit: u32) -> 
     }
 }
 
-/// The changes after `since`, in order. Returns the last revision that they cover, the changes, and the newest
-/// revision.
+/// Reads the policy changes after revision `since`, in order. Returns the last revision that they cover, the changes,
+/// and the newest revision.
 pub(crate) fn policy_changes(
     rows: &dyn ReadRows,
     since: u64,

@@ -1,6 +1,6 @@
-//! The command for all changes of webhooks, and its reply.
+//! The command that carries every change made through the webhooks API, and its reply.
 //!
-//! The reply to a call with an `idempotency-key` is stored in the same entry as its effects. A repeated call gets the
+//! The reply to a request with an `idempotency-key` is stored in the same log entry as its effects. A retry gets the
 //! stored reply and changes nothing.
 
 use serde::{Deserialize, Serialize};
@@ -41,24 +41,25 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebhookCommand {
     pub action: Action,
-    /// The call's `idempotency-key`.
+    /// The request's `idempotency-key`, if it has one.
     pub request: Option<RequestKey>,
-    /// The random part of the id that it creates.
+    /// The random part of any id that the command creates.
     pub nonce: Nonce,
-    /// Display time, set by the node that received the call.
+    /// The wall-clock time of the node that received the request, only for display.
     pub wall_ms: u64,
-    /// The call, if it is traced.
+    /// The trace context of the request, if it is traced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<TraceContext>,
 }
 
-/// Identifies a repeated call.
+/// The idempotency key of a webhook API request, with the scope and fingerprint that identify a retry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestKey {
-    /// Keys of different scopes never collide. For a call within an application, the application's id is used instead.
+    /// The key's namespace: keys of different scopes never collide. For a request within an application, the
+    /// application's id is used instead.
     pub scope: String,
     pub key: Key,
-    /// SHA-256 of the call: method, path and body.
+    /// The SHA-256 of the request's method, path and body.
     #[serde(with = "serde_bytes")]
     pub fingerprint: [u8; 32],
 }
@@ -89,14 +90,14 @@ pub enum Action {
     DeletePortalToken {
         token: PortalTokenId,
     },
-    /// On the system shard.
+    /// Changes the catalogue of event types, which is on the system shard.
     EventType(EventTypeChange),
     Receive(Receive),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WebhookReply {
-    /// `created`: it is new.
+    /// The application after the change. `created` is true if it is new.
     App {
         app: AppView,
         created: bool,
@@ -109,18 +110,18 @@ pub enum WebhookReply {
         event_type: EventTypeView,
         created: bool,
     },
-    /// The message, without its payload. `repeated`: it was published before, with the same content.
+    /// The published message, without its payload. `repeated` is true if it was published before with the same content.
     Published {
         message: MessageView,
         repeated: bool,
     },
     Job(JobView),
     PortalToken(PortalTokenId),
-    /// The number behind which the consumer goes on.
+    /// The sequence number after which the polling consumer continues.
     Consumer {
         number: u64,
     },
-    /// Something was deleted, set, rotated, skipped or sent again.
+    /// The action succeeded and has no result, such as a deletion, a secret rotation, a skip or a resend.
     Done,
     Refused(Refusal),
 }
@@ -137,7 +138,7 @@ answers! {
     () { WebhookReply::Done => () }
 }
 
-/// Why a call changed nothing.
+/// Why a webhook command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     NoApp,
@@ -156,28 +157,28 @@ pub enum Refusal {
     TooMany {
         max: u64,
     },
-    /// The password in the URL is hidden, and it isn't known.
+    /// The URL has a masked password, and there is no stored password to put in its place.
     PasswordHidden,
-    /// The endpoint's messages are sent, so they can't be read by polling.
+    /// The endpoint's messages are pushed over HTTP, so they can't be read by polling.
     NotPolled,
-    /// The messages of a completion would go to more endpoints than this, in all.
+    /// The messages of a completion would create more than `max` deliveries in total.
     TooManyDeliveries {
         max: u64,
     },
-    /// More headers, or larger ones, than an endpoint may have.
+    /// The headers exceed the number or the total size that an endpoint may have.
     HeadersTooLarge,
-    /// Too many former secrets are still valid.
+    /// Too many previous secrets are still valid.
     TooManySecrets,
-    /// The event id was published with other content.
+    /// A message with this event id was already published with different content.
     EventIdTaken,
-    /// The `idempotency-key` was used for another call.
+    /// The `idempotency-key` was already used for a different request.
     RequestMismatch,
     /// The endpoint would have credentials in its URL and an `Authorization` header. A delivery can carry only one of
     /// them.
     TwoCredentials,
-    /// The call needs a format to which the shard has not risen yet.
+    /// The request needs a storage format to which the shard has not been upgraded yet.
     NotRisen,
-    /// The application is that of an inbox, which only its gate configures.
+    /// The application belongs to an inbox, so only the inbox's gate may configure it.
     OfInbox,
     Options(OptionsRefusal),
 }
@@ -198,7 +199,7 @@ impl WebhookCommand {
             });
         }
         let reply = self.act(tx)?;
-        // A refused call changed nothing, so it may be tried again with the same key.
+        // A refused request changed nothing, so its reply is not stored, and it may be retried with the same key.
         if !matches!(reply, WebhookReply::Refused(_)) {
             let expires_at = tx.now.plus_us(REQUEST_TTL_US);
             tx.file(&row, expires_at);
@@ -207,7 +208,8 @@ impl WebhookCommand {
         Ok(reply)
     }
 
-    /// Calls within an application are scoped by the application's id, so a reused uid never sees old answers.
+    /// Returns the scope of the request's idempotency key. Requests within an application are scoped by its id, so a
+    /// new application that reuses a uid never gets the old one's replies.
     fn scope(&self, tx: &WebhookTx<'_>, request: &RequestKey) -> Result<String, RowsError> {
         let within = match &self.action {
             Action::CreateEndpoint(CreateEndpoint { app, .. })
@@ -253,8 +255,8 @@ impl WebhookCommand {
 }
 
 impl Action {
-    /// The application that it names; `None` for event types, jobs, inboxes, tokens that are withdrawn, and a new
-    /// application.
+    /// Returns the application that the action refers to. It is `None` for creating an application, changing event
+    /// types or jobs, receiving into an inbox, and revoking a portal token.
     pub fn app(&self) -> Option<&AppRef> {
         Some(match self {
             Action::CreateApp(_)
@@ -325,7 +327,7 @@ impl Action {
         uid.map(Name::format_as_app_uid).max(self.app().map(AppRef::format)).unwrap_or_default()
     }
 
-    /// Returns whether it sets or removes an option of an endpoint.
+    /// Returns whether the action sets or removes an option of an endpoint.
     pub fn has_options(&self) -> bool {
         match self {
             Action::CreateEndpoint(CreateEndpoint { spec, .. }) | Action::PutEndpoint(PutEndpoint { spec, .. }) => {
@@ -336,7 +338,7 @@ impl Action {
         }
     }
 
-    /// The message that it stores.
+    /// Returns the message that the action stores, if any.
     pub fn message(&self) -> Option<&NewMessage> {
         match self {
             Action::Publish(Publish { message, .. }) | Action::Receive(Receive { message, .. }) => Some(message),
@@ -344,7 +346,7 @@ impl Action {
         }
     }
 
-    /// Compresses the payload of that message if it is large.
+    /// Compresses the payload of the action's message if it is large.
     pub fn compress(&mut self) {
         match self {
             Action::Publish(Publish { message, .. }) => message.compress(message.event_id.is_some()),
@@ -353,7 +355,7 @@ impl Action {
         }
     }
 
-    /// Returns how many marks it stores for a received event.
+    /// Returns how many subscriber marker rows the action stores for an incoming webhook.
     pub(crate) fn marks(&self) -> usize {
         match self {
             Action::Receive(Receive { subscriber: Some(subscriber), .. }) => subscriber.marks(),
@@ -361,7 +363,7 @@ impl Action {
         }
     }
 
-    /// Whether it removes data.
+    /// Returns whether the action removes data.
     pub fn is_removal(&self) -> bool {
         matches!(
             self,
@@ -375,13 +377,13 @@ impl Action {
         )
     }
 
-    /// Whether it belongs on the system shard.
+    /// Returns whether the action is applied on the system shard.
     pub fn is_of_system(&self) -> bool {
         matches!(self, Action::EventType(_)) || self.app() == Some(&AppRef::Operational)
     }
 }
 
-/// The result of a change, or why it was refused.
+/// The result of applying a webhook action: its reply, a refusal or a storage error.
 pub(crate) type Changed<T = WebhookReply> = Result<T, Stop<Refusal>>;
 
 impl From<Refusal> for Stop<Refusal> {

@@ -1,5 +1,5 @@
-//! Handles due rows of webhooks. Messages are removed after their retention, and stored replies, tokens and ended jobs
-//! after their time.
+//! Expiry of webhook rows. Messages are removed after their retention period, and stored replies, portal tokens and
+//! finished jobs when their lifetime ends.
 
 use super::{
     background::pieces::app_of,
@@ -14,15 +14,16 @@ use crate::{
     rows::{RowsError, Table, corrupt, decode},
 };
 
-/// More than a message can have: each of its deliveries is for another endpoint, also one that was deleted since.
+/// A scan limit that exceeds the number of deliveries that a message can have. Each delivery is for a different
+/// endpoint, including endpoints that were deleted since.
 const DELIVERIES_MAX: usize = 1 << 16;
-/// The work of removing a message at a time, in the units of [`WebhookTx::work`].
+/// The work budget for one step of removing a message, in the units of [`WebhookTx::work`].
 const MESSAGE_WORK_MAX: usize = 1_024;
-/// How often a message is checked that is kept beyond its retention because it still has to be delivered.
+/// How often to recheck a message that is kept beyond its retention because it still has to be delivered.
 const PINNED_US: u64 = 3_600_000_000;
 
 impl WebhookTx<'_> {
-    /// Decides about a row that is due.
+    /// Decides what happens to a webhook row whose entry in the expiry table is due.
     pub(crate) fn look_again(&mut self, row: &[u8]) -> Result<Verdict, RowsError> {
         let Some(value) = self.rows.get(Table::State, row)? else { return Ok(Verdict::Leave) };
         self.note_read(&value);
@@ -34,9 +35,10 @@ impl WebhookTx<'_> {
                 Ok(if is_over { Verdict::Remove } else { Verdict::FileAt(request.expires_at) })
             }
             Some(Kind::Job) => self.expire_job(row, decode(row, &value)?),
-            // These are filed once, for their end.
+            // These rows have a single expiry entry, at the end of their lifetime.
             Some(Kind::PortalToken | Kind::DeletedEndpoint) => Ok(Verdict::Remove),
-            // A removal that began when pieces had no queue of their own.
+            // A bulk deletion that an older release scheduled through the expiry table. Move it to the background task
+            // queue.
             _ => self.begin_pieces(app_of(row)?, row).map(|()| Verdict::Leave),
         }
     }
@@ -62,7 +64,7 @@ impl WebhookTx<'_> {
             );
             return Ok(Verdict::FileAt(message.expires_at));
         }
-        // Each round starts at the beginning, because a message has few of these rows.
+        // Each step scans from the beginning, because a message has few of these rows.
         for prefix in [keys::attempts_of(app, id), keys::deliveries_of(app, id)] {
             if !self.remove_rows(&prefix, &mut None, MESSAGE_WORK_MAX)? {
                 return Ok(Verdict::FileAt(self.now.plus_us(1)));
@@ -77,7 +79,7 @@ impl WebhookTx<'_> {
         Ok(Verdict::Remove)
     }
 
-    /// Whether a message still has to be delivered to an endpoint that is enabled.
+    /// Returns whether a message still has to be delivered to an enabled endpoint.
     fn is_pinned(&mut self, app: AppId, id: MessageId) -> Result<bool, RowsError> {
         let subscribers = self.subscribers.of(self.rows, app)?;
         let deliveries = self.deliveries(app, id)?;
@@ -87,7 +89,7 @@ impl WebhookTx<'_> {
         }))
     }
 
-    /// All deliveries of a message.
+    /// Returns all deliveries of a message.
     pub(super) fn deliveries(
         &self,
         app: AppId,

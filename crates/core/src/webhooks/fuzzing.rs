@@ -1,5 +1,5 @@
-//! What the fuzzer reaches besides the public API: rows of every kind. Compiled by cargo-fuzz, which sets
-//! `cfg(fuzzing)`, and with the tests, so that it doesn't fall behind; no part of the crate otherwise.
+//! A fuzz target for decoding every kind of webhook row, as those types are private to this crate. It is compiled only
+//! by cargo-fuzz, which sets `cfg(fuzzing)`, and in tests, which keep it from breaking unnoticed.
 
 use std::fmt::Debug;
 
@@ -20,10 +20,11 @@ use crate::{
     id::{AppId, MessageId},
 };
 
-/// Reads a row of webhooks and writes it. Returns whether it could be read.
+/// Decodes arbitrary bytes as a webhook row of this kind, and encodes it again. Returns whether it could be decoded.
 ///
 /// # Panics
-/// If what was written reads as something else, or if a delivery that is given up is still to be made.
+///
+/// If the round trip changes the row, or if a cancelled delivery is still pending.
 pub fn row(kind: Kind, row: &[u8]) -> bool {
     match kind {
         Kind::Ids => survives::<LastId>(row).is_some(),

@@ -1,8 +1,59 @@
-//! Webhooks: messages, their endpoints, and the outcomes of deliveries.
+//! Webhooks: a replicated queue that delivers each published message to its endpoints at least once.
 //!
-//! Publishing a message creates, in the same entry, a due delivery for each endpoint that matches it at that moment,
-//! with the endpoint's next sequence number. The dispatcher on the shard's leader sends the deliveries and reports the
-//! outcomes as commands. An application is an account; paths name it by id or by uid.
+//! # Problem
+//!
+//! Once a publish is acknowledged, every matching endpoint must get the message, even if its receiver is down for hours
+//! or a node crashes. But an HTTP request can't be made atomically with a Raft commit, and only one replica should send
+//! it.
+//!
+//! # Technique
+//!
+//! This is a transactional outbox with fan-out on write. An *application* is one customer's account, and has all its
+//! endpoints and messages on one shard.
+//!
+//! 1. Publishing is one log entry. It stores the message, and a *delivery* for each endpoint that matches at that
+//!    moment, with that endpoint's next sequence number. Each delivery also gets a row in the *due index*, which is
+//!    sorted by endpoint and due time, and serves as the queue.
+//! 2. The *dispatcher*, which runs on the shard's leader and outside this crate, reads the due rows, signs each message
+//!    and sends it. Reading removes nothing from the index.
+//! 3. It reports each attempt's outcome in another log entry. A success deletes the due row, and a failure moves it to
+//!    the time of the next retry. The dispatcher chooses that backoff and puts it in the outcome, so applying it needs
+//!    no settings or randomness.
+//! 4. After the last retry fails, the delivery is *exhausted*, and waits for a manual resend. An endpoint whose
+//!    deliveries keep being exhausted is eventually disabled. New messages for it are still numbered, but not sent.
+//!
+//! A new leader scans the same index, so it resends whatever its predecessor didn't report. The `webhook-id` header
+//! stays the same, so that receivers can drop duplicates.
+//!
+//! An endpoint can ask for FIFO order, overall or per ordering key. Then only the head of each queue is in the due
+//! index, and the entry that records its success makes the next message due. An exhausted head blocks its queue until
+//! someone skips or resends it.
+//!
+//! # Invariants
+//!
+//! - A message, its deliveries and their sequence numbers commit together or not at all.
+//! - A delivery has at most one due row. It stays until an outcome is committed, or the delivery is cancelled.
+//! - An outcome states how many attempts preceded it, so a duplicate report counts once.
+//! - A message outlives its retention, by default 90 days, while it is pending for an enabled endpoint.
+//!
+//! # Example
+//!
+//! A message matches endpoints A and B, and gets number 42 for A and 7 for B. A responds 200, so its due row is
+//! deleted. B responds 500, so its row moves about 5 s ahead. The retry succeeds, but the leader crashes before
+//! reporting that. The next leader finds B's row and sends it again. B gets number 7 a third time, with the same
+//! `webhook-id`, and ignores it.
+//!
+//! # Files
+//!
+//! - `command`, `transaction`, `rows`: the command for API changes, its access to storage, and the stored types.
+//! - `apps`, `endpoints`: configuration, including filters, templates and secrets.
+//! - `messages`: publishing and fan-out.
+//! - `deliveries`: the dispatcher's reads, outcomes, ordering, resends and polling.
+//! - `background`: redelivery jobs and bulk deletion, in batches.
+//! - `receiving`: inboxes, which use the same queue for incoming webhooks.
+//! - `queries`: reads for the API.
+//! - `expire`, `restore`, `old_formats`, `bounds`: retention, restores from backups, older storage formats, and size
+//!   limits.
 
 mod apps;
 mod background;

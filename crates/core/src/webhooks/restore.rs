@@ -1,4 +1,4 @@
-//! What a restore changes in the rows of webhooks.
+//! The changes that a restore from a backup makes to webhook rows.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,13 +15,14 @@ use crate::{
     rows::{ReadRows, RowsError, Table, corrupt, decode, read},
 };
 
-/// An endpoint remembers its jumps at this many restores. Only deliveries that are older than all of them lose their
-/// mark.
+/// The number of restores for which an endpoint remembers its gap in sequence numbers. Only deliveries from before all
+/// of those restores are no longer told of a gap.
 const SKIPPED_MAX: usize = 4;
-/// Counting from 1 never reaches this number, and the floor of every restore is above it.
+/// A sequence number that counting from 1 never reaches. Every restore continues above it, so smaller numbers can't
+/// follow a gap.
 const COUNTED_MAX: u64 = 1 << 40;
 
-/// Sequence numbers of an endpoint that a restore has jumped over. Both ends belong to them.
+/// An inclusive range of an endpoint's sequence numbers that a restore skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skipped {
     pub first: u64,
@@ -29,7 +30,7 @@ pub struct Skipped {
 }
 
 impl WebhookTx<'_> {
-    /// Rewrites the row of an endpoint, of a portal token or of a stored reply.
+    /// Rewrites one row for a restore: an endpoint, a portal token or a stored reply.
     pub(crate) fn restore(&mut self, row: &Bytes, value: &[u8], floor: u64) -> Result<(), RowsError> {
         match Kind::of(row) {
             Some(Kind::Endpoint) => {
@@ -38,9 +39,9 @@ impl WebhookTx<'_> {
                 };
                 self.jump(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }, floor)?;
             }
-            // It may have been withdrawn in the lost time.
+            // Delete the token, because it may have been revoked after the backup was taken.
             Some(Kind::PortalToken) => self.delete(row.clone()),
-            // A repeated call must not be answered with a token that is gone.
+            // A retry must not get a stored reply with a portal token that has been deleted.
             Some(Kind::Request) if matches!(decode::<RequestRow>(row, value)?.reply, WebhookReply::PortalToken(_)) => {
                 self.delete(row.clone());
             }
@@ -54,7 +55,7 @@ impl WebhookTx<'_> {
         if endpoint.app == AppId::OPERATIONAL || state.sequence >= floor {
             return Ok(());
         }
-        // Without a message since the last jump, no receiver has seen that one, so this one takes it in.
+        // If no message was published since the last gap, no receiver has seen that gap, so merge it into the new one.
         let unseen = state.skipped.pop_if(|skipped| skipped.last == state.sequence);
         state.skipped.push(Skipped { first: unseen.map_or(state.sequence + 1, |unseen| unseen.first), last: floor });
         state.skipped.drain(..state.skipped.len().saturating_sub(SKIPPED_MAX));
@@ -63,7 +64,7 @@ impl WebhookTx<'_> {
     }
 }
 
-/// Returns the latest jump before this sequence number.
+/// Returns the latest gap that a restore left before this sequence number.
 pub(super) fn skipped_before(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,

@@ -1,4 +1,4 @@
-//! The stored rows of webhooks.
+//! The stored row types of webhooks.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
@@ -30,7 +30,7 @@ use crate::{
 /// SHA-256 of a message's content.
 pub(crate) type Digest = [u8; 32];
 
-/// The newest id of the shard.
+/// The time and counter of the last id that this shard generated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastId {
     pub at: ShardTime,
@@ -44,7 +44,7 @@ pub(crate) struct AppRow {
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
     pub endpoints: u32,
-    /// From format 4 on: it belongs to no account, and keeps the events of this inbox.
+    /// Set if the application stores the events of this inbox, instead of belonging to an account. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inbox: Option<Inbox>,
 }
@@ -55,7 +55,7 @@ pub(crate) struct EndpointRow {
     pub spec: EndpointSpec,
     pub headers: Headers,
     pub secret: Secret,
-    /// The newest first.
+    /// The previous signing secrets from rotations, newest first.
     pub former: Vec<FormerSecret>,
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
@@ -69,25 +69,25 @@ pub(crate) struct FormerSecret {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct EndpointState {
-    /// The number of the newest message.
+    /// The sequence number of the endpoint's newest message.
     pub sequence: u64,
-    /// Since when messages have been given up without a success in between.
+    /// When the current run of exhausted deliveries began. A successful delivery clears it.
     pub failing: Option<Failing>,
-    /// The jobs that send its messages again.
+    /// The redelivery jobs of this endpoint.
     pub jobs: Vec<JobId>,
-    /// Messages that wait behind others of their queue.
+    /// The number of messages that are waiting behind others in an ordering queue.
     pub queued: u64,
-    /// If its receiver polls: the number up to which a consumer has committed.
+    /// For a polled endpoint, the highest sequence number that any consumer has committed.
     pub committed: u64,
-    /// The numbers that restores have jumped over, in ascending order.
+    /// The ranges of sequence numbers that restores have skipped, in ascending order.
     #[serde(default)]
     pub skipped: Vec<Skipped>,
-    /// From format 5 on, in inboxes.
+    /// The state for waking retries early. Only inboxes use it, from format 5 on.
     #[serde(default)]
     pub waking: Waking,
 }
 
-/// Leaves out the last fields while they have their defaults.
+/// Omits trailing fields that have their default values.
 impl Serialize for EndpointState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let EndpointState { sequence, failing, jobs, queued, committed, skipped, waking } = self;
@@ -101,19 +101,19 @@ impl Serialize for EndpointState {
     }
 }
 
-/// Says whether a success wakes the other events of an inbox.
+/// The state that decides whether a successful delivery wakes an inbox's other events for an early retry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Waking {
-    /// The last job that a success has started.
+    /// The last wake job that a successful delivery started.
     pub job: Option<JobId>,
-    /// An attempt of the schedule has failed since then.
+    /// Whether a scheduled attempt has failed since that job started.
     pub has_failed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Failing {
     pub since: ShardTime,
-    /// Display time.
+    /// The same moment by the wall clock, only for display.
     pub since_wall_ms: u64,
 }
 
@@ -125,25 +125,26 @@ pub(crate) struct MessageRow {
     pub tags: Vec<String>,
     pub created_wall_ms: u64,
     pub expires_at: ShardTime,
-    /// If the publisher asked for the payload to be removed earlier.
+    /// When the payload is removed, if the publisher asked for that to happen before the message expires.
     pub payload_expires_at: Option<ShardTime>,
     pub ordering_key: Option<String>,
-    /// The size of its payload. `None` once that is removed.
+    /// The size of the payload, or `None` once the payload has been removed.
     #[serde(default)]
     pub payload_bytes: Option<u32>,
-    /// From format 4 on: it is an event in an inbox.
+    /// How the message was received, if it is an event in an inbox. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals: Option<Arrivals>,
-    /// From format 6 on, in inboxes.
+    /// The subscriber under which an inbox indexed this event. Requires format 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filing: Option<Filing>,
 }
 
-/// The message of an event id.
+/// The index row that maps an event id to its message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EventIdRow {
     pub message: MessageId,
-    /// In an inbox, it is [`super::Receive::digest`]. It is zeros if that was missing, and in a mark.
+    /// The hash of the message's content. In an inbox, it is [`super::ReceiveEvent::digest`]. It is all zeros if that
+    /// was missing, and in a subscriber's marker row.
     #[serde(with = "serde_bytes")]
     pub digest: Digest,
 }
@@ -151,27 +152,27 @@ pub(crate) struct EventIdRow {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct DeliveryRow {
     pub sequence: u64,
-    /// All recorded attempts, also those that people asked for.
+    /// The number of recorded attempts, including manually requested ones.
     pub tries: u16,
     pub status: DeliveryStatus,
-    /// `None` unless the delivery is pending and no other message must come first.
+    /// When the next attempt is due. It is `None` unless the delivery is pending and not queued behind another message.
     pub due: Option<Due>,
-    /// Set while the next attempt is one that a person asked for: what the status was before.
+    /// The status before a manual resend was requested. It is set only until that attempt is recorded.
     pub asked_from: Option<DeliveryStatus>,
-    /// How many attempts people have asked for.
+    /// The number of manual resends that have been requested.
     pub asked: u16,
-    /// Its place in a queue, until the next message of the queue may follow.
+    /// The delivery's position in an ordering queue. It is cleared once the next message of the queue may follow.
     pub place: Option<QueuePosition>,
-    /// The call that published the message, if it was traced.
+    /// The trace context of the request that published the message, if it was traced.
     #[serde(default)]
     pub trace: Option<TraceContext>,
-    /// From format 3 on.
+    /// The attempts made outside the retry schedule. They are tracked from format 3 on.
     #[serde(default)]
     pub resends: Resends,
 }
 
-/// Leaves out the last fields while they have their defaults. A derived implementation would skip `trace` before
-/// `resends`.
+/// Omits trailing fields that have their default values. A derived implementation would skip an empty `trace` even when
+/// `resends` follows it.
 impl Serialize for DeliveryRow {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let DeliveryRow { sequence, tries, status, due, asked_from, asked, place, trace, resends } = self;
@@ -185,26 +186,27 @@ impl Serialize for DeliveryRow {
     }
 }
 
-/// Keeps the retry schedule of a delivery apart from the attempts that resends and wakes add while it runs.
+/// The state that preserves a delivery's retry schedule while manual resends and wakes add extra attempts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Resends {
-    /// How many of the delivery's tries were such attempts.
+    /// How many of the delivery's attempts were outside the schedule.
     pub tries: u16,
-    /// While such an attempt is due: when the next attempt of the schedule is.
+    /// The time of the next scheduled attempt, saved while an extra attempt is due.
     pub scheduled: Option<Due>,
-    /// From format 5 on: when it was last woken, if no attempt of the schedule was made since.
+    /// When the delivery was last woken, if no scheduled attempt was made since. It is stored from format 5 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub woken_at: Option<ShardTime>,
 }
 
 impl DeliveryRow {
-    /// A delivery that was not tried.
+    /// Creates a delivery with no attempts.
     pub(crate) fn new(sequence: u64, status: DeliveryStatus) -> DeliveryRow {
         let (trace, resends) = (None, Resends::default());
         DeliveryRow { sequence, tries: 0, status, due: None, asked_from: None, asked: 0, place: None, trace, resends }
     }
 
-    /// The delivery after it was skipped, or after its endpoint or its payload was removed.
+    /// Returns the delivery with any pending attempt cancelled, because it was skipped or because its endpoint or
+    /// payload was removed.
     pub(crate) fn given_up(self) -> DeliveryRow {
         let status = match self.due.is_some() || self.status == DeliveryStatus::Pending {
             true => self.settled_before().unwrap_or(DeliveryStatus::Failed),
@@ -213,12 +215,13 @@ impl DeliveryRow {
         DeliveryRow { due: None, asked_from: None, place: None, status, resends: Resends::default(), ..self }
     }
 
-    /// Whether the messages behind it wait for a person.
+    /// Returns whether this delivery blocks its ordering queue until a person intervenes.
     pub(crate) fn blocks(&self) -> bool {
         self.place.is_some_and(|place| place.blocks)
     }
 
-    /// What had become of it before a person asked for one more attempt. `None` if its schedule isn't over.
+    /// Returns the final status that the delivery had before a manual resend was requested. Returns `None` if it had
+    /// not succeeded or been exhausted by then.
     pub(crate) fn settled_before(&self) -> Option<DeliveryStatus> {
         self.asked_from.filter(|status| matches!(status, DeliveryStatus::Succeeded | DeliveryStatus::Failed))
     }
@@ -227,28 +230,28 @@ impl DeliveryRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Due {
     pub at: ShardTime,
-    /// Display time.
+    /// The same moment by the wall clock, only for display.
     pub wall_ms: u64,
 }
 
-/// The place of a delivery in a queue of its endpoint.
+/// The position of a delivery in one of its endpoint's ordering queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueuePosition {
     #[serde(with = "serde_bytes")]
     pub queue: QueueId,
     pub ticket: u64,
-    /// It was given up, and the messages behind it wait for a person.
+    /// Whether the delivery is exhausted, so that the messages behind it wait until a person intervenes.
     pub blocks: bool,
 }
 
-/// The tickets of the first message of a queue, and of the last one that came.
+/// The head and tail of an ordering queue: the ticket numbers of its first message and of the last one added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueueRow {
     pub first: u64,
     pub last: u64,
 }
 
-/// A message that waits behind others.
+/// A message that is waiting behind others in an ordering queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueuedRow {
     pub message: MessageId,
@@ -260,16 +263,17 @@ pub(crate) struct QueuedRow {
 pub(crate) struct AttemptRow {
     pub endpoint: EndpointId,
     pub status: AttemptStatus,
-    /// A person asked for it.
+    /// Whether the attempt was requested manually.
     pub is_asked: bool,
     pub answer: ReceiverAnswer,
 }
 
-/// The progress of a removal: the rows up to and including this key are gone. `None`: unknown.
+/// The cursor of a bulk deletion: the rows up to and including this key have been deleted. It is `None` if no position
+/// is known.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClearedTo(pub Option<Bytes>);
 
-/// The stored reply to a call with an `idempotency-key`.
+/// The stored reply to a request with an `idempotency-key`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RequestRow {
     #[serde(with = "serde_bytes")]
@@ -278,7 +282,7 @@ pub(crate) struct RequestRow {
     pub reply: WebhookReply,
 }
 
-/// The number of event types, and how often any of them was changed.
+/// The number of event types, and a revision that counts the changes to any of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EventTypesRow {
     pub number: u64,

@@ -1,4 +1,4 @@
-//! A command's access to the webhooks of a shard, at the time of its entry.
+//! The transaction through which one command reads and writes a shard's webhook rows, at the time of its log entry.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -23,14 +23,14 @@ pub(crate) struct WebhookTx<'a> {
     pub(super) rows: &'a mut dyn Rows,
     pub(super) now: ShardTime,
     shard: ShardId,
-    /// Collects the state rows of endpoints that the dispatcher must check again.
+    /// Collects the keys of the state rows of endpoints that the dispatcher must check again.
     touched: &'a mut Vec<Bytes>,
     pub(super) subscribers: &'a mut Subscribers,
-    /// About how many rows were written or deleted.
+    /// The approximate number of rows written or deleted.
     changes: usize,
-    /// The size of rows that were read in order to remove them.
+    /// The total size of the rows that were read in order to remove them.
     read_bytes: usize,
-    /// The row [`keys::FIRST_COUNTED`], once it has been read.
+    /// The cached value of the row [`keys::FIRST_COUNTED`], once it has been read.
     pub(super) first_counted: Option<MessageId>,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct StoredEndpoint {
 }
 
 impl StoredApp {
-    /// Whether it is the application of this account.
+    /// Returns whether this application belongs to the account.
     pub(super) fn is_of(&self, account: &str) -> bool {
         match &self.row.uid {
             Some(uid) => uid.as_str() == account,
@@ -89,7 +89,7 @@ impl<'a> WebhookTx<'a> {
         self.shard.is_system()
     }
 
-    /// An id greater than all earlier ones of this shard.
+    /// Generates an id that is greater than all earlier ones of this shard.
     pub(super) fn next_id(&mut self, nonce: Nonce) -> Result<Id, RowsError> {
         let last: LastId = read(self.rows, &keys::IDS)?.unwrap_or_default();
         let counter = if last.at == self.now { last.counter.saturating_add(1) } else { 0 };
@@ -106,7 +106,7 @@ impl<'a> WebhookTx<'a> {
         self.read_bytes += value.len();
     }
 
-    /// The work that was done: about the number of changed rows, plus the KiB read.
+    /// Returns the work done so far: about the number of changed rows, plus the KiB read.
     pub(crate) fn work(&self) -> usize {
         self.changes + self.read_bytes / 1_024
     }
@@ -116,18 +116,18 @@ impl<'a> WebhookTx<'a> {
         self.rows.delete(Table::State, key);
     }
 
-    /// Files a row in the expiry table. The due time must be later than the clock, or the same `Expire` would find the
-    /// row again and again.
+    /// Schedules a row in the expiry table. The time is moved into the future if necessary, or the running `Expire`
+    /// command would find the same row again and again.
     pub(super) fn file(&mut self, row: &[u8], due: ShardTime) {
         self.rows.put(Table::Expiry, keys::due(due.max(self.now.plus_us(1)), row), Bytes::new());
     }
 
-    /// Notes that the dispatcher must check this endpoint again.
+    /// Records that the dispatcher must check this endpoint again.
     pub(super) fn touch(&mut self, endpoint: EndpointKey) {
         self.touched.push(keys::endpoint_state(endpoint));
     }
 
-    /// The application of an account.
+    /// Returns the id of an account's application, if it has one.
     pub(crate) fn find_account(&self, account: &str) -> Result<Option<AppId>, RowsError> {
         find_account(self.rows, account)
     }
@@ -144,7 +144,7 @@ impl<'a> WebhookTx<'a> {
         find_endpoint(self.rows, app, name)
     }
 
-    /// Writes an endpoint's row and notes the change for the dispatcher.
+    /// Writes an endpoint's row, and reports the change to the dispatcher.
     pub(super) fn put_endpoint(&mut self, endpoint: EndpointKey, row: &EndpointRow) {
         self.put(keys::endpoint(endpoint), row);
         self.subscribers.forget(endpoint.app);
@@ -160,7 +160,7 @@ impl<'a> WebhookTx<'a> {
     }
 }
 
-/// The owner of endpoints: an application, or the cluster itself.
+/// Looks up the owner of endpoints: an application, or the cluster itself for operational endpoints.
 pub(super) fn find_owner(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Result<Option<StoredApp>, RowsError> {
     match app {
         AppRef::Operational => {
@@ -190,7 +190,8 @@ pub(super) fn app_of_id(rows: &(impl ReadRows + ?Sized), id: AppId) -> Result<Op
     Ok(read(rows, &keys::app(id))?.map(|row| StoredApp { id, row }))
 }
 
-/// The id of an application that exists. A uid is removed together with its application, so its row is enough.
+/// Returns the id of an application, if it exists. A uid's index row is removed together with its application, so the
+/// application's own row need not be read.
 pub(super) fn find_app_id(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Result<Option<AppId>, RowsError> {
     match app {
         AppRef::Uid(uid) => read(rows, &keys::app_uid(uid.as_str())),
@@ -198,13 +199,15 @@ pub(super) fn find_app_id(rows: &(impl ReadRows + ?Sized), app: &AppRef) -> Resu
     }
 }
 
-/// The owner of operational endpoints. Its row only counts them.
+/// Returns the initial row of the built-in application that owns the operational endpoints. The row only serves to
+/// count them.
 fn cluster_itself() -> AppRow {
     let spec = AppSpec { name: String::new(), rate_limit: None, metadata: Default::default() };
     AppRow { uid: None, spec, created_wall_ms: 0, updated_wall_ms: 0, endpoints: 0, inbox: None }
 }
 
-/// The application of an account: the one with this uid, or the one with this id if it has no uid.
+/// Returns the application of an account: the one whose uid is the account name, or the one with that id if it has no
+/// uid.
 fn find_account(rows: &(impl ReadRows + ?Sized), account: &str) -> Result<Option<AppId>, RowsError> {
     let Ok(app) = AppRef::parse(account) else { return Ok(None) };
     Ok(find_app(rows, &app)?.filter(|found| found.is_of(account)).map(|found| found.id))
@@ -226,8 +229,8 @@ pub(super) fn find_endpoint(
     Ok(read(rows, &keys::endpoint(key))?.map(|row| StoredEndpoint { key, row }))
 }
 
-/// An event id may look like a message id, for example if the event came from another cluster. The message with that id
-/// has precedence.
+/// Looks up a message by id or event id. An event id may look like a message id, for example if the event came from
+/// another cluster. The message with that id then has precedence.
 pub(super) fn find_message(
     rows: &(impl ReadRows + ?Sized),
     app: AppId,

@@ -1,5 +1,5 @@
-//! Applications own endpoints and messages. An application is an account: the account's name is its uid, or its id if
-//! it has no uid. A uid may read like an id, unless an application has that id.
+//! Webhook applications, which own endpoints and messages. Each application is an account, whose name is the
+//! application's uid, or its id if it has no uid. A uid may look like an id, unless an application has that id.
 
 use std::collections::BTreeMap;
 
@@ -23,37 +23,37 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppSpec {
     pub name: String,
-    /// Messages per second to all its endpoints together.
+    /// The maximum messages per second to all of the application's endpoints together.
     pub rate_limit: Option<u32>,
     pub metadata: BTreeMap<String, String>,
 }
 
-/// The changes of an application. `None` leaves a field as it is.
+/// A partial update of an application. `None` leaves a field unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppPatch {
     pub name: Option<String>,
-    /// `Some(None)` removes it.
+    /// The new rate limit. `Some(None)` removes the limit.
     #[serde(with = "removable")]
     pub rate_limit: Option<Option<u32>>,
     pub metadata: Option<BTreeMap<String, String>>,
-    /// Must be the present uid, because it can't be changed.
+    /// If given, it must equal the current uid, because a uid can't be changed.
     #[serde(with = "removable")]
     pub uid: Option<Option<Name>>,
 }
 
-/// An application in the API.
+/// An application as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppView {
     pub id: AppId,
     pub uid: Option<Name>,
     pub spec: AppSpec,
-    /// Display times.
+    /// The wall-clock time of creation. This and the update time are only for display.
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }
 
 impl AppView {
-    /// The name of its account.
+    /// Returns the name of the application's account.
     pub fn account(&self) -> String {
         self.uid.as_ref().map_or_else(|| self.id.to_string(), |uid| uid.as_str().to_owned())
     }
@@ -71,7 +71,7 @@ pub struct CreateApp {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutApp {
     pub app: AppRef,
-    /// The uid in the body.
+    /// The uid from the request body.
     pub uid: Option<Name>,
     pub spec: AppSpec,
 }
@@ -104,7 +104,7 @@ impl PutApp {
                 (AppRef::Uid(uid), _) if Name::parse_app_uid(uid.as_str()).is_ok() => {
                     created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
                 }
-                // A path that reads like an id is a uid only if the body says so.
+                // A name in the path that looks like an id is taken as a uid only if the body gives the same uid.
                 (AppRef::Id(id), Some(uid)) if AppId::parse(uid.as_str()) == Some(*id) => {
                     created(create(tx, stamp, Some(uid.clone()), self.spec.clone())?)
                 }
@@ -134,8 +134,8 @@ impl PatchApp {
     }
 }
 
-/// Deletes an application and its endpoints at once; its other rows are removed piece by piece later. Without endpoints
-/// no new outcomes are recorded. The account's idempotency keys stay.
+/// Deletes an application and its endpoints immediately, and its other rows later in batches. Without endpoints, no new
+/// outcomes are recorded. The account's idempotency keys are kept.
 pub(crate) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> Changed {
     let found = tx.find_app(app)?.ok_or(Refusal::NoApp)?;
     if let Some(uid) = &found.row.uid {
@@ -155,7 +155,7 @@ pub(crate) fn delete(tx: &mut WebhookTx<'_>, app: &AppRef) -> Changed {
     Ok(WebhookReply::Done)
 }
 
-/// There must be no application with this uid.
+/// Creates an application. The caller must have checked that the uid is not in use.
 pub(crate) fn create(
     tx: &mut WebhookTx<'_>,
     stamp: Stamp,

@@ -1,4 +1,5 @@
-//! Event types: a catalogue for people, on the system shard. Messages may have types that are not in it.
+//! The catalogue of event types on the system shard, which documents them for users. Messages may have types that are
+//! not in it.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +26,7 @@ pub struct EventTypeSpec {
     pub deprecated: bool,
     pub feature_flag: Option<Name>,
     pub group_name: Option<Name>,
-    /// JSON, exactly as received.
+    /// The event type's JSON schemas, as the JSON text that was received.
     pub schemas: Option<String>,
     /// Whether messages of this type must match the newest schema.
     pub validates: bool,
@@ -49,14 +50,14 @@ pub struct EventTypePatch {
 pub struct EventTypeView {
     pub name: Name,
     pub spec: EventTypeSpec,
-    /// Display times.
+    /// The wall-clock time of creation. This and the update time are only for display.
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventTypeChange {
-    /// Restores the event type if it is archived.
+    /// Creates an event type. An archived one of the same name is restored with the new spec.
     Create {
         name: Name,
         spec: EventTypeSpec,
@@ -69,7 +70,7 @@ pub enum EventTypeChange {
         name: Name,
         patch: EventTypePatch,
     },
-    /// Archives it; with `expunge` removes it.
+    /// Archives an event type, or removes it permanently if `expunge` is set.
     Delete {
         name: Name,
         expunge: bool,
@@ -135,7 +136,7 @@ fn note_change(tx: &mut WebhookTx<'_>, all: EventTypesRow) {
     tx.put(keys::EVENT_TYPES.clone(), &EventTypesRow { revision: all.revision.saturating_add(1), ..all });
 }
 
-/// Those of `names` that don't exist. An archived event type does.
+/// Returns those of `names` that are not in the catalogue. Archived event types count as present.
 pub(crate) fn unknown(rows: &dyn ReadRows, names: &[Name]) -> Result<Vec<Name>, RowsError> {
     let mut unknown = Vec::new();
     for name in names {
@@ -149,14 +150,14 @@ pub(crate) fn unknown(rows: &dyn ReadRows, names: &[Name]) -> Result<Vec<Name>, 
 /// The event types whose messages must match a schema.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ValidatedTypes {
-    /// It grows with every change of an event type.
+    /// The catalogue's revision, which increases with every change to an event type.
     pub revision: u64,
-    /// With their schemas, see [`EventTypeSpec::schemas`].
+    /// The name of each event type, with its [`EventTypeSpec::schemas`].
     pub types: Vec<(Name, String)>,
 }
 
-/// On the system shard: the event types whose messages must match a schema. `None`: nothing has changed since the
-/// revision `known`.
+/// Reads from the system shard the event types whose messages must match a schema. Returns `None` if nothing has
+/// changed since the revision `known`.
 pub fn validated_types(rows: &dyn ReadRows, known: Option<u64>) -> Result<Option<ValidatedTypes>, RowsError> {
     let EventTypesRow { revision, .. } = all(rows)?;
     if known == Some(revision) {
@@ -215,10 +216,10 @@ pub(crate) fn get(rows: &dyn ReadRows, name: &Name) -> Result<Option<EventTypeVi
     Ok(find(rows, name)?.map(|row| row.view(name.clone())))
 }
 
-/// Rows read at a time: a megabyte of the largest schemas.
+/// The number of rows that one scan reads. With the largest schemas, that is a megabyte.
 const CHUNK_ROWS: usize = 16;
 
-/// Event types by name, after the cursor, or before it with `backwards`.
+/// Returns a page of event types in name order, after the cursor, or before it if `backwards` is set.
 pub(crate) fn list(
     rows: &CountedRows<'_>,
     cursor: Option<&Name>,

@@ -1,4 +1,5 @@
-//! Applications, and what they share: the catalogue of event types, and the tokens of the portal.
+//! Webhook applications, and what they share: the catalogue of event types, and the access tokens of the customer
+//! portal.
 
 pub(super) mod app;
 pub(super) mod event_type;

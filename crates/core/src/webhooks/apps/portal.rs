@@ -1,4 +1,5 @@
-//! Tokens for the page where customers manage their endpoints. A token opens one application, and ends by itself.
+//! Access tokens for the portal, where customers manage their endpoints. A token grants access to one application, and
+//! expires automatically.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +16,7 @@ use crate::{
     },
 };
 
-/// SHA-256 of a token's secret part. Nobody can open the page with it.
+/// The SHA-256 of a token's secret part. The hash alone grants no access to the portal.
 pub type TokenHash = [u8; 32];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +25,7 @@ pub struct CreatePortalToken {
     #[serde(with = "serde_bytes")]
     pub hash: TokenHash,
     pub ttl_us: u64,
-    /// Event types with one of these flags are shown, and those without a flag.
+    /// The portal shows the event types that have one of these feature flags, or no flag at all.
     pub feature_flags: Vec<Name>,
 }
 
@@ -34,18 +35,18 @@ pub(crate) struct PortalTokenRow {
     #[serde(with = "serde_bytes")]
     pub hash: TokenHash,
     pub expires_at: ShardTime,
-    /// Display time.
+    /// The expiry time by the wall clock, only for display.
     pub expires_wall_ms: u64,
     pub feature_flags: Vec<Name>,
 }
 
-/// A token, and the application that it opens.
+/// A portal token, and the application to which it grants access.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PortalTokenView {
     pub app: AppView,
     #[serde(with = "serde_bytes")]
     pub hash: TokenHash,
-    /// Display time.
+    /// The expiry time by the wall clock, only for display.
     pub expires_wall_ms: u64,
     pub feature_flags: Vec<Name>,
 }
@@ -68,7 +69,7 @@ impl CreatePortalToken {
     }
 }
 
-/// Withdraws a token. It may be gone already.
+/// Revokes a portal token. It succeeds even if the token no longer exists.
 pub(crate) fn delete(tx: &mut WebhookTx<'_>, token: PortalTokenId) -> Changed {
     let row = keys::portal_token(token);
     if read::<PortalTokenRow>(tx.rows, &row)?.is_some() {
@@ -77,7 +78,7 @@ pub(crate) fn delete(tx: &mut WebhookTx<'_>, token: PortalTokenId) -> Changed {
     Ok(WebhookReply::Done)
 }
 
-/// `None` if there is no such token, or if its application is deleted.
+/// Looks up a portal token. Returns `None` if it doesn't exist, or if its application was deleted.
 pub(crate) fn get(rows: &dyn ReadRows, token: PortalTokenId) -> Result<Option<PortalTokenView>, RowsError> {
     let Some(row) = read::<PortalTokenRow>(rows, &keys::portal_token(token))? else { return Ok(None) };
     let PortalTokenRow { app, hash, expires_wall_ms, feature_flags, .. } = row;

@@ -1,5 +1,5 @@
-//! Removes the rows of a deleted application or endpoint, piece by piece. Each piece continues after the last removed
-//! row. Starting at the beginning would be slow, because storage still has to skip the deleted rows.
+//! Removes the rows of a deleted application or endpoint, in batches. Each batch continues after the last removed row.
+//! Starting from the beginning would be slow, because the storage engine would have to skip the tombstones.
 
 use bytes::Bytes;
 
@@ -15,13 +15,16 @@ use crate::{
     },
 };
 
-/// The work of one piece, in the units of [`WebhookTx::work`]. A job's piece causes about as much.
+/// The work budget of one batch, in the units of [`WebhookTx::work`]. A batch of a redelivery job does about as much.
 pub(crate) const PIECE_WORK_MAX: usize = 256;
-/// Rows read at a time: at most half a megabyte, as an attempt contains the receiver's answer.
+/// The number of rows that one scan reads. That is at most half a megabyte, as each attempt contains the receiver's
+/// response.
 const CHUNK_ROWS: usize = 32;
-/// All kinds of rows whose keys begin with an application's id. Rows of the first three kinds are removed with their
-/// messages, attempts and deliveries, without being read. They only remain alone if the progress of the removal wasn't
-/// stored; that is why they are first. Queues come before what they make due.
+/// All kinds of rows whose keys begin with an application's id, in the order of removal.
+///
+/// Rows of the first three kinds are normally removed together with their messages, attempts and deliveries, without
+/// being read. They are only scanned if the deletion has no stored cursor, which is why they come first. Ordering
+/// queues come before the due index, because a queue adds rows to that index.
 const KINDS_OF_APP: [Kind; 16] = [
     Kind::Payload,
     Kind::AttemptOfEndpoint,
@@ -52,12 +55,12 @@ const KINDS_OF_ENDPOINT: [Kind; 7] = [
 ];
 
 impl WebhookTx<'_> {
-    /// Starts the removal of a deleted application's rows.
+    /// Starts the bulk deletion of a deleted application's rows.
     pub(crate) fn clear_app(&mut self, app: AppId) -> Result<(), RowsError> {
         self.clear(keys::clearing_app(app), keys::rows_of_app(Kind::Endpoint, app))
     }
 
-    /// Starts the removal of a deleted endpoint's pending deliveries and of its lists.
+    /// Starts the bulk deletion of a deleted endpoint's pending deliveries and indexes.
     pub(crate) fn clear_endpoint(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let first = keys::rows_of_endpoint(KINDS_OF_ENDPOINT[0], endpoint);
         self.clear(keys::clearing_endpoint(endpoint), first)
@@ -68,7 +71,8 @@ impl WebhookTx<'_> {
         self.begin_pieces(app_of(&row)?, &row)
     }
 
-    /// Removes the next piece. `row` names the deleted application or endpoint.
+    /// Deletes the next batch of rows. `row` is the key of the deletion task, which identifies the application or
+    /// endpoint.
     pub(crate) fn clear_on(&mut self, row: &Bytes, cleared_to: ClearedTo) -> Result<Progress, RowsError> {
         let prefixes = prefixes(row)?;
         let ClearedTo(mut last) = cleared_to;
@@ -88,7 +92,7 @@ impl WebhookTx<'_> {
     }
 
     /// Removes the rows that begin with `prefix`, starting after `last`, and sets `last` to the last removed row.
-    /// False: the work has reached `work_max`, and there may be more rows.
+    /// Returns false if it stopped because the work reached `work_max`, so that rows may remain.
     pub(crate) fn remove_rows(
         &mut self,
         prefix: &[u8],
@@ -110,7 +114,7 @@ impl WebhookTx<'_> {
         Ok(false)
     }
 
-    /// Removes a row and the row that belongs to it.
+    /// Removes a row, together with the payload or index row that depends on it.
     fn remove_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), RowsError> {
         self.note_read(value);
         match Kind::of(key) {
@@ -141,7 +145,7 @@ impl WebhookTx<'_> {
     }
 }
 
-/// The prefixes of the rows that are removed with an application or endpoint, in the order of removal.
+/// Returns the prefixes of the rows that are removed with an application or endpoint, in the order of removal.
 fn prefixes(row: &[u8]) -> Result<Vec<Bytes>, RowsError> {
     match keys::ids(row).collect::<Vec<_>>()[..] {
         [app] => Ok(KINDS_OF_APP.map(|kind| keys::rows_of_app(kind, AppId(app))).to_vec()),

@@ -1,5 +1,6 @@
-//! Jobs send many messages of an endpoint again. A job goes through the application's messages, oldest first, and every
-//! piece of that is an entry of its own. So a job survives the loss of a leader, and it can be cancelled and resumed.
+//! Redelivery jobs, which send many messages to an endpoint again. A job scans the application's messages, oldest
+//! first, in batches, and each batch is applied by a log entry. So a job survives the loss of a leader, and can be
+//! cancelled and resumed.
 
 use std::collections::BTreeMap;
 
@@ -37,45 +38,47 @@ use crate::{
     },
 };
 
-/// The backlog of an endpoint up to which a job adds deliveries.
+/// A job stops adding deliveries while its endpoint's backlog has this many.
 pub const AHEAD_MAX: usize = 512;
-/// If all of these are still due, a job waits as long again as it has waited since its last piece, within these bounds.
-/// So it goes on before a quick receiver runs out of messages, and costs little if the endpoint is disabled.
+/// The bounds of a job's backoff while the endpoint's backlog is full. The job waits as long again as it has waited
+/// since its last batch. So it continues before a fast receiver runs out of messages, and costs little if the endpoint
+/// is disabled.
 const FULL_WAIT_US_MIN: u64 = 10_000;
 const FULL_WAIT_US_MAX: u64 = 500_000;
-/// How many messages a piece sends, so that its entry doesn't delay the next ones.
+/// The maximum number of messages that one batch resends, so that its log entry doesn't delay the following ones.
 pub const PIECE_SENT_MAX: usize = 64;
-/// Messages that a piece looks at, for the same reason.
+/// The maximum number of messages that one batch examines, so that its log entry doesn't delay the following ones.
 const PIECE_MESSAGES_MAX: usize = 2_048;
-/// Messages read at a time: what a piece needs if it sends them all.
+/// The number of messages that one scan reads: enough for a batch that resends all of them.
 const CHUNK_ROWS: usize = PIECE_SENT_MAX;
-/// With more endpoints, the deliveries of an application are not scanned for those to one of them.
+/// The maximum number of endpoints for which a job prefetches deliveries with a range scan. With more, it looks up each
+/// delivery separately.
 const SCANNED_ENDPOINTS_MAX: usize = 4;
-/// Jobs of an endpoint that run at the same time.
+/// The maximum number of running jobs for one endpoint.
 pub(crate) const RUNNING_MAX: usize = 8;
-/// The payloads that a piece reads for the endpoint's filter.
+/// The maximum total size of the payloads that one batch reads to evaluate the endpoint's filter.
 const PIECE_FILTERED_BYTES_MAX: usize = 1 << 20;
-/// How long a job is shown after its end.
+/// How long a job stays visible in the API after it has ended.
 const SHOWN_US: u64 = 14 * 86_400 * 1_000_000;
 
-/// Which messages a job sends. Only `Waiting` sends any that are pending.
+/// Which messages a job resends. Only `Waiting` selects pending deliveries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Which {
-    /// Those that were given up, or came while the endpoint was disabled.
+    /// Messages whose delivery failed for good, or that were published while the endpoint was disabled.
     Failed,
     Succeeded,
-    /// Both.
+    /// The messages of both `Failed` and `Succeeded`.
     Sent,
-    /// Those that the endpoint matches now and never got.
+    /// Messages that the endpoint matches now, but that were never sent to it.
     Missing,
-    /// Those of `Sent` that meet all conditions that are set. From format 3 on.
+    /// The messages of `Sent` that meet all the conditions that are set. Requires format 3.
     Chosen {
-        /// As `Succeeded`, or as `Failed`.
+        /// True selects like `Succeeded`, and false like `Failed`.
         succeeded: Option<bool>,
-        /// The first digit of the status code of the last attempt; 0 if it got no answer.
+        /// The first digit of the last attempt's status code, or 0 for an attempt without a response.
         status_code_class: Option<u8>,
     },
-    /// Those that wait for a retry. From format 5 on.
+    /// Deliveries that are waiting for a retry. Requires format 5.
     Waiting(WokenBy),
 }
 
@@ -103,26 +106,26 @@ pub(crate) struct JobRow {
     pub which: Which,
     pub filter: MessageFilter,
     pub state: JobState,
-    /// The next message is the first one behind this row. For [`Which::Waiting`], it is a row of the due index.
+    /// The job's cursor: the key after which it continues. For [`JobSelection::Waiting`], it is a key of the due index.
     pub reached: Bytes,
     pub looked_at: u64,
     pub sent: u64,
     pub began_at: ShardTime,
     pub updated_at: ShardTime,
-    /// Display time.
+    /// The wall-clock time of creation, only for display.
     pub created_wall_ms: u64,
-    /// All deliveries that were due earlier have ended. So nobody has to look for them again.
+    /// All deliveries that were due before this time have ended, so scans of the backlog start here.
     #[serde(default)]
     pub ended_before: ShardTime,
-    /// Its next piece is in the queue. That of a cancelled job stays there until its turn.
+    /// Whether the job's next batch is in the task queue. A cancelled job's batch stays there until its turn comes.
     #[serde(default)]
     pub has_piece: bool,
-    /// Where the search for the last attempt of the next message continues. From format 3 on.
+    /// The cursor of an unfinished search for the next message's last attempt. It is stored from format 3 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub searched_to: Option<Bytes>,
 }
 
-/// A job in the API.
+/// A redelivery job as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobView {
     pub id: JobId,
@@ -130,10 +133,10 @@ pub struct JobView {
     pub endpoint: EndpointId,
     pub which: Which,
     pub state: JobState,
-    /// Messages so far, and how many of them were sent.
+    /// The number of messages examined so far. `sent` says how many of them were resent.
     pub looked_at: u64,
     pub sent: u64,
-    /// Display times.
+    /// The wall-clock time of creation. This and the update time are only for display.
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }
@@ -153,7 +156,7 @@ impl StartJob {
     }
 }
 
-/// Cancels a job, or lets it go on from where it was.
+/// An action that cancels a job, or resumes a cancelled one where it stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeJob {
     pub job: JobId,
@@ -183,7 +186,7 @@ impl ChangeJob {
     }
 }
 
-/// The state of an endpoint that may have another job.
+/// Returns the endpoint's state, or a refusal if the endpoint already runs the maximum number of jobs.
 fn with_room(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> Changed<EndpointState> {
     let state = tx.endpoint_state(endpoint)?;
     if state.jobs.len() >= RUNNING_MAX {
@@ -206,7 +209,7 @@ pub(crate) fn run(
     Ok(view)
 }
 
-/// A row before the first message since `wall_ms`.
+/// Returns a key that sorts before the first message published since `wall_ms`.
 fn first_since(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, RowsError> {
     let (prefix, wall_ms) = (keys::rows_of_app(Kind::Message, app), wall_ms.saturating_sub(CLOCKS_DIFFER_MS));
     let is_before = |key: &[u8], value: &Bytes| Ok(decode::<MessageRow>(key, value)?.created_wall_ms < wall_ms);
@@ -215,10 +218,10 @@ fn first_since(tx: &WebhookTx<'_>, app: AppId, wall_ms: u64) -> Result<Bytes, Ro
 }
 
 impl WebhookTx<'_> {
-    /// Decides about a job whose row is due in the expiry table.
+    /// Decides what happens to a job whose entry in the expiry table is due.
     pub(crate) fn expire_job(&mut self, row: &[u8], job: JobRow) -> Result<Verdict, RowsError> {
         if job.state == JobState::Running {
-            // It was resumed, or it began when pieces had no queue of their own.
+            // The job was resumed, or an older release scheduled it through the expiry table.
             self.keep_running(Bytes::copy_from_slice(row), job)?;
             return Ok(Verdict::Leave);
         }
@@ -226,7 +229,7 @@ impl WebhookTx<'_> {
         Ok(if gone_at <= self.now { Verdict::Remove } else { Verdict::FileAt(gone_at) })
     }
 
-    /// Stores a job that runs. However often it is resumed, it has one place in the queue of pieces.
+    /// Stores a running job and makes sure that it is in the task queue exactly once, however often it is resumed.
     fn keep_running(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
         if !job.has_piece {
             self.begin_pieces(job.app, &row)?;
@@ -235,7 +238,7 @@ impl WebhookTx<'_> {
         Ok(())
     }
 
-    /// Does the next piece of a job.
+    /// Runs the next batch of a job.
     pub(crate) fn continue_job(&mut self, row: &Bytes, mut job: JobRow) -> Result<Progress, RowsError> {
         if job.state != JobState::Running {
             self.put(row.clone(), &JobRow { has_piece: false, ..job });
@@ -249,11 +252,11 @@ impl WebhookTx<'_> {
             return Ok(Progress::Ended);
         };
         let due = self.due_since(endpoint, job.ended_before)?;
-        // Nothing becomes due at an earlier time than that of an entry.
+        // No delivery is ever scheduled before the current entry's time, so later scans can start here.
         job.ended_before = due.first().map_or(self.now, |oldest| oldest.at);
         let mut state = self.endpoint_state(endpoint)?;
         let backlog = match job.which {
-            // Queues can't move before it has woken their first messages.
+            // Don't count queued messages, because their queues can't advance until this job has woken their heads.
             Which::Waiting(_) => due.len(),
             _ => self.backlog(endpoint, subscriber.row.spec.ordering, &due, state.queued)?,
         };
@@ -275,7 +278,7 @@ impl WebhookTx<'_> {
                 let message: MessageRow = decode(&key, &value)?;
                 let message_id = keys::ids(&key).nth(1).map(MessageId);
                 let message_id = message_id.ok_or_else(|| corrupt(Table::State, &key, "not a message's key"))?;
-                // Messages that were published since the job began are delivered anyway.
+                // Messages that were published after the job began are delivered anyway.
                 if message_id.0.at() > job.began_at || job.is_too_young(&message) {
                     is_end = true;
                     break;
@@ -289,7 +292,7 @@ impl WebhookTx<'_> {
                 let (spec, wall_ms) = (&subscriber.row.spec, job.wall_ms(self.now));
                 let mut is_wanted =
                     !is_forgotten && job.filter.takes(&message) && job.which.takes(before.as_ref(), spec, &message);
-                // Like the event types, the filter decides only about messages that the endpoint never got.
+                // Like the event types, the filter only applies to messages that have no delivery to this endpoint yet.
                 if is_wanted && let (None, Some(filter)) = (&before, &subscriber.filter) {
                     if filtered_bytes >= PIECE_FILTERED_BYTES_MAX {
                         room = 0;
@@ -335,8 +338,8 @@ impl WebhookTx<'_> {
         }
     }
 
-    /// The first [`AHEAD_MAX`] deliveries that became due from `since` until now. Later retries don't keep an endpoint
-    /// busy.
+    /// Returns the first [`BACKLOG_MAX`] deliveries that became due between `since` and now. Retries in the future are
+    /// left out, as they don't keep the endpoint busy.
     fn due_since(&self, endpoint: EndpointKey, since: ShardTime) -> Result<Vec<DueItem>, RowsError> {
         let first = keys::delivery_due(endpoint, DueItem::before(since));
         let rows = self.rows.scan(Table::State, &keys::due_of(endpoint), Some(&first), AHEAD_MAX)?;
@@ -344,9 +347,9 @@ impl WebhookTx<'_> {
         Ok(items.take_while(|item| item.at <= self.now).collect())
     }
 
-    /// Counts the deliveries that are `due`, and those of the `queued` ones that a job has to wait for, up to about
-    /// [`AHEAD_MAX`]. A key that is blocked or waits for a retry must not hold up other keys, so its queue doesn't
-    /// count.
+    /// Returns the endpoint's backlog, up to about [`BACKLOG_MAX`]: the `due` deliveries, plus those of the `queued`
+    /// ones that a job has to wait for. An ordering key that is blocked or waiting for a retry must not delay other
+    /// keys, so its queue doesn't count.
     fn backlog(
         &self,
         endpoint: EndpointKey,
@@ -355,7 +358,7 @@ impl WebhookTx<'_> {
         queued: u64,
     ) -> Result<usize, RowsError> {
         let with = |queued: u64| due.len() + queued.min(AHEAD_MAX as u64) as usize;
-        // With room for a whole piece anyway, no queue has to be read.
+        // If a whole batch fits even when all queued messages count, there is no need to read the queues.
         if ordering == Ordering::Fifo || with(queued) + PIECE_SENT_MAX <= AHEAD_MAX {
             return Ok(with(queued));
         }
@@ -369,8 +372,8 @@ impl WebhookTx<'_> {
         Ok(with(moving))
     }
 
-    /// Reads the deliveries of `messages` to an endpoint. A scan of a few endpoints' rows costs much less than to look
-    /// for each.
+    /// Prefetches the deliveries of `messages` to an endpoint. With few endpoints, one range scan costs much less than
+    /// a lookup for each message.
     fn deliveries_among(
         &self,
         endpoint: EndpointKey,
@@ -395,7 +398,7 @@ impl WebhookTx<'_> {
         Ok(deliveries)
     }
 
-    /// Stores a job that doesn't go on.
+    /// Ends a job in the given state, and removes it from its endpoint's running jobs.
     pub(crate) fn end_job(&mut self, id: JobId, job: JobRow, state: JobState) -> Result<JobRow, RowsError> {
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
         let row = keys::endpoint_state(endpoint);
@@ -406,7 +409,7 @@ impl WebhookTx<'_> {
         }
         let has_piece = job.has_piece && state == JobState::Cancelled;
         let job = JobRow { state, updated_at: self.now, has_piece, ..job };
-        // Nobody asks for a job that no person has started.
+        // No user queries a job that was started automatically, so delete it right away.
         if matches!(job.which, Which::Waiting(WokenBy::Success | WokenBy::Probe)) && state != JobState::Cancelled {
             self.delete(keys::job(id));
             return Ok(job);
@@ -417,14 +420,14 @@ impl WebhookTx<'_> {
     }
 }
 
-/// Some deliveries to an endpoint: all of those whose message comes before a certain one.
+/// Deliveries to one endpoint that were read ahead. The set is complete for all messages with ids below `before`.
 struct Deliveries {
     found: BTreeMap<MessageId, DeliveryRow>,
     before: MessageId,
 }
 
 impl Which {
-    /// Judges by all conditions except the status code.
+    /// Returns whether the job selects this message, by all conditions except the status code.
     fn takes(self, delivery: Option<&DeliveryRow>, endpoint: &EndpointSpec, message: &MessageRow) -> bool {
         use DeliveryStatus::{Failed, Offered, Pending, Succeeded, Withheld};
         match (self, delivery.map(|delivery| delivery.status)) {
@@ -463,7 +466,7 @@ impl JobRow {
         }
     }
 
-    /// Whether this message and all later ones are too young for the job.
+    /// Returns whether this message, and so every later one, was published after the job's time range.
     fn is_too_young(&self, message: &MessageRow) -> bool {
         let until = self.filter.before_wall_ms;
         until.is_some_and(|until| message.created_wall_ms >= until.saturating_add(CLOCKS_DIFFER_MS))

@@ -1,7 +1,8 @@
-//! Finds out how an endpoint answered the last attempt to deliver a message, for jobs that choose messages by that.
+//! Finds an endpoint's response to the last delivery attempt of a message, for jobs that select messages by status
+//! code.
 //!
-//! The attempts of a message to all endpoints are stored together, and may be thousands. So a piece of a job reads only
-//! a part of them, and the next piece continues the search.
+//! A message's attempts to all endpoints are stored together, and may number thousands. So one batch of a job reads
+//! only some of them, and the next batch continues the search.
 
 use bytes::Bytes;
 
@@ -12,30 +13,30 @@ use crate::{
     webhooks::{deliveries::dispatch::EndpointKey, rows::AttemptRow, transaction::WebhookTx},
 };
 
-/// The attempts that one piece reads, in bytes: about a millisecond of work.
+/// The maximum total size of the attempts that one batch reads, which is about a millisecond of work.
 const PIECE_BYTES_MAX: usize = 1 << 20;
-/// The least that an attempt counts for.
+/// The minimum size that each attempt is charged against the batch's read budget.
 const ATTEMPT_BYTES_MIN: usize = 512;
-/// Attempts read at a time. The wanted one is usually among the newest.
+/// The number of attempts that one scan reads. The wanted one is usually among the newest.
 const CHUNK_ROWS: usize = 8;
 
-/// The searches of one piece.
+/// Searches for last responses within the read budget of one batch.
 #[derive(Default)]
 pub(crate) struct LastAnswers {
     read_bytes: usize,
 }
 
 pub(crate) enum LastAnswer {
-    /// The first digit of the status code; 0 if no answer came.
+    /// The first digit of the status code, or 0 if there was no response.
     Class(u16),
     NoAttempt,
-    /// The piece has read enough.
+    /// The batch's read budget ran out before the search finished.
     Unknown,
 }
 
 impl LastAnswers {
-    /// Searches the attempts that are older than the row `searched_to`, and keeps in it where an unfinished search
-    /// continues.
+    /// Finds the endpoint's last response for a message, among the attempts older than the key `searched_to`. If the
+    /// budget runs out, `searched_to` is set to where the search continues.
     pub(crate) fn find(
         &mut self,
         tx: &mut WebhookTx<'_>,
@@ -44,7 +45,8 @@ impl LastAnswers {
         searched_to: &mut Option<Bytes>,
     ) -> Result<LastAnswer, RowsError> {
         let prefix = keys::attempts_of(endpoint.app, message);
-        // The message of an unfinished search may have been removed since.
+        // Ignore a cursor that belongs to another message, as the message of an unfinished search may have been removed
+        // since.
         let mut before = searched_to.take().filter(|row| row.starts_with(&prefix));
         while self.read_bytes < PIECE_BYTES_MAX {
             let chunk = tx.rows.scan_back(Table::State, &prefix, before.as_deref(), CHUNK_ROWS)?;

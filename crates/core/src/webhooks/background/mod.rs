@@ -1,4 +1,5 @@
-//! Work that is too long for one entry, and so runs in batches: jobs, and the removal of deleted rows.
+//! Background tasks that are too long for one log entry, and so run in batches: redelivery jobs, and the bulk deletion
+//! of an application's or endpoint's rows.
 
 pub(super) mod clearing;
 pub(super) mod job;

@@ -1,8 +1,9 @@
-//! Long work is done piece by piece: jobs, and the removal of deleted applications and endpoints.
+//! The scheduler for background tasks, which run in batches: redelivery jobs, and the bulk deletion of applications and
+//! endpoints.
 //!
-//! Applications take turns in a queue of the shard, and the work of each takes turns in a queue of that application. So
-//! nothing waits for rows that expire, and an application with many jobs gets no more pieces than its neighbour with
-//! one.
+//! It is a two-level round robin. Applications take turns in a queue of the shard, and each application's tasks take
+//! turns in a queue of its own. So tasks never wait for row expiry, and an application with many jobs gets no more
+//! batches than one with a single job.
 
 use bytes::Bytes;
 
@@ -15,39 +16,40 @@ use crate::{
     webhooks::transaction::WebhookTx,
 };
 
-/// How many pieces that have next to nothing to do share an entry, so that they don't use up the turns of others.
+/// The maximum number of batches that share one log entry if they have almost nothing to do, so that they don't use up
+/// the turns of other tasks.
 const SMALL_PIECES_MAX: usize = 16;
 
-/// What a piece has left to do.
+/// The state of a background task after one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// It did as much as a piece may, and there is more.
+    /// The batch used its whole budget, and more work remains.
     GoesOn,
-    /// It could do nothing, and tries again then.
+    /// The task can't make progress now, and tries again at this time.
     WaitsUntil(ShardTime),
     Ended,
 }
 
-/// When the next piece is due. `None`: there is no such work.
+/// Returns when the next batch of any background task is due, or `None` if there are no tasks.
 pub fn next_piece(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardTime>, RowsError> {
     read(rows, &keys::NEXT_TURN)
 }
 
-/// Items by their due time. Each is the key of a row.
+/// A stored priority queue of row keys, ordered by due time.
 struct Queue {
     prefix: Bytes,
-    /// The row with the first due time. A scan from the beginning would have to skip all rows that storage has not
-    /// cleaned up yet.
+    /// The key of the row that caches the earliest due time. Without it, a scan from the beginning would have to skip
+    /// all tombstones that are not compacted yet.
     head: Bytes,
 }
 
 impl Queue {
-    /// The applications that have pieces.
+    /// Returns the shard's queue of applications that have background tasks.
     fn of_shard() -> Queue {
         Queue { prefix: Bytes::copy_from_slice(&Kind::Turn.prefix()), head: keys::NEXT_TURN.clone() }
     }
 
-    /// The jobs and removals of an application.
+    /// Returns an application's queue of jobs and bulk deletions.
     fn of_app(app: AppId) -> Queue {
         Queue { prefix: keys::rows_of_app(Kind::Piece, app), head: keys::rows_of_app(Kind::NextPiece, app) }
     }
@@ -56,7 +58,8 @@ impl Queue {
         read(tx.rows, &self.head)
     }
 
-    /// The item is due later than the clock, so that it comes after all that are due already.
+    /// Adds an item. Its due time is moved into the future if necessary, so that it comes after all items that are
+    /// already due.
     fn push(&self, tx: &mut WebhookTx<'_>, item: &[u8], due: ShardTime) -> Result<(), RowsError> {
         let at = due.max(tx.now.plus_us(1));
         tx.rows.put(Table::State, keys::due_in(&self.prefix, at, item), Bytes::new());
@@ -66,7 +69,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes the first item, if it is due.
+    /// Removes and returns the first item, if it is due.
     fn pop(&self, tx: &mut WebhookTx<'_>) -> Result<Option<Bytes>, RowsError> {
         let Some(first) = self.first_due(tx)?.filter(|first| *first <= tx.now) else { return Ok(None) };
         let rows = tx.rows.scan(Table::State, &self.prefix, Some(&keys::due_in(&self.prefix, first, &[])), 2)?;
@@ -83,13 +86,14 @@ impl Queue {
     }
 }
 
-/// The application whose id begins this key.
+/// Returns the application id with which this key begins.
 pub(crate) fn app_of(row: &[u8]) -> Result<AppId, RowsError> {
     keys::ids(row).next().map(AppId).ok_or_else(|| corrupt(Table::State, row, "names no application"))
 }
 
 impl WebhookTx<'_> {
-    /// Queues the first piece of the job or removal with this row. An application that has other work keeps its place.
+    /// Queues the first batch of the job or bulk deletion whose key is `row`. An application that already has other
+    /// tasks keeps its position.
     pub(crate) fn begin_pieces(&mut self, app: AppId, row: &[u8]) -> Result<(), RowsError> {
         let pieces = Queue::of_app(app);
         if pieces.first_due(self)?.is_none() {
@@ -98,7 +102,7 @@ impl WebhookTx<'_> {
         pieces.push(self, row, self.now)
     }
 
-    /// Runs the first piece that is due, and the next ones as long as these are small.
+    /// Runs the first batch that is due, and further ones as long as they do little work.
     pub(crate) fn run_pieces(&mut self) -> Result<(), RowsError> {
         let (turns, mut left) = (Queue::of_shard(), SMALL_PIECES_MAX);
         while left > 0

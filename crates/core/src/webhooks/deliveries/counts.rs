@@ -1,8 +1,9 @@
 //! Counts an endpoint's deliveries by their status, so that its statistics needn't read each message.
 //!
 //! From format 7 on, an endpoint has a row of counts for each **interval** of 33.5 s in which it got a message. Every
-//! change of a delivery's status changes that row in the same entry. A query adds up the intervals that lie within its
-//! time. It reads single messages only at the two edges, and for those that were published in an older format.
+//! change of a delivery's status updates that row in the same log entry. A query adds up the intervals that lie within
+//! its time range. It reads individual messages only at the two edges, and those that were published in an older
+//! format.
 
 use std::ops::Range;
 
@@ -27,17 +28,19 @@ use crate::{
     },
 };
 
-/// A month has 80 000 intervals at most, and an interval about as many messages as a query reads in time.
+/// The length of an interval. With it, a month has at most 80 000 intervals, and a query can still read the messages of
+/// one interval quickly enough.
 const INTERVAL_US: u64 = 1 << 25;
 const CHUNK_ROWS: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CountsRow {
-    /// By the place of each [`DeliveryStatus`] in [`STATUSES`].
+    /// The number of deliveries with each [`DeliveryStatus`], in the order of [`STATUSES`].
     counts: [u32; 5],
-    /// The earliest and the latest display time of the messages.
+    /// The earliest and the latest wall-clock time at which the messages were published.
     wall_ms: (u64, u64),
-    /// The lowest and the highest sequence number. They say whether a receiver that polls has committed the messages.
+    /// The lowest and the highest sequence number. For a polled endpoint, they show whether a consumer has committed
+    /// the messages.
     numbers: (u64, u64),
 }
 
@@ -46,10 +49,10 @@ const STATUSES: [DeliveryStatus; 5] = {
     [Succeeded, Pending, Failed, Withheld, Offered]
 };
 
-/// What a delivery was before it is written.
+/// The status that a delivery had before a write, which decides how the counts change.
 #[derive(Clone, Copy)]
 pub(crate) enum Before {
-    /// It is new, and its message has this display time.
+    /// The delivery is new. `wall_ms` is the wall-clock time at which its message was published.
     Nothing {
         wall_ms: u64,
     },
@@ -62,14 +65,14 @@ impl Before {
     }
 }
 
-/// Returns the ids of the interval that has this one.
+/// Returns the range of ids in the interval that contains `id`.
 fn interval_of(id: Id) -> Range<Id> {
     let start = ShardTime(id.at().0 / INTERVAL_US * INTERVAL_US);
     Id::first_at(start)..Id::first_at(start.plus_us(INTERVAL_US))
 }
 
 impl WebhookTx<'_> {
-    /// Call this with each new message. The first one of format 7 begins the counts.
+    /// Must be called for each new message. The first message in format 7 is recorded as the start of the counts.
     pub(crate) fn count_from(&mut self, message: MessageId) -> Result<(), RowsError> {
         if self.first_counted()?.is_none() && !format6::counts_no_deliveries(self)? {
             self.put(keys::FIRST_COUNTED.clone(), &message);
@@ -85,7 +88,7 @@ impl WebhookTx<'_> {
         Ok(self.first_counted)
     }
 
-    /// Writes a delivery whose status may have changed.
+    /// Writes a delivery, and updates the counts if its status has changed.
     pub(crate) fn put_delivery(
         &mut self,
         (endpoint, message): (EndpointKey, MessageId),
@@ -94,13 +97,14 @@ impl WebhookTx<'_> {
     ) -> Result<(), RowsError> {
         self.put(keys::delivery(endpoint, message), delivery);
         match before {
-            // A message that is offered again gets a new number.
+            // A message that is offered to pollers again gets a new sequence number, which the counts must include.
             Before::Status(status) if status == delivery.status && status != DeliveryStatus::Offered => Ok(()),
             _ => self.count((endpoint, message), before, Some(delivery)),
         }
     }
 
-    /// Moves a delivery from one count to another. `after` is `None` if it is removed.
+    /// Moves a delivery from the count of its previous status to that of its new one. `after` is `None` if the delivery
+    /// is being removed.
     pub(crate) fn count(
         &mut self,
         (endpoint, message): (EndpointKey, MessageId),
@@ -118,7 +122,7 @@ impl WebhookTx<'_> {
                 CountsRow { wall_ms: widened(row.wall_ms, wall_ms), ..row }
             }
             (Some(known), Before::Status(_)) => known,
-            // The endpoint is deleted, and its counts with it.
+            // The endpoint has been deleted, together with its counts.
             (None, Before::Status(_)) => return Ok(()),
         };
         for (count, status) in row.counts.iter_mut().zip(STATUSES) {
@@ -134,17 +138,18 @@ impl WebhookTx<'_> {
     }
 }
 
-/// One answer to a query for the statistics of an endpoint.
+/// Accumulates one page of an endpoint's delivery statistics.
 struct Counting<'r> {
     rows: &'r CountedRows<'r>,
     endpoint: EndpointKey,
     time: Range<u64>,
-    /// The number up to which a receiver that polls has committed.
+    /// For a polled endpoint, the highest sequence number that a consumer has committed.
     committed: u64,
     tally: Tally,
 }
 
-/// Counts an endpoint's deliveries of the messages of this time, newest first. It reads as many rows as a page may.
+/// Counts an endpoint's deliveries by status, for the messages published within `time`, newest first. It stops at the
+/// read budget of one page.
 pub(crate) fn tally(
     rows: &CountedRows<'_>,
     endpoint: EndpointKey,
@@ -195,7 +200,8 @@ impl Counting<'_> {
         Ok(())
     }
 
-    /// `is_whole`: no earlier answer has counted a part of the interval.
+    /// Adds the deliveries of one interval. `is_complete` is true if no earlier page has counted a part of the
+    /// interval.
     fn add_interval(&mut self, row: &CountsRow, ids: Range<Id>, is_whole: bool) -> Result<(), RowsError> {
         let CountsRow { counts, wall_ms: (earliest, latest), numbers: (lowest, highest) } = *row;
         if latest < self.time.start || earliest >= self.time.end {

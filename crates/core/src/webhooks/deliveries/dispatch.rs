@@ -1,4 +1,5 @@
-//! The reads of the dispatcher: which endpoints have due deliveries, which those are, and where they go.
+//! The reads that the dispatcher needs: which endpoints have due deliveries, which deliveries those are, and where to
+//! send them.
 
 use bytes::Bytes;
 
@@ -23,7 +24,7 @@ use crate::{
     },
 };
 
-/// An endpoint within its shard.
+/// The application id and endpoint id that identify an endpoint within its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct EndpointKey {
     pub app: AppId,
@@ -31,7 +32,7 @@ pub struct EndpointKey {
 }
 
 impl EndpointKey {
-    /// Reads the key of an endpoint's row.
+    /// Parses the key of an endpoint's row.
     pub(crate) fn of_row(key: &[u8]) -> Result<EndpointKey, RowsError> {
         match keys::ids(key).collect::<Vec<_>>()[..] {
             [app, endpoint] => Ok(EndpointKey { app: AppId(app), endpoint: EndpointId(endpoint) }),
@@ -40,7 +41,8 @@ impl EndpointKey {
     }
 }
 
-/// A delivery and its due time. Deliveries of an endpoint are in this order.
+/// An entry of the due index: a message and the time at which its delivery is due. An endpoint's deliveries are sorted
+/// in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DueItem {
     pub at: ShardTime,
@@ -48,32 +50,32 @@ pub struct DueItem {
 }
 
 impl DueItem {
-    /// Sorts before all deliveries that are due at this time.
+    /// Returns a bound that sorts before all deliveries that are due at this time.
     pub fn before(at: ShardTime) -> DueItem {
         DueItem { at, message: MessageId(Id::ZERO) }
     }
 
-    /// Whether it became due when its message was published.
+    /// Returns whether the delivery became due when its message was published, unlike a retry or a redelivery.
     pub fn is_new(&self) -> bool {
         self.at == self.message.0.at()
     }
 }
 
-/// A due delivery and the size of its payload, which is known without reading it.
+/// A due delivery and the size of its payload, which is known without reading the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DueDelivery {
     pub item: DueItem,
     pub payload_bytes: u32,
 }
 
-/// Where an endpoint's deliveries go now.
+/// The current configuration for sending to an endpoint: its URL, credentials, secrets and limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
-    /// With its password hidden.
+    /// The endpoint's URL, with any password masked.
     pub url: String,
     pub password: Option<Sealed>,
     pub headers: Headers,
-    /// The newest first. There is always at least one.
+    /// The valid signing secrets, newest first. There is always at least one.
     pub secrets: Vec<Secret>,
     pub rate_limit: Option<u32>,
     pub app_rate_limit: Option<u32>,
@@ -81,32 +83,34 @@ pub struct Target {
     /// See [`crate::webhooks::EndpointSpec::retry_schedule_s`].
     pub retry_schedule_s: Option<Vec<u32>>,
     pub options: EndpointOptions,
-    /// It changes with each edit of the endpoint.
+    /// When the endpoint was last edited, by the wall clock. It changes with each edit.
     pub updated_wall_ms: u64,
 }
 
 /// A delivery that is still pending.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingDelivery {
-    /// `None` for operational messages, because each shard sends its own.
+    /// The delivery's sequence number. It is `None` for operational messages, because each shard sends its own.
     pub sequence: Option<u64>,
-    /// The latest jump of the numbers before `sequence`.
+    /// The latest gap that a restore left in the sequence numbers before `sequence`.
     pub skipped: Option<Skipped>,
     pub tries: u16,
-    /// How many attempts of the retry schedule were made. `None`: this attempt is beside the schedule, which
-    /// has its next one already.
+    /// How many attempts of the retry schedule were made. It is `None` if this is an extra attempt, for which the next
+    /// scheduled retry is already set.
     pub scheduled_tries: Option<u16>,
     /// See [`crate::webhooks::DeliveryOutcome::asked`].
     pub asked: Option<u16>,
-    /// It is the first of a queue, so the next message waits until its outcome is recorded.
+    /// Whether the delivery is the head of an ordering queue, so that the next message waits until its outcome is
+    /// recorded.
     pub is_ordered: bool,
     pub payload: Bytes,
-    /// The call that published the message, if it was traced.
+    /// The trace context of the request that published the message, if it was traced.
     pub trace: Option<TraceContext>,
 }
 
-/// Endpoints with pending deliveries, at most `limit`, starting after `after`, each with the due time of its first
-/// delivery. Reads one row for each. Includes endpoints that are disabled, or deleted and not cleared yet.
+/// Returns at most `limit` endpoints with pending deliveries, starting after `after`, each with the due time of its
+/// first delivery. It reads one row per endpoint. Disabled endpoints are included, and so are deleted ones whose rows
+/// have not been removed yet.
 pub fn pending_endpoints(
     rows: &dyn ReadRows,
     after: Option<EndpointKey>,
@@ -124,8 +128,8 @@ pub fn pending_endpoints(
     Ok(found)
 }
 
-/// An endpoint's deliveries that are due by `until`, at most `limit`, starting after `after`. Also returns when the
-/// next one is due, if that is known to be later than `until`.
+/// Returns at most `limit` of an endpoint's deliveries that are due by `until`, starting after `after`. Also returns
+/// when the next one is due, if that is known to be later than `until`.
 pub fn due(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
@@ -152,8 +156,8 @@ fn parse(row: &[u8]) -> Result<(EndpointKey, DueItem), RowsError> {
     keys::parse_delivery_due(row).ok_or_else(|| corrupt(Table::State, row, "not a due delivery's key"))
 }
 
-/// Where an endpoint's deliveries go; `None` if it is deleted, if its receiver polls, or while a restore holds
-/// deliveries.
+/// Returns the configuration for sending to an endpoint. Returns `None` if the endpoint is deleted or polled, or while
+/// deliveries are paused after a restore.
 pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Result<Option<Target>, RowsError> {
     if Restored::of(rows)?.is_some_and(|restored| restored.holds_deliveries) {
         return Ok(None);
@@ -183,18 +187,18 @@ pub fn target(rows: &dyn ReadRows, endpoint: EndpointKey, now: ShardTime) -> Res
     }))
 }
 
-/// Whether a job sends messages to the endpoint again.
+/// Returns whether a redelivery job is running for the endpoint.
 pub fn has_jobs(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
     let state: Option<EndpointState> = read(rows, &keys::endpoint_state(endpoint))?;
     Ok(state.is_some_and(|state| !state.jobs.is_empty()))
 }
 
-/// Whether the endpoint stands for the upstream of an inbox.
+/// Returns whether the endpoint represents the upstream of an inbox.
 pub fn is_of_inbox(rows: &dyn ReadRows, endpoint: EndpointKey) -> Result<bool, RowsError> {
     Ok(read::<EndpointRow>(rows, &keys::endpoint(endpoint))?.is_some_and(|row| row.spec.is_of_inbox()))
 }
 
-/// A pending delivery; `None` if it is not pending any more.
+/// Reads a delivery with its payload. Returns `None` if it is no longer due for an attempt.
 pub fn pending_delivery(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
@@ -219,7 +223,7 @@ pub fn pending_delivery(
     }))
 }
 
-/// Returns what a template, a preset or a second signature can say about a message.
+/// Returns the metadata of a message that a template, a preset or a second signature can refer to.
 pub fn event(rows: &dyn ReadRows, app: AppId, id: MessageId) -> Result<Option<Event>, RowsError> {
     let message: Option<MessageRow> = read(rows, &keys::message(app, id))?;
     Ok(message.map(|it| Event { id, event_type: it.event_type, wall_ms: it.created_wall_ms }))
@@ -235,7 +239,8 @@ pub fn endpoints_after(
     found.iter().map(|(key, _)| EndpointKey::of_row(key)).collect()
 }
 
-/// Returns the answers to an endpoint's last attempts, newest first, as far as they have failed at the same URL.
+/// Returns the responses to an endpoint's most recent attempts, newest first. It stops at the first success, or at an
+/// attempt to a different URL.
 pub fn last_failures(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,

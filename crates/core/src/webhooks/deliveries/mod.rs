@@ -1,4 +1,5 @@
-//! Deliveries: which are due, in what order they go, and what the outcome of an attempt changes.
+//! Deliveries, each of one message to one endpoint: which are due, in what order they are sent, and how the outcome of
+//! an attempt changes them.
 
 pub(super) mod counts;
 pub(super) mod dispatch;

@@ -1,9 +1,9 @@
-//! Ordered delivery: an endpoint may get its messages one after the other, all of them or those with the same ordering
+//! Ordered delivery: an endpoint can get its messages one at a time, either all of them or those with the same ordering
 //! key.
 //!
-//! Such messages form queues. Only the first message of a queue is due, so the dispatcher knows nothing of queues. When
-//! it is delivered, the next one is due. A message that is given up blocks its queue until a person skips it or sends
-//! it again.
+//! Such messages form FIFO queues. Only the head of a queue is due, so the dispatcher knows nothing of queues. When the
+//! head is delivered, the next message becomes due. A message whose retries are exhausted blocks its queue until a
+//! person skips or resends it.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -26,23 +26,24 @@ use crate::{
     },
 };
 
-/// In which order an endpoint gets its messages.
+/// The order in which an endpoint gets its messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ordering {
-    /// Each as soon as possible.
+    /// Each message is sent as soon as possible, in no guaranteed order.
     #[default]
     BestEffort,
-    /// Each after the one before it was delivered.
+    /// Each message is sent only after the previous one was delivered.
     Fifo,
-    /// The same for messages with the same ordering key. Those without a key have no order.
+    /// Like `Fifo`, but separately for each ordering key. Messages without a key are not ordered.
     FifoByKey,
 }
 
-/// A queue of an endpoint. Zeros: the one of all its messages. Otherwise it is the digest of an ordering key.
+/// The id of one of an endpoint's ordering queues: the hash of an ordering key, or all zeros for the single queue of a
+/// `Fifo` endpoint.
 pub(crate) type QueueId = [u8; 16];
 
 impl Ordering {
-    /// The queue of a message. `None`: it waits for no other.
+    /// Returns the queue for a message with this ordering key, or `None` if the message is not ordered.
     pub(crate) fn queue(self, ordering_key: Option<&str>) -> Option<QueueId> {
         match self {
             Ordering::BestEffort => None,
@@ -52,7 +53,8 @@ impl Ordering {
     }
 }
 
-/// Gives up a message for an endpoint. If it was the first of its queue, the next one follows.
+/// An action that cancels the delivery of a message to an endpoint. If the message was the head of its queue, the next
+/// one becomes due.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skip {
     pub app: AppRef,
@@ -78,7 +80,8 @@ impl WebhookTx<'_> {
         self.touch(endpoint);
     }
 
-    /// Makes a message due for an endpoint. In a queue with other messages, it waits for its turn instead.
+    /// Makes a message due for an endpoint, or appends it to its ordering queue if other messages are ahead of it.
+    /// Returns its due time and queue position, where it has them.
     pub(crate) fn line_up(
         &mut self,
         endpoint: EndpointKey,
@@ -108,14 +111,14 @@ impl WebhookTx<'_> {
         Ok((None, place))
     }
 
-    /// Takes a message out of its queue. If it was the first, the next one is due.
+    /// Removes a message from its ordering queue. If it was the head, the next message becomes due.
     pub(crate) fn leave_queue(
         &mut self,
         endpoint: EndpointKey,
         QueuePosition { queue, ticket, .. }: QueuePosition,
     ) -> Result<(), RowsError> {
         let row = keys::queue(endpoint, &queue);
-        // The rows of a deleted endpoint are removed, its queues first.
+        // The queue may be gone already, because it is the first thing removed for a deleted endpoint.
         let Some(known) = read::<QueueRow>(self.rows, &row)? else { return Ok(()) };
         let here = keys::queued(endpoint, &queue, ticket);
         if known.first != ticket {
@@ -141,14 +144,15 @@ impl WebhookTx<'_> {
         Ok(())
     }
 
-    /// How many messages were lined up behind this one, also those that were skipped since.
+    /// Returns how many messages were queued behind this one, including any that were skipped since.
     pub(crate) fn queued_behind(&self, endpoint: EndpointKey, message: MessageId) -> Result<u64, RowsError> {
         let Some(place) = self.delivery(endpoint, message)?.and_then(|delivery| delivery.place) else { return Ok(0) };
         let queue: Option<QueueRow> = read(self.rows, &keys::queue(endpoint, &place.queue))?;
         Ok(queue.map_or(0, |queue| queue.last.saturating_sub(place.ticket)))
     }
 
-    /// One message less waits. A deleted endpoint has no state any more.
+    /// Decrements the endpoint's count of queued messages. It does nothing for a deleted endpoint, which has no state
+    /// row.
     fn count_out(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let row = keys::endpoint_state(endpoint);
         if let Some(state) = read::<EndpointState>(self.rows, &row)? {
@@ -157,7 +161,7 @@ impl WebhookTx<'_> {
         Ok(())
     }
 
-    /// Ends a delivery without a success.
+    /// Cancels a pending or queued delivery, and removes it from the due index and from its ordering queue.
     pub(crate) fn give_up(
         &mut self,
         endpoint: EndpointKey,
@@ -177,7 +181,7 @@ impl WebhookTx<'_> {
 }
 
 impl Due {
-    /// This time, in the clocks of which the earlier time is known.
+    /// Returns `now` as a due time, with a wall-clock time extrapolated from this earlier one.
     fn later(self, now: ShardTime) -> Due {
         Due { at: now, wall_ms: self.wall_ms.saturating_add(now.since_us(self.at) / 1_000) }
     }

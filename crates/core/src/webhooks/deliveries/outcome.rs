@@ -1,4 +1,4 @@
-//! The outcomes of delivery attempts. The dispatcher reports them, many at a time.
+//! Records the outcomes of delivery attempts, which the dispatcher reports in batches.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,11 +24,11 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordOutcomes {
     pub outcomes: Vec<DeliveryOutcome>,
-    /// An endpoint is disabled if its messages have been given up for this long without a success in between.
+    /// An endpoint is disabled if its deliveries keep being exhausted for this long, without a success in between.
     pub disable_after_us: u64,
-    /// The retention of the messages to operational endpoints.
+    /// The retention of any operational events that these outcomes cause.
     pub retention_us: u64,
-    /// Display time.
+    /// The wall-clock time of the report, only for display.
     pub wall_ms: u64,
 }
 
@@ -38,50 +38,51 @@ pub struct DeliveryOutcome {
     pub app: AppId,
     pub endpoint: EndpointId,
     pub message: MessageId,
-    /// The number of earlier tries that the dispatcher read, so that a repeated report counts once.
+    /// The number of earlier attempts as the dispatcher read it, so that a duplicate report counts only once.
     pub tries_before: u16,
-    /// If a person asked for this attempt: how many attempts people had asked for by then.
+    /// For a manually requested attempt, the number of manual resends that had been requested when it started.
     pub asked: Option<u16>,
-    /// The random part of the attempt's id, and of the ids of messages about it.
+    /// The random part of the attempt's id, and of the ids of operational events about it.
     pub nonce: Nonce,
     pub answer: ReceiverAnswer,
     pub verdict: Verdict,
 }
 
-/// The receiver's answer, or why there is none.
+/// The receiver's HTTP response to an attempt, or the reason why there was none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiverAnswer {
-    /// 0 if there was no answer.
+    /// The HTTP status code, or 0 if there was no response.
     pub status_code: u16,
-    /// The beginning of the body, or an error message; at most [`crate::webhooks::bounds::ANSWER_BYTES_MAX`].
+    /// The beginning of the body, or an error message. It has at most [`crate::webhooks::bounds::RESPONSE_BYTES_MAX`]
+    /// bytes.
     pub body: String,
     pub truncated: bool,
     pub duration_ms: u32,
-    /// When the attempt began, in display time.
+    /// When the attempt began, by the wall clock. It is only for display.
     pub started_wall_ms: u64,
     pub url: String,
 }
 
-/// What happens to the delivery.
+/// The dispatcher's decision on what happens to a delivery after an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
     Succeeded,
-    /// It is due again this long after this entry.
+    /// The attempt failed, and the delivery is due again this long after the log entry's time.
     Retry {
         after_us: u64,
     },
-    /// That was the last try of the schedule.
+    /// The attempt failed, and was the last one of the retry schedule.
     Exhausted,
-    /// The receiver doesn't want this message.
+    /// The receiver rejected this message for good, so it is not retried.
     Refused,
     /// The receiver asked to stop, so the endpoint is disabled.
     Gone,
-    /// From format 6 on: a probe of an inbox has failed. It is listed, and changes nothing else.
+    /// An inbox's probe of its upstream failed. The attempt is recorded, and nothing else changes. Requires format 6.
     Probed,
 }
 
 impl Verdict {
-    /// The status of the delivery afterwards.
+    /// Returns the status that the delivery has after this verdict.
     fn status(self) -> DeliveryStatus {
         match self {
             Verdict::Succeeded => DeliveryStatus::Succeeded,
@@ -91,11 +92,11 @@ impl Verdict {
     }
 }
 
-/// The status of an attempt in the API. The numbers are Svix's.
+/// The status of an attempt as the API shows it. The numbers are Svix's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptStatus {
     Succeeded = 0,
-    /// It will be tried again.
+    /// The attempt failed, and the delivery will be retried.
     Retrying = 1,
     Failed = 2,
 }
@@ -104,30 +105,30 @@ pub enum AttemptStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeliveryStatus {
     Succeeded,
-    /// Due, now or later.
+    /// The delivery is still to be attempted, now or later.
     Pending,
-    /// Every try of the schedule failed, or the receiver asked to stop.
+    /// Every attempt of the retry schedule failed, or the receiver asked to stop.
     Failed,
-    /// Never tried, because its endpoint was disabled when it was published.
+    /// The delivery was never attempted, because the endpoint was disabled when the message was published.
     Withheld,
-    /// Its receiver polls, and may read it.
+    /// The endpoint is polled, and the message is available to its consumers.
     Offered,
 }
 
-/// An attempt in the API.
+/// A delivery attempt as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptView {
     pub id: DeliveryAttemptId,
     pub endpoint: EndpointId,
     pub message: MessageId,
     pub status: AttemptStatus,
-    /// A person asked for it; otherwise it was made by the schedule.
+    /// Whether the attempt was requested manually, rather than made by the retry schedule.
     pub is_asked: bool,
     pub answer: ReceiverAnswer,
 }
 
 impl RecordOutcomes {
-    /// Returns how many of them changed something.
+    /// Records the outcomes, and returns how many of them changed any state.
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<u32, RowsError> {
         let mut recorded = 0;
         for outcome in &self.outcomes {
@@ -146,16 +147,16 @@ impl RecordOutcomes {
         if outcome.verdict == Verdict::Probed {
             return self.keep_probe(tx, endpoint, outcome);
         }
-        // A person has asked for one more attempt while this one ran, and gets it in any case.
+        // If a manual resend was requested while this attempt was running, this attempt doesn't count as that resend.
         let is_overtaken = delivery.asked_from.is_some() && outcome.asked != Some(delivery.asked);
         let is_the_asked_one = delivery.asked_from.is_some() && !is_overtaken;
-        // An earlier leader may have tried at the same time. A success counts in any case; a failure was already
-        // recorded.
+        // A previous leader may have made the same attempt concurrently. A success always counts, but a failure has
+        // already been recorded.
         let is_known = delivery.tries != outcome.tries_before && !is_the_asked_one;
         if is_known && (is_overtaken || outcome.verdict != Verdict::Succeeded) {
             return Ok(false);
         }
-        // An attempt beside the schedule neither advances nor ends it.
+        // An extra attempt outside the retry schedule neither advances nor ends that schedule.
         let is_extra = delivery.resends.scheduled.is_some() && (outcome.asked.is_some() || !is_overtaken);
         delivery.resends.woken_at.take_if(|_| !is_extra);
         let outcome = match outcome.verdict {
@@ -164,7 +165,7 @@ impl RecordOutcomes {
             }
             _ => outcome,
         };
-        // Nothing else follows from one more attempt that failed.
+        // If a manual resend of a finished delivery fails, the delivery keeps its final status.
         let settled = delivery.settled_before().filter(|_| outcome.verdict != Verdict::Succeeded);
         let id = self.keep_attempt(tx, endpoint, outcome, settled.is_some())?;
         delivery.tries = delivery.tries.saturating_add(1);
@@ -200,19 +201,20 @@ impl RecordOutcomes {
         }
         let verdict = format1::verdict_on_endpoint(tx.rows, outcome.verdict)?;
         let failing = self.keep_failing(tx, endpoint, verdict)?;
-        // There are no messages about operational endpoints themselves, and only people enable and disable them.
+        // Operational endpoints cause no operational events themselves, and are never disabled automatically.
         if outcome.app != AppId::OPERATIONAL {
             self.draw_conclusions(tx, subscriber, outcome, verdict, id, failing)?;
         }
         Ok(true)
     }
 
-    /// For messages about an outcome.
+    /// Returns the creation context for operational events about an outcome.
     fn stamp(&self, outcome: &DeliveryOutcome) -> Stamp {
         Stamp { nonce: outcome.nonce, wall_ms: self.wall_ms, trace: None }
     }
 
-    /// Notes what follows from an attempt, for the time after the one that a person has asked for meanwhile.
+    /// Handles an attempt during which a manual resend was requested. The delivery stays due for that resend, and this
+    /// attempt's retry time or final status is saved for afterwards.
     fn keep_for_asked(
         &self,
         tx: &WebhookTx<'_>,
@@ -231,13 +233,14 @@ impl RecordOutcomes {
         Ok(())
     }
 
-    /// When a delivery is due again: after this pause, but not before the time that its schedule has set.
+    /// Returns when a delivery is next due: after the backoff `after_us`, but not before an already scheduled retry.
     fn retry(&self, tx: &WebhookTx<'_>, after_us: u64, scheduled: Option<Due>) -> Due {
         let next = Due { at: tx.now.plus_us(after_us.max(1)), wall_ms: self.wall_ms.saturating_add(after_us / 1_000) };
         scheduled.filter(|scheduled| scheduled.at >= next.at).unwrap_or(next)
     }
 
-    /// Ends a delivery whose attempt was made, or makes it due again. `settled`: what had become of it before.
+    /// Finishes a delivery after an attempt, or schedules its retry. `settled` is the final status that it had before a
+    /// manual resend, if any.
     fn end_or_repeat(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -253,7 +256,8 @@ impl RecordOutcomes {
         let again_after_us = match outcome.verdict {
             _ if settled.is_some() => None,
             Verdict::Retry { after_us } => Some(after_us),
-            // The endpoint is disabled now. When it is enabled again, its queue goes on where it was.
+            // The endpoint is being disabled. Keep this delivery pending, so that its queue continues in order once the
+            // endpoint is enabled again.
             Verdict::Gone if delivery.place.is_some() => Some(0),
             _ => None,
         };
@@ -275,7 +279,7 @@ impl RecordOutcomes {
         Ok(())
     }
 
-    /// Lists a failed probe, unless this is a repeated report.
+    /// Records a failed probe as an attempt, unless this is a duplicate report. Returns whether it did.
     fn keep_probe(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -311,9 +315,9 @@ impl RecordOutcomes {
         Ok(id)
     }
 
-    /// Records since when the endpoint has been failing, including this outcome. Only a message that is given up counts
-    /// as a failure; a failed try that will be repeated doesn't. An old failure is forgotten if much time has passed
-    /// since.
+    /// Updates and returns the time since which the endpoint has been failing. Only an exhausted delivery or a request
+    /// to stop counts as a failure; an attempt that will be retried doesn't. A start time older than twice
+    /// `disable_after_us` is forgotten.
     fn keep_failing(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -336,7 +340,7 @@ impl RecordOutcomes {
         Ok(failing)
     }
 
-    /// Tells operational endpoints that messages wait behind one that was given up.
+    /// Publishes an operational event that an exhausted delivery is blocking its ordering queue.
     fn tell_of_queue(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -354,8 +358,8 @@ impl RecordOutcomes {
         notice.publish(tx, self.stamp(outcome), self.retention_us)
     }
 
-    /// Disables the endpoint if its receiver asked to stop or if it has failed for too long. Publishes messages about
-    /// that, and about deliveries that were given up.
+    /// Disables the endpoint if its receiver asked to stop or if it has failed for too long. Publishes operational
+    /// events about that, and about deliveries that are failing, recovered or exhausted.
     fn draw_conclusions(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -372,7 +376,7 @@ impl RecordOutcomes {
             let about = AboutEndpoint::read(tx.rows, endpoint, subscriber.row.uid.as_ref())?;
             notice(about_attempt(tx, about, outcome, attempt)?).publish(tx, stamp, self.retention_us)?;
         }
-        // An inbox is never disabled, because its events would be withheld.
+        // An inbox's endpoint is never disabled, because its events would then be withheld.
         let Some(failing) = failing.filter(|_| !subscriber.row.spec.disabled && !is_of_inbox) else { return Ok(()) };
         let for_too_long = tx.now.since_us(failing.since) >= self.disable_after_us;
         if verdict == Verdict::Gone || (verdict == Verdict::Exhausted && for_too_long) {
@@ -389,7 +393,7 @@ impl RecordOutcomes {
     }
 }
 
-/// What operational endpoints are told about an attempt.
+/// Builds the details of an attempt for an operational event.
 fn about_attempt(
     tx: &WebhookTx<'_>,
     endpoint: AboutEndpoint,
@@ -409,25 +413,26 @@ fn about_attempt(
     })
 }
 
-/// After this many failures, the owner of the cluster is told that a delivery fails.
+/// The number of failed attempts after which an operational event reports that a delivery is failing.
 const FAILING_AFTER: u16 = 4;
-/// An inbox retries sooner. So many failures take four minutes, which is longer than a restart of its upstream.
+/// The number of failed attempts after which an inbox's delivery is reported as failing. Inboxes retry sooner, so this
+/// many take four minutes, which is longer than a restart of the upstream.
 const INBOX_FAILING_AFTER: u16 = 10;
 
-/// The rows that an outcome changes, also in a queue, and the rows of a notice to the largest number of operational
-/// endpoints.
+/// An estimate of the rows that one outcome changes, including those of an ordering queue. `OPERATIONAL_EVENT_ROWS` is
+/// the estimate for an event to the maximum number of operational endpoints.
 const ROWS: usize = 10;
 pub(crate) const NOTICE_ROWS: usize = 6 + 3 * OPERATIONAL_ENDPOINTS_MAX as usize;
 
 impl DeliveryOutcome {
-    /// About how many rows it changes at most.
+    /// Returns an approximate upper bound on the rows that recording this outcome changes.
     pub fn rows_estimate(&self) -> usize {
         let is_told =
             self.notice(FAILING_AFTER).or(self.notice(INBOX_FAILING_AFTER)).is_some() || self.verdict == Verdict::Gone;
         if is_told { ROWS + NOTICE_ROWS } else { ROWS }
     }
 
-    /// What operational endpoints are told about the attempt.
+    /// Returns the constructor of the operational event that this attempt causes, if it causes one.
     fn notice(&self, failing_after: u16) -> Option<fn(AboutAttempt) -> Notice> {
         match self.verdict {
             Verdict::Retry { .. } if self.tries_before.saturating_add(1) == failing_after => {
@@ -439,7 +444,7 @@ impl DeliveryOutcome {
         }
     }
 
-    /// An upper bound of the encoded size, without tags and lengths.
+    /// Returns an upper bound on the encoded size of the outcome's strings, without tags and lengths.
     pub(crate) fn bytes(&self) -> usize {
         self.answer.body.len() + self.answer.url.len()
     }

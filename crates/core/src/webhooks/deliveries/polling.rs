@@ -1,8 +1,8 @@
-//! Polling: a receiver that can't be called asks for its messages. They have the same numbers and signatures as
-//! deliveries.
+//! Polling: a receiver that can't accept HTTP requests fetches its messages instead. They have the same sequence
+//! numbers and signatures as pushed deliveries.
 //!
-//! An endpoint may have several consumers. Each is a name with the number up to which it has committed, so that it goes
-//! on there after a crash. What is read stays readable for as long as messages are kept.
+//! An endpoint may have several consumers. Each has a name and a committed sequence number, from which it continues
+//! after a crash. Reading a message doesn't remove it: it stays readable for its whole retention period.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,49 +24,49 @@ use crate::{
     },
 };
 
-/// Rows read at a time.
+/// The number of rows that one scan reads.
 const CHUNK_ROWS: usize = 64;
 
-/// From where messages are read.
+/// The position from which a poll reads messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadFrom {
-    /// Behind what the consumer has committed. A new consumer begins with the oldest message.
+    /// After this consumer's committed sequence number. A new consumer begins with the oldest message.
     Consumer(Name),
-    /// Behind the message with this number.
+    /// After the message with this sequence number.
     Number(u64),
-    /// With the first message since this display time.
+    /// From the first message published at or after this wall-clock time, in Unix milliseconds.
     Time(u64),
 }
 
-/// Messages for a receiver that polls.
+/// A page of messages for a polling receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolledMessages {
     pub app: AppId,
     pub endpoint: EndpointId,
     pub messages: Vec<PolledMessage>,
-    /// The number up to which messages were looked at.
+    /// The highest sequence number that was examined. The next poll can continue after it.
     pub reached: u64,
-    /// There are no further messages now.
+    /// Whether there are no further messages at the moment.
     pub done: bool,
-    /// They sign the messages, the newest first.
+    /// The secrets with which to sign the messages, newest first.
     pub secrets: Vec<Secret>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PolledMessage {
     pub number: u64,
-    /// With its payload.
+    /// The message, including its payload.
     pub message: MessageView,
 }
 
-/// Where a consumer goes on.
+/// The new position of a polling consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MoveTo {
-    /// It has processed everything up to this number. It never goes back by that.
+    /// The consumer has processed everything up to this sequence number. A commit never moves it backwards.
     Committed(u64),
-    /// Behind this number, also back.
+    /// Seeks to just after this sequence number, forwards or backwards.
     Number(u64),
-    /// To the first message since this display time.
+    /// Seeks to the first message published at or after this wall-clock time, in Unix milliseconds.
     Time(u64),
 }
 
@@ -111,7 +111,8 @@ impl MoveConsumer {
 }
 
 impl WebhookTx<'_> {
-    /// Gives a message the next number of an endpoint whose receiver polls. `before`: what became of it so far.
+    /// Makes a message available on a polled endpoint, under the endpoint's next sequence number. `before` is the
+    /// message's existing delivery to that endpoint, if any.
     pub(crate) fn offer(
         &mut self,
         endpoint: EndpointKey,
@@ -124,15 +125,15 @@ impl WebhookTx<'_> {
         }
         state.sequence = state.sequence.saturating_add(1);
         self.put(keys::numbered(endpoint, state.sequence), &message);
-        // Receivers may be waiting.
+        // Wake any long polls that are waiting for a message.
         self.touch(endpoint);
         let offered = DeliveryRow::new(state.sequence, DeliveryStatus::Offered);
         self.put_delivery((endpoint, message), Before::of(before, row), &offered)
     }
 }
 
-/// The greatest number so that all messages up to it were published before `wall_ms`. Later messages have greater
-/// numbers, so it is found by halving.
+/// Returns the greatest sequence number up to which all messages were published before `wall_ms`. Later messages have
+/// greater numbers, so it is found by binary search.
 fn number_before(
     rows: &(impl ReadRows + ?Sized),
     endpoint: EndpointKey,
@@ -161,7 +162,7 @@ fn number_before(
     Ok(from)
 }
 
-/// Reads the next messages, at most `limit`.
+/// Reads at most `limit` messages of a polled endpoint, starting at `from`.
 pub(crate) fn poll(
     rows: &CountedRows<'_>,
     endpoint: EndpointKey,
@@ -206,7 +207,8 @@ pub(crate) fn poll(
     Ok(PolledMessages { app: endpoint.app, endpoint: endpoint.endpoint, messages, reached, done, secrets })
 }
 
-/// What people see of a message that waits to be read: it is delivered once a consumer has committed it.
+/// Returns the status that the API shows for a delivery. A message on a polled endpoint counts as pending until a
+/// consumer has committed it, and as succeeded afterwards.
 pub(crate) fn shown_status(
     rows: &(impl ReadRows + ?Sized),
     endpoint: EndpointKey,

@@ -1,7 +1,7 @@
-//! Sends a message to an endpoint once more, because a person asked for it.
+//! Manual resends: one more attempt to deliver a message to an endpoint, at a user's request.
 //!
-//! A delivery has one due time. If its retry schedule still runs, the time of the next retry is put aside, and is
-//! restored when the attempt has failed.
+//! A delivery has only one due time. If its retry schedule is still running, the time of the next retry is saved, and
+//! is restored if the resend fails.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +24,8 @@ use crate::{
     },
 };
 
-/// The endpoint gets the message even if it did not match it before.
+/// An action that resends a message to an endpoint, even if the endpoint did not match the message when it was
+/// published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resend {
     pub app: AppRef,
@@ -48,8 +49,9 @@ impl Resend {
 }
 
 impl WebhookTx<'_> {
-    /// Makes a message due for an endpoint, whatever became of it `before`. False if its payload is gone. In a queue,
-    /// it comes after the others, unless it has a place already. The caller stores the `state` of the endpoint.
+    /// Makes a message due for an endpoint, whatever the state of its earlier delivery `before`. Returns false if the
+    /// payload has been removed. On an ordered endpoint, the message goes to the back of its queue, unless it is in the
+    /// queue already. The caller must store the endpoint's `state`.
     pub(crate) fn send_again(
         &mut self,
         endpoint: EndpointKey,
@@ -70,7 +72,7 @@ impl WebhookTx<'_> {
             DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
         });
         let (due, place) = match known.place {
-            // It waits behind others, and is sent when its turn comes.
+            // The message is already queued behind others, and will be sent when it reaches the head.
             Some(place) if known.due.is_none() && !place.blocks => return Ok(true),
             None if known.due.is_none() => {
                 let queue = row.queue(spec.ordering);

@@ -1,6 +1,8 @@
-//! Wakes deliveries that wait for a retry: each gets an attempt now, beside its schedule.
+//! Wakes deliveries that are waiting for a retry: each gets an extra attempt right away, without changing its retry
+//! schedule.
 //!
-//! A job does that, in the order of the due index. A person starts it for any endpoint, and a success for an inbox.
+//! A job does the waking, in the order of the due index. A user can start one for any endpoint. For an inbox, a
+//! successful delivery also starts one.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,36 +25,36 @@ use crate::{
 
 /// A delivery that is due this soon is not woken, because its attempt may begin before the entry is applied.
 const SOON_US: u64 = 2_000_000;
-/// Successes start jobs at most this often, because each job reads all deliveries that wait.
+/// The minimum time between wake jobs that successful deliveries start, because each job reads all waiting deliveries.
 const JOBS_APART_US: u64 = 10_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WokenBy {
     Person,
-    /// An attempt has succeeded after others had failed. This wakes a delivery only once in each pause of its
-    /// schedule, because it may be one that always fails.
+    /// An attempt succeeded after others had failed. This wakes a delivery only once between two scheduled retries,
+    /// because that delivery may be one that always fails.
     Success,
-    /// The dispatcher has tried a waiting event before its time, and that has succeeded. An event that fails
-    /// after each wake is left out more and more often, because it may be what takes the upstream down.
+    /// The dispatcher's probe, an early attempt for one waiting event, succeeded. An event that fails after each wake
+    /// is skipped with exponential backoff, because it may be the one that crashes the upstream.
     Probe,
 }
 
-/// Returns how long probes don't wake an event again, after so many attempts beside its schedule have failed.
+/// Returns how long probes must not wake an event again, after this many of its extra attempts have failed.
 fn wake_pause_us(failures: u16) -> u64 {
     match failures {
         0..=2 => 0,
-        // From a minute to about an hour.
+        // The backoff doubles from a minute to about an hour.
         _ => 60_000_000 << (failures - 3).min(6),
     }
 }
 
 impl WebhookTx<'_> {
-    /// Returns the time from which on deliveries are woken.
+    /// Returns the earliest due time that is worth waking. Deliveries that are due sooner are left alone.
     pub(crate) fn wakes_from(&self) -> ShardTime {
         self.now.plus_us(SOON_US)
     }
 
-    /// Makes a delivery due now, and puts the time of its retry aside.
+    /// Makes a delivery due now, and saves the time of its scheduled retry.
     pub(crate) fn wake(&mut self, endpoint: EndpointKey, waiting: DueDelivery, delivery: DeliveryRow, wall_ms: u64) {
         let (now, message) = (Due { at: self.now, wall_ms }, waiting.item.message);
         self.delete(keys::delivery_due(endpoint, waiting.item));
@@ -61,7 +63,7 @@ impl WebhookTx<'_> {
         self.put(keys::delivery(endpoint, message), &DeliveryRow { due: Some(now), resends, ..delivery });
     }
 
-    /// Does the next piece of a job, which looks at `room` deliveries at most.
+    /// Runs the next batch of a wake job, which examines at most `capacity` deliveries.
     pub(crate) fn continue_waking(
         &mut self,
         id: JobId,
@@ -74,7 +76,7 @@ impl WebhookTx<'_> {
         let backs_off = by == WokenBy::Probe && !format5::wakes_without_backoff(self)?;
         for waiting in &found {
             (job.reached, job.looked_at) = (keys::delivery_due(endpoint, waiting.item), job.looked_at + 1);
-            // A failure may put a delivery ahead of the job again.
+            // A woken delivery that fails again may be rescheduled ahead of the job's cursor, so don't wake it twice.
             let is_wanted = |delivery: &DeliveryRow| {
                 let pause_us = if backs_off { wake_pause_us(delivery.resends.tries) } else { 0 };
                 let has_rested = |at: ShardTime| by != WokenBy::Success && at.plus_us(pause_us) < job.began_at;
@@ -102,7 +104,7 @@ impl WebhookTx<'_> {
         Ok(due(self.rows, endpoint, ShardTime(u64::MAX), after, limit)?.0)
     }
 
-    /// Notes that an attempt of the schedule has failed in an inbox.
+    /// Records that a scheduled attempt has failed in an inbox, so that the next success wakes the waiting events.
     pub(crate) fn note_failure(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let mut state = self.endpoint_state(endpoint)?;
         if !std::mem::replace(&mut state.waking.has_failed, true) {
@@ -111,7 +113,8 @@ impl WebhookTx<'_> {
         Ok(())
     }
 
-    /// Starts a job if the success of an event with this due time shows that the upstream of its inbox is back.
+    /// Starts a wake job if a successful delivery shows that the inbox's upstream has recovered. `due` is when that
+    /// delivery was due, which reveals whether it was a probe.
     pub(crate) fn wake_after_success(
         &mut self,
         endpoint: EndpointKey,

@@ -34,36 +34,37 @@ use crate::{
     },
 };
 
-/// How long a deleted endpoint is shown with its messages.
+/// How long a deleted endpoint is still shown in the deliveries of its messages.
 const SHOWN_US: u64 = RETENTION_DAYS_DEFAULT * 86_400 * 1_000_000;
 
-/// The part of an endpoint that callers set. The node that received the call has checked the URL.
+/// The part of an endpoint that callers set. The node that received the request has already validated the URL.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointSpec {
-    /// With its password hidden. Empty if the receiver polls.
+    /// The URL, with any password masked. It is empty for a polled endpoint.
     pub url: String,
-    /// Never part of a view. A command leaves it out if the URL has none, or if the password stays as it is.
+    /// The URL's password, which the API never shows. A command omits it if the URL has none, or to keep the stored
+    /// one.
     pub password: Option<Sealed>,
     pub description: String,
-    /// Messages per second.
+    /// The maximum messages per second to this endpoint.
     pub rate_limit: Option<u32>,
     pub disabled: bool,
-    /// Only messages of these types; `None`: of all types.
+    /// The event types that the endpoint subscribes to, or `None` for all types.
     pub event_types: Option<BTreeSet<Name>>,
-    /// Only messages on one of these channels; `None`: all messages.
+    /// The endpoint only gets messages on one of these channels, or all messages if this is `None`.
     pub channels: Option<BTreeSet<String>>,
     pub metadata: BTreeMap<String, String>,
     pub ordering: Ordering,
-    /// The pauses between attempts, in seconds. `None`: those of the cluster.
+    /// The delays between attempts in seconds, or `None` for the cluster's default schedule.
     pub retry_schedule_s: Option<Vec<u32>>,
-    /// Nothing is sent: the receiver asks for its messages. This never changes.
+    /// Whether the receiver polls for its messages, instead of having them sent. It can't be changed after creation.
     pub polled: bool,
     #[serde(default, skip_serializing_if = "crate::codec::is_default")]
     pub options: EndpointOptions,
 }
 
 impl EndpointSpec {
-    /// Whether the endpoint gets a message of this type on these channels.
+    /// Returns whether the endpoint subscribes to a message of this type on these channels.
     pub(crate) fn matches(&self, event_type: &Name, channels: &[String]) -> bool {
         self.event_types.as_ref().is_none_or(|wanted| wanted.contains(event_type))
             && self.channels.as_ref().is_none_or(|wanted| channels.iter().any(|channel| wanted.contains(channel)))
@@ -74,10 +75,10 @@ impl EndpointSpec {
     }
 }
 
-/// The changes of an endpoint. `None` leaves a field as it is, `Some(None)` removes its value.
+/// A partial update of an endpoint. `None` leaves a field unchanged, and `Some(None)` removes its value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointPatch {
-    /// Unlike an application's, an endpoint's uid may change.
+    /// The new uid. Unlike an application's uid, an endpoint's may change.
     #[serde(with = "removable")]
     pub uid: Option<Option<Name>>,
     pub url: Option<String>,
@@ -99,10 +100,11 @@ pub struct EndpointPatch {
     pub options: OptionsPatch,
 }
 
-/// What is shown instead of a password.
+/// The mask that is shown instead of a password.
 const HIDDEN: &str = "****";
 
-/// A URL as everybody may see it, and its password. `None`: it has no password, or it is a URL that was shown.
+/// Splits a URL into its masked form and its password. The password is `None` if the URL has none, or is already
+/// masked.
 pub fn split_password(url: &str) -> (Cow<'_, str>, Option<&str>) {
     let Some(at) = password_at(url) else { return (Cow::Borrowed(url), None) };
     match &url[at.clone()] {
@@ -111,7 +113,7 @@ pub fn split_password(url: &str) -> (Cow<'_, str>, Option<&str>) {
     }
 }
 
-/// Puts the password back into a URL that was split.
+/// Puts the password back into a URL that [`split_password`] has masked.
 pub fn reveal_password(url: &str, password: &str) -> String {
     match password_at(url) {
         Some(at) => format!("{}{password}{}", &url[..at.start], &url[at.end..]),
@@ -119,37 +121,37 @@ pub fn reveal_password(url: &str, password: &str) -> String {
     }
 }
 
-/// Where the password of a URL is.
+/// Returns the byte range of the password in a URL.
 fn password_at(url: &str) -> Option<Range<usize>> {
     let Range { start, end } = credentials_at(url)?;
     Some(start + url[start..end].find(':')? + 1..end)
 }
 
-/// Where the user name and the password of a URL are.
+/// Returns the byte range of the user name and password in a URL.
 fn credentials_at(url: &str) -> Option<Range<usize>> {
     let start = url.find("://").map_or(0, |at| at + 3);
     let end = url[start..].find(['/', '?', '#']).map_or(url.len(), |at| start + at);
     Some(start..start + url[start..end].rfind('@')?)
 }
 
-/// Returns a URL that has no credentials up to its path: its scheme, its host and its port.
+/// Returns the scheme, host and port of a URL. The URL must not contain credentials.
 pub fn origin(url: &str) -> &str {
     let start = url.find("://").map_or(0, |at| at + 3);
     url[start..].find(['/', '?', '#']).map_or(url, |at| &url[..start + at])
 }
 
-/// Whether a URL has a user name or a password. Deliveries carry them in the `Authorization` header.
+/// Returns whether a URL has a user name or a password. Deliveries send them in the `Authorization` header.
 pub fn has_credentials(url: &str) -> bool {
     credentials_at(url).is_some_and(|at| !at.is_empty())
 }
 
-/// Whether one of these headers is `Authorization`.
+/// Returns whether one of these header names is `Authorization`.
 pub fn has_authorization<'n>(names: impl IntoIterator<Item = &'n String>) -> bool {
     names.into_iter().any(|name| name.eq_ignore_ascii_case("authorization"))
 }
 
-/// Refuses credentials in a URL beside an `Authorization` header. Only calls that bring one of the two are checked, so
-/// an endpoint that was stored with both can still be changed otherwise.
+/// Refuses the combination of credentials in the URL and an `Authorization` header. Only requests that set one of the
+/// two are checked, so an endpoint that was stored with both can still be changed in other ways.
 fn check_credentials<'n>(tx: &WebhookTx<'_>, url: &str, headers: impl IntoIterator<Item = &'n String>) -> Changed<()> {
     if has_credentials(url) && has_authorization(headers) && !format2::allows_two_credentials(tx)? {
         return Err(Refusal::TwoCredentials.into());
@@ -157,18 +159,18 @@ fn check_credentials<'n>(tx: &WebhookTx<'_>, url: &str, headers: impl IntoIterat
     Ok(())
 }
 
-/// An endpoint in the API. It never contains the secret, and its URL has no password.
+/// An endpoint as the API shows it. It never contains the signing secret, and the password in its URL is masked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointView {
     pub id: EndpointId,
     pub uid: Option<Name>,
     pub spec: EndpointSpec,
-    /// Display times.
+    /// The wall-clock time of creation. This and the update time are only for display.
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }
 
-/// Names are stored as given, and compared without regard to case.
+/// The custom headers of an endpoint. Names are stored as given, and compared case-insensitively.
 pub type Headers = BTreeMap<String, Sealed>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,7 +181,7 @@ pub struct CreateEndpoint {
     pub headers: Headers,
     /// The caller's secret, or one that the receiving node generated.
     pub secret: Secret,
-    /// The retention of a message to operational endpoints.
+    /// The retention of the operational event that reports this change.
     pub retention_us: u64,
 }
 
@@ -190,9 +192,9 @@ pub struct PutEndpoint {
     pub endpoint: EndpointRef,
     pub uid: Option<Name>,
     pub spec: EndpointSpec,
-    /// For a new endpoint.
+    /// The signing secret, which is only used if the endpoint is created.
     pub secret: Secret,
-    /// The retention of a message to operational endpoints.
+    /// The retention of the operational event that reports this change.
     pub retention_us: u64,
 }
 
@@ -201,7 +203,7 @@ pub struct PatchEndpoint {
     pub app: AppRef,
     pub endpoint: EndpointRef,
     pub patch: EndpointPatch,
-    /// The retention of a message to operational endpoints.
+    /// The retention of the operational event that reports this change.
     pub retention_us: u64,
 }
 
@@ -209,11 +211,12 @@ pub struct PatchEndpoint {
 pub struct DeleteEndpoint {
     pub app: AppRef,
     pub endpoint: EndpointRef,
-    /// The retention of a message to operational endpoints.
+    /// The retention of the operational event that reports this change.
     pub retention_us: u64,
 }
 
-/// Replaces all headers. With `patch` it sets the headers that have a value, and removes those without one.
+/// An action that replaces all custom headers of an endpoint. With `patch`, it only sets the headers that have a value,
+/// and removes those without one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetHeaders {
     pub app: AppRef,
@@ -222,14 +225,15 @@ pub struct SetHeaders {
     pub headers: BTreeMap<String, Option<Sealed>>,
 }
 
-/// Signs with a new secret from now on. The former secrets are used as well until their grace period ends.
+/// An action that gives an endpoint a new signing secret. Deliveries are also signed with the previous secrets until
+/// their grace period ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotateSecret {
     pub app: AppRef,
     pub endpoint: EndpointRef,
     pub secret: Secret,
     pub grace_us: u64,
-    /// The retention of a message to operational endpoints.
+    /// The retention of the operational event that reports this change.
     pub retention_us: u64,
 }
 
@@ -253,7 +257,7 @@ impl PutEndpoint {
             let row = new_row(stamp, Some(uid), self.spec.clone(), Headers::new(), self.secret.clone());
             return create(tx, stamp, app, row, self.retention_us);
         };
-        // If the path has the uid, the endpoint keeps it, so that a repeated call finds the same endpoint.
+        // If the path names the endpoint by uid, keep that uid, so that a retry finds the same endpoint.
         let named_by = match &self.endpoint {
             EndpointRef::Uid(uid) => Some(uid.clone()),
             EndpointRef::Id(_) => None,
@@ -288,7 +292,8 @@ impl PatchEndpoint {
 }
 
 impl DeleteEndpoint {
-    /// Pending deliveries are removed piece by piece. Attempts stay in the lists of their messages.
+    /// Deletes the endpoint. Its pending deliveries are removed later in batches, and its attempts stay listed under
+    /// their messages.
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
         let mut app = tx.find_owner(&self.app)?.ok_or(Refusal::NoApp)?;
         let found = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?;
@@ -371,7 +376,7 @@ fn new_row(stamp: Stamp, uid: Option<Name>, spec: EndpointSpec, headers: Headers
     EndpointRow { uid, spec, headers, secret, former: Vec::new(), created_wall_ms, updated_wall_ms }
 }
 
-/// Tells operational endpoints about an endpoint. They don't hear of each other.
+/// Publishes an operational event about an endpoint. Changes to the operational endpoints themselves are not reported.
 fn tell(
     tx: &mut WebhookTx<'_>,
     stamp: Stamp,
@@ -431,7 +436,7 @@ fn update(
     if spec.polled {
         (spec.url, spec.password) = (String::new(), None);
     }
-    // A client may send back the URL as it was shown. Then the password stays. Another URL must not get it.
+    // A client may send back the masked URL, and then the stored password is kept. A different URL must not inherit it.
     if spec.password.is_none() && spec.url == found.row.spec.url {
         spec.password = found.row.spec.password.clone();
     }
@@ -454,7 +459,7 @@ fn update(
         }
     }
     if found.row.spec.disabled && !spec.disabled {
-        // An endpoint that is enabled again starts without earlier failures.
+        // Re-enabling an endpoint clears its history of failures.
         let state = tx.endpoint_state(found.key)?;
         tx.put(keys::endpoint_state(found.key), &EndpointState { failing: None, ..state });
     }
@@ -479,7 +484,7 @@ fn store(tx: &mut WebhookTx<'_>, found: &StoredEndpoint) -> Result<(), RowsError
 }
 
 impl EndpointRow {
-    /// The secrets that sign its messages now, the newest first.
+    /// Returns the secrets that currently sign the endpoint's messages, newest first.
     pub(crate) fn valid_secrets(&self, now: ShardTime) -> Vec<Secret> {
         let former = self.former.iter().filter(|former| now < former.ends_at).map(|former| &former.secret);
         std::iter::once(&self.secret).chain(former).cloned().collect()

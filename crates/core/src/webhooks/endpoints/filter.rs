@@ -1,7 +1,7 @@
 //! An endpoint's filter selects messages by their payloads, in Hookdeck's notation:
 //! `{"site": "north", "severity": {"$gte": 3}}`.
 //!
-//! Filters run in `apply`, so their cost is bounded. Each term is one look-up or one comparison, and none depends on the
+//! Filters run in `apply`, so their cost is bounded. Each term is one lookup or one comparison, and none depends on the
 //! size of the payload.
 
 use std::cmp::Ordering;
@@ -21,19 +21,19 @@ pub struct Filter {
 enum Condition {
     All(Vec<Condition>),
     Any(Vec<Condition>),
-    /// The value is an object that doesn't meet this.
+    /// The value is an object that doesn't satisfy the inner condition.
     Not(Box<Condition>),
     Member(Vec<u8>, Box<Condition>),
     Exists(bool),
-    /// The value is a scalar. Whether it is one of these must be as the flag says.
+    /// The value is a scalar that is in the list if the flag is true, or not in the list if it is false.
     Among(Vec<Scalar>, bool),
-    /// The value is anything else, even an object or an array.
+    /// The value is not equal to this scalar. Objects and arrays always satisfy that.
     Differs(Scalar),
     Compares(Scalar, fn(Ordering) -> bool),
 }
 
 impl Filter {
-    /// Reads valid JSON. An error completes "the filter …".
+    /// Parses a filter from `text`, which must be valid JSON. An error message is meant to follow "the filter".
     pub fn parse(text: &str) -> Result<Filter, String> {
         if text.len() > FILTER_BYTES_MAX {
             return Err(format!("must have at most {FILTER_BYTES_MAX} bytes"));
@@ -43,12 +43,12 @@ impl Filter {
         Ok(Filter { condition, terms: parser.terms })
     }
 
-    /// Returns the number of its members, its operators and the values in its lists.
+    /// Returns the filter's number of terms: its members, its operators and the values in its lists.
     pub fn terms(&self) -> usize {
         self.terms
     }
 
-    /// Judges a single payload. Publishing reads a payload once for all filters instead.
+    /// Evaluates the filter on one payload. Publishing doesn't use this, but parses the payload once for all filters.
     pub fn matches_payload(&self, payload: &[u8]) -> bool {
         let mut paths = Paths::default();
         self.add_paths(&mut paths);
@@ -59,7 +59,7 @@ impl Filter {
         self.condition.add_paths(paths);
     }
 
-    /// The payload must have been read with this filter's paths.
+    /// Evaluates the filter on a payload that was already parsed. The parse must have included this filter's paths.
     pub(crate) fn matches(&self, payload: &Found<'_>) -> bool {
         self.condition.holds(payload)
     }
@@ -95,11 +95,12 @@ impl Condition {
     }
 }
 
-/// Where a condition stands.
+/// The parser's position within a filter.
 #[derive(Clone, Copy)]
 struct Place {
     depth: usize,
-    /// It is about an object, so it can only name members: at the top, and within `$not` and `$and`.
+    /// Whether the condition applies to an object, and so may only name members. That is the case at the top level, and
+    /// within `$not` and `$and`.
     is_object: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Finds a few values in a payload without building its tree. Filters and templates name what they need as [`Paths`],
-//! and one pass over the payload finds all of it. The values stay text, so a number keeps its digits.
+//! Extracts a few values from a JSON payload without building its tree. Filters and templates list what they need in a
+//! [`PathTree`], and one pass over the payload finds all of it. The values stay as text, so a number keeps its digits.
 
 use std::{borrow::Cow, cell::OnceCell, cmp::Ordering, collections::BTreeMap, fmt};
 
@@ -9,11 +9,11 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// The wanted members of a value, each with the wanted members of its own.
+/// A trie of the JSON members to extract: each member name maps to the members wanted below it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Paths(BTreeMap<Vec<u8>, Paths>);
 
-/// A JSON value, with those of its members that were wanted.
+/// The text of a JSON value, with those of its members that a [`PathTree`] asked for.
 pub(crate) struct Found<'j> {
     pub text: &'j str,
     members: BTreeMap<&'j [u8], Found<'j>>,
@@ -24,19 +24,20 @@ pub(crate) struct Found<'j> {
 pub(crate) enum Scalar {
     Null,
     Bool(bool),
-    /// An integer also has its exact value, because ids often have more digits than a float.
+    /// A number as a float, and also exactly if it is an integer, because ids often have more digits than a float can
+    /// hold.
     Number(f64, Option<i128>),
-    /// JSON may have half of a surrogate pair, so this need not be UTF-8.
+    /// The bytes of a string. JSON allows unpaired surrogates, so they need not be valid UTF-8.
     String(Vec<u8>),
 }
 
 impl Paths {
-    /// Adds a member, and returns its own paths.
+    /// Adds a member to extract, and returns its subtree.
     pub(crate) fn add(&mut self, name: &[u8]) -> &mut Paths {
         self.0.entry(name.to_vec()).or_default()
     }
 
-    /// Reads valid JSON. Of two members with one name, the last counts.
+    /// Extracts the wanted members from `text`, which must be valid JSON. If a name occurs twice, the last one wins.
     pub(crate) fn find<'j>(&'j self, text: &'j str) -> Found<'j> {
         let mut wanted = BTreeMap::new();
         if !self.0.is_empty() {
@@ -66,7 +67,7 @@ impl<'j> Found<'j> {
 }
 
 impl Scalar {
-    /// Returns `None` for an object or an array.
+    /// Parses a JSON scalar. Returns `None` for an object or an array.
     pub(crate) fn of(text: &str) -> Option<Scalar> {
         Some(match text.as_bytes().first()? {
             b'{' | b'[' => return None,
@@ -77,7 +78,7 @@ impl Scalar {
         })
     }
 
-    /// Returns `None` if their types differ.
+    /// Compares two scalars. Returns `None` if their types differ.
     pub(crate) fn compare(&self, other: &Scalar) -> Option<Ordering> {
         match (self, other) {
             (Scalar::Null, Scalar::Null) => Some(Ordering::Equal),
@@ -93,7 +94,7 @@ impl Scalar {
 /// Visits the name and the text of each member of an object, or the index and the text of each element of an array.
 pub(crate) fn each_member<'j>(text: &'j str, visit: impl FnMut(&[u8], &'j str)) {
     if text.trim_start().starts_with(['{', '[']) {
-        // Payloads, filters and templates were checked when they arrived, so this doesn't fail.
+        // Payloads, filters and templates were validated when they arrived, so this can't fail.
         _ = serde_json::Deserializer::from_str(text).deserialize_any(Members(visit));
     }
 }

@@ -1,4 +1,4 @@
-//! Endpoints: where messages go, which ones they get, and how each is shaped and signed.
+//! Endpoints: where messages are sent, which messages each endpoint gets, and how they are transformed and signed.
 
 pub(super) mod endpoint;
 pub(super) mod filter;

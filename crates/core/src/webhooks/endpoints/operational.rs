@@ -1,7 +1,9 @@
-//! Operational endpoints receive a message when an endpoint is created, changed, deleted, disabled or enabled, when
-//! attempts fail or succeed again, when an event of a gate is refused, and when a quota reaches a threshold or closes a
-//! period. They are written on the system shard and copied into every data shard, so that such a message commits in the
-//! same entry as its cause.
+//! Operational endpoints, which receive events about Onceward itself: when an endpoint is created, changed, deleted,
+//! disabled or enabled, when attempts fail or succeed again, when a gate's event is refused, and when a quota reaches a
+//! threshold or closes a period.
+//!
+//! They are written on the system shard and copied into every data shard, so that each event commits in the same log
+//! entry as its cause.
 
 use serde::{Deserialize, Serialize};
 
@@ -27,11 +29,12 @@ use crate::{
     },
 };
 
-/// All operational endpoints at a revision of the system shard. Only applied if the shard has an older revision.
+/// A command that copies all operational endpoints, as of one revision of the system shard, to a data shard. It is
+/// ignored unless the data shard's copy is older.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyOperational {
     pub revision: u64,
-    /// By ascending id.
+    /// The endpoints, sorted by id.
     pub endpoints: Vec<OperationalEndpoint>,
 }
 
@@ -42,14 +45,15 @@ pub struct OperationalEndpoint {
     pub spec: EndpointSpec,
     pub headers: Headers,
     pub secret: Secret,
-    /// Former secrets, and how long they are still valid. This is a duration because the clocks of shards differ.
+    /// The previous secrets, each with the microseconds for which it is still valid. That is a duration because each
+    /// shard has its own clock.
     pub former: Vec<(Secret, u64)>,
     pub created_wall_ms: u64,
     pub updated_wall_ms: u64,
 }
 
 impl CopyOperational {
-    /// Returns the shard's revision afterwards.
+    /// Stores the copy, and returns the shard's revision of the operational endpoints afterwards.
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>) -> Result<u64, RowsError> {
         let copied = revision(tx.rows)?;
         if self.revision <= copied {
@@ -103,12 +107,12 @@ impl OperationalEndpoint {
     }
 }
 
-/// The revision of the operational endpoints on this shard.
+/// Returns the revision of the operational endpoints on this shard.
 pub(crate) fn revision(rows: &(impl ReadRows + ?Sized)) -> Result<u64, RowsError> {
     Ok(read(rows, &keys::OPERATIONAL_REVISION)?.unwrap_or(0))
 }
 
-/// On the system shard: all operational endpoints, for copying.
+/// Reads all operational endpoints from the system shard, as a command that copies them to a data shard.
 pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
     let now = read_clock(rows)?;
     let endpoints = Subscribers::default().of(rows, AppId::OPERATIONAL)?;
@@ -116,7 +120,7 @@ pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
     Ok(CopyOperational { revision: revision(rows)?, endpoints: endpoints.collect() })
 }
 
-/// Increases the revision if this was a change of an operational endpoint.
+/// Increments the revision of the operational endpoints, if the changed application `app` is the operational one.
 pub(crate) fn note_change(tx: &mut WebhookTx<'_>, app: AppId) -> Result<(), RowsError> {
     if app == AppId::OPERATIONAL {
         let next = revision(tx.rows)?.saturating_add(1);
@@ -125,7 +129,7 @@ pub(crate) fn note_change(tx: &mut WebhookTx<'_>, app: AppId) -> Result<(), Rows
     Ok(())
 }
 
-/// The types of all messages to operational endpoints.
+/// The event types of all operational events.
 pub const OPERATIONAL_TYPES: [&str; 15] = [
     "endpoint.blocked",
     "endpoint.created",
@@ -144,7 +148,7 @@ pub const OPERATIONAL_TYPES: [&str; 15] = [
     "message.attempt.recovered",
 ];
 
-/// A message to operational endpoints, in Svix's format.
+/// An event for the operational endpoints, in Svix's format.
 #[derive(Debug, Serialize)]
 #[serde(tag = "type", content = "data")]
 pub(crate) enum Notice {
@@ -152,7 +156,7 @@ pub(crate) enum Notice {
     EndpointDisabled {
         #[serde(flatten)]
         about: AboutEndpoint,
-        /// `None` if a person disabled it.
+        /// When the endpoint began failing, or `None` if it was disabled manually.
         #[serde(skip_serializing_if = "Option::is_none")]
         fail_since: Option<String>,
         trigger: Trigger,
@@ -161,20 +165,20 @@ pub(crate) enum Notice {
     EndpointEnabled(AboutEndpoint),
     #[serde(rename = "endpoint.created")]
     EndpointCreated(AboutEndpoint),
-    /// Its settings or its secret have changed.
+    /// An endpoint's settings or secret have changed.
     #[serde(rename = "endpoint.updated")]
     EndpointUpdated(AboutEndpoint),
     #[serde(rename = "endpoint.deleted")]
     EndpointDeleted(AboutEndpoint),
-    /// Several attempts have failed, and others will follow.
+    /// Several attempts of a delivery have failed, and it will be retried.
     #[serde(rename = "message.attempt.failing")]
     AttemptFailing(AboutAttempt),
     #[serde(rename = "message.attempt.exhausted")]
     AttemptExhausted(AboutAttempt),
-    /// After [`Notice::AttemptFailing`], an attempt has succeeded.
+    /// A delivery succeeded after it had been reported by [`OperationalEvent::AttemptFailing`].
     #[serde(rename = "message.attempt.recovered")]
     AttemptRecovered(AboutAttempt),
-    /// Messages wait behind this one, which was given up.
+    /// This message has exhausted its retries, and is blocking the messages behind it in its ordering queue.
     #[serde(rename = "endpoint.blocked", rename_all = "camelCase")]
     QueueBlocked {
         #[serde(flatten)]
@@ -228,7 +232,7 @@ pub(crate) enum Notice {
     },
 }
 
-/// Who disabled an endpoint.
+/// Whether an endpoint was disabled manually or automatically.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Trigger {
@@ -300,7 +304,7 @@ impl Notice {
         }
     }
 
-    /// Publishes it to the operational endpoints that want it, if there are any.
+    /// Publishes the event to the operational endpoints that subscribe to it, if there are any.
     pub(crate) fn publish(&self, tx: &mut WebhookTx<'_>, stamp: Stamp, retention_us: u64) -> Result<(), RowsError> {
         let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
         let subscribers = tx.subscribers.of(tx.rows, AppId::OPERATIONAL)?;
@@ -364,7 +368,7 @@ impl LimitNotice {
     }
 }
 
-/// A display time in RFC 3339.
+/// Formats Unix milliseconds as an RFC 3339 timestamp.
 pub(crate) fn rfc3339(wall_ms: u64) -> String {
     crate::time::utc(wall_ms).map(|at| format!("{at}Z")).unwrap_or_default()
 }

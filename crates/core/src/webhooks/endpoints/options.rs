@@ -1,5 +1,5 @@
-//! What fits an endpoint to its receiver, from format 7 on: a filter, a body of the receiver's choice, OAuth 2,
-//! and a second signature.
+//! Options that adapt an endpoint to its receiver: a payload filter, a custom body, OAuth 2, and a second signature.
+//! They require format 7.
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -33,12 +33,12 @@ pub struct EndpointOptions {
     pub template: Option<String>,
     pub preset: Option<Preset>,
     pub oauth: Option<Box<OAuth>>,
-    /// From format 8 on.
+    /// A signature in addition to the standard one. Requires format 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub second_signature: Option<Box<SecondSignature>>,
 }
 
-/// `None` leaves an option as it is, and `Some(None)` removes it.
+/// A partial update of an endpoint's options. `None` leaves an option unchanged, and `Some(None)` removes it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OptionsPatch {
     #[serde(with = "removable")]
@@ -49,52 +49,55 @@ pub struct OptionsPatch {
     pub preset: Option<Option<Preset>>,
     #[serde(with = "removable")]
     pub oauth: Option<Option<Box<OAuth>>>,
-    /// From format 8 on.
+    /// The new second signature. Requires format 8.
     #[serde(default, with = "removable", skip_serializing_if = "Option::is_none")]
     pub second_signature: Option<Option<Box<SecondSignature>>>,
 }
 
-/// How deliveries get their access token: by the client credentials grant of RFC 6749.
+/// The OAuth client with which deliveries get their access token, by the client credentials grant of RFC 6749.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OAuth {
     pub token_url: String,
     pub client_id: String,
-    /// No view has it. A command leaves it out to keep the stored one.
+    /// The client secret, which the API never shows. A command omits it to keep the stored one.
     pub client_secret: Option<Sealed>,
-    /// The id and the secret are sent in the body, instead of as Basic authentication.
+    /// Whether the client id and secret are sent in the request body, instead of as Basic authentication.
     pub authenticates_in_body: bool,
     pub scopes: Vec<String>,
     pub audience: Option<String>,
-    /// The API that the token is for (RFC 8707). From format 8 on.
+    /// The API that the token is for (RFC 8707). Requires format 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resource: Option<String>,
 }
 
-/// A signature that deliveries carry beside the standard one, for receivers that verify a former sender's.
+/// A signature that deliveries carry in addition to the standard one, for receivers that still verify the scheme of a
+/// previous sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecondSignature {
     pub signed_by: SignedBy,
-    /// No view has it. A command leaves it out to keep the stored one.
+    /// The signing secret, which the API never shows. A command omits it to keep the stored one.
     pub secret: Option<Sealed>,
 }
 
-/// Why an endpoint can't have its options.
+/// Why an endpoint's options were refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OptionsRefusal {
     TemplateAndPreset,
-    /// A receiver that polls gets no requests, so it has no use for a body, a token or a second signature.
+    /// A polled endpoint gets no requests, so it can't have a custom body, OAuth or a second signature.
     Polled,
-    /// The client is new, or its token URL or the receiver's origin has changed.
+    /// The client secret must be given, because the OAuth client is new, or its token URL or the receiver's origin has
+    /// changed.
     NeedsClientSecret,
-    /// The URL or a header has credentials, too.
+    /// OAuth can't be combined with credentials in the URL or in an `Authorization` header.
     OtherCredentials,
     /// The application's filters would have more than [`APP_FILTER_TERMS_MAX`] terms.
     TooManyTerms,
-    /// From format 8 on: the second signature is new, or its scheme has changed.
+    /// The secret must be given, because the second signature is new or its scheme has changed. It occurs from format 8
+    /// on.
     NeedsSignatureSecret,
 }
 
-/// What a body can say about a message, besides its payload.
+/// The metadata of a message that a custom body can include, besides the payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
     pub id: MessageId,
@@ -103,7 +106,7 @@ pub struct Event {
 }
 
 impl Event {
-    /// Returns its time in RFC 3339.
+    /// Returns the time of publication as an RFC 3339 timestamp.
     pub(crate) fn time(&self) -> String {
         let at = i64::try_from(self.wall_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         format!("{:.3}", at.unwrap_or_default())
@@ -135,12 +138,12 @@ impl OptionsPatch {
 }
 
 impl EndpointOptions {
-    /// Returns whether deliveries have another body than the payload.
+    /// Returns whether deliveries have a body from a template or a preset, instead of the raw payload.
     pub fn has_own_body(&self) -> bool {
         self.template.is_some() || self.preset.is_some()
     }
 
-    /// Returns the body of a delivery. An error completes "the template …".
+    /// Builds the body of a delivery. An error message is meant to follow "the template".
     pub fn body(&self, event: &Event, payload: &Bytes) -> Result<Bytes, String> {
         let text = || str::from_utf8(payload).unwrap_or_default();
         Ok(match (&self.template, self.preset) {
@@ -166,8 +169,8 @@ impl EndpointOptions {
     }
 }
 
-/// Checks the options of an endpoint that is new, or that replaces `before`. It keeps the stored client secret, unless
-/// another server would then get the secret or its tokens.
+/// Validates the options of an endpoint that is new, or that replaces `before`. An omitted client secret is filled in
+/// from `before`, unless a different server would then get the secret or its tokens.
 pub(crate) fn accept(
     tx: &mut WebhookTx<'_>,
     app: AppId,
@@ -194,7 +197,7 @@ pub(crate) fn accept(
         }
     }
     if let Some(signature) = &mut options.second_signature {
-        // Another scheme may read the secret in another way.
+        // Keep the stored secret only for the same scheme, because another scheme may interpret it differently.
         let stored = before.and_then(|it| it.options.second_signature.as_ref());
         let kept = stored.filter(|it| it.signed_by == signature.signed_by).and_then(|it| it.secret.clone());
         signature.secret = signature.secret.take().or(kept);

@@ -1,6 +1,7 @@
-//! Makes a chat message of any event: its type as the title, and a line for each of the payload's first values.
+//! Presets, which format any event as a Slack, Discord or Teams message: its type as the title, and a line for each of
+//! the payload's first values.
 //!
-//! A payload's text comes from strangers, so it stands only where the service reads neither markup nor mentions.
+//! Payload text is untrusted, so it is only placed where the chat service interprets neither markup nor mentions.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -12,14 +13,16 @@ use super::{
 
 /// The event type of a test message, as Svix names it.
 pub const PING: &str = "svix.ping";
-/// Slack takes 150 characters in a header. Discord takes 256 in a title, in which each may need an escape.
+/// The maximum length of the title. Slack allows 150 characters in a header. Discord allows 256 in a title, and each
+/// character may need an escape.
 const TITLE_CHARS_MAX: usize = 120;
-/// All lines together. Slack takes 3000 characters in a section, Discord 4096 in a description, and Teams 28 KB in all.
+/// The maximum total size of all lines. Slack allows 3000 characters in a section, Discord 4096 in a description, and
+/// Teams 28 KB in all.
 const LINES_BYTES_MAX: usize = 2_800;
 const LINES_MAX: usize = 25;
 const NAME_CHARS_MAX: usize = 60;
 const VALUE_CHARS_MAX: usize = 200;
-/// Deeper values are shown as JSON.
+/// The maximum depth to which objects are flattened into lines. Deeper values are shown as JSON.
 const DEPTH_MAX: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +35,7 @@ pub enum Preset {
 impl Preset {
     pub const ALL: [Preset; 3] = [Preset::Slack, Preset::Discord, Preset::Teams];
 
-    /// Returns its name in the API.
+    /// Returns the preset's name in the API.
     pub const fn name(self) -> &'static str {
         match self {
             Preset::Slack => "slack",
@@ -53,7 +56,7 @@ impl Preset {
         message.to_string()
     }
 
-    /// Returns at least one line.
+    /// Formats the payload as escaped `name: value` lines, within the size limits. There is always at least one line.
     fn lines(self, payload: &str) -> Vec<String> {
         let (mut all, mut bytes) = (Vec::new(), 0);
         add_lines("", payload, 0, &mut all);
@@ -73,13 +76,14 @@ impl Preset {
             Preset::Slack => line.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"),
             // A backtick could end the code block.
             Preset::Discord => line.replace('`', "ˋ"),
-            // Two braces would begin the function DATE or TIME. The second round is for a run of three.
+            // Two braces would begin a DATE or TIME function in a Teams card. The second pass handles a run of three.
             Preset::Teams => line.replace("{{", "{ {").replace("{{", "{ {"),
         }
     }
 }
 
-/// Adds a line like `order.id: 18` for each value, up to one more than are shown.
+/// Adds a line like `order.id: 18` for each value. It stops at one more than can be shown, so that the caller notices
+/// the truncation.
 fn add_lines(path: &str, json: &str, depth: usize, lines: &mut Vec<String>) {
     each_member(json, |name, value| {
         if lines.len() > LINES_MAX {
@@ -100,7 +104,8 @@ fn add_lines(path: &str, json: &str, depth: usize, lines: &mut Vec<String>) {
     });
 }
 
-/// Returns the beginning of a text, on one line.
+/// Truncates text to `chars_max` characters plus an ellipsis, and replaces line breaks and control characters with
+/// spaces.
 fn cut(text: &str, chars_max: usize) -> String {
     let mut chars = text.chars().map(|char| if char.is_control() || char.is_whitespace() { ' ' } else { char });
     let mut kept = String::from_iter(chars.by_ref().take(chars_max));
@@ -108,7 +113,7 @@ fn cut(text: &str, chars_max: usize) -> String {
     kept
 }
 
-/// Slack reads no markup in `plain_text`. The member `text` is for notifications.
+/// Builds a Slack message. Slack interprets no markup in `plain_text`. The `text` member is used for notifications.
 fn slack(title: &str, lines: &[String], footer: &str) -> Value {
     let plain = |text: &str| json!({ "type": "plain_text", "text": text, "emoji": false });
     let blocks = json!([
@@ -119,7 +124,8 @@ fn slack(title: &str, lines: &[String], footer: &str) -> Value {
     json!({ "text": title, "mrkdwn": false, "blocks": blocks })
 }
 
-/// Discord reads no markup in a code block, and notifies nobody with an empty `parse`.
+/// Builds a Discord message. Discord interprets no markup in a code block, and an empty `parse` list disables all
+/// mentions.
 fn discord(title: &str, lines: &[String], event: &Event) -> Value {
     let embed = json!({
         "title": title.replace('_', "\\_"),
@@ -130,7 +136,8 @@ fn discord(title: &str, lines: &[String], event: &Event) -> Value {
     json!({ "embeds": [embed], "allowed_mentions": { "parse": [] } })
 }
 
-/// An Adaptive Card reads no markup in a `TextRun`, and mentions only those whom it lists.
+/// Builds a Teams message. An Adaptive Card interprets no markup in a `TextRun`, and mentions only the users that it
+/// lists explicitly.
 fn teams(title: &str, lines: &[String], footer: &str) -> Value {
     let block = |spacing: &str, mut run: Value| {
         run["type"] = "TextRun".into();

@@ -1,7 +1,7 @@
-//! Replaces the confidential values of endpoints and gates by the same values under another key.
+//! Key rotation: replaces the secrets of endpoints and gates with the same values encrypted under another key.
 //!
-//! `apply` has no keys. So a node reads the values, encrypts them anew, and sends each with the one that it replaces. A
-//! value that somebody has changed in between stays as it is.
+//! `apply` has no encryption keys. So a node reads the secrets, re-encrypts them, and sends each new ciphertext with
+//! the old one as a compare-and-swap. A secret that was changed in between is left as it is.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,11 +17,11 @@ use crate::{
 };
 
 const PAGE_ROWS: usize = 256;
-/// A command has each value twice, and must fit into an entry.
+/// The maximum size of a page of secrets. The resulting command contains each value twice, and must fit into a log
+/// entry.
 const PAGE_BYTES: usize = 128 << 10;
 
-/// The confidential values of some endpoints of a shard, in the order of their ids. After the last page comes an empty
-/// one.
+/// A page of a shard's endpoints with their secrets, sorted by id. An empty page marks the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfidentialPage {
     pub endpoints: Vec<(EndpointKey, Vec<(Use, Sealed)>)>,
@@ -30,7 +30,7 @@ pub struct ConfidentialPage {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reencrypt {
     pub endpoints: Vec<(EndpointKey, Vec<Replacement>)>,
-    /// From format 4 on, and only on the system shard.
+    /// The replacements for one gate's secrets. Only the system shard has gates. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gate: Option<(GateName, Vec<Replacement>)>,
 }
@@ -53,7 +53,8 @@ impl Reencrypt {
                 }
             }
             tx.put_endpoint(*endpoint, &row);
-            // On a data shard, the revision says which copy it has. Only the system shard makes new ones.
+            // Only the system shard creates new revisions. On a data shard, the revision identifies the copy that it
+            // has.
             if tx.is_of_system() {
                 operational::note_change(tx, endpoint.app)?;
             }
@@ -80,7 +81,7 @@ fn values(row: &mut EndpointRow) -> impl Iterator<Item = (Use, &mut Sealed)> {
     secrets.map(|secret| (Use::Signing, secret.key_mut())).chain(headers).chain(password).chain(client).chain(second)
 }
 
-/// Returns the confidential values in the row of an endpoint.
+/// Returns the secrets in an encoded endpoint row.
 pub(crate) fn sealed_values(key: &[u8], row: &[u8]) -> Result<Vec<Sealed>, RowsError> {
     Ok(values(&mut decode(key, row)?).map(|(_, value)| value.clone()).collect())
 }

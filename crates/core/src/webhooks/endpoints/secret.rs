@@ -7,16 +7,16 @@ use crate::{
     webhooks::bounds::{ED25519_BYTES, SECRET_BYTES_MAX, SECRET_BYTES_MIN},
 };
 
-/// How a secret signs.
+/// The signature algorithm that a secret is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretKind {
     /// HMAC-SHA256. The receiver has the same key.
     Hmac,
-    /// The receiver has only the public part, which is the second half of the key.
+    /// Ed25519. The receiver has only the public key, which is the second half of the stored key.
     Ed25519,
 }
 
-/// The key's bytes, not its text.
+/// A signing secret: its algorithm, and the raw key bytes rather than their base64 text.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "(SecretKind, Sealed)")]
 pub struct Secret(SecretKind, Sealed);
@@ -43,7 +43,7 @@ impl Secret {
         &self.1
     }
 
-    /// The caller must keep the length of the value.
+    /// Returns the key for re-encryption. The caller must not change the length of its plaintext.
     pub(crate) fn key_mut(&mut self) -> &mut Sealed {
         &mut self.1
     }

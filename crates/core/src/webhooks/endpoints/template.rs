@@ -1,5 +1,5 @@
-//! An endpoint's template is a JSON document that is sent instead of the payload. Its placeholders name the event and
-//! members of the payload.
+//! An endpoint's template: a JSON document that is sent instead of the payload. Its placeholders refer to the event's
+//! metadata and to members of the payload.
 
 use super::{json_paths::Paths, options::Event};
 use crate::{
@@ -21,7 +21,7 @@ pub(crate) enum Source {
     Time,
 }
 
-/// Collects the members that a template names, so that one pass over a payload finds them all.
+/// Collects the payload members that a template refers to, so that one pass over a payload finds them all.
 impl Placeholders for Paths {
     type Placeholder = Source;
     const ALL: &str = "{payload}, {payload.NAME…}, {event.type}, {event.id} and {event.time}";
@@ -47,13 +47,13 @@ impl Placeholders for Paths {
 }
 
 impl Template {
-    /// Reads valid JSON. An error completes "the template …".
+    /// Parses a template from `text`, which must be valid JSON. An error message is meant to follow "the template".
     pub fn parse(text: &str) -> Result<Template, String> {
         let mut paths = Paths::default();
         Ok(Template { json: JsonTemplate::parse(text, &mut paths)?, paths })
     }
 
-    /// An error completes "the template …".
+    /// Renders the template for one message. An error message is meant to follow "the template".
     pub(crate) fn render(&self, event: &Event, payload: &str) -> Result<String, String> {
         let (found, bytes_max) = (self.paths.find(payload), 2 * payload.len() + RENDERED_EXTRA_BYTES_MAX);
         let [event_type, id, time] = [event.event_type.as_str(), &event.id.to_string(), &event.time()].map(quoted);

@@ -1,4 +1,4 @@
-//! Events of an API behind a gate: its answer to a request announces them.
+//! Events that a gate's upstream announces in its response to a request, and that are published as webhook messages.
 
 use std::collections::BTreeMap;
 
@@ -20,24 +20,25 @@ use crate::{
     },
 };
 
-/// An event that is published in the entry that completes a key. If it can't be published, operational endpoints are
-/// told, and the key is completed all the same.
+/// An upstream's event, which is published in the log entry that completes the request's idempotency key. If it can't
+/// be published, that is reported to the operational endpoints, and the key is still completed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateEvent {
     pub gate: GateName,
-    /// As the API wrote it.
+    /// The event type exactly as the upstream gave it, which may be invalid.
     pub event_type: String,
-    /// The error is what the gate found wrong with it.
+    /// The message to publish, or the reason why the gate found the event invalid.
     pub message: Result<NewMessage, String>,
 }
 
 impl GateEvent {
-    /// The size of its texts. The message is counted with the others.
+    /// Returns the total length of the event's strings. Its message is not included, as callers count that with the
+    /// other messages.
     pub(crate) fn bytes(&self) -> usize {
         self.gate.as_str().len() + self.event_type.len() + self.message.as_ref().map_or_else(String::len, |_| 0)
     }
 
-    /// Publishes it to the account's application, which is created if there is none.
+    /// Publishes the event to the account's application, which is created if there is none.
     pub(crate) fn publish(
         &self,
         tx: &mut WebhookTx<'_>,

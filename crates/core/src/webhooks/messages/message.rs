@@ -33,17 +33,17 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMessage {
     pub event_type: Name,
-    /// Identifies a repeated publish.
+    /// The publisher's id for the event, by which a repeated publish is recognised.
     pub event_id: Option<Name>,
     pub channels: Vec<String>,
     pub tags: Vec<String>,
     /// JSON text, exactly as received, unless [`NewMessage::compress`] has compressed it.
     pub payload: Bytes,
-    /// Removes the payload earlier than the rest of the message.
+    /// How long to keep the payload, if it should be removed earlier than the rest of the message.
     pub payload_retention_us: Option<u64>,
-    /// Endpoints that order by key get messages with the same key one after the other.
+    /// The key within which messages are delivered in order, on endpoints that order by key.
     pub ordering_key: Option<String>,
-    /// From format 6 on: the digest of a message with a compressed payload, if the replicas need it.
+    /// The message's hash from before its payload was compressed, if the replicas need it. Requires format 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plain_digest: Option<ByteArray<32>>,
 }
@@ -54,18 +54,18 @@ pub struct Publish {
     pub message: NewMessage,
     /// How long the message, its payload and its attempts are kept.
     pub retention_us: u64,
-    /// The only endpoint that gets it, whatever its filters say.
+    /// If set, only this endpoint gets the message, regardless of its filters.
     pub only: Option<EndpointRef>,
 }
 
-/// Removes the payload of a message. Deliveries that are still pending are given up.
+/// An action that removes the payload of a message. Deliveries that are still pending are cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpungeMessage {
     pub app: AppRef,
     pub message: MessageRef,
 }
 
-/// Removes what a receiver answered.
+/// An action that erases the stored response body of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpungeAttempt {
     pub app: AppRef,
@@ -73,7 +73,7 @@ pub struct ExpungeAttempt {
     pub attempt: DeliveryAttemptId,
 }
 
-/// What is shown instead. It is Svix's word.
+/// The text that replaces an erased response body. Svix uses the same.
 const EXPUNGED: &str = "EXPUNGED";
 
 impl ExpungeMessage {
@@ -102,7 +102,7 @@ impl ExpungeAttempt {
     }
 }
 
-/// A message in the API.
+/// A message as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageView {
     pub id: MessageId,
@@ -110,12 +110,12 @@ pub struct MessageView {
     pub event_type: Name,
     pub channels: Vec<String>,
     pub tags: Vec<String>,
-    /// Display time.
+    /// The wall-clock time of publication, only for display.
     pub created_wall_ms: u64,
-    /// `None` if it was not requested, or is removed already.
+    /// The payload, or `None` if it was not requested or has been removed.
     pub payload: Option<Bytes>,
     pub ordering_key: Option<String>,
-    /// From format 4 on: it is an event in an inbox.
+    /// How the message was received, if it is an event in an inbox. Requires format 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arrivals: Option<Arrivals>,
 }
@@ -133,7 +133,8 @@ impl Publish {
 }
 
 impl NewMessage {
-    /// Compresses a large payload. With `is_compared`, it spares the replicas from hashing it.
+    /// Compresses the payload if it is large. With `needs_digest`, it also stores the message's hash, so that the
+    /// replicas need not decompress and hash it.
     pub(crate) fn compress(&mut self, is_compared: bool) {
         if let Some(compressed) = payload::compress(&self.payload) {
             self.plain_digest = is_compared.then(|| self.digest().into());
@@ -167,7 +168,7 @@ impl NewMessage {
         }
     }
 
-    /// Whether its event id was published before.
+    /// Looks up whether a message with the same event id was already published, and compares its content.
     pub(crate) fn earlier(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Earlier, RowsError> {
         let Some(event_id) = &self.event_id else { return Ok(Earlier::None) };
         Ok(match read::<EventIdRow>(tx.rows, &keys::event_id(app, event_id.as_str()))? {
@@ -177,7 +178,8 @@ impl NewMessage {
         })
     }
 
-    /// Stores the message and creates its deliveries: to `only` this endpoint, or to all that match.
+    /// Stores the message and creates its deliveries: to the endpoint `only` if that is set, and otherwise to all that
+    /// match.
     pub(crate) fn append(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -189,7 +191,8 @@ impl NewMessage {
         self.store(tx, app, stamp, retention_us, only, None)
     }
 
-    /// Does the same, also for an event in an inbox, which has its arrivals and its subscriber.
+    /// Works like `append`, but can also store an event in an inbox. `received` has that event's arrivals, its digest
+    /// and its subscriber's index entries.
     pub(crate) fn store(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -216,7 +219,7 @@ impl NewMessage {
             filing: received.as_ref().and_then(|(.., filing)| filing.clone()),
         };
         if let Some(event_id) = &self.event_id {
-            // An inbox never compares contents.
+            // An inbox never compares contents, so store the digest that came with the event.
             let digest = received.map_or_else(|| self.digest(), |(_, digest, _)| digest);
             let known = EventIdRow { message: id, digest };
             tx.put(keys::event_id(app, event_id.as_str()), &known);
@@ -243,7 +246,7 @@ impl NewMessage {
     ) -> Result<(), RowsError> {
         let subscribers = tx.subscribers.of(tx.rows, app)?;
         let payload_bytes = payload::plain_bytes(&self.payload);
-        // The first filter that is needed reads the payload for all.
+        // Parse the payload lazily, and only once for all filters.
         let plain = LazyCell::new(|| payload::plain(&self.payload).unwrap_or_default());
         let found = LazyCell::new(|| subscribers.paths.find(str::from_utf8(&plain).unwrap_or_default()));
         let before = Before::of(None, row);
@@ -282,7 +285,7 @@ impl NewMessage {
         Ok(())
     }
 
-    /// SHA-256 of the content: equal for equal messages, compressed or not.
+    /// Returns the SHA-256 of the message's content, which is the same whether or not the payload is compressed.
     pub(crate) fn digest(&self) -> Digest {
         if let Some(digest) = self.plain_digest {
             return digest.into_array();
@@ -305,7 +308,7 @@ impl NewMessage {
         hash.finalize()
     }
 
-    /// An upper bound of the encoded size, without tags and lengths.
+    /// Returns an upper bound on the encoded size of the message's strings and payload, without tags and lengths.
     pub(crate) fn bytes(&self) -> usize {
         let names = self.event_type.as_str().len() + self.event_id.as_ref().map_or(0, |id| id.as_str().len());
         let lists = self.channels.iter().chain(&self.tags).map(|item| item.len() + 8).sum::<usize>();
@@ -314,23 +317,23 @@ impl NewMessage {
     }
 }
 
-/// The most endpoints that a message to `app` can go to.
+/// Returns the application's number of endpoints, which is the most that one of its messages can go to.
 pub fn endpoints_of(rows: &dyn ReadRows, app: &AppRef) -> Result<usize, RowsError> {
     Ok(find_app(rows, app)?.map_or(0, |app| app.row.endpoints as usize))
 }
 
-/// An earlier message with the same event id.
+/// The result of looking up a new message's event id among the published messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Earlier {
     None,
-    /// A message with the same content.
+    /// This message has the same event id and the same content.
     Same(MessageId),
-    /// A message with other content.
+    /// A message has the same event id, but different content.
     Other,
 }
 
 impl MessageRow {
-    /// Returns its queue at an endpoint. `None`: it waits for no other.
+    /// Returns the message's ordering queue on an endpoint with this ordering, or `None` if it is not ordered.
     pub(crate) fn queue(&self, ordering: Ordering) -> Option<QueueId> {
         match &self.filing {
             Some(filing) => filing.queue.map(|queue| queue.into_array()),
@@ -338,7 +341,7 @@ impl MessageRow {
         }
     }
 
-    /// Without its payload.
+    /// Returns the message as the API shows it, without its payload.
     pub(crate) fn view(&self, id: MessageId) -> MessageView {
         MessageView {
             id,
@@ -353,7 +356,7 @@ impl MessageRow {
         }
     }
 
-    /// When its next part is removed.
+    /// Returns when the payload expires, if that is earlier, and otherwise when the whole message does.
     pub(crate) fn next_expiry(&self) -> ShardTime {
         self.payload_expires_at.unwrap_or(self.expires_at)
     }

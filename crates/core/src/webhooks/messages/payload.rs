@@ -1,7 +1,7 @@
-//! A message's payload as entries and rows have it. The node that receives a large one compresses it, so that the
-//! replicas only copy bytes.
+//! The form in which log entries and rows hold a message's payload. The node that receives a large payload compresses
+//! it once, so that the replicas only copy bytes.
 //!
-//! A compressed payload is [`MARK`], its plain size as a big-endian u32, and an LZ4 block.
+//! A compressed payload is [`MAGIC`], the uncompressed size as a big-endian u32, and an LZ4 block.
 
 use bytes::Bytes;
 
@@ -12,14 +12,15 @@ use crate::{
     webhooks::bounds::RECEIVED_BYTES_MAX,
 };
 
-/// No plain payload begins like this: it is UTF-8, or a request that begins with the codec's version.
+/// The prefix of a compressed payload. No uncompressed payload begins like this: it is either UTF-8, or an encoded
+/// request that begins with the codec's version.
 const MARK: &[u8] = b"\xffLZ4";
-/// A smaller payload is not worth compressing.
+/// Payloads below this size are not worth compressing.
 const COMPRESSED_BYTES_MIN: usize = 1 << 10;
-/// No plain payload is as long as this.
+/// An upper bound on the size of an uncompressed payload, which protects against a corrupt length.
 const PLAIN_BYTES_MAX: usize = 2 * RECEIVED_BYTES_MAX;
 
-/// Returns `None` if the payload is small, compressed already, or would not shrink.
+/// Compresses a payload. Returns `None` if it is small, already compressed, or would not shrink.
 pub(crate) fn compress(plain: &[u8]) -> Option<Bytes> {
     if !(COMPRESSED_BYTES_MIN..PLAIN_BYTES_MAX).contains(&plain.len()) || is_compressed(plain) {
         return None;
@@ -36,14 +37,14 @@ pub(crate) fn plain_bytes(stored: &[u8]) -> u32 {
     parts(stored).map_or_else(|| u32::try_from(stored.len()).unwrap_or(u32::MAX), |(bytes, _)| bytes)
 }
 
-/// Returns `None` if the payload is damaged.
+/// Returns the uncompressed form of a stored payload, or `None` if it is corrupt.
 pub(crate) fn plain(stored: &Bytes) -> Option<Bytes> {
     let Some((bytes, block)) = parts(stored) else { return Some(stored.clone()) };
     let plain = lz4_flex::block::decompress(block, PLAIN_BYTES_MAX.min(bytes as usize)).ok()?;
     (plain.len() == bytes as usize).then(|| plain.into())
 }
 
-/// Reads the plain payload of a message. Returns `None` if it was removed.
+/// Reads and decompresses the payload of a message. Returns `None` if it was removed.
 pub(crate) fn read(rows: &dyn ReadRows, app: AppId, message: MessageId) -> Result<Option<Bytes>, RowsError> {
     let row = keys::payload(app, message);
     let damaged = || corrupt(Table::State, &row, "the payload can't be decompressed");

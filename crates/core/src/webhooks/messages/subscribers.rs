@@ -12,24 +12,26 @@ use crate::{
     },
 };
 
-/// Endpoints in the cache. Each may list a hundred types, so this is tens of megabytes in the worst case.
+/// The number of cached endpoints at which the cache is cleared. Each may list a hundred event types, so this is tens
+/// of megabytes in the worst case.
 const ENDPOINTS_KEPT_MAX: usize = 4_096;
-/// Rows read at a time.
+/// The number of rows that one scan reads.
 const CHUNK_ROWS: usize = 128;
 
-/// The cache. Call [`Subscribers::forget`] after changing an endpoint's row.
+/// A cache of each application's decoded endpoints. Call [`EndpointCache::invalidate`] after changing an endpoint's
+/// row.
 #[derive(Debug, Default)]
 pub(crate) struct Subscribers {
     by_app: BTreeMap<AppId, Arc<AppSubscribers>>,
-    /// How many endpoints are cached, over all applications. Each application adds one.
+    /// The size of the cache: the number of cached endpoints, plus one for each application.
     endpoints: usize,
 }
 
-/// The endpoints of an application, by ascending id.
+/// The cached endpoints of one application, sorted by id.
 #[derive(Debug, Default)]
 pub(crate) struct AppSubscribers {
     all: Vec<Subscriber>,
-    /// What their filters need of a payload.
+    /// The payload members that the filters of these endpoints read.
     pub paths: Paths,
 }
 

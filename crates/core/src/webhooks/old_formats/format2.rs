@@ -1,4 +1,4 @@
-//! What shards up to format 2 do differently with webhooks.
+//! The webhook behaviour that is specific to storage formats up to 2.
 
 use crate::{format::Capability, rows::RowsError, webhooks::transaction::WebhookTx};
 
@@ -12,12 +12,12 @@ pub(crate) fn restricts_uids(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.has(Capability::AccountsAsUids))
 }
 
-/// Returns whether a resend takes the place of the next retry.
+/// Returns whether a manual resend replaces the next scheduled retry, instead of being an extra attempt.
 pub(crate) fn counts_resends_as_retries(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.has(Capability::SeparateResends))
 }
 
-/// Returns whether secrets stay under the key that has encrypted them.
+/// Returns whether the shard's format is too old for re-encrypting secrets under another key.
 pub(crate) fn refuses_reencryption(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.has(Capability::Reencryption))
 }

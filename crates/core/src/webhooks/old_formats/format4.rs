@@ -1,4 +1,5 @@
-//! What shards up to format 4 do differently with webhooks, and how the events that they have stored are recognized.
+//! The webhook behaviour that is specific to storage formats up to 4, and duplicate detection for the inbox events that
+//! those formats stored.
 
 use crate::{
     codec::{self, keys},
@@ -13,17 +14,19 @@ use crate::{
     },
 };
 
-/// Returns whether an event of an inbox waits for its retry, whatever happens meanwhile.
+/// Returns whether the shard's format is too old for waking, so that an inbox's event always waits for its scheduled
+/// retry.
 pub(crate) fn never_wakes(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.has(Capability::Waking))
 }
 
-/// Returns whether the event about a closed period lacks the debt that the period began with.
+/// Returns whether the operational event for a closed quota period omits the debt that the period began with.
 pub(crate) fn omits_carried_debt(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.has(Capability::ExactBills))
 }
 
-/// Compares an event with one that was stored without its subscriber: by the type, and by the URL if that is kept.
+/// Returns whether a new event differs from the event `first`, which was stored without a subscriber. It compares the
+/// event types, and the URLs if the stored request still exists.
 pub(crate) fn differs(tx: &WebhookTx<'_>, new: &NewMessage, app: AppId, first: MessageId) -> Result<bool, RowsError> {
     let row: Option<MessageRow> = read(tx.rows, &keys::message(app, first))?;
     let own = payload::plain(&new.payload).and_then(|plain| codec::decode(&plain).ok());
@@ -32,7 +35,7 @@ pub(crate) fn differs(tx: &WebhookTx<'_>, new: &NewMessage, app: AppId, first: M
         || requests.is_some_and(|(stored, own)| !have_same_target([&stored, &own])))
 }
 
-/// Returns whether both have the same query, and the same path apart from its case and its last slash.
+/// Returns whether both requests have the same query, and the same path apart from case and trailing slashes.
 fn have_same_target(requests: [&ReceivedRequest; 2]) -> bool {
     let [(path, query), (other_path, other_query)] = requests.map(ReceivedRequest::path_and_query);
     query == other_query && path.trim_end_matches('/').eq_ignore_ascii_case(other_path.trim_end_matches('/'))

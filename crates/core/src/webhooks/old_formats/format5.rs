@@ -1,7 +1,8 @@
-//! What shards up to format 5 do differently with inboxes, and how the events that they have stored are recognized.
+//! The inbox behaviour that is specific to storage formats up to 5, and duplicate detection for the events that those
+//! formats stored.
 //!
-//! Format 5 knows an event and its subscriber by one digest, which has no secret in it. The first copy is stored under
-//! the event's id, and each other one under that id with a part of its digest.
+//! Format 5 identifies an event and its subscriber by one digest, which doesn't cover the secret. The first copy is
+//! stored under the event's id, and each further copy under that id with a part of its digest appended.
 
 use super::format4;
 use crate::{
@@ -29,7 +30,7 @@ pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &Receive) -> Resul
     };
     let known = |id: &Name| read::<EventIdRow>(tx.rows, &keys::event_id(app, id.as_str()));
     let suffixed = with_suffix(plain, &digest[..]);
-    // The first copy may have expired before this subscriber's.
+    // Check the suffixed id first, because the first copy may have expired while this subscriber's copy still exists.
     let is_other = known(&suffixed)?.is_some()
         || match known(plain)? {
             Some(first) if first.digest == Digest::default() => {
@@ -41,10 +42,10 @@ pub(crate) fn event_id(tx: &WebhookTx<'_>, app: AppId, event: &Receive) -> Resul
     Ok(Some(if is_other { suffixed } else { plain.clone() }))
 }
 
-/// Returns whether a former format has stored the event under that id for this subscriber.
+/// Returns whether this message is a copy that an older format stored for the same subscriber.
 ///
-/// Such a format knew no successors. So the event is another subscriber's only if the route still has the secret that
-/// verified it.
+/// Those formats didn't record which secret succeeds which. So the copy belongs to another subscriber only if the route
+/// still has the secret that verified it.
 pub(crate) fn has_stored(
     tx: &WebhookTx<'_>,
     app: AppId,
@@ -58,12 +59,12 @@ pub(crate) fn has_stored(
     Ok(route.is_none_or(|then| then.verified_by.iter().any(|secret| !subscriber.others.contains(secret))))
 }
 
-/// Returns the one queue in which the events of all subscribers with this ordering key wait.
+/// Returns the ordering queue that format 5 used for this key, which all subscribers shared.
 pub(crate) fn shared_queue(ordering_key: &str) -> Option<QueueId> {
     Ordering::FifoByKey.queue(Some(ordering_key))
 }
 
-/// Returns whether the success of a probe wakes an event however often that has failed.
+/// Returns whether a successful probe wakes an event regardless of how often that event has failed.
 pub(crate) fn wakes_without_backoff(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.has(Capability::ListedProbes))
 }

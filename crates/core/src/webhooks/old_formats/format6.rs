@@ -1,8 +1,9 @@
-//! What shards up to format 6 do differently with webhooks.
+//! The webhook behaviour that is specific to storage formats up to 6.
 
 use crate::{format::Capability, rows::RowsError, webhooks::transaction::WebhookTx};
 
-/// Returns whether statistics have to read each message that is published now.
+/// Returns whether the shard's format has no delivery counts, so that statistics must read each message that is
+/// published now.
 pub(crate) fn counts_no_deliveries(tx: &WebhookTx<'_>) -> Result<bool, RowsError> {
     Ok(!tx.format()?.has(Capability::DeliveryCounts))
 }

@@ -1,4 +1,5 @@
-//! What shards of older formats do differently. `apply` must repeat it exactly until the upgrade is finished.
+//! The webhook behaviour that is specific to older storage formats. `apply` must reproduce it exactly until the shard's
+//! format is upgraded.
 
 pub(super) mod format2;
 pub(super) mod format4;

@@ -1,4 +1,4 @@
-//! The queries behind the lists and pages of webhooks.
+//! The read-only queries of the webhooks API, including its paginated lists.
 
 pub(super) mod query;
 pub(super) mod read;

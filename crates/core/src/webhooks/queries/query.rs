@@ -1,4 +1,4 @@
-//! The queries of webhooks and their answers.
+//! The types of webhook queries and their answers.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,18 +25,18 @@ use crate::{
     },
 };
 
-/// The position, direction and size of a page of a list.
+/// A request for one page of a list: its position, direction and size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageIn<Cursor = Id> {
-    /// The page starts after this one, or ends before it with `backwards`. `None`: starts at the beginning.
+    /// The page starts after this cursor, or ends before it with `backwards`. `None` starts at the beginning.
     pub cursor: Option<Cursor>,
-    /// Return the page before the cursor. Its items are still in the list's order.
+    /// Whether to return the page before the cursor. Its items are still in the list's order.
     pub backwards: bool,
     pub descending: bool,
     pub limit: u32,
 }
 
-/// A page of a list. `done`: there is nothing more in this direction.
+/// One page of a list. `done` is true if there are no more items in this direction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page<T, Cursor = Id> {
     pub items: Vec<T>,
@@ -45,7 +45,7 @@ pub struct Page<T, Cursor = Id> {
     pub cursor: Option<Cursor>,
 }
 
-/// A filter for messages, or for attempts by their message. Times are display times.
+/// A filter for messages, or for attempts by their message. Times are wall-clock times in Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageFilter {
     pub event_types: Option<Vec<Name>>,
@@ -58,9 +58,9 @@ pub struct MessageFilter {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptFilter {
     pub message: MessageFilter,
-    /// `Failed` includes attempts that will be repeated.
+    /// The wanted attempt status. `Failed` includes attempts that will be retried.
     pub status: Option<AttemptStatus>,
-    /// 1 to 5; 0 if there was no answer.
+    /// The first digit of the wanted status code, 1 to 5, or 0 for attempts without a response.
     pub status_code_class: Option<u8>,
     pub endpoint: Option<EndpointRef>,
 }
@@ -70,7 +70,7 @@ pub enum WebhookQuery {
     App {
         app: AppRef,
     },
-    /// The applications of this shard, by age.
+    /// Lists the applications of this shard in order of creation.
     Apps {
         page: PageIn,
     },
@@ -118,23 +118,24 @@ pub enum WebhookQuery {
         message: MessageRef,
         attempt: DeliveryAttemptId,
     },
-    /// The delivery status of a message, for each endpoint that it matched.
+    /// Lists the delivery status of a message for each endpoint that it matched.
     Deliveries {
         app: AppRef,
         message: MessageRef,
         page: PageIn,
     },
-    /// The messages that an endpoint matched.
+    /// Lists the messages that an endpoint matched.
     MessagesOfEndpoint {
         app: AppRef,
         endpoint: EndpointRef,
         filter: MessageFilter,
-        /// `Failed` includes those that were withheld.
+        /// The wanted delivery status. `Failed` includes deliveries that were withheld.
         status: Option<DeliveryStatus>,
         with_payload: bool,
         page: PageIn,
     },
-    /// What became of an endpoint's messages of a time. Ask again with `before` until there is nothing next.
+    /// Counts an endpoint's deliveries by status within a time range. Repeat the query with the answer's `next` as
+    /// `before`, until that is `None`.
     Tally {
         app: AppRef,
         endpoint: EndpointRef,
@@ -142,7 +143,7 @@ pub enum WebhookQuery {
         until_wall_ms: u64,
         before: Option<MessageId>,
     },
-    /// The next messages of an endpoint whose receiver polls.
+    /// Reads the next messages of a polled endpoint.
     Poll {
         app: AppRef,
         endpoint: EndpointRef,
@@ -153,18 +154,18 @@ pub enum WebhookQuery {
     Job {
         job: JobId,
     },
-    /// The jobs of this shard, by age.
+    /// Lists the jobs of this shard in order of creation.
     Jobs {
         page: PageIn,
     },
     PortalToken {
         token: PortalTokenId,
     },
-    /// System shard.
+    /// Reads one event type from the system shard.
     EventType {
         name: Name,
     },
-    /// System shard: event types by name, after or before `cursor`.
+    /// Lists the system shard's event types in name order, after or before `cursor`.
     EventTypes {
         cursor: Option<Name>,
         backwards: bool,
@@ -172,19 +173,19 @@ pub enum WebhookQuery {
         include_archived: bool,
         limit: u32,
     },
-    /// System shard: which of these event types don't exist.
+    /// Asks the system shard which of these event types don't exist.
     UnknownEventTypes {
         names: Vec<Name>,
     },
-    /// System shard: all operational endpoints, for copying.
+    /// Reads all operational endpoints from the system shard, to copy them to data shards.
     Operational,
-    /// Any shard: the revision of its operational endpoints.
+    /// Reads the revision of the operational endpoints on any shard.
     OperationalRevision,
-    /// The inboxes of a gate that are on this shard.
+    /// Lists the inboxes of a gate that are on this shard.
     Inboxes {
         gate: GateName,
     },
-    /// The secret of an endpoint's OAuth client, to compare it with that of a configuration file.
+    /// Reads the secret of an endpoint's OAuth client, to compare it with the one in a configuration file.
     ClientSecret {
         app: AppRef,
         endpoint: EndpointRef,
@@ -248,12 +249,12 @@ answers! {
     u64 { WebhookAnswer::OperationalRevision(revision) => revision }
 }
 
-/// What was not found.
+/// The kind of object that a query didn't find.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Missing {
     App,
     Endpoint,
-    /// The endpoint is there, but its messages are sent.
+    /// The endpoint exists, but is not a polled endpoint.
     PolledEndpoint,
     Message,
     Attempt,
@@ -264,24 +265,26 @@ pub enum Missing {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeliveryView {
-    /// `None` if it was deleted long ago.
+    /// The endpoint, or `None` if it was deleted so long ago that it is no longer kept.
     pub endpoint: Option<EndpointView>,
     pub endpoint_id: EndpointId,
     pub status: DeliveryStatus,
-    /// Display time. Only for a pending delivery whose endpoint is enabled.
+    /// The wall-clock time of the next attempt, for display. It is set only for a pending delivery whose endpoint is
+    /// enabled.
     pub next_attempt_wall_ms: Option<u64>,
-    /// Other messages wait until a person skips this one or sends it again.
+    /// Whether this delivery blocks its ordering queue until a person skips or resends it.
     pub blocks: bool,
 }
 
-/// A message, and what became of it for an endpoint.
+/// A message with its delivery status for one endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointMessageView {
     pub message: MessageView,
     pub status: DeliveryStatus,
-    /// Display time. Only for a pending delivery whose endpoint is enabled.
+    /// The wall-clock time of the next attempt, for display. It is set only for a pending delivery whose endpoint is
+    /// enabled.
     pub next_attempt_wall_ms: Option<u64>,
-    /// Other messages wait until a person skips this one or sends it again.
+    /// Whether this delivery blocks its ordering queue until a person skips or resends it.
     pub blocks: bool,
 }
 
@@ -292,6 +295,6 @@ pub struct Tally {
     pub pending: u64,
     pub failed: u64,
     pub withheld: u64,
-    /// Older messages are not counted yet. Go on before this one.
+    /// If set, older messages have not been counted yet. Pass it as `before` in the next query.
     pub next: Option<MessageId>,
 }

@@ -1,4 +1,4 @@
-//! Answers the queries of webhooks. Lists are in the order of ids, which is the order of age.
+//! Answers webhook queries from a shard's rows. Lists are sorted by id, which is the order of creation.
 
 use std::ops::Range;
 
@@ -37,7 +37,7 @@ use crate::{
     },
 };
 
-/// The result of a read, or what was not found.
+/// The result of a read: its value, the kind of object that was not found, or a storage error.
 type ReadResult<T> = Result<T, Stop<Missing>>;
 
 impl From<Missing> for Stop<Missing> {
@@ -51,7 +51,7 @@ pub(crate) fn answer(rows: &dyn ReadRows, query: &WebhookQuery) -> Result<Webhoo
 }
 
 impl WebhookQuery {
-    /// The application that it belongs to.
+    /// Returns the application that the query refers to, if any.
     pub fn app(&self) -> Option<&AppRef> {
         Some(match self {
             WebhookQuery::App { app }
@@ -82,7 +82,7 @@ impl WebhookQuery {
         })
     }
 
-    /// Whether it may read many rows.
+    /// Returns whether the query may read many rows.
     pub fn is_list(&self) -> bool {
         match self {
             WebhookQuery::Apps { .. }
@@ -113,7 +113,7 @@ impl WebhookQuery {
         }
     }
 
-    /// Whether a shard of this kind can answer it.
+    /// Returns whether this kind of shard, system or data, can answer the query.
     pub(crate) fn belongs_on(&self, shard: ShardId) -> bool {
         match self {
             WebhookQuery::OperationalRevision => true,
@@ -239,8 +239,8 @@ fn page<T>(
     page_within(rows, prefix, ALL_IDS, page, item)
 }
 
-/// Reads a page of the rows that begin with `prefix` and have one of these `ids`. `item` turns a row into an item, with
-/// the size of what it adds to the row, or skips the row.
+/// Reads a page of the rows that begin with `prefix` and end with an id in `ids`. `item` converts a row into an item
+/// and the bytes that the item has beyond the row's own, or returns `None` to skip the row.
 pub(crate) fn page_within<T>(
     rows: &CountedRows<'_>,
     prefix: &[u8],
@@ -306,7 +306,7 @@ fn find_message(rows: &dyn ReadRows, app: AppId, message: &MessageRef) -> ReadRe
     Ok(transaction::find_message(rows, app, message)?.ok_or(Missing::Message)?)
 }
 
-/// Returns the payload as JSON.
+/// Reads a message's payload as JSON. For an inbox, that is a JSON view of the received request.
 fn payload(rows: &dyn ReadRows, app: AppId, id: MessageId, message: &MessageRow) -> Result<Option<Bytes>, RowsError> {
     let Some(plain) = payload::read(rows, app, id)? else { return Ok(None) };
     Ok(Some(match message.arrivals {
@@ -341,7 +341,7 @@ fn messages(
     })
 }
 
-/// The messages that an endpoint matched, whatever became of them.
+/// Lists the messages that an endpoint matched, with their delivery status.
 fn messages_of_endpoint(
     rows: &CountedRows<'_>,
     endpoint: &StoredEndpoint,

@@ -1,7 +1,7 @@
-//! Finds the messages or attempts of a time by binary search, so that a list doesn't read the whole history.
+//! Finds the messages or attempts in a time range by binary search, so that a list doesn't read the whole history.
 //!
-//! Rows are sorted by their ids, which begin with the shard clock. People ask by the wall clock, which is nearly in the
-//! same order. So a search finds a range of ids that is a little too wide, and the caller still compares each row.
+//! Rows are sorted by their ids, which begin with the shard clock. Users query by wall-clock time, which is nearly in
+//! the same order. So a search returns a range of ids that is slightly too wide, and the caller still filters each row.
 
 use std::ops::Range;
 
@@ -19,14 +19,15 @@ use crate::{
     },
 };
 
-/// The times of messages come from the clocks of several nodes, which may differ by this much.
+/// The assumed maximum skew between the wall clocks of the nodes that timestamp messages.
 pub(crate) const CLOCKS_DIFFER_MS: u64 = 60_000;
-/// An attempt gets its id when it ends. With OAuth, it has up to four requests, and each may take two minutes.
+/// The maximum time from the start of an attempt to its end, when it gets its id. With OAuth, it makes up to four
+/// requests, and each may take two minutes.
 const ATTEMPT_MS_MAX: u64 = 4 * 120_000;
 
 pub(crate) const ALL_IDS: Range<Id> = Id::ZERO..Id::MAX;
 
-/// Returns a range with the ids of all messages of the filter's time.
+/// Returns a range of ids that includes all messages in the filter's time range.
 pub(crate) fn messages(rows: &dyn ReadRows, app: AppId, filter: &MessageFilter) -> Result<Range<Id>, RowsError> {
     let time = (filter.after_wall_ms, filter.before_wall_ms);
     ids_of_time(rows, &keys::rows_of_app(Kind::Message, app), time, |key, value| {
@@ -34,7 +35,7 @@ pub(crate) fn messages(rows: &dyn ReadRows, app: AppId, filter: &MessageFilter) 
     })
 }
 
-/// Returns a range with the ids of all attempts that began in the filter's time.
+/// Returns a range of ids that includes all attempts that began in the filter's time range.
 pub(crate) fn attempts(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
@@ -49,7 +50,8 @@ pub(crate) fn attempts(
     })
 }
 
-/// A row whose time is unknown stays within the range.
+/// Converts a wall-clock time range into a range of ids that covers it. A row whose time is unknown is kept inside the
+/// range.
 fn ids_of_time(
     rows: &dyn ReadRows,
     prefix: &[u8],
@@ -65,7 +67,8 @@ fn ids_of_time(
     Ok(start.unwrap_or(ALL_IDS.start)..end.unwrap_or(ALL_IDS.end))
 }
 
-/// Returns the earliest time, up to `end`, from which on no row `is_before`. The keys have an id behind the prefix.
+/// Binary-searches for the earliest time, up to `end`, from which no row satisfies `is_before`. The keys must have an
+/// id after the prefix.
 pub(crate) fn partition_point(
     rows: &(impl ReadRows + ?Sized),
     prefix: &[u8],

@@ -1,8 +1,8 @@
-//! Inboxes keep the events that the routes of gates receive from providers such as Stripe.
+//! Inboxes store the events that gate routes receive from providers such as Stripe.
 //!
 //! An inbox is an application with one endpoint, and its events are messages. The first event creates both. The
-//! endpoint's URL only names the inbox: the upstream, the secrets and the limits stay in the gate, where each attempt
-//! finds their present values.
+//! endpoint's URL only names the inbox: the upstream, the secrets and the limits stay in the gate's configuration,
+//! where each attempt reads their current values.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -30,10 +30,10 @@ use crate::{
     },
 };
 
-/// No other endpoint's URL begins like this.
+/// The URL prefix that marks an inbox's endpoint. No other endpoint's URL can begin with it.
 const URL_SCHEME: &str = "inbox:";
 
-/// Names an inbox as `gate/name`.
+/// The full name of an inbox, in the form `gate/name`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Inbox(String);
 
@@ -55,7 +55,7 @@ impl Inbox {
         &self.0
     }
 
-    /// Returns the name of its gate, and its own.
+    /// Returns the gate's name, and the inbox's name within that gate.
     pub fn names(&self) -> (&str, &str) {
         self.0.split_once('/').unwrap_or_default()
     }
@@ -67,24 +67,25 @@ impl fmt::Display for Inbox {
     }
 }
 
-/// How often a provider has sent an event.
+/// How often a provider has sent the same event, and when it last did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrivals {
     pub duplicates: u32,
-    /// The display time of the last arrival.
+    /// The wall-clock time of the last arrival, only for display.
     pub last_wall_ms: u64,
-    /// The nonce of its command. A node that sends that command again has received no duplicate.
+    /// The nonce of the last arrival's command, so that a node's retry of that command isn't counted as a duplicate.
     pub last_nonce: Nonce,
 }
 
-/// An inbox in the API.
+/// An inbox as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxView {
     pub inbox: Inbox,
     pub endpoint: EndpointKey,
-    /// All events that it has ever stored.
+    /// The total number of events that the inbox has ever stored.
     pub stored: u64,
-    /// The events that wait for an attempt. Of those that are in no queue, at most [`WAITING_COUNTED_MAX`] are counted.
+    /// The number of events that are waiting for an attempt. Of those in the due index, at most [`WAITING_COUNTED_MAX`]
+    /// are counted.
     pub waiting: u64,
 }
 
@@ -111,7 +112,7 @@ pub(crate) fn create(
         polled: false,
         options: Default::default(),
     };
-    // Every endpoint has a secret. This one signs nothing.
+    // Every endpoint must have a secret, but an inbox never signs with this one.
     let unused = Sealed::Clear(Bytes::from_static(&[0; SECRET_BYTES_MIN]));
     let secret = Secret::new(SecretKind::Hmac, unused).expect("it has an allowed length");
     let (headers, former) = (Headers::new(), Vec::new());
@@ -127,7 +128,7 @@ impl EndpointSpec {
     }
 }
 
-/// Refuses all changes to the application of an inbox, except those that concern its events or delete it.
+/// Refuses any action on an inbox's application, except those that concern its events or delete it.
 pub(crate) fn expect_allowed(tx: &WebhookTx<'_>, action: &Action) -> Changed<()> {
     let is_allowed = matches!(
         action,
@@ -168,8 +169,8 @@ pub fn inboxes(rows: &dyn ReadRows) -> Result<Vec<(Inbox, EndpointKey)>, RowsErr
     found.iter().map(|(key, value)| Ok((Inbox::of_row(key), decode(key, value)?))).collect()
 }
 
-/// Returns some of the events that wait for an attempt or behind others, and none after the last one. `reached` begins
-/// as `None`, and says where the next call goes on.
+/// Returns the next batch of events that are due or queued, or an empty one at the end. `cursor` starts as `None`, and
+/// each call advances it.
 pub fn waiting_events(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,

@@ -1,8 +1,8 @@
-//! The subscriber that a provider has sent an event to.
+//! Identifies the subscriber of a received event: which of a provider's subscriptions it was sent for.
 //!
-//! A subscriber has several names and secrets, because routes are edited and secrets rotated. Two requests are for the
-//! same one if they share a name and a secret. So a stored event has a **mark** for each such pair: a row that leads to
-//! the event.
+//! A subscriber has several names and secrets, because routes are edited and secrets are rotated. Two requests are for
+//! the same subscriber if they share a name and a secret. So a stored event has a **marker** for each such pair: an
+//! index row that points to the event.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,22 +21,23 @@ use crate::{
     },
 };
 
-/// Secrets are named by their fingerprints.
+/// The identity of a received event and of its subscriber, for duplicate detection. Secrets are given by their
+/// fingerprints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxSubscriber {
-    /// A hash of all that tells its events apart.
+    /// A hash of everything that distinguishes this event from the subscriber's other events.
     pub event: ByteArray<32>,
-    /// Hashes of all that tells it from other subscribers, apart from the secret.
+    /// Hashes of everything that distinguishes this subscriber from others, apart from the secret.
     pub names: [ByteArray<32>; 2],
-    /// The secrets that have verified the request.
+    /// The secrets that verified the request's signature.
     pub verified_by: Vec<u32>,
-    /// Their successors and predecessors.
+    /// The successors and predecessors of the secrets in `verified_by`.
     pub related: Vec<u32>,
     /// The other secrets of the route.
     pub others: Vec<u32>,
 }
 
-/// What a stored event keeps of its subscriber.
+/// The index entries of a stored event for its subscriber: its markers for duplicate detection, and its ordering queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Filing {
     pub marks: Vec<ByteArray<16>>,
@@ -45,12 +46,12 @@ pub(crate) struct Filing {
 }
 
 impl InboxSubscriber {
-    /// Returns how many marks its event gets.
+    /// Returns how many marker rows the event gets.
     pub(crate) fn marks(&self) -> usize {
         self.names.len() * self.verified_by.len()
     }
 
-    /// Hashes a text with each pair of a secret and a name. The pairs of the verifying secrets come first.
+    /// Hashes `text` with each pair of a secret and a subscriber name. The pairs of the verifying secrets come first.
     fn hashes(&self, text: &[u8]) -> impl Iterator<Item = [u8; 16]> {
         let secrets = self.verified_by.iter().chain(&self.related);
         secrets.flat_map(|secret| self.names.iter().map(move |name| (secret, name))).map(move |(secret, name)| {
@@ -80,7 +81,8 @@ impl InboxSubscriber {
         Ok(Filing { marks, queue: queue.flatten().map(ByteArray::new) })
     }
 
-    /// Returns the queue in which its earlier events with this key wait, or else a new one.
+    /// Returns the ordering queue in which the subscriber's earlier events with this key are waiting, or else the id
+    /// for a new queue.
     fn queue(&self, tx: &WebhookTx<'_>, endpoint: EndpointKey, key: &str) -> Result<Option<QueueId>, RowsError> {
         for queue in self.hashes(key.as_bytes()).chain(format5::shared_queue(key)) {
             if tx.rows.get(Table::State, &keys::queue(endpoint, &queue))?.is_some() {
@@ -105,7 +107,8 @@ impl Filing {
     }
 }
 
-/// Marks are kept among the event ids, none of which has a `#`.
+/// Returns the key of a marker row. Markers are stored among the event ids, and can't collide with them, as no event id
+/// contains `#`.
 fn row_of(app: AppId, mark: &[u8; 16]) -> Bytes {
     keys::event_id(app, &format!("#{:032x}", u128::from_be_bytes(*mark)))
 }

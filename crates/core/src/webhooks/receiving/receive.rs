@@ -30,27 +30,27 @@ use crate::{
     },
 };
 
-/// Stores an event, unless the inbox has it for the same subscriber. Then it counts a duplicate, whatever the content
-/// is.
+/// An action that stores an incoming event in an inbox. If the inbox already has the event for the same subscriber, it
+/// only counts a duplicate, whatever the content is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receive {
     pub inbox: Inbox,
-    /// Its payload is an encoded [`ReceivedRequest`].
+    /// The event as a message, whose payload is an encoded [`ReceivedRequest`].
     pub message: NewMessage,
     /// How long the message and its event id are kept, unless [`RECEIVED_RETENTION_US_MIN`] is longer.
     pub retention_us: u64,
-    /// From format 5 on: the hash by which [that format](format5) knows the event and its subscriber.
+    /// The hash by which [format 5](format5) identifies the event and its subscriber. Requires format 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<ByteArray<32>>,
-    /// From format 6 on, and only beside `digest`.
+    /// The identity of the event and its subscriber. It requires format 6, and is only set together with `digest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subscriber: Option<Box<InboxSubscriber>>,
 }
 
-/// What the inbox knows of a request.
+/// The result of checking whether an inbox already has an incoming event.
 enum Known {
     Duplicate(Box<(MessageId, MessageRow)>),
-    /// It gets this id, unless another subscriber's copy has that.
+    /// The event is new. It gets `event_id`, unless `is_taken` says that another subscriber's copy has that id.
     New {
         event_id: Option<Name>,
         is_taken: bool,
@@ -102,7 +102,7 @@ impl Receive {
         {
             return Ok(Known::Duplicate(Box::new((id, row))));
         }
-        // A node that has not yet heard of format 6 looks for the event under this id.
+        // Also look under the format 5 id, which a node uses if it has not yet learned of the upgrade to format 6.
         let event_id = format5::event_id(tx, app, self)?;
         let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
         Ok(match (stored.flatten(), &self.subscriber) {
@@ -114,7 +114,8 @@ impl Receive {
         })
     }
 
-    /// Starts an attempt for an event that waits for a retry, or that was given up.
+    /// Starts an immediate attempt for a duplicate's original, if that is waiting for a retry or has exhausted its
+    /// retries.
     fn attempt_undelivered(
         &self,
         tx: &mut WebhookTx<'_>,
@@ -140,10 +141,10 @@ impl Receive {
     }
 }
 
-/// Appends the beginning of a hash to an id.
+/// Appends the first 8 bytes of a hash to an event id, and shortens the id if the result would be too long.
 pub(crate) fn with_suffix(id: &Name, hash: &[u8]) -> Name {
     let suffix = format!(".{:016x}", u64::from_be_bytes(*hash.first_chunk().expect("a hash has more than 8 bytes")));
     let kept = NAME_BYTES_MAX - suffix.len();
-    // Only the uids of applications have other characters than names may have.
+    // Parsing can't fail for an event id: only application uids may contain other characters.
     Name::parse(&format!("{:.kept$}{suffix}", id.as_str())).unwrap_or_else(|_| id.clone())
 }

@@ -1,4 +1,4 @@
-//! The request in which a provider has sent an event. It is the payload of a message in an inbox.
+//! The HTTP request in which a provider sent an event. It is stored as the payload of a message in an inbox.
 
 use std::collections::BTreeMap;
 
@@ -15,28 +15,29 @@ use crate::{
     webhooks::messages::payload,
 };
 
-/// The values of headers with these words in their names are not shown.
+/// The API masks the value of any header whose name contains one of these words.
 const CONFIDENTIAL_WORDS: [&str; 6] = ["auth", "cookie", "key", "password", "secret", "token"];
 
-/// A POST, as the upstream gets it. The places of its signature or its token are empty, and each attempt fills them.
+/// A provider's POST request, as it is forwarded to the upstream. Its signature or token is blanked out, and each
+/// attempt fills it in again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceivedRequest {
-    /// The path with its query.
+    /// The request's path and query string.
     pub target: String,
-    /// The names are in lower case.
+    /// The headers, with their names in lower case.
     pub headers: Vec<(String, Bytes)>,
     pub body: Bytes,
-    /// From format 5 on.
+    /// The route's configuration when the request arrived. It is stored from format 5 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<RouteAtArrival>,
 }
 
-/// How a route was when it received an event. Secrets are named by fingerprints.
+/// A snapshot of a route at the time when it received an event. Secrets are given by their fingerprints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteAtArrival {
     pub path: Pattern,
     pub secrets: Vec<u32>,
-    /// The secrets that have verified the event, in the order of the provider's signatures.
+    /// The secrets that verified the event, in the order of the provider's signatures.
     pub verified_by: Vec<u32>,
 }
 
@@ -62,12 +63,13 @@ impl ReceivedRequest {
         self.target.split_at(self.target.find('?').unwrap_or(self.target.len()))
     }
 
-    /// Reads the request of a stored event. Returns `None` if its payload is removed.
+    /// Reads the request of a stored event. Returns `None` if its payload has been removed.
     pub(crate) fn stored(rows: &dyn ReadRows, app: AppId, event: MessageId) -> Result<Option<Self>, RowsError> {
         Ok(payload::read(rows, app, event)?.and_then(|payload| codec::decode(&payload).ok()))
     }
 
-    /// Returns it as a JSON object, because the payloads of all other messages are such objects.
+    /// Returns the request as a JSON object for the API, because the payloads of all other messages are JSON objects
+    /// too.
     pub(crate) fn to_json(&self) -> Bytes {
         let mut headers = BTreeMap::<_, String>::new();
         for (name, value) in self.headers.iter().filter(|(_, value)| !value.is_empty()) {
@@ -75,8 +77,8 @@ impl ReceivedRequest {
             let value = if is_confidential { "****".into() } else { String::from_utf8_lossy(value) };
             headers.entry(name.as_str()).and_modify(|all| all.push_str(", ")).or_default().push_str(&value);
         }
-        // JSON takes six bytes for a control character, which could make an answer too large for the links between
-        // nodes.
+        // Use base64 for control characters. JSON needs six bytes for each, which could make an answer too large to
+        // send between nodes.
         let is_plain = |text: &&str| !text.contains(|it: char| it.is_ascii_control() && !"\t\r\n".contains(it));
         let body = match str::from_utf8(&self.body).ok().filter(is_plain) {
             Some(text) => serde_json::from_str(text).map_or(ShownBody::Text(text), ShownBody::Json),
