@@ -7,7 +7,7 @@ use onceward_tasks::vital;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-/// The tasks that end when the node stops. If one of them panics, the process ends.
+/// A set of background tasks that are aborted when the node stops. If one of them panics, the process exits.
 #[derive(Debug, Default)]
 pub(crate) struct Background(Mutex<Vec<AbortHandle>>);
 
@@ -24,12 +24,12 @@ impl Background {
     }
 }
 
-/// Runs `work` on a thread that may block. A panic in it goes on in the caller.
+/// Runs `work` on the pool of blocking threads. If it panics, the panic is propagated to the caller.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match aside(work).await {
         Ok(value) => value,
         Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
-        // The runtime ends, and is about to drop the caller.
+        // The runtime is shutting down, and is about to drop the caller.
         Err(_) => pending().await,
     }
 }
@@ -42,7 +42,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_in_a_task_ends_the_process() {
-        /// The test runs itself again with this variable.
+        /// The environment variable that is set when the test runs itself as a child process.
         const PANICS: &str = "ONCEWARD_TEST_TASK_PANICS";
         const SIGABRT: i32 = 6;
         if env::var_os(PANICS).is_some() {

@@ -31,25 +31,25 @@ pub enum StartError {
     Actor(String),
 }
 
-/// Ends the process, for the reason that it is given.
+/// A callback that exits the process. Its argument is the reason.
 pub type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
-/// A node of the cluster, itself included.
+/// The addresses of one node of the cluster, which may be this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerConfig {
-    /// `host:port` of its peer port, as the other nodes reach it.
+    /// The `host:port` at which the other nodes reach this node's peer port.
     pub peer_address: String,
-    /// `host:port` of its HTTP API, as clients reach it.
+    /// The `host:port` at which clients reach this node's HTTP API.
     pub http_address: String,
 }
 
 #[derive(Clone)]
 pub struct NodeConfig {
     pub node: NodeId,
-    /// The nodes in the settings, this one included. The layout has the others.
+    /// The nodes that the settings list, including this one. Any further nodes are known from the layout.
     pub peers: BTreeMap<NodeId, PeerConfig>,
     pub store: Arc<dyn Store>,
-    /// Writes the logs to that store. The node stops it.
+    /// The writer that appends the Raft logs to `store`. The node stops it on shutdown.
     pub log_writer: LogWriter,
     pub network: Arc<dyn Network>,
     pub tuning: Tuning,
@@ -59,51 +59,55 @@ pub struct NodeConfig {
     pub on_fatal: OnFatal,
 }
 
-/// Times and bounds that an operator may set.
+/// The timeouts and limits that an operator may set.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tuning {
     pub timing: Timing,
     pub snapshot_every_entries: u64,
     pub snapshot_every_bytes: u64,
-    /// Log entries that are always kept, for replicas that lag a little.
+    /// How many log entries are always kept, so that a replica that lags a little needs no snapshot.
     pub keep_entries: u64,
-    /// Log bytes that are always kept; where this is the tighter bound, it wins.
+    /// How many bytes of the log are always kept. If that is less than `keep_entries` would keep, this limit wins.
     pub keep_bytes: u64,
     /// How many calls may wait for an idempotency key at once. Each takes up one of the HTTP port's request slots, and
     /// other requests need some too. Further calls are answered without waiting.
     pub waiters_max: usize,
-    /// With less than this free on the disk, the node refuses commands that add data. 0 turns this off.
+    /// The disk watermark: with fewer free bytes than this, the node refuses commands that add data. 0 turns the check
+    /// off.
     pub min_free_bytes: u64,
-    /// How many messages the jobs of a shard send again in a second, at most.
+    /// The most messages per second that a shard's redelivery jobs may redeliver.
     pub job_rate: u32,
-    /// How long the messages about the thresholds of quotas are kept.
+    /// How long the webhook messages that report a quota's thresholds are kept, in microseconds.
     pub retention_us: u64,
-    /// The node acts as a build that supports no newer format than this.
+    /// The newest format that the node claims to support, which lets it act like an older build.
     pub max_format: Format,
-    /// The node takes part even if its directory is an old copy.
+    /// Whether the node may rejoin the cluster even if its data directory is a stale copy.
     pub accepts_old_copy: bool,
-    /// This is `node.zone`, or empty if that is not set.
+    /// The `node.zone` setting, or an empty string if it is not set.
     pub zone: String,
-    /// The replicas of each data shard, until the layout has a number of its own.
+    /// The number of replicas of each data shard, unless the layout specifies one.
     pub replicas: u8,
-    /// The pace at which a restored cluster copies its shards. Without one, it copies several at a time.
+    /// The rate at which a restored cluster copies its shards to the other nodes. If `None`, it copies several shards
+    /// at a time.
     pub restore_bytes_per_s: Option<u64>,
-    /// The least time between two healings of one node. Without it, no node heals itself.
+    /// The minimum interval between two healings of the same node. If `None`, no node heals itself.
     pub heals_every: Option<Duration>,
     pub common: crate::CommonSettings,
 }
 
-/// Half of the requests that the HTTP port handles at once by default.
+/// The default limit on calls that wait for an idempotency key: half of the requests that the HTTP port handles at once
+/// by default.
 const WAITERS_MAX: usize = 2_048;
 
-/// Enough for the write-ahead logs (128 MiB), memtables that are being flushed, a running compaction, and hours of the
-/// commands that are still accepted.
+/// The default disk watermark. It leaves enough space for the write-ahead logs (128 MiB), memtables that are being
+/// flushed, a running compaction, and hours of the commands that are still accepted.
 const MIN_FREE_BYTES: u64 = 1 << 30;
 
-/// A million messages take about three minutes. Faster nodes keep the rest of their time for new messages.
+/// The default redelivery rate, at which a million messages take about three minutes. A node that could go faster keeps
+/// the spare time for new messages.
 const JOB_RATE: u32 = 7_000;
 
-/// This is the default of `webhooks.retention_days`.
+/// The default of `webhooks.retention_days`, in microseconds.
 const RETENTION_US: u64 = 90 * 86_400_000_000;
 
 impl Default for Tuning {

@@ -1,4 +1,5 @@
-//! What the parts of a serving node share: its identity, its cluster, its links, its clock.
+//! The state that all parts of a serving node share, such as its identity, the cluster's layout, its peer links and its
+//! clock.
 
 use std::sync::Arc;
 
@@ -19,10 +20,11 @@ use crate::{
     stats::Stats,
 };
 
-/// Shared by everything that runs on a serving node.
+/// The state shared by all tasks of a node that is a member of a cluster.
 pub(crate) struct MemberContext {
     pub me: MemberId,
-    /// As of the node's adoption. Only the cluster's id and shards may be read from it, because they never change.
+    /// The manifest as it was when this node joined. Read only the cluster's id and shards from it, because they never
+    /// change.
     pub manifest: Manifest,
     /// The newest layout that this node has seen, with the newest generation of each node.
     pub layout: watch::Sender<Arc<Layout>>,
@@ -34,10 +36,10 @@ pub(crate) struct MemberContext {
     pub speeds: Speeds,
     pub mesh: Arc<Mesh>,
     pub background: Arc<Background>,
-    /// One permit for each list that is being read on this node.
+    /// Limits concurrent list queries on this node. Each holds one permit while it reads.
     pub list_readers: Arc<Semaphore>,
     pub tuning: Tuning,
-    /// Ends the process.
+    /// The callback that exits the process after a fatal error.
     pub on_fatal: OnFatal,
 }
 
@@ -57,7 +59,7 @@ impl MemberContext {
     }
 }
 
-/// Draws the random part of the ids that a command creates.
+/// Generates the random part of the ids that a command creates.
 pub(crate) fn draw_nonce(context: &MemberContext) -> Nonce {
     let [a, b, c, d, e, f, ..] = context.entropy.nonce().to_le_bytes();
     [a, b, c, d, e, f]

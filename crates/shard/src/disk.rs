@@ -1,4 +1,4 @@
-//! How much of the disk is free, and which commands the node refuses while that is too little.
+//! Tracks the disk's free space, and refuses commands that add data while it is below the watermark.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -9,20 +9,20 @@ use onceward_core::command::Command;
 
 use crate::protocol::outcome::NotApplied;
 
-/// The longest pause between two looks at the disk.
+/// The longest interval between two polls of the free disk space.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The shortest pause.
+/// The shortest interval between two polls of the free disk space.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(20);
-/// No node writes faster than this, so the next look comes before the watermark can be reached.
+/// An upper bound on a node's write rate. It is used to schedule the next poll before the watermark can be reached.
 const WRITTEN_BYTES_PER_MS: u64 = 256 << 10;
-/// The pause while the disk is nearly full. An election may make this node a leader again; it refuses writes until it
-/// has handed the leadership over.
+/// The poll interval while the disk is nearly full. It is short because an election may make this node a leader again,
+/// and it then refuses writes until it has handed the leadership over.
 const LOOK_WHILE_LOW: Duration = Duration::from_millis(200);
 
-/// The free space before the first look.
+/// The value of `free_bytes` before the first poll.
 const UNKNOWN: u64 = u64::MAX;
 
-/// The free space, and whether it is enough.
+/// The disk's last measured free space, and whether it is below the watermark.
 #[derive(Debug)]
 pub(crate) struct Disk {
     pub min_free_bytes: u64,
@@ -40,12 +40,12 @@ impl Disk {
         self.is_low.load(Ordering::Relaxed)
     }
 
-    /// The free space at the last look; `None` before the first one.
+    /// Returns the free space at the last poll, or `None` before the first one.
     pub(crate) fn free_bytes(&self) -> Option<u64> {
         Some(self.free_bytes.load(Ordering::Relaxed)).filter(|free| *free != UNKNOWN)
     }
 
-    /// Whether the node may take this command into the log of a shard.
+    /// Checks whether the node may log this command. Fails if the disk is nearly full and the command adds data.
     pub(crate) fn admit(&self, command: &Command) -> Result<(), NotApplied> {
         if self.is_low() && command.grows() { Err(NotApplied::DiskLow) } else { Ok(()) }
     }
@@ -58,7 +58,7 @@ impl Disk {
         )
     }
 
-    /// Records how much is free now.
+    /// Records the latest measurement of the free space.
     pub(crate) fn note_free(&self, free_bytes: u64) {
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
     }
@@ -68,7 +68,7 @@ impl Disk {
         self.is_low.store(is_low, Ordering::Relaxed);
     }
 
-    /// How long to wait before the next look.
+    /// Returns how long to wait before polling the free space again.
     pub(crate) fn pause(&self, free_bytes: u64) -> Duration {
         if self.is_low() {
             return LOOK_WHILE_LOW;
@@ -77,7 +77,8 @@ impl Disk {
         Duration::from_millis(room / WRITTEN_BYTES_PER_MS).clamp(LOOK_EVERY_MIN, LOOK_EVERY)
     }
 
-    /// Whether this is too little. Once it was, more must be free before it is enough again.
+    /// Returns whether `free_bytes` counts as nearly full. Once the disk is low, it must get a fifth above the
+    /// watermark to recover (hysteresis).
     pub(crate) fn judge(&self, free_bytes: u64) -> bool {
         let again = self.min_free_bytes / 5 * onceward_storage::limits::ROOM_AGAIN_FIFTHS;
         free_bytes < if self.is_low() { again } else { self.min_free_bytes }

@@ -1,4 +1,4 @@
-//! The machine's clocks, wrong as they are told to be while the process runs. Only for tests.
+//! A clock for tests, whose wall-clock offset and drift can be changed while the process runs.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -7,16 +7,17 @@ use parking_lot::Mutex;
 
 use crate::sources::SystemClock;
 
-/// What is wrong with a clock.
+/// The offset and drift to inject into a [`FaultyClock`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClockFaults {
     pub wall_offset_ms: i64,
-    /// How much faster than it should the monotonic clock goes on, in millionths; at most [`FaultyClock::RATE_PPM_MAX`]
-    /// either way.
+    /// How much too fast the monotonic clock runs, in parts per million. It is clamped to [`FaultyClock::RATE_PPM_MAX`]
+    /// in both directions.
     pub monotonic_rate_ppm: i64,
 }
 
-/// A clock with faults. The monotonic one is continuous: another rate holds from the moment at which it is set.
+/// A clock with injected faults. Its monotonic time never jumps: a new drift rate applies only from the moment at which
+/// it is set.
 #[derive(Debug)]
 pub struct FaultyClock<C = SystemClock> {
     true_clock: C,
@@ -24,7 +25,7 @@ pub struct FaultyClock<C = SystemClock> {
     hand: Mutex<Hand>,
 }
 
-/// A reading of the monotonic clock, and how it goes on from there.
+/// The true and the reported monotonic time at the last change of the drift rate, and the rate since then.
 #[derive(Debug, Clone, Copy)]
 struct Hand {
     true_us: u64,
@@ -43,7 +44,8 @@ impl Hand {
 }
 
 impl<C: Clock> FaultyClock<C> {
-    /// What drifts faster is broken: the guarantees assume a hundredth.
+    /// The largest drift that can be injected. The guarantees assume at most 1%, so a clock that drifts more counts as
+    /// broken.
     pub const RATE_PPM_MAX: i64 = 10_000;
 
     pub fn new(true_clock: C) -> FaultyClock<C> {
@@ -56,7 +58,7 @@ impl<C: Clock> FaultyClock<C> {
         self.wall_offset_ms.store(faults.wall_offset_ms, Ordering::Relaxed);
         let rate_ppm = faults.monotonic_rate_ppm.clamp(-Self::RATE_PPM_MAX, Self::RATE_PPM_MAX);
         let mut hand = self.hand.lock();
-        // Read under the lock: a reading that is older than another one would let the clock go back.
+        // Read the time under the lock. With a reading older than another thread's, the clock could go backwards.
         let true_us = self.true_clock.monotonic_us();
         *hand = Hand { true_us, shown_us: hand.at(true_us), rate_ppm };
     }
@@ -72,7 +74,8 @@ impl<C: Clock> Clock for FaultyClock<C> {
         self.true_clock.wall_ms().saturating_add_signed(self.wall_offset_ms.load(Ordering::Relaxed))
     }
 
-    /// A wrong rate ends with the process, so it must not show in a reading that the next process compares.
+    /// Returns the true uptime. The injected drift ends with the process, so it must not affect a value that the next
+    /// process compares with its own.
     fn uptime(&self) -> Option<Uptime> {
         self.true_clock.uptime()
     }

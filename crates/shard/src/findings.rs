@@ -1,4 +1,5 @@
-//! What the tasks of a node have found that needs an operator. The status and the metrics show it.
+//! Problems that a node's background tasks have detected and that need an operator. The status and the metrics show
+//! them.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -6,10 +7,11 @@ use onceward_core::{cluster::NodeId, limits::bounds::DATE_MS_MAX};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A reason that is not noted again for this long is gone.
+/// How long a stall is shown after it was last recorded.
 const STALL_LASTS: Duration = Duration::from_secs(3);
 
-/// The reasons that the leader of the system shard has found, by the node that waits.
+/// The reasons why a replica move, a replacement or a healing is blocked, keyed by the node that is waiting. The leader
+/// of the system shard records them.
 #[derive(Debug, Default)]
 pub(crate) struct Stalls(Mutex<BTreeMap<NodeId, (String, Instant)>>);
 
@@ -29,11 +31,12 @@ impl Stalls {
 #[derive(Debug, Clone)]
 pub(crate) struct FailedBackup {
     pub why: String,
-    /// When the last good backup had begun at that time. Another good one makes this failure obsolete.
+    /// When the last successful backup had begun, as of this failure. A later successful backup makes the failure
+    /// obsolete.
     pub last_good_ms: Option<u64>,
 }
 
-/// The date of a shard differs from the wall clocks, and doesn't follow them.
+/// A shard's date for quotas that differs from the nodes' wall clocks and doesn't follow them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct WrongDate {
     pub date_ms: u64,

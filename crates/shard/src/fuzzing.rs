@@ -1,6 +1,6 @@
-//! What the fuzzer reaches besides the public API: bodies between nodes and the identity on disk. Compiled by
-//! cargo-fuzz, which sets `cfg(fuzzing)`, and with the tests, so that it doesn't fall behind; no part of the crate
-//! otherwise.
+//! Fuzz targets for formats that the public API doesn't expose: the messages between nodes, and a data directory's
+//! identity. The module is compiled only by cargo-fuzz, which sets `cfg(fuzzing)`, and for tests, which keeps it up to
+//! date.
 
 use std::fmt::Debug;
 
@@ -18,10 +18,11 @@ use crate::{
     protocol::wire::{self, Adopt, ClockReading, Forward, Forwarded, Members, Probed, Queried, QueryRequest},
 };
 
-/// Reads the body of each request and each answer, and writes what can be read.
+/// Tries to decode `body` as each type of request and response between nodes, and re-encodes it where that succeeds.
 ///
 /// # Panics
-/// If what was written reads as something else.
+///
+/// Panics if a re-encoded message decodes to a different value.
 pub fn peer_messages(body: &[u8]) {
     assert_survives::<Forward>(body);
     assert_survives::<Forwarded>(body);
@@ -39,10 +40,11 @@ pub fn peer_messages(body: &[u8]) {
     assert_survives::<(HoldId, bool)>(body);
 }
 
-/// Reads a data directory's identity, and writes it.
+/// Tries to decode `row` as a data directory's identity, and re-encodes it.
 ///
 /// # Panics
-/// If what was written reads as something else.
+///
+/// Panics if the re-encoded identity decodes to a different value.
 pub fn identity(row: &[u8]) {
     assert_survives::<Identity>(row);
 }

@@ -1,5 +1,5 @@
-//! Hashes this node's replicas. That reads all rows, so there is only one run at a time, one replica after the other.
-//! Everyone who asks during a run gets its result.
+//! Computes the state hashes of this node's replicas. Hashing reads all rows, so only one run is active at a time, and
+//! it takes one replica after the other. All callers that arrive during a run share its result.
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -27,15 +27,16 @@ pub(crate) type Hashes = BTreeMap<ShardId, StateHashStatus>;
 
 #[derive(Default)]
 pub(crate) struct Hashing {
-    /// The last run, until its result was fetched.
+    /// The latest hashing run. It is cleared once its result has been fetched.
     last: Mutex<Option<Run>>,
 }
 
-/// Set at the end of the run.
+/// A handle to a hashing run. It holds `None` until the run ends, and then the end time and the hashes.
 type Run = watch::Receiver<Option<(Instant, Arc<Hashes>)>>;
 
 impl Hashing {
-    /// The result of the current run, or of a new one that runs `hash`. `None`: it isn't ready yet; ask again later.
+    /// Returns the result of the current run, starting one with `hash` if there is none. Returns `None` if the result
+    /// isn't ready within [`WAIT_MAX`]; the caller may try again later.
     pub async fn ask<F>(&self, hash: impl FnOnce() -> F) -> Option<Arc<Hashes>>
     where
         F: Future<Output = Hashes> + Send + 'static,
@@ -58,7 +59,7 @@ impl Hashing {
         }
         let (result, run) = watch::channel(None);
         let hashing = hash();
-        // In a task of its own, so that it continues when the caller disconnects.
+        // Hash in a separate task, so that the run continues if the caller disconnects.
         tokio::spawn(async move {
             let hashes = hashing.await;
             result.send_replace(Some((Instant::now(), Arc::new(hashes))));
@@ -80,7 +81,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs that take so long, and how many there were.
+    /// A fixture whose hashing runs take a fixed time. It counts the runs that were started.
     struct Runs {
         hashing: Hashing,
         begun: AtomicU32,
@@ -124,7 +125,7 @@ mod tests {
         assert_eq!((index(runs.ask().await), index(runs.ask().await)), (None, None));
         assert_eq!(asked.elapsed(), WAIT_MAX * 2);
         assert_eq!(index(runs.ask().await), Some(1));
-        // Nobody comes for the second until it is old.
+        // The second run's result isn't fetched until it has expired.
         assert_eq!(index(runs.ask().await), None);
         sleep(KEPT * 2).await;
         assert_eq!((index(runs.ask().await), runs.begun.load(Ordering::Relaxed)), (None, 3));

@@ -6,7 +6,7 @@
 //!
 //! Each part uses only those below it in this list:
 //!
-//! - [`Node`] implements [`Service`], the calls that the front doors make
+//! - [`Node`] implements [`Service`], the interface that the front ends call
 //! - [`peer_port`] serves the calls of other nodes
 //! - [`status`] reports on the node and its cluster
 //! - [`cluster`] admits, replaces and drains nodes, and moves replicas
@@ -14,7 +14,7 @@
 //!   full
 //! - [`routing`] sends commands and queries to the leader of a shard
 //! - [`actor`] runs the replicas on this node
-//! - [`context`] has what these parts share, such as the [`config`], the [`disk`] and the [`stats`]
+//! - [`context`] has the state that these parts share, such as the [`config`], the [`disk`] and the [`stats`]
 //! - [`protocol`] has the messages between nodes
 
 mod actor;

@@ -75,7 +75,8 @@ impl Node {
         Ok(Node { local })
     }
 
-    /// The node is about to stop: answers all callers that wait for another attempt.
+    /// Wakes all calls that are waiting for an idempotency key or for webhook messages, so that they return before the
+    /// node stops.
     pub fn stop_waiting(&self) {
         if let Some(serving) = self.local.serving.load().as_ref() {
             serving.idempotency.stop_waiting();
@@ -83,7 +84,8 @@ impl Node {
         }
     }
 
-    /// A port for each data shard. Waits until the node serves; the ports work until it stops.
+    /// Waits until the node serves, and returns the webhook dispatcher's handle to each data shard. The handles work
+    /// until the node stops.
     pub async fn shard_ports(&self) -> Vec<ShardPort> {
         self.local.entered.wait().await;
         let serving = self.local.serving.load();
@@ -91,24 +93,27 @@ impl Node {
         slots.map(|(id, slot)| ShardPort::new(ShardId(id), slot.clone())).collect()
     }
 
-    /// Waits until the node serves. Fails if most members encrypt with a key that it lacks.
+    /// Waits until the node serves, and fails if most members use an encryption key that this node is missing.
     pub async fn expect_keys(&self) -> Result<(), String> {
         self.local.entered.wait().await;
         let Some(serving) = self.local.serving.load_full() else { return Ok(()) };
         status::expect_keys_of_most(&serving.router).await
     }
 
-    /// Waits until the node has given its damaged store up. It must then be stopped and started again.
+    /// Waits until the node has decided to quarantine its damaged store. The caller must then stop the node and start
+    /// it again.
     pub async fn has_set_aside(&self) {
         self.local.has_set_aside.wait().await;
     }
 
-    /// Sets how this node answers [`crate::ClusterCalls::ask_all`]. Only the first call counts.
+    /// Sets the handler with which this node responds to [`crate::ClusterCalls::query_all_nodes`]. Only the first call
+    /// has an effect.
     pub fn answer_with(&self, answer: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
         let _ = self.local.answer.set(Box::new(answer));
     }
 
-    /// Hands leaderships over, then stops everything. The store is let go with the last handle to the node.
+    /// Hands this node's leaderships over, then stops everything. The store is released when the last handle to the
+    /// node is dropped.
     pub async fn stop(&self) {
         self.local.stop().await;
         info!("the node has stopped");
@@ -128,7 +133,7 @@ fn watch_disk(local: &Arc<LocalNode>) {
     local.background.spawn(watermark::watch(local.disk.clone(), local.config.store.clone(), router));
 }
 
-/// Founds the cluster once every other node answers, and enters it.
+/// Bootstraps the cluster once every other node responds, and starts serving as its member.
 async fn found_cluster(local: Arc<LocalNode>, cluster_id: u128, data_shards: u16) {
     let manifest = founding::gather(&local, cluster_id, data_shards).await;
     let entered = match manifest {

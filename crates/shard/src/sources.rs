@@ -1,4 +1,4 @@
-//! The real clock and the real randomness, for the traits in `core`.
+//! The operating system's clocks and random numbers, as implementations of the `Clock` and `Entropy` traits of `core`.
 
 use std::{
     cell::RefCell,
@@ -39,7 +39,8 @@ pub struct OsEntropy;
 
 impl Entropy for OsEntropy {
     fn nonce(&self) -> u128 {
-        /// Every message and every attempt needs a nonce, so one system call fetches this many.
+        /// How many nonces one system call fetches. They are batched because every webhook message and every attempt
+        /// needs one.
         const NONCES: usize = 32;
         thread_local! {
             static UNUSED: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::findings::{FailedBackup, Stalls, WrongDate};
 
-/// A number that only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -29,7 +29,7 @@ pub(crate) struct Stats {
     /// Entries and commands that this node proposed as a leader.
     pub entries_proposed: Counter,
     pub commands_proposed: Counter,
-    /// Commands sent on to another node.
+    /// Commands forwarded to another node.
     pub commands_forwarded: Counter,
     /// Commands refused because a queue was full.
     pub refused_overloaded: Counter,
@@ -37,10 +37,11 @@ pub(crate) struct Stats {
     pub snapshots_installed: Counter,
     /// Expired rows that were handled on shards that this node led.
     pub rows_expired: Counter,
-    /// Checks on shards that this node led: answered from memory, and those that waited for their entry.
+    /// Checks on shards that this node led: those answered from memory, and those that waited for their log entry.
     pub checks_answered_ahead: Counter,
     pub checks_logged_first: Counter,
-    /// Tokens that this node took off buckets as a new leader, for what the former one may have admitted.
+    /// Tokens that this node debited from buckets as a new leader, to cover what the previous leader may have admitted
+    /// from memory.
     pub tokens_taken_for_former: Counter,
     pub commit_times: Durations,
     pub wrong_date: Mutex<Option<WrongDate>>,
@@ -48,7 +49,7 @@ pub(crate) struct Stats {
     pub stalls: Stalls,
 }
 
-/// A reading of all counters.
+/// A snapshot of a node's counters and gauges.
 #[derive(Debug, Clone, Default)]
 pub struct NodeStats {
     pub build: Option<onceward_transport::Build>,
@@ -62,63 +63,67 @@ pub struct NodeStats {
     pub rows_expired: u64,
     pub checks_answered_ahead: u64,
     pub checks_logged_first: u64,
-    /// Checks that a leader here could not answer from memory, because its lease had lapsed.
+    /// Checks that a leader on this node could not answer from memory, because its leader lease had expired.
     pub checks_lease_lapsed: u64,
     pub tokens_taken_for_former: u64,
-    /// How long the first due row has been waiting: the longest time over all shards that this node leads.
+    /// How long the oldest expired row has been waiting to be handled, over all shards that this node leads.
     pub expiry_late: Duration,
-    /// The indeterminate keys of the shards that this node leads, up to a page of each.
+    /// The number of indeterminate idempotency keys on the shards that this node leads. At most one page is counted per
+    /// shard.
     pub keys_indeterminate: u64,
     /// The time spent applying entries, over all replicas here.
     pub apply_time: Duration,
     /// Rows that were not cached when entries were applied, so the storage engine had to read them, perhaps from disk.
     pub apply_engine_reads: u64,
-    /// Commands that wait for a log entry now, over all shards.
+    /// The number of commands that are queued for a log entry, over all shards.
     pub commands_queued: u64,
     pub is_ready: bool,
-    /// The members and the shards of the cluster, or 0 while this node is no member.
+    /// The number of nodes and of shards in the cluster, or 0 while this node is not a member.
     pub nodes: u64,
     pub shards: u64,
-    /// Shards that this node leads now, while a majority follows it.
+    /// The number of shards that this node leads with the support of a majority.
     pub shards_led: u64,
-    /// Shards whose replica here has no leader, or has not caught up.
+    /// The number of shards whose replica on this node has no leader, or has not caught up.
     pub shards_waiting: u64,
     /// Sum of the terms of this node's replicas: grows by one with each election that was won anywhere.
     pub terms: u64,
     /// Bytes of the logs of this node's replicas.
     pub log_kept_bytes: u64,
-    /// How often a leader here cut log entries that another replica still needed. That replica gets a snapshot instead.
+    /// How often a leader on this node purged log entries that another replica still needed. That replica gets a
+    /// snapshot instead.
     pub replicas_left_behind: u64,
     pub log_writer: WriterStats,
     pub sync_times: Durations,
-    /// From the proposal of an entry until this node has applied it.
+    /// The times from the proposal of a log entry until this node has applied it.
     pub commit_times: Durations,
     pub store: StoreStats,
-    /// At the last look; `None` before the first one.
+    /// The free disk space at the last poll, or `None` before the first one.
     pub disk_free_bytes: Option<u64>,
     /// The disk is nearly full, and commands that add data are refused.
     pub disk_is_low: bool,
     pub disk_is_damaged: bool,
     /// How many nodes have healed themselves within the last day.
     pub nodes_healed: u64,
-    /// These are far slower than those of the other nodes.
+    /// Whether this node's disk, or its network links, are far slower than those of the other nodes.
     pub disk_is_slow: bool,
     pub links_are_slow: bool,
     /// How many links fail although both their nodes are up, as far as this node knows.
     pub links_broken: u64,
     /// The wall time at which the last good backup began, as far as this node knows.
     pub last_backup_ms: Option<u64>,
-    /// A shard here has a date that only an operator can set right.
+    /// Whether a shard on this node has a wrong date for quotas, which only an operator can correct.
     pub is_date_wrong: bool,
-    /// How many reasons this node knows for which replicas don't reach a node.
+    /// The number of stalls that this node knows of. A stall is a reason why a replica move, a replacement or a healing
+    /// is blocked.
     pub stalls: u64,
-    /// What a restored cluster holds back.
+    /// Whether the cluster, after a restore, still holds back webhook deliveries, and still treats unknown idempotency
+    /// keys as indeterminate.
     pub holds_deliveries: bool,
     pub doubts_keys: bool,
 }
 
 impl Stats {
-    /// The counters only; the caller fills in the gauges.
+    /// Returns a snapshot of the counters. The caller fills in the gauges.
     pub(crate) fn read(&self) -> NodeStats {
         NodeStats {
             entries_proposed: self.entries_proposed.get(),

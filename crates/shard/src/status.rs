@@ -35,7 +35,8 @@ use crate::{
     routing::router::Router,
 };
 
-/// How long a status waits for another node, beyond the round trip to it if that is below [`ROUND_TRIP_MAX`].
+/// How long a status request waits for another node. The round-trip time to that node is added, if it is below
+/// [`ROUND_TRIP_MAX`].
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(1_400);
 
@@ -46,19 +47,19 @@ pub struct ClusterStatus {
     pub node: NodeId,
     /// `None` until the node is a member.
     pub format: Option<Format>,
-    /// These sentences say how this node's settings contradict the cluster.
+    /// Messages that describe how this node's settings contradict the cluster.
     pub warnings: Vec<String>,
-    /// These sentences say what waits for a person: what a restored cluster holds back, a wrong date, a stalled move, a
-    /// zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a failed backup, a log that
-    /// nobody reads, or a setting that differs between nodes.
+    /// Messages about conditions that need an operator's attention: features that are paused after a restore, a wrong
+    /// date, a stalled move, a zone that a shard depends on, slow links, a damaged file, a replacement, a healing, a
+    /// failed backup, log output that nothing reads, or a setting that differs between nodes.
     pub notices: Vec<String>,
-    /// A sentence for each link that fails although both its nodes are up.
+    /// A message for each link that is broken although both its nodes are up.
     pub broken_links: Vec<String>,
     pub nodes: Vec<NodeStatus>,
     pub shards: Vec<ShardStatus>,
     /// `None` until the node is a member.
     pub layout: Option<Arc<Layout>>,
-    /// Why each awaited node has not joined yet.
+    /// For each node that the cluster expects to join, the reason why it hasn't joined yet.
     pub awaited: BTreeMap<NodeId, String>,
 }
 
@@ -68,20 +69,20 @@ pub struct NodeStatus {
     pub http_address: String,
     pub peer_address: String,
     pub reachable: bool,
-    /// Why the cluster refuses the process that answers at its address.
+    /// The reason why the cluster rejects the process at this node's address, if it does.
     pub refusal: Option<String>,
-    /// `None` if it is not reachable.
+    /// The node's build, or `None` if the node is unreachable.
     pub build: Option<Build>,
-    /// Why it is not ready. The outer `None` means that it didn't say.
+    /// The reason why the node is not ready. `Some(None)` means that it is ready, and `None` that it didn't respond.
     pub not_ready: Option<Option<String>>,
-    /// If its disk is far slower than the others', this sentence says so.
+    /// A message that is set if the node's disk is far slower than those of the other nodes.
     pub slow_disk: Option<String>,
     pub damaged_file: Option<String>,
-    /// Its wall clock minus this node's, to within the round trip.
+    /// The node's wall clock minus the local one, accurate to within a round trip.
     pub wall_clock_offset_ms: Option<i64>,
 }
 
-/// A shard as this node knows it. Without a replica here only the leader is known.
+/// The status of a shard as this node sees it. Without a local replica, only the leader and the members are known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardStatus {
     pub id: ShardId,
@@ -163,21 +164,23 @@ fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
         && has_founding_format(router, shard)
 }
 
-/// Returns whether calls reach a node. Its heartbeats may arrive here although they don't.
+/// Returns whether this node can call `node`. A link may carry heartbeats although calls over it fail.
 fn can_call(context: &MemberContext, node: NodeId) -> bool {
     let (me, next) = (context.me.node, context.mesh.relay_to(node).unwrap_or(node));
     node == me || context.links.connected(node) && !context.mesh.map.load().carries_only_heartbeats(me, next)
 }
 
-/// The shards of a new cluster rise to its format a moment after their first election. Until then, they would act like
-/// an older release. A converted shard serves meanwhile, because it rises only when all its replicas are there.
+/// Returns whether the shard has reached the format with which the cluster was bootstrapped. The shards of a new
+/// cluster upgrade to it a moment after their first election, and until then would act like an older release. A shard
+/// that was converted from format 1 counts as ready, because it upgrades only once all its replicas exist.
 fn has_founding_format(router: &Router, shard: &Shard) -> bool {
     let founded = router.context.manifest.format;
     founded <= Format::TWO || shard.group.format().is_ok_and(|format| format >= founded || format == Format::ONE)
 }
 
-/// Whether this node votes if the layout says that it should. A replacement needs a while until it does. Until then
-/// no other node may be stopped, or the shard loses its majority.
+/// Returns false if the layout makes this node a voter of the shard, but it isn't yet the only generation of this node
+/// that votes. That takes a while after a replacement. Meanwhile no other node may be stopped, or the shard loses its
+/// majority.
 fn has_its_place(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
     let me = shard.group.me();
     layout.shard(shard.id).on(me.node).is_none_or(|replica| replica.role != Role::Voter) || votes_alone(me, voters)
@@ -234,7 +237,8 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
     }
 }
 
-/// Without a replica that is settled, this node knows a leader only from its last request. So it asks the voters.
+/// Returns the leader of a shard. Without a settled replica, this node knows the leader only from its last request, so
+/// it queries the voters.
 async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option<NodeId> {
     let (believed, me) = (router.believed_leader(shard), router.context.me.node);
     if router.settled(shard).is_some() || believed == Some(me) {
@@ -277,7 +281,8 @@ fn notices(router: &Router) -> Vec<String> {
         .collect()
 }
 
-/// No sentence may begin with "Node N is awaited", because the chart's scripts take that for a node that joins.
+/// Returns a notice for each node that is being replaced. None may begin with "Node N is awaited", because the Helm
+/// chart's scripts take that to mean a joining node.
 fn replacements(router: &Router) -> impl Iterator<Item = String> {
     replacing::member_records(router).into_iter().filter_map(|record| {
         let node = record.entry.id;
@@ -295,7 +300,7 @@ fn replacements(router: &Router) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the answer of a node, if it gives one in time.
+/// Calls `method` on a node, and returns its response if it arrives in time.
 async fn ask<T: DeserializeOwned>(context: &MemberContext, node: NodeId, method: Method) -> Option<T> {
     let round_trip = Duration::from_millis(context.mesh.map.load().most_ms(context.me.node, node).into());
     let time = PROBE_TIMEOUT + if round_trip < ROUND_TRIP_MAX { round_trip } else { Duration::ZERO };
@@ -309,7 +314,7 @@ async fn ask<T: DeserializeOwned>(context: &MemberContext, node: NodeId, method:
     wire::decode(&timeout(time, context.links.call(node, request)).await.ok()?.ok()?).ok()
 }
 
-/// Returns the answers of the other members that give one in time.
+/// Calls `method` on all other members, and returns the responses that arrive in time.
 async fn ask_others<T: DeserializeOwned>(context: &MemberContext, layout: &Layout, method: Method) -> Vec<(NodeId, T)> {
     let ask = async |id| Some((id, ask(context, id, method).await?));
     let others = layout.nodes.keys().copied().filter(|id| *id != context.me.node);
@@ -339,7 +344,8 @@ async fn settings_of_all(context: &MemberContext, layout: &Layout) -> BTreeMap<N
     others.into_iter().chain([(context.me.node, context.tuning.common.clone())]).collect()
 }
 
-/// Fails if most members encrypt with a key that this node lacks. It asks them until the node is ready.
+/// Fails if most members use an encryption key that this node is missing. It polls the members until all have responded
+/// or this node is ready.
 pub(crate) async fn expect_keys_of_most(router: &Router) -> Result<(), String> {
     let context = &router.context;
     loop {
@@ -390,12 +396,13 @@ async fn why_awaited(node: &LocalNode, id: NodeId) -> String {
     }
 }
 
-/// The shards as this node knows them.
+/// Returns the status of each shard as this node sees it.
 pub(crate) fn shards(router: &Router) -> Vec<ShardStatus> {
     router.context.manifest.shards().map(|id| shard_status(router, id, None)).collect()
 }
 
-/// A node is shown with the addresses that it says it has, or else with those in this node's settings.
+/// Returns the status of a node. It shows the addresses that the node reports, or else those in this node's settings,
+/// or else those in `entry`.
 async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> NodeStatus {
     let context = &router.context;
     let (probed, not_ready) = if entry.id == context.me.node {
@@ -422,7 +429,8 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
     }
 }
 
-/// Also returns the offset of the node's wall clock. It assumes that the clock is read half-way through the round trip.
+/// Probes a node, and also returns the offset of its wall clock in milliseconds. The offset assumes that the clock was
+/// read half-way through the round trip.
 async fn probe(context: &MemberContext, node: NodeId) -> Option<(Probed, i64)> {
     let clock = &context.clock;
     let sent_ms = clock.wall_ms();

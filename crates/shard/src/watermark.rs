@@ -1,8 +1,8 @@
-//! Watches the free space of the disk, about once a second. When it falls below the watermark, this node hands its
-//! leaderships over to nodes with room, and refuses commands that add data.
+//! Polls the free disk space, about once a second. When it falls below the watermark, this node hands its leaderships
+//! over to nodes that have enough free space, and refuses commands that add data.
 //!
-//! A full disk would end the process. The room below the watermark is kept for what must continue: votes, log entries,
-//! outcomes, expiry, deletions, and the storage engine's own work.
+//! A full disk would crash the process. The space below the watermark is reserved for work that must continue: votes,
+//! log entries, outcomes, expiry, deletions, and the storage engine's own work.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::{
     routing::router::Router,
 };
 
-/// The logs are cut this often while the disk is nearly full. The store then frees their space.
+/// How often the Raft logs are purged while the disk is nearly full. The store then frees their space.
 const CUT_EVERY: Duration = Duration::from_secs(6);
 
 /// Watches the disk until the node stops. `router` is `None` until the node serves.
@@ -35,7 +35,7 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
         disk.note_free(free_bytes);
         let (was_low, is_low) = (disk.is_low(), disk.judge(free_bytes));
         if is_low && let Some(router) = router() {
-            // Before anything is refused: where others have room, nobody notices.
+            // Hand over before refusing any command. If other nodes have free space, clients then notice nothing.
             hand_over(&router).await;
             if cut_at.is_none_or(|at| at.elapsed() >= CUT_EVERY) {
                 router.local_shards().for_each(|shard| shard.group.cut_log());
@@ -67,7 +67,7 @@ async fn look(store: &Arc<dyn Store>) -> Option<u64> {
             warn_of(&error);
             None
         }
-        // The runtime ends.
+        // The runtime is shutting down.
         Err(_) => None,
     }
 }
@@ -76,8 +76,8 @@ fn warn_of(error: &StorageError) {
     warn!(%error, "it isn't known how much of the disk is free");
 }
 
-/// Hands this node's leaderships over to nodes with room. This repeats, as an election may bring a leadership back
-/// here: a leader with a full disk is better than none.
+/// Hands this node's leaderships over to nodes that have enough free space. It is called repeatedly, because an
+/// election may bring a leadership back: a leader with a full disk is better than none.
 async fn hand_over(router: &Router) {
     let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok()).collect();
     if led.is_empty() {
@@ -98,7 +98,7 @@ async fn hand_over(router: &Router) {
     .await;
 }
 
-/// The other nodes that answer and report enough free space.
+/// Returns the other nodes that respond and report enough free disk space.
 async fn with_room(context: &MemberContext) -> BTreeSet<NodeId> {
     let links: &dyn Links = context.links.as_ref();
     let others = context.others().into_iter();

@@ -3,7 +3,7 @@
 use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
 use onceward_core::limits::{Anchor, Zone, bounds::DATE_MS_MAX};
 
-/// A shard gets the offsets for this long before and after the date.
+/// How far before and after a given date the UTC offsets of a zone are computed for a shard.
 const REACH: SignedDuration = SignedDuration::from_hours(400 * 24);
 
 /// Returns the name of a zone in its usual letter case, or `None` if there is no such zone.
@@ -11,8 +11,8 @@ pub fn name(text: &str) -> Option<String> {
     TimeZone::get(text).ok()?.iana_name().map(str::to_owned)
 }
 
-/// Reads an instant of RFC 3339, or a date with or without a time on the clocks of the zone. Fractions of a second are
-/// dropped. As in the exports of databases, `UTC` or the offset may be a word of its own.
+/// Parses a quota's anchor: an RFC 3339 timestamp, or a date with an optional time in the given time zone. Fractions of
+/// a second are dropped. `UTC` or the offset may follow after a space, as in database exports.
 pub fn anchor(text: &str, zone: &str) -> Option<Anchor> {
     let text = match text.rsplit_once(' ') {
         Some((time, word)) if ["UTC", "GMT", "Z"].contains(&word.to_uppercase().as_str()) => {
@@ -30,12 +30,12 @@ pub fn anchor(text: &str, zone: &str) -> Option<Anchor> {
     Some(Anchor { wall_ms, local_s: TimeZone::UTC.to_timestamp(local).ok()?.as_second() })
 }
 
-/// Writes an instant of RFC 3339 as the clocks of the zone show it.
+/// Formats an RFC 3339 timestamp as the local date and time in the given zone.
 pub fn local(instant: &str, zone: &str) -> Option<String> {
     Some(TimeZone::get(zone).ok()?.to_datetime(instant.parse().ok()?).strftime("%F %T").to_string())
 }
 
-/// Returns the offsets of a zone around this date.
+/// Returns the UTC offsets of a time zone within [`OFFSETS_RANGE`] of `wall_ms`.
 pub(crate) fn offsets(name: &str, wall_ms: u64) -> Option<Zone> {
     let (zone, now) = (TimeZone::get(name).ok()?, Timestamp::from_millisecond(wall_ms.min(DATE_MS_MAX) as i64).ok()?);
     let changes = zone.following(now - REACH).take_while(|change| change.timestamp() < now + REACH);

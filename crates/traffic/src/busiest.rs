@@ -1,5 +1,5 @@
-//! The keys with the most checks, and those with the most refusals, over the last ten to twenty seconds. A sketch finds
-//! them, so a million keys take no more memory than a thousand.
+//! Tracks the keys with the most checks, and those with the most denials, over the last ten to twenty seconds. It uses
+//! a top-k sketch, so a million keys take no more memory than a thousand.
 
 use std::{
     collections::HashMap,
@@ -13,38 +13,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::CheckOutcome;
 
-/// How many keys are shown.
+/// How many of the busiest keys are shown to the user.
 pub const KEYS_SHOWN: usize = 100;
-/// How many keys a node reports. It is more, because a key may be frequent on all nodes together and not on each.
+/// How many keys a node reports. It is more than are shown, because a key may be among the busiest of the whole cluster
+/// but not of each node.
 const KEYS_REPORTED: usize = 300;
-/// When a window is full, the next one begins, and the one before is forgotten.
+/// The length of one counting window. When it ends, a new one begins, and the oldest is dropped.
 const WINDOW_MS: u64 = 10_000;
 
-/// The size of a sketch: buckets, and places in each. It takes 80 kB and finds each key that has one of a thousand
-/// checks.
+/// The number of buckets in a sketch, each of [`SLOTS_PER_BUCKET`] slots. A sketch takes 80 kB, and finds every key
+/// that has at least a thousandth of the checks.
 const BUCKETS: usize = 1_024;
 const PLACES: usize = 4;
 const DECAY: f64 = 0.9;
 const REASONS: [Option<Reason>; 6] =
     [Some(Reason::Rate), Some(Reason::Quota), Some(Reason::Slots), Some(Reason::NoPlan), Some(Reason::Banned), None];
 
-/// A key and how often it was checked, or refused.
+/// A key, and how many times per second it was checked or denied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KeyRate {
     pub policy: String,
     pub key: String,
     pub per_s: f64,
-    /// Only refusals have one.
+    /// The reason for the denials. It is set only in the list of denied keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<Reason>,
 }
 
 #[derive(Default)]
 pub(crate) struct Busiest {
-    /// The newest at the end, and at most two.
+    /// The current counting window and the previous one, oldest first.
     windows: Vec<Window>,
-    /// The policy and the key, with a line break between them. No policy's name has one. That of a refusal begins with
-    /// the digit of its reason.
+    /// A reused buffer for a sketch's item: the policy and the key, separated by a line break, which no policy name
+    /// contains. For a denial, it starts with the digit of the reason.
     name: String,
 }
 
@@ -62,7 +63,7 @@ impl fmt::Debug for Busiest {
 
 impl Window {
     fn new(began_ms: u64) -> Window {
-        // Nobody can choose keys that collide.
+        // Use a random seed, so that callers can't choose keys that collide.
         let seed = RandomState::new().hash_one(began_ms);
         let sketch = || CuckooTopK::with_seed(KEYS_REPORTED, BUCKETS, PLACES, DECAY, seed);
         Window { began_ms, checked: sketch(), refused: sketch() }
@@ -71,7 +72,7 @@ impl Window {
 
 impl Busiest {
     pub(crate) fn note(&mut self, policy: &str, key: &str, answer: CheckOutcome, now_ms: u64) {
-        // Checks may be noted in another order than that of their times.
+        // Checks may be recorded out of order, so compare the absolute difference of the times.
         let is_over = |window: &Window| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
         if self.windows.last().is_none_or(is_over) {
             self.windows.retain(|window| now_ms.abs_diff(window.began_ms) < 2 * WINDOW_MS);
@@ -91,11 +92,11 @@ impl Busiest {
         }
     }
 
-    /// The checked keys and the refused ones, the most frequent first.
+    /// Returns the rates of the most checked keys and of the most denied keys, each highest first.
     pub(crate) fn rates(&self, now_ms: u64) -> (Vec<KeyRate>, Vec<KeyRate>) {
         let recent = self.windows.iter().filter(|window| now_ms.abs_diff(window.began_ms) < 2 * WINDOW_MS);
         let recent: Vec<&Window> = recent.collect();
-        // A burst that has just begun isn't shown as a high rate.
+        // Divide by at least half a window, so that a burst that has just begun isn't shown as a high rate.
         let span_ms = recent.first().map_or(0, |first| now_ms.saturating_sub(first.began_ms)).max(WINDOW_MS / 2);
         let rates = |sketch: fn(&Window) -> &CuckooTopK<String>, digits: usize| {
             let mut counts: HashMap<String, u64> = HashMap::new();
@@ -123,7 +124,7 @@ fn keep_most(rates: &mut Vec<KeyRate>, count: usize) {
     rates.truncate(count);
 }
 
-/// Adds up the rates of the same keys on two nodes.
+/// Merges another node's key rates into `sum`, adding up those of the same key.
 pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
     let places =
         sum.iter().enumerate().map(|(place, rate)| ((rate.policy.clone(), rate.key.clone(), rate.reason), place));

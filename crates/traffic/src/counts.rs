@@ -1,10 +1,10 @@
-//! Allowed and refused checks by time.
+//! Counts of allowed and denied checks per time slot.
 
 use std::iter::Sum;
 
 use serde::{Deserialize, Serialize};
 
-/// Checks in a span of time.
+/// The numbers of allowed and denied checks in one span of time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
     pub allowed: u64,
@@ -26,12 +26,12 @@ impl Sum for Tally {
     }
 }
 
-/// The newest slots of equal length. Each is used again when it is too old.
+/// A ring buffer of check counts for the most recent time slots, which all have the same length.
 #[derive(Debug)]
 pub(crate) struct Counts {
     slots: Box<[Tally]>,
     slot_ms: u64,
-    /// The number of the newest slot, counted from the beginning of time.
+    /// The number of the newest slot, counted from the Unix epoch.
     newest: u64,
 }
 
@@ -48,7 +48,7 @@ impl Counts {
             self.slots[((number - skipped) % len) as usize] = Tally::default();
         }
         self.newest = self.newest.max(number);
-        // The clock was set back by a lot, so what is known lies in the future.
+        // The clock was set back by more than the whole buffer, so all stored counts lie in the future. Discard them.
         if self.newest - number >= len {
             self.slots.fill(Tally::default());
             self.newest = number;
@@ -57,7 +57,7 @@ impl Counts {
         *(if allowed { &mut slot.allowed } else { &mut slot.refused }) += 1;
     }
 
-    /// All slots up to now, the oldest first.
+    /// Returns the counts of all slots up to `now_ms`, oldest first.
     pub(crate) fn until(&self, now_ms: u64) -> Vec<Tally> {
         let (now, len) = (now_ms / self.slot_ms, self.slots.len() as u64);
         let slot = |number: u64| {
@@ -68,7 +68,7 @@ impl Counts {
     }
 }
 
-/// Adds up the same slots of two nodes.
+/// Adds another node's counts to `sum`, slot by slot.
 pub(crate) fn add(sum: &mut Vec<Tally>, other: &[Tally]) {
     if sum.len() < other.len() {
         sum.resize(other.len(), Tally::default());

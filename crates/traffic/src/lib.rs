@@ -1,14 +1,15 @@
-//! What happened to rate-limit checks lately, in a bounded amount of memory.
+//! Statistics about recent rate-limit checks, kept in a bounded amount of memory.
 //!
-//! Each node notes the checks that it answered. Its reports add up with those of the other nodes.
+//! Each node records the checks that it has answered. The reports of all nodes can be merged.
 //!
-//! A check only goes into the [`pending`] buffer of its thread. A thread with a full buffer counts all buffers, unless
-//! another is doing that already (flat combining). So does every reader, which therefore sees all checks.
+//! Recording a check only appends it to its thread's [`buffer`]. A thread whose buffer is full drains all buffers into
+//! the statistics, unless another thread is already doing that (flat combining). Every reader drains them too, and so
+//! sees all checks.
 //!
-//! - [`busiest`]: the keys with the most checks, and those that are refused most
-//! - [`counts`]: allowed and refused checks by time
-//! - [`refusals`]: the keys that were refused in the last day
-//! - [`sample`]: all requests of some keys in the last hour, and what another policy would have done to them
+//! - [`busiest`]: the keys with the most checks, and those with the most denials
+//! - [`counts`]: allowed and denied checks over time
+//! - [`refusals`]: the keys that were denied in the last day
+//! - [`sample`]: all requests of a sample of keys in the last hour, and what another policy would have done to them
 
 mod busiest;
 mod counts;
@@ -35,16 +36,17 @@ pub use sample::{Estimate, SAMPLE_S};
 
 const SECONDS: usize = 300;
 const MINUTES: usize = 60;
-/// Policies whose last hour is known. Beyond that, the one that was checked longest ago is forgotten. Each takes up to
-/// 100 kB.
+/// The most policies for which the last hour is tracked. Beyond that, the least recently checked one is evicted. Each
+/// takes up to 100 kB.
 const POLICIES_MAX: usize = 200;
-/// A thread tries to count the buffers when its own has this many checks, or is this old.
+/// A thread tries to drain the buffers when its own holds this many checks, or is [`BUFFER_MS`] old.
 const BUFFER_FULL: usize = 128;
 const BUFFER_MS: u64 = 250;
-/// With this many, it waits for its turn.
+/// When its buffer holds this many checks, a thread blocks until it can drain the buffers.
 const BUFFER_MAX: usize = 4_096;
 
-/// What a node knows of its checks. All times are display time in ms, so that the nodes mean the same minutes.
+/// One node's statistics about its rate-limit checks. All times are wall-clock milliseconds, so that the time slots of
+/// different nodes line up.
 #[derive(Debug)]
 pub struct Traffic {
     pending: ThreadLocal<Mutex<Pending>>,
@@ -57,7 +59,7 @@ struct Known {
     seconds: Counts,
     policies: HashMap<String, OfPolicy>,
     refusals: Refusals,
-    /// Empty buffers, which are swapped for those of the threads.
+    /// Empty buffers, which are swapped with the threads' buffers when those are drained.
     spares: Vec<Pending>,
 }
 
@@ -68,12 +70,12 @@ struct OfPolicy {
     checked_at_ms: u64,
 }
 
-/// The last minutes and seconds.
+/// A report of the current traffic: the requests per second, and the busiest and most denied keys.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Now {
-    /// The requests of the last five minutes by second, the oldest first.
+    /// The allowed and denied requests in each second of the last five minutes, oldest first.
     pub seconds: Vec<Tally>,
-    /// The most frequent first.
+    /// The keys with the most checks, busiest first.
     pub busiest: Vec<KeyRate>,
     pub refused: Vec<KeyRate>,
 }
@@ -81,28 +83,28 @@ pub struct Now {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CheckOutcome {
     Allowed,
-    /// There is no reason if a policy denies while its shard is unavailable.
+    /// The check was denied. The reason is `None` if the policy failed closed while its shard was unavailable.
     Denied(Option<Reason>),
 }
 
-/// One item of a check, and its answer.
+/// One item of a rate-limit check, with its outcome.
 #[derive(Debug, Clone, Copy)]
 pub struct Checked<'c> {
     pub policy: &'c str,
     pub key: &'c str,
     pub plan: Option<&'c str>,
-    /// The check has named its plan, so an assignment wouldn't change it.
+    /// Whether the check named its plan explicitly, so that an assignment wouldn't change it.
     pub names_plan: bool,
     pub cost: u64,
     pub outcome: CheckOutcome,
-    /// A denial has not stopped the request.
+    /// Whether the policy is in shadow mode, so that a denial didn't stop the request.
     pub is_shadow: bool,
 }
 
-/// The last hour of one policy.
+/// A report of one policy's checks in the last hour.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Hour {
-    /// By minute, the oldest first.
+    /// The allowed and denied checks in each minute, oldest first.
     pub minutes: Vec<Tally>,
     sample: Sample,
 }
@@ -116,7 +118,7 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// Notes the answer to each item of a request. The request is denied if any item is.
+    /// Records the outcome of each item of a request. The request counts as denied if any item is.
     pub fn note<'c>(&self, items: impl IntoIterator<Item = Checked<'c>>, now_ms: u64) {
         self.buffer(now_ms, |pending| {
             let mut is_allowed = true;
@@ -128,7 +130,7 @@ impl Traffic {
         });
     }
 
-    /// Notes an item that was checked apart from its request.
+    /// Records an item that was checked separately from its request, without counting another request.
     pub fn note_apart(&self, checked: Checked<'_>, now_ms: u64) {
         self.buffer(now_ms, |pending| pending.push_item(checked, now_ms));
     }
@@ -136,8 +138,8 @@ impl Traffic {
     fn buffer(&self, now_ms: u64, push: impl FnOnce(&mut Pending)) {
         let own = self.pending.get_or_default();
         let mut pending = own.lock();
-        // Buffers are counted whole, in the order of their first checks. That is the order of all checks if each buffer
-        // spans only a short time.
+        // Buffers are drained whole, in the order of their first checks. That keeps all checks roughly in order only if
+        // each buffer spans a short time.
         let is_old = pending.since_ms.is_some_and(|since_ms| since_ms.abs_diff(now_ms) >= BUFFER_MS);
         if is_old || pending.len() >= BUFFER_FULL {
             let must_wait = pending.len() >= BUFFER_MAX || (is_old && pending.len() < BUFFER_FULL);
@@ -150,7 +152,7 @@ impl Traffic {
         push(&mut pending);
     }
 
-    /// Returns the counts with all checks that were noted.
+    /// Drains all buffers, and returns the locked statistics, which then include every recorded check.
     fn known(&self) -> MutexGuard<'_, Known> {
         let mut known = self.known.lock();
         known.count(&self.pending);
@@ -167,7 +169,7 @@ impl Traffic {
         Now { seconds: known.seconds.until(now_ms), busiest, refused }
     }
 
-    /// The checks of each policy in the last hour, by its name.
+    /// Returns the allowed and denied checks of each policy in the last hour, by policy name.
     pub fn policies(&self, now_ms: u64) -> BTreeMap<String, Tally> {
         let total = |(name, of_policy): (&String, &OfPolicy)| {
             (name.clone(), of_policy.minutes.until(now_ms).into_iter().sum::<Tally>())
@@ -175,7 +177,7 @@ impl Traffic {
         self.known().policies.iter().map(total).collect()
     }
 
-    /// Empty if the policy was not checked.
+    /// Returns the report of a policy's last hour. It is empty if the policy was not checked.
     pub fn hour(&self, policy: &str, now_ms: u64) -> Hour {
         let known = self.known();
         known.policies.get(policy).map_or_else(Hour::default, |of_policy| Hour {
@@ -186,7 +188,7 @@ impl Traffic {
 }
 
 impl Known {
-    /// Empties the buffers of all threads. Each is locked only for a swap.
+    /// Drains the buffers of all threads into the statistics. Each is locked only while it is swapped for an empty one.
     fn count(&mut self, buffers: &ThreadLocal<Mutex<Pending>>) {
         let mut taken = std::mem::take(&mut self.spares);
         for (at, buffer) in buffers.iter().enumerate() {
@@ -233,7 +235,7 @@ impl Known {
 }
 
 impl Now {
-    /// Adds what another node reports.
+    /// Merges another node's report into this one.
     pub fn add(&mut self, other: Now) {
         counts::add(&mut self.seconds, &other.seconds);
         busiest::add(&mut self.busiest, other.busiest);
@@ -242,13 +244,13 @@ impl Now {
 }
 
 impl Hour {
-    /// Adds what another node reports.
+    /// Merges another node's report into this one.
     pub fn add(&mut self, other: Hour) {
         counts::add(&mut self.minutes, &other.minutes);
         self.sample.add(other.sample);
     }
 
-    /// What this policy would have done to the requests of the last hour, judged by a sample of the keys.
+    /// Estimates, from a sample of the keys, what `policy` would have done to the requests of the last hour.
     pub fn estimate(&self, policy: &PolicySpec, now_ms: u64) -> Estimate {
         self.sample.estimate(policy, now_ms)
     }
@@ -275,7 +277,7 @@ mod tests {
             });
         };
         let reader = traffic.known.lock();
-        // A thread may get the buffer of one that has ended.
+        // A new thread may inherit the buffer of one that has exited.
         note(BUFFER_MAX / 4);
         drop(reader);
         note(10_000);

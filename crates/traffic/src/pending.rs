@@ -1,22 +1,23 @@
-//! The checks that one thread has answered, and that are not counted yet. Noting one copies it into buffers that are
-//! reused, so it neither allocates nor waits for another thread's check.
+//! A per-thread buffer of checks that haven't been added to the statistics yet. Recording a check copies it into reused
+//! storage, so it neither allocates nor waits for another thread's check.
 
 use crate::{CheckOutcome, Checked};
 
 #[derive(Debug, Default)]
 pub(crate) struct Pending {
-    /// The policy, the key and the plan of each item, one after the other.
+    /// The policy, key and plan strings of all items, concatenated.
     text: String,
     items: Vec<Item>,
-    /// Whether each request was allowed, and its time.
+    /// For each request, whether it was allowed, and its time in milliseconds.
     requests: Vec<(bool, u64)>,
-    /// The time of the first entry.
+    /// The time of the first buffered check, or `None` if the buffer is empty.
     pub(crate) since_ms: Option<u64>,
 }
 
 #[derive(Debug)]
 struct Item {
-    /// The lengths of the policy, the key and the plan. No plan has an empty name.
+    /// The byte lengths of the item's policy, key and plan. A length of 0 means no plan, because no plan has an empty
+    /// name.
     lengths: [usize; 3],
     names_plan: bool,
     cost: u64,

@@ -1,7 +1,7 @@
-//! The keys that were refused in the last day, with a row for each limit and key.
+//! A searchable table of the keys that were denied in the last day, with one row per limit and key.
 //!
-//! All limits share one budget of memory. When it is spent, the limit that takes the most forgets its oldest rows. So
-//! one limit alone can use all of it, and a flood under one never takes another below an equal share.
+//! All limits share one memory budget. When it is exceeded, the limit that uses the most evicts its oldest rows. So a
+//! single limit may use all of it, but a flood under one limit never pushes another below an equal share.
 
 use std::{
     cmp::Reverse,
@@ -14,23 +14,24 @@ use serde::{Deserialize, Serialize};
 use crate::Checked;
 
 pub const REFUSALS_KEPT_MS: u64 = 86_400_000;
-/// The rows in one list.
+/// The most rows that a search returns.
 pub const REFUSALS_SHOWN: usize = 200;
-/// Beyond this many limits, the one that has refused longest ago is forgotten.
+/// The most limits that are tracked. Beyond that, the one whose last denial is oldest is evicted.
 const LIMITS_MAX: usize = 200;
-/// The budget. While a table is rebuilt, the old one takes up to as much again.
+/// The memory budget for the rows of all limits. While a table is rebuilt, the old one takes up to as much again.
 const BYTES_MAX: usize = 11 << 20;
-/// What a row takes besides its texts: its slot in a table that may be less than half full, and two allocations.
+/// The memory overhead of a row beyond its strings: its slot in a hash table that may be less than half full, and two
+/// allocations.
 const ROW_BYTES: usize = 184;
 
-/// The refusals of one key under one limit.
+/// A summary of the denials of one key under one limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
     pub policy: String,
     pub key: String,
-    /// These requests were let through.
+    /// Whether the limit is in shadow mode, so that these requests were let through anyway.
     pub is_shadow: bool,
-    /// The plan and the reason are those of the last refusal. An outage has no reason.
+    /// The key's plan at its last denial. `reason` is from that denial too, and is `None` if an outage caused it.
     pub plan: Option<String>,
     pub names_plan: bool,
     pub reason: Option<Reason>,
@@ -39,36 +40,38 @@ pub struct Refused {
     pub last_ms: u64,
 }
 
-/// Selects keys by a text in them, in any case. An IPv6 address also selects the keys with its /64.
+/// A case-insensitive search for denied keys that contain a text. An IPv6 address also matches the keys of its /64
+/// prefix.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Search {
     pub text: String,
-    /// The text must be a whole part of the key: `cus_1` is one of `view:cus_1`, but not of `cus_12` or `cus_1_eu`.
+    /// Whether the text must be a whole segment of the key: `cus_1` matches `view:cus_1`, but not `cus_12` or
+    /// `cus_1_eu`.
     pub only_parts: bool,
-    /// From format 8 on.
+    /// The filter and the sort order. Nodes know this field from format 8 on.
     #[serde(default, skip_serializing_if = "Selection::is_default")]
     pub selection: Selection,
 }
 
-/// Selects the limit of the rows, and their order.
+/// Filters denied keys by their limit, and chooses their sort order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Selection {
-    /// A policy, or a rate with or without its `=`.
+    /// The limit to filter by: a policy's name, or a rate with or without its leading `=`.
     pub policy: Option<String>,
-    /// The rows with the most refusals come first, instead of the latest.
+    /// Whether to sort by the number of denials, instead of by the time of the last one.
     pub by_count: bool,
-    /// Only requests that a shadow has let through.
+    /// Whether to include only denials in shadow mode, whose requests were let through.
     pub only_shadow: bool,
 }
 
 impl Search {
-    /// Returns the texts of which a matching key contains one, in lower case.
+    /// Returns the search terms in lower case. A matching key contains at least one of them.
     pub fn texts(&self) -> Vec<String> {
         let Texts { given, of_client } = Texts::of(self);
         of_client.into_iter().chain([given]).collect()
     }
 
-    /// Returns how well a key matches, if it does.
+    /// Returns how well a key matches the search, or `None` if it doesn't.
     pub fn match_in(&self, key: &str) -> Option<Match> {
         Texts::of(self).match_in(key).filter(|it| *it == Match::Part || !self.only_parts)
     }
@@ -92,28 +95,28 @@ impl Selection {
     }
 }
 
-/// The refusals that a search has found.
+/// The result of a search for denied keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusalList {
-    /// Keys that have the text as a whole part come first, and then the latest or the most frequent.
+    /// The matching keys. Those with the text as a whole segment come first, and then the latest or most often denied.
     pub rows: Vec<Refused>,
-    /// There are more than [`REFUSALS_SHOWN`].
+    /// Whether more than [`REFUSALS_SHOWN`] keys have matched.
     pub has_more: bool,
-    /// The limits that have forgotten refusals of the last day, with the time of the latest of those.
+    /// The limits that have evicted denials of the last day, each with the time of the latest evicted denial.
     pub forgotten: BTreeMap<String, u64>,
-    /// The same for limits that are forgotten altogether.
+    /// If whole limits were evicted, the time of their latest denial, provided that it was in the last day.
     pub limits_forgotten_ms: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    /// The rows of enforced checks and those of shadows, each by policy.
+    /// The denials of each policy: at index 0 for enforced checks, and at index 1 for shadow mode.
     shares: [HashMap<String, Share>; 2],
     bytes: usize,
     limits_forgotten_ms: u64,
 }
 
-/// The rows of one limit.
+/// The denied keys of one limit, and the memory that they take.
 #[derive(Debug, Default)]
 struct Share {
     rows: HashMap<Box<str>, Row>,
@@ -226,7 +229,7 @@ impl Share {
         (row.first_ms, row.last_ms) = (row.first_ms.min(now_ms), row.last_ms.max(now_ms));
     }
 
-    /// Forgets a quarter of the rows. The table is built anew, because one never shrinks by itself.
+    /// Evicts the oldest quarter of the rows. It rebuilds the hash table, because that never shrinks by itself.
     fn forget_oldest(&mut self) {
         let mut rows = Vec::from_iter(std::mem::take(&mut self.rows));
         let kept = rows.len() * 3 / 4;
@@ -238,18 +241,19 @@ impl Share {
     }
 }
 
-/// How a key has a text, the better way first.
+/// How closely a key matches a search text. The better match sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Match {
-    /// No letter or digit stands next to the text.
+    /// The text is a whole segment of the key: no letter, digit or one of `_-.@+` is next to it.
     Part,
     Within,
 }
 
-/// What a search looks for, in lower case.
+/// The terms that a search looks for, in lower case.
 struct Texts {
     given: String,
-    /// If that ends with an address: the keys of that client, also as a gate escapes one inside a longer key.
+    /// If the search text ends with an IP address, the keys that gates and middleware use for that client. That
+    /// includes the escaped form that a gate puts inside a longer key.
     of_client: Vec<String>,
 }
 
@@ -266,7 +270,7 @@ impl Texts {
     }
 }
 
-/// `text` is in lower case.
+/// Returns how closely `key` matches `text`, which must be in lower case.
 fn match_of(key: &str, text: &str) -> Option<Match> {
     if text.is_empty() {
         return Some(Match::Within);
@@ -281,7 +285,8 @@ fn match_of(key: &str, text: &str) -> Option<Match> {
 }
 
 impl RefusalList {
-    /// Adds what another node has found for the same search. That node may not have known the selection.
+    /// Merges another node's result of the same search into this one. It applies the filter again, because a node of an
+    /// older release ignores it.
     pub fn add(&mut self, other: RefusalList, search: &Search) {
         let selection = &search.selection;
         for row in other.rows.into_iter().filter(|row| selection.has_rows(&row.policy, row.is_shadow)) {

@@ -1,7 +1,7 @@
-//! All requests of some keys, by which one can estimate what another policy would have done.
+//! Records all requests of a sample of keys, in order to estimate what another policy would have done.
 //!
-//! A key is in the sample if its hash is small enough. So all nodes choose the same keys, and together they know every
-//! request of each.
+//! A key is in the sample if its hash is below a threshold. So all nodes choose the same keys, and together they know
+//! every request of each.
 
 use std::{collections::BTreeMap, mem::size_of};
 
@@ -9,29 +9,29 @@ use onceward_core::limits::{Allowance, LocalBucket, PolicySpec, Terms};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// How much of the past a sample covers.
+/// How many seconds of the past a sample covers.
 pub const SAMPLE_S: u64 = 3_600;
-/// The size of a sample. A key that is checked in each second of the hour fits.
+/// The memory budget of one sample. A key that is checked in every second of the hour fits into it.
 const BYTES_MAX: usize = 96 << 10;
-/// When a second had more checks of a key than this, several of them are judged at once.
+/// The most steps in which one second of a key's checks is simulated. If it had more checks, each step takes several.
 const STEPS_MAX: u64 = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// By their hashes.
+    /// The requests of the sampled keys, by the hash of the key.
     keys: BTreeMap<u64, Requests>,
-    /// Keys with a greater hash are left out.
+    /// The sampling threshold. Keys with a greater hash are left out.
     up_to: u64,
     bytes: usize,
-    /// When keys were left out last.
+    /// When the threshold was last lowered, in seconds since the Unix epoch.
     cut_at_s: u64,
 }
 
-/// The requests of a key.
+/// The recorded requests of one sampled key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Requests {
     key: String,
-    /// By time.
+    /// The checks in each second that had any, oldest first.
     seconds: Vec<Second>,
 }
 
@@ -42,10 +42,10 @@ struct Second {
     cost: u64,
 }
 
-/// What a policy would have done to the requests of a sample.
+/// An estimate of what a policy would have done to the requests of a sample.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Estimate {
-    /// Keys in the sample, and about how many there were in all.
+    /// The number of keys in the sample. `keys_in_all` is the estimated number of all keys.
     pub keys: u64,
     pub keys_in_all: u64,
     pub checks: u64,
@@ -67,7 +67,7 @@ impl Requests {
 impl Sample {
     pub(crate) fn note(&mut self, key: &str, cost: u64, now_ms: u64) {
         let (hash, now_s) = (xxh3_64(key.as_bytes()), now_ms / 1_000);
-        // There is room for more keys when those that took it are old.
+        // Reset the threshold once the requests that filled the sample have expired.
         if self.up_to < u64::MAX && now_s.saturating_sub(self.cut_at_s) > SAMPLE_S {
             self.up_to = u64::MAX;
         }
@@ -76,7 +76,7 @@ impl Sample {
         }
         let requests = self.keys.entry(hash).or_insert_with(|| Requests { key: key.to_owned(), seconds: Vec::new() });
         match requests.seconds.last_mut() {
-            // Also if the clock went back a little.
+            // Add to the last second, even if the clock went back a little.
             Some(last) if last.at_s >= now_s => {
                 last.checks = last.checks.saturating_add(1);
                 last.cost = last.cost.saturating_add(cost);
@@ -92,7 +92,8 @@ impl Sample {
         }
     }
 
-    /// Forgets what is too old. If that isn't enough, leaves keys out.
+    /// Shrinks the sample by dropping expired requests. If that isn't enough, it lowers the threshold and drops the
+    /// keys above it.
     fn cut(&mut self, now_s: u64) {
         for requests in self.keys.values_mut() {
             requests.seconds.retain(|second| second.at_s + SAMPLE_S > now_s);
@@ -106,7 +107,7 @@ impl Sample {
         }
     }
 
-    /// Adds the requests that another node got.
+    /// Merges another node's sample into this one.
     pub(crate) fn add(&mut self, other: Sample) {
         self.up_to = self.up_to.min(other.up_to);
         for (hash, requests) in other.keys {
@@ -137,11 +138,11 @@ impl Sample {
     }
 }
 
-/// How many of these requests a bucket that was full at first would have refused.
+/// Simulates these requests against a bucket that starts full, and returns how many it would have denied.
 fn refused(terms: &Terms, seconds: &[Second]) -> u64 {
     let Some(first) = seconds.first() else { return 0 };
     let mut bucket = LocalBucket::new(terms, 0);
-    // A new bucket is empty, and full after this.
+    // A new bucket starts empty, so begin the simulation after it has had time to fill.
     let full_at_us = terms.fill_us().saturating_mul(2);
     let mut refused = 0;
     for second in seconds {
@@ -176,13 +177,13 @@ mod tests {
     #[test]
     fn a_policy_is_judged_by_the_requests_of_the_last_hour() {
         let mut sample = Sample::default();
-        // Ten requests per second for a minute, and one key that asks once.
+        // One key makes ten requests per second for a minute, and another makes a single request.
         (0..600).for_each(|n| sample.note("busy", 1, AT + n * 100));
         sample.note("calm", 1, AT);
         let now = AT + 60_000;
         let refused = |rate, burst| sample.estimate(&policy(rate, burst), now).refused;
         assert_eq!((refused("10/s", 10), refused("1000/s", 1_000)), (0, 0));
-        // 5 at first, then 5 in each second.
+        // The burst admits 5 at first, and then the rate admits 5 per second.
         assert!((290..=300).contains(&refused("5/s", 5)), "{}", refused("5/s", 5));
         assert_eq!(refused("1/d", 100), 500);
         let estimate = sample.estimate(&policy("5/s", 5), now);

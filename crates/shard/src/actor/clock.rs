@@ -23,7 +23,7 @@ use crate::{
 };
 
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
-/// The pause before the leader asks for the clocks again, if too few replicas have answered.
+/// The backoff before the leader requests the clocks again, if too few replicas have responded.
 const ASK_PAUSE: Duration = Duration::from_millis(100);
 /// Two estimates of the shard time count as agreeing if they differ by at most this much, which correct wall clocks do.
 const GUESSES_APART_MAX_US: u64 = 5_000_000;

@@ -8,7 +8,7 @@
 //! # Technique
 //!
 //! This is group commit, driven by one actor for each shard. Callers put commands into a bounded, fair queue
-//! ([`pending`]) and wait. Whenever no entry is *in flight* (proposed, but not yet applied), the actor
+//! ([`command_queue`]) and wait. Whenever no entry is *in flight* (proposed, but not yet applied), the actor
 //! ([`shard_actor`]) proposes what is queued as one entry, up to a size limit. There is no batching timer. If an entry
 //! takes 2 ms and 10 000 commands arrive in a second, each entry carries about 20. On an idle shard, a command goes out
 //! at once.
@@ -26,10 +26,10 @@
 //!
 //! - [`replicas`] opens and deletes this node's replicas, and keeps each in a [`slot`].
 //! - [`ahead`] answers rate-limit checks from the leader's memory.
-//! - [`expiry`] and [`pieces`] pace the background work, which shares the log with requests.
-//! - [`clock`] recovers the shard's time after a restart, and [`catching_up`] says when a replica is ready.
-//! - [`waiting`] wakes calls that wait for an idempotency key or poll for webhook messages. [`shard_port`] and
-//!   [`touches`] serve the webhook dispatcher.
+//! - [`expiry`] and [`job_throttle`] throttle the background work, which shares the log with requests.
+//! - [`clock`] recovers the shard's time after a restart, and [`catch_up`] says when a replica is ready.
+//! - [`row_watchers`] wakes calls that wait for an idempotency key or poll for webhook messages. [`dispatch_handle`]
+//!   and [`endpoint_changes`] serve the webhook dispatcher.
 
 pub(crate) mod ahead;
 mod alarm;

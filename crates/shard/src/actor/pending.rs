@@ -18,8 +18,8 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::protocol::outcome::{NotApplied, Outcome, Ticket};
 
-/// The most bytes of commands that may be queued for one shard, which it works off in a fraction of a second. A single
-/// caller may use half of this.
+/// The most bytes of commands that may be queued for one shard. The shard processes that much in a fraction of a
+/// second. A single caller may use half of it.
 const PENDING_BYTES_MAX: usize = 32 << 20;
 /// Each command counts as at least this many bytes of the queue's capacity, which limits the queue to 32 768 commands.
 const COMMAND_BYTES_MIN: usize = 1 << 10;

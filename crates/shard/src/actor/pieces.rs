@@ -1,5 +1,5 @@
-//! Paces long background jobs, such as redelivering or deleting many webhook messages. They run in *pieces*, one batch
-//! in each log entry, at the configured rate and in at most half of the shard's time.
+//! Throttles long background jobs, such as redelivering or deleting many webhook messages. They run one batch per log
+//! entry, at the configured rate and in at most half of the shard's time.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Creates a pace at which all background jobs of the shard together redeliver up to `job_rate` messages a second.
+    /// Creates a throttle under which all background jobs of the shard together redeliver up to `job_rate` messages a
+    /// second.
     pub(crate) fn new(now: Instant, job_rate: u32) -> Pace {
         let every = Duration::from_secs(PIECE_SENT_MAX as u64) / job_rate.max(1);
         Pace { every, under_way_since: None, paused_until: now }

@@ -61,7 +61,7 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const SCAN_DELAY: Duration = Duration::from_millis(100);
 /// How soon a leader that has lost its majority scans for expired rows and background work again.
 const SCAN_RETRY: Duration = Duration::from_secs(1);
-/// The longest pause between two scans for expired rows and background work.
+/// The longest interval between two scans for expired rows and background work.
 const SCAN_SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 /// The most reads from other nodes that may wait for one shard. The limit is per shard and not per connection, so that
@@ -93,8 +93,7 @@ pub(crate) struct Shard {
     pub context: Arc<MemberContext>,
 }
 
-/// A wake-up for the shard's actor. It carries no data: the actor reads the current state, so repeating one is
-/// harmless.
+/// A wake-up for the shard's actor. It carries no data: the actor reads the current state, so a duplicate is harmless.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Message {
     /// Commands have been queued, or the time at which the cache of buckets needs a log entry has changed.
@@ -380,7 +379,7 @@ pub(crate) struct ShardActorState {
     /// that all replicas learn of the leader and its time.
     stamped_term: Option<u64>,
     entry_due: Alarm,
-    /// Set while a task is asking the other replicas for the shard's time.
+    /// Set while a task is querying the other replicas for the shard's time.
     recovering_clock: bool,
     expiry: expiry::Pace,
     pieces: pieces::Pace,
@@ -557,7 +556,7 @@ impl ShardActorState {
         Ok(())
     }
 
-    /// Returns whether background work may start now: it must be `due`, and its pacing must ask for no `delay`.
+    /// Returns whether background work may start now: it must be `due`, and its throttle must require no `delay`.
     /// Otherwise this schedules a scan for the time when it may.
     fn may_begin(&mut self, due: ShardTime, now: ShardTime, delay: Duration, myself: &ActorRef<Message>) -> bool {
         let wait = Duration::from_micros(due.since_us(now)).max(delay);
@@ -637,8 +636,8 @@ struct InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // After a panic, the cached bucket levels may be marked as sent although no entry has them. Going on could
-            // admit too much, so end the process.
+            // After a panic, the cached bucket levels may be marked as sent although no entry has them. Continuing
+            // could admit too much, so exit the process.
             let shard = self.shard.id;
             (self.shard.context.on_fatal)(format!("the task that proposed an entry of shard {shard} panicked"));
         }

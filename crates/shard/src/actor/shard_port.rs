@@ -1,4 +1,4 @@
-//! The interface through which the webhook dispatcher uses a data shard. It tells whether this node leads and which
+//! The interface through which the webhook dispatcher uses a data shard. It reports whether this node leads and which
 //! endpoints have changed, reads the rows, and records the outcomes of delivery attempts.
 
 use std::{future::pending, sync::Arc};
@@ -18,7 +18,8 @@ use crate::{
     protocol::outcome::Outcome,
 };
 
-/// A handle to this node's replica of one shard. It stays valid while replicas move onto and off the node.
+/// The webhook dispatcher's handle to this node's replica of one shard. It stays valid while replicas move onto and off
+/// the node.
 #[derive(Clone)]
 pub struct ShardPort {
     id: ShardId,
@@ -28,7 +29,7 @@ pub struct ShardPort {
 /// The result of writing a batch of delivery outcomes to the shard's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recorded {
-    /// The batch was applied. `changed` counts the outcomes that had an effect, which repeated ones don't.
+    /// The batch was applied. `changed` counts the outcomes that had an effect, so it excludes duplicates.
     Applied { changed: u32 },
     /// The batch was not applied, and never will be.
     NotApplied,
@@ -52,7 +53,7 @@ impl ShardPort {
         now.am_leader.then_some(now.term)
     }
 
-    /// Returns a stream that yields [`ShardPort::term`] at once, and again whenever the leadership or the replica
+    /// Returns a stream that yields [`DispatchHandle::term`] at once, and again whenever the leadership or the replica
     /// changes.
     pub fn terms(&self) -> impl Stream<Item = Option<u64>> + use<> {
         let slot = self.slot.clone();

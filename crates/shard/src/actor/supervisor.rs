@@ -8,7 +8,7 @@ use tracing::{error, info};
 
 use crate::actor::shard_actor::{Shard, ShardActor};
 
-/// The pause before a restart, so that an actor that crashes at every start doesn't keep a core busy.
+/// The backoff before a restart, so that an actor that crashes at every start doesn't keep a core busy.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct Supervisor;

@@ -1,8 +1,8 @@
 //! Wakes the calls that wait for a row to change on this node's replica. Such a call waits for another attempt of an
 //! idempotency key to end, or polls a webhook endpoint for messages.
 //!
-//! A wake-up is only a hint. The call gets its answer by asking the leader again, so a spurious or missed one can't
-//! cause a wrong answer.
+//! A wake-up is only a hint. The call gets its result by querying the leader again, so a spurious or missed wake-up
+//! can't cause a wrong response.
 
 use std::collections::HashMap;
 

@@ -35,39 +35,40 @@ use crate::{
     status::{self, ClusterStatus, Readiness, ShardStatus},
 };
 
-/// How long the other nodes may take to answer [`ClusterCalls::ask_all`].
+/// How long the other nodes may take to respond to [`ClusterCalls::query_all_nodes`].
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub trait ClusterCalls {
-    /// The cluster as this node sees it. With `state_hash` it also hashes every replica here; if that takes long, the
-    /// hashes are missing and a later call returns them.
+    /// Returns the cluster's status as this node sees it. With `state_hash`, it also hashes every local replica. If
+    /// that takes long, the hashes are omitted, and a later call returns them.
     fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus>;
-    /// Allows `node` to come back with an empty data directory, because it lost its disk. The inner error says which
-    /// shards need the node for their majority.
+    /// Allows `node` to rejoin with an empty data directory, after it has lost its disk. The inner error names the
+    /// shards that need the node for their majority.
     fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, Result<NodeReply, String>>;
-    /// Takes that back, unless the empty directory has come.
+    /// Cancels the replacement of `node`, unless it has already rejoined with an empty data directory.
     fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply>;
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
     fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>>;
     /// Sends one command to the leader of a shard.
     fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply>;
-    /// Asks the leader of a shard.
+    /// Sends a query to the leader of a shard.
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer>;
-    /// The format of the cluster, as far as this node knows. A feature of a newer format must not be used yet.
+    /// Returns the cluster's format, as far as this node knows. Features of a newer format must not be used yet.
     fn format(&self) -> Format;
-    /// Raises the cluster to the newest format that all its nodes support. After that, no node can go back to an older
-    /// build.
+    /// Upgrades the cluster to the newest format that all its nodes support. After that, no node can roll back to an
+    /// older build.
     fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
-    /// What a backup consists of, and the last good one.
+    /// Returns the cluster's id and shards, which a backup needs, and the last successful backup.
     fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus>;
-    /// Lets the status say why a scheduled backup has failed here, until the cluster has another good one.
+    /// Records why a scheduled backup has failed on this node. The status shows the reason until the cluster's next
+    /// successful backup.
     fn note_failed_backup(&self, why: String);
-    /// Reads a shard for a backup. The deadline is for finding its leader. `None`: there is no
-    /// such shard.
+    /// Starts reading a shard for a backup, or returns `None` if there is no such shard. The deadline applies only to
+    /// finding the shard's leader.
     fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>>;
-    /// The shards as this node knows them, without asking anybody.
+    /// Returns the status of each shard from this node's own knowledge, without calling other nodes.
     fn shards(&self) -> Vec<ShardStatus>;
-    /// Asks all nodes, this one too, and returns the answers of those that are reached soon.
+    /// Sends a request to all nodes, including this one, and returns the responses that arrive within a short timeout.
     fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
     /// The wall clock of this node, in milliseconds since 1970.
     fn wall_ms(&self) -> u64;
@@ -89,7 +90,8 @@ impl ClusterCalls for Node {
         Box::pin(async move {
             let serving = self.serving()?;
             let reply = replacing::begin(&serving.router, node, deadline).await?;
-            // It may be connected with its empty directory already. Only a new connection lets it in.
+            // The node may already be connected with its empty directory. It is only admitted on a new connection, so
+            // drop the existing ones.
             if reply.is_ok() {
                 self.local.links().drop_connections_of(node);
             }

@@ -18,16 +18,17 @@ use crate::{
 pub trait GateCalls {
     /// Creates or replaces a gate.
     fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> Served<'_, GateWrite>;
-    /// Returns the nodes that still use the gate for a moment; `None` if there was no such gate.
+    /// Deletes a gate. Returns the nodes that may briefly go on serving it, or `None` if there was no such gate.
     fn delete_gate(&self, name: GateName, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>>;
-    /// All gates, by name.
+    /// Returns all gates, sorted by name.
     fn gates(&self, deadline: Instant) -> Served<'_, Vec<Gate>>;
     /// Creates or replaces the limits of one of Envoy's domains.
     fn put_domain(&self, name: String, text: String, deadline: Instant) -> Served<'_, DomainWrite>;
-    /// Returns the nodes that still use the domain for a moment; `None` if there was no such domain.
+    /// Deletes one of Envoy's domains. Returns the nodes that may briefly go on using it, or `None` if there was no
+    /// such domain.
     fn delete_domain(&self, name: String, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>>;
-    /// The gates and domains that requests to this node meet. `None` if the node isn't a member of a cluster yet, or
-    /// has a new disk and doesn't know them yet.
+    /// Returns this node's copy of the gates and domains, which it applies to incoming requests. Returns `None` if the
+    /// node isn't a member of a cluster yet, or has a new disk and hasn't received them yet.
     fn gates_here(&self) -> Option<Arc<Gates>>;
 }
 

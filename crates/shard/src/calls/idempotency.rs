@@ -21,7 +21,7 @@ pub trait IdempotencyCalls {
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> Served<'_, AbandonReply>;
     fn extend(&self, command: ExtendCommand, deadline: Instant) -> Served<'_, ExtendReply>;
     fn record(&self, account: Account, key: Key, deadline: Instant) -> Served<'_, Option<RecordView>>;
-    /// A page of an account's records, behind the key `after`.
+    /// Returns a page of an account's idempotency records, starting after the key `after`.
     fn records(
         &self,
         account: Account,
@@ -30,7 +30,7 @@ pub trait IdempotencyCalls {
         limit: u32,
         deadline: Instant,
     ) -> Served<'_, RecordPage>;
-    /// Indeterminate records of all accounts, at most `limit` of each shard.
+    /// Returns the indeterminate records of all accounts, at most `limit` per shard.
     fn unsettled(&self, limit: u32, deadline: Instant) -> Served<'_, Vec<Unsettled>>;
     fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> Served<'_, DeleteRecordReply>;
     /// Completes an indeterminate record, after a person found out that the work was done.

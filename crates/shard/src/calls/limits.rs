@@ -30,13 +30,13 @@ pub trait LimitCalls {
     /// Decides independent checks, and reports each as soon as it is decided.
     fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()>;
     fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply>;
-    /// Gives tokens back that belong to no known check.
+    /// Returns tokens to a key without referring to the check that took them.
     fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply>;
     fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
     fn ban(&self, command: BanCommand, deadline: Instant) -> Served<'_, BanReply>;
     /// Extends or settles leases, and returns an outcome for each item.
     fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
-    /// Changes assignments on one shard, and returns why nothing was changed.
+    /// Changes which plans are assigned to keys on one shard. Returns the reason if the command is rejected.
     fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>>;
     /// Adds prepaid units to a key on this shard.
     fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply>;
@@ -48,21 +48,22 @@ pub trait LimitCalls {
         condition: Option<Condition>,
         deadline: Instant,
     ) -> Served<'_, PolicyWrite>;
-    /// Returns the shards that still use the policy for a moment; `None` if there was no such policy.
+    /// Deletes a policy. Returns the shards that may briefly go on using it, or `None` if there was no such policy.
     fn delete_policy(&self, name: PolicyName, removal: Removal, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>>;
-    /// Restores the deleted policy that this revision has created; `None` if there is no such policy.
+    /// Restores the deleted policy that was created at `revision`. Returns `None` if there is no such policy.
     fn restore_policy(&self, name: PolicyName, revision: u64, deadline: Instant) -> Served<'_, Option<PolicyWrite>>;
-    /// What the keys of a policy have.
+    /// Returns whether any key has stored state under a policy, such as an assignment or credits, and which of its
+    /// plans are in use.
     fn holdings(&self, name: PolicyName, deadline: Instant) -> Served<'_, Holdings>;
-    /// A policy as this node knows it, which may be a little old.
+    /// Returns this node's cached copy of a policy, which may be slightly stale.
     fn policy_here(&self, name: &str) -> Option<Arc<Policy>>;
-    /// Returns whether that policy is a shadow. It is cheap enough for every check.
+    /// Returns whether the named policy is in shadow mode. It is cheap enough to call for every check.
     fn is_shadow(&self, name: &str) -> bool;
     fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>>;
-    /// All policies, by name.
+    /// Returns all policies, sorted by name.
     fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>>;
-    /// Sets the date of quotas by the wall clocks, if they are on the day whose noon is `said_ms`. Both results have
-    /// what they say.
+    /// Sets the date of quotas to the time of the nodes' wall clocks, provided that they agree with the day whose noon
+    /// is `confirmed_noon_ms`. Both `Ok` and `Err` carry the wall clocks' time.
     fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>>;
 }
 

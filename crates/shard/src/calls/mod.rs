@@ -1,5 +1,5 @@
-//! The calls that the front doors make on a node, with a trait for each mechanism. They are traits, so that the doors
-//! can be tested in-process with a service that answers by script.
+//! The calls that the front ends make on a node, with one trait for each feature. They are traits so that the front
+//! ends can be tested in-process against a scripted service.
 
 mod cluster;
 mod gates;
@@ -14,10 +14,10 @@ pub use self::{
 };
 use crate::protocol::outcome::ServiceError;
 
-/// The result of a call that may have been refused, or whose outcome may be unknown.
+/// The future of a call on a node. It fails if the call was refused, or if its outcome is unknown.
 pub type Served<'a, T> = BoxFuture<'a, Result<T, ServiceError>>;
 
-/// All calls of a node.
+/// The complete interface of a node, which combines the traits of all features.
 pub trait Service:
     LimitCalls + IdempotencyCalls + GateCalls + WebhookCalls + ClusterCalls + Send + Sync + 'static
 {

@@ -20,14 +20,14 @@ pub trait WebhookCalls {
     /// Applies a change of applications, endpoints, event types or messages.
     fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply>;
     fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer>;
-    /// The messages of an endpoint whose receiver polls. If there are none, it waits for some until `until`.
+    /// Returns the messages of a polled endpoint. If there are none, it waits for some until `until` (long polling).
     fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> Served<'_, WebhookAnswer>;
-    /// The event types whose messages must match a schema, as this node knows them. `None`: nothing has changed since
-    /// the revision `known`, or this node can't tell.
+    /// Returns the event types whose messages must match a schema, from this node's replica. Returns `None` if nothing
+    /// has changed since the revision `known`, or if the replica can't be read.
     fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes>;
-    /// A page of all applications, by age.
+    /// Returns a page of all applications, ordered by creation time.
     fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>>;
-    /// Replaces the confidential values of the next endpoints by what `encrypt` makes of them.
+    /// Re-encrypts the secret values of the next page of endpoints with `encrypt`, starting at the cursor `from`.
     fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;
 }
 

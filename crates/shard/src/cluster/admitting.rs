@@ -15,7 +15,7 @@ use crate::{
     routing::router::Router,
 };
 
-/// Returns why this member refuses the process that has just answered at a node's address.
+/// Returns why this member rejects the process that recently sent a handshake as node `id`, or `None` if it doesn't.
 pub(crate) fn refusal_of(node: &LocalNode, router: &Router, id: NodeId) -> Option<String> {
     let peer = node.handshakes.latest(id, node.config.clock.as_ref())?;
     expect_same_cluster(node, &peer).and_then(|()| admit_to_cluster(router, &peer)).err()

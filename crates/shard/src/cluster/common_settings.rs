@@ -1,6 +1,6 @@
-//! Nodes compare the settings that must be the same on all. Each must be able to decrypt what the others encrypt, so a
-//! new node without the keys is refused, and a member that starts without them ends. Other differences are only told,
-//! because they also exist while a change goes from node to node.
+//! Compares the settings that must be the same on all nodes. Each node must be able to decrypt what the others encrypt,
+//! so a new node without the encryption keys is rejected, and a member that starts without them exits. Other
+//! differences are only reported, because they also occur during a rolling change of the settings.
 
 use std::collections::BTreeMap;
 
@@ -13,27 +13,29 @@ use crate::protocol::wire::{self, Method};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommonSettings {
-    /// The id and a fingerprint of each of `webhooks.keys`. The first one encrypts.
+    /// The id and a fingerprint of each key in `webhooks.keys`. The first key is the one used for encryption.
     pub keys: Vec<(u32, u64)>,
-    /// The others by their names, as people write them.
+    /// The other settings that must match, by name, with their values as an operator would write them.
     pub values: BTreeMap<String, String>,
 }
 
 impl CommonSettings {
-    /// Says so if the node `of` lacks one of the keys that the node `owner` has.
+    /// Returns an error message if these settings, which belong to the node `of`, are missing one of the `wanted`
+    /// encryption keys of the node `owner`.
     fn lack<'k>(&self, of: NodeId, owner: NodeId, wanted: impl IntoIterator<Item = &'k (u32, u64)>) -> Option<String> {
         let (id, _) = wanted.into_iter().find(|key| !self.keys.contains(key))?;
         let what = if self.keys.iter().any(|(own, _)| own == id) { "has another secret for" } else { "lacks" };
         Some(format!("webhooks.keys of node {of} {what} the key {id} of node {owner}"))
     }
 
-    /// Says so if the node `of` can't decrypt what the other one encrypts. A change of keys by the manual never leads
-    /// to that.
+    /// Returns an error message if the node `of` can't decrypt what the node `other` encrypts. That never happens
+    /// during a key rotation that follows the manual.
     fn cannot_read(&self, of: NodeId, (other, theirs): (NodeId, &CommonSettings)) -> Option<String> {
         self.lack(of, other, theirs.keys.first())
     }
 
-    /// Says so if this node can't decrypt what most members encrypt. Fewer members may be the first to have got a key.
+    /// Returns an error message if this node can't decrypt what a majority of the members encrypt. A minority doesn't
+    /// count, because it may just be the first to have received a new key.
     pub(crate) fn lacks_key_of_most(
         &self,
         me: NodeId,
@@ -43,8 +45,8 @@ impl CommonSettings {
         all.iter().filter_map(|(other, theirs)| self.cannot_read(me, (*other, theirs))).nth(members / 2)
     }
 
-    /// Fails unless a new node has all keys of this one, and encrypts with one of them. An older release refuses the
-    /// question.
+    /// Fails unless the node `new` has all of this node's encryption keys, and encrypts with one of them. A node of an
+    /// older release doesn't support the request, and passes.
     pub(crate) async fn expect_of(&self, me: NodeId, links: &dyn NodeLinks, new: NodeId) -> Result<(), String> {
         let may_be_older =
             || links.peer_hello(new).is_some_and(|it| !it.build().max_format.has(Capability::ComparedKeys));
@@ -57,7 +59,7 @@ impl CommonSettings {
     }
 }
 
-/// Returns a sentence for each node that can't decrypt what another one encrypts.
+/// Returns a warning for each node that can't decrypt what another node encrypts.
 pub(crate) fn lacking_keys(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
     let lacking = |(id, own): (&NodeId, &CommonSettings)| {
         all.iter().find_map(|(other, theirs)| own.cannot_read(*id, (*other, theirs)))
@@ -65,7 +67,7 @@ pub(crate) fn lacking_keys(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String
     all.iter().filter_map(lacking).map(|why| format!("{why}, so it can't deliver to all endpoints")).collect()
 }
 
-/// Returns a sentence for each setting that is not the same on all nodes.
+/// Returns a notice for each setting that is not the same on all nodes.
 pub(crate) fn differences(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
     let tell = |name: &String| {
         let values = || all.iter().filter_map(|(id, own)| Some((id, own.values.get(name)?)));

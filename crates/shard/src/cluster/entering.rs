@@ -1,4 +1,5 @@
-//! A node enters its cluster: it stores its membership, opens its replicas, and starts the tasks of a member.
+//! Starts a node as a member of its cluster: stores its membership, opens its replicas, and spawns a member's
+//! background tasks.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -26,7 +27,8 @@ use crate::{
     context::MemberContext,
 };
 
-/// Makes the node a member and starts serving. Does nothing if it has done so before. `layout` comes with an adoption.
+/// Makes the node a member and starts serving. Does nothing if it has done so before. `layout` is the one sent by the
+/// member that adopts this node, if any.
 pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Option<Layout>) -> Result<(), StartError> {
     let _entering = node.entering.lock().await;
     if node.entered.initialized() || node.has_left() {
@@ -62,8 +64,8 @@ pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Opt
     let context = Arc::new(context_of(node, me, manifest, layout));
     let serving = Arc::new(Serving::start(&node.config, context.clone()).await?);
     node.serving.store(Some(serving.clone()));
-    // Connections must be made again: this node identifies itself as a member now, and checks the others'
-    // directories.
+    // Reconnect to all peers, because this node now identifies itself as a member, and checks their data directories in
+    // the handshake.
     context.others().into_iter().for_each(|other| context.links.drop_connections_of(other));
     serving.run().await?;
     node.background.spawn(probing::run(node.clone(), context.clone()));
@@ -97,8 +99,8 @@ fn context_of(node: &LocalNode, me: MemberId, manifest: Manifest, layout: Layout
     }
 }
 
-/// How many lists a node reads at once, each on its own thread: a quarter of the processors, to leave the rest for
-/// other work.
+/// Returns how many list queries a node runs at once, each on its own thread. It is a quarter of the processors, which
+/// leaves the rest for other work.
 fn list_readers() -> usize {
     available_parallelism().map_or(1, |processors| processors.get().div_ceil(4))
 }

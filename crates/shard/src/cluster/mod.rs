@@ -1,12 +1,13 @@
 //! Manages the cluster: which nodes belong to it, where the replicas are, and how it copes with bad disks and links.
 //!
-//! - [`membership`] creates a cluster, and admits and replaces nodes. [`admitting`] has the rules for that, and
+//! - [`membership`] creates a cluster, and admits and replaces nodes. [`admission_rules`] has the rules for that, and
 //!   [`common_settings`] compares the nodes' settings.
-//! - [`healing`] replaces an empty or damaged node without an operator. It uses `membership`, which doesn't know it.
+//! - [`healing`] replaces an empty or damaged node without an operator. It builds on `membership`, which doesn't depend
+//!   on it.
 //! - [`layout`] lets nodes join and leave, and moves replicas.
 //! - [`mesh`] probes the links between nodes, and routes calls around bad ones.
 //! - [`slowness`] measures the [`speeds`] of disks and links, and hands leaderships to faster nodes.
-//! - [`entering`] starts the tasks of all these once the node is a member.
+//! - [`startup`] starts the background tasks of all these modules once the node is a member.
 
 pub(crate) mod admitting;
 pub(crate) mod common_settings;

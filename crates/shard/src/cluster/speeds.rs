@@ -1,4 +1,4 @@
-//! How fast the disks and links of the nodes are, as far as this node knows. [`crate::cluster::slowness`] measures it.
+//! The latest known disk and network latencies of all nodes. [`crate::cluster::slowness`] measures them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,17 +11,18 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-/// While a node is slow, all nodes tell their speeds several times within this time.
+/// How long a node's report that it is slow stays valid. While any node is slow, all nodes report their latencies
+/// several times in this period.
 const SPEED_LASTS: Duration = Duration::from_secs(5);
 
-/// What a node has measured of itself.
+/// A node's measurements of its own disk and network latency.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Speed {
-    /// How long a write waits for its sync.
+    /// How long a write waits for its disk sync.
     pub sync: Duration,
     /// The round trip to the nearest other node.
     pub round_trip: Duration,
-    /// If the node should not lead: what is slow, and a sentence for the operator.
+    /// Set if the node is too slow to lead: the component that is slow, and a message for the operator.
     pub slow: Option<(Part, String)>,
 }
 
@@ -31,7 +32,7 @@ pub(crate) enum Part {
     Links,
 }
 
-/// The last speed of each node, this one included.
+/// The latest latency report of each node, including this one.
 #[derive(Debug, Default)]
 pub(crate) struct Speeds {
     last: Mutex<BTreeMap<NodeId, (Speed, Instant)>>,
@@ -43,19 +44,19 @@ impl Speeds {
         self.last.lock().insert(node, (speed, Instant::now()));
     }
 
-    /// Returns the last speed of a node, however old it is.
+    /// Returns the latest latency report of a node, however old it is.
     pub(crate) fn last(&self, node: NodeId) -> Speed {
         self.last.lock().get(&node).map(|(speed, _)| speed.clone()).unwrap_or_default()
     }
 
-    /// Returns the nodes that have lately said that they are slow.
+    /// Returns the nodes that have recently reported that they are slow.
     pub(crate) fn slow(&self) -> BTreeSet<NodeId> {
         let speeds = self.last.lock();
         let slow = speeds.iter().filter(|(_, (speed, at))| at.elapsed() < SPEED_LASTS && speed.slow.is_some());
         slow.map(|(node, _)| *node).collect()
     }
 
-    /// Returns whether this node is slow, and still was in the last seconds.
+    /// Returns whether this node is marked as slow, and its measurements of the last few seconds confirm that.
     pub(crate) fn is_slow_now(&self) -> bool {
         self.is_slow_now.load(Ordering::Relaxed)
     }
@@ -64,7 +65,7 @@ impl Speeds {
         self.is_slow_now.store(is_slow, Ordering::Relaxed);
     }
 
-    /// Returns the sentence for the operator if this part of the node is slow.
+    /// Returns the message for the operator if this component of `node` is slow.
     pub(crate) fn why_slow(&self, node: NodeId, part: Part) -> Option<String> {
         let (slow, sentence) = self.last(node).slow?;
         (slow == part && self.slow().contains(&node)).then_some(sentence)

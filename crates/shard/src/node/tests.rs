@@ -1,4 +1,4 @@
-//! Whole nodes over real links and directories, one or several in this process.
+//! Tests of complete nodes with real connections and data directories. Each runs one or several nodes in this process.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,10 +53,10 @@ use crate::{
     sources::{OsEntropy, SystemClock},
 };
 
-/// How long anything may take that is waited for. Far beyond what a busy machine needs.
+/// The timeout of every wait in these tests. It is far more than a busy machine needs.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A cluster founded by node 1.
+/// An in-process test cluster, bootstrapped by node 1.
 struct Cluster {
     peers: BTreeMap<NodeId, PeerConfig>,
     dirs: BTreeMap<u16, TempDir>,
@@ -65,13 +65,13 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Founds a cluster of `count` nodes with two data shards more than that and waits until all are ready.
+    /// Bootstraps a cluster of `count` nodes with `count + 2` data shards, and waits until all nodes are ready.
     async fn start(count: u16) -> Cluster {
         Cluster::start_at(Format::NEWEST, count).await
     }
 
     async fn start_at(max_format: Format, count: u16) -> Cluster {
-        // All at once, so that no port is handed out twice.
+        // Bind all listeners at once, so that no port is handed out twice.
         let listeners: Vec<_> = (1..=count).map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let peers = (1..=count).zip(&listeners).map(|(node, listener)| {
             let address = listener.local_addr().unwrap().to_string();
@@ -123,7 +123,7 @@ impl Cluster {
         self.nodes.remove(&id).unwrap().stop().await;
     }
 
-    /// Takes a node's disk away; it starts again from an empty one.
+    /// Simulates a lost disk by restarting the node with an empty data directory.
     async fn lose_disk(&mut self, id: u16) {
         self.stop_node(id).await;
         self.dirs.insert(id, tempfile::tempdir().unwrap());
@@ -159,7 +159,7 @@ fn deadline() -> Instant {
 
 async fn put_policy(node: &Node) {
     let draft = PolicyDraft { rate: Some("1/h".to_owned()), burst: Some(3), ..PolicyDraft::default() };
-    // The longest timeout, so that one slow sync doesn't decide a test.
+    // Use the longest timeout, so that one slow sync doesn't fail a test.
     let draft = PolicyDraft { timeout_ms: Some(2_000), ..draft };
     let name = PolicyName::parse("p").unwrap();
     node.put_policy(name, draft.check().unwrap(), None, deadline()).await.unwrap();
@@ -171,15 +171,16 @@ async fn check(node: &Node, key: &str) -> CheckAnswer {
     node.check(request).await.unwrap()
 }
 
-/// What is left, decided by the shard itself.
+/// Runs a check, asserts that it wasn't degraded, and returns the remaining tokens.
 async fn remaining_after_check(node: &Node, key: &str) -> u64 {
     let answer = check(node, key).await;
     assert_eq!(answer.degraded, [None]);
     answer.decision.results[0].remaining
 }
 
-/// Another check over several shards takes all that a bucket of `p` has; with `ends` it spends it, or gives it back.
-/// The key is a number, and names the hold.
+/// Acts as another multi-shard check. With `ends` as `None`, it holds all tokens of the key's bucket under the policy
+/// `p`. `Some(true)` spends that hold, and `Some(false)` releases it. The key must be a number, which is also the
+/// hold's id.
 async fn hold(node: &Node, key: &str, ends: Option<bool>) {
     let serving = node.serving().unwrap();
     let items = vec![CheckItem::new("p", key, 3)];
@@ -206,7 +207,7 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
     let draft = PolicyDraft { rate: Some("1/h".to_owned()), burst: Some(3), ..PolicyDraft::default() };
     let draft = PolicyDraft { timeout_ms: Some(1_000), ..draft };
     node.put_policy(PolicyName::parse("p").unwrap(), draft.check().unwrap(), None, deadline()).await.unwrap();
-    // One on each of the three shards.
+    // Find one key on each of the three shards.
     let keys = [1, 2, 3].map(|shard| {
         let manifest = &node.serving().unwrap().router.context.manifest;
         (0..)
@@ -228,7 +229,8 @@ async fn a_check_waits_for_the_holds_of_others_without_writing_and_is_denied_onl
         let before = entries(shard);
         assert!(!is_allowed(asked).await);
         let written = entries(shard) - before;
-        // One is the check's own, and the node may write something of its own meanwhile. It looks ten times.
+        // One entry is the check's own, and the node may write background entries meanwhile. The check polls ten times,
+        // and that must write none.
         assert!(written <= 3, "{asked:?}: {written} entries, but looking again is none");
         let give_back = async {
             sleep(Duration::from_millis(50)).await;
@@ -281,7 +283,7 @@ async fn a_command_or_query_of_a_later_format_is_refused_until_the_cluster_has_r
     cluster.stop().await;
 }
 
-/// Passes on the parts of an answer.
+/// A mock caller that sends each part of a streamed response to a channel.
 struct Listening(mpsc::UnboundedSender<Bytes>);
 
 impl Caller for Listening {
@@ -387,7 +389,7 @@ async fn a_restarted_node_knows_its_buckets_and_a_directory_is_founded_once() {
     cluster.stop().await;
 }
 
-/// A gate that lets everything pass.
+/// Stores a gate for `host` that exempts every request from limits.
 async fn put_gate(node: &Node, host: &str) -> GateWrite {
     let route = RouteSpec {
         path: Pattern::parse("/**").unwrap(),
@@ -485,7 +487,8 @@ async fn a_replacement_that_leads_removes_its_predecessor_itself() {
     cluster.wait_ready().await;
     let shard = |node| cluster.nodes[&node].serving().unwrap().router.local(ShardId(1)).unwrap();
     let (predecessor, by) = (MemberId::new(NodeId(3), Generation(0)), Instant::now() + WAIT_MAX);
-    // An election in the middle of the replacement leaves a voter. A learner is easier to stage.
+    // An election in the middle of a replacement leaves the predecessor as a voter. The test uses a learner, which is
+    // easier to set up.
     while shard(3).group.add_learner(predecessor).await.is_err() {
         assert!(Instant::now() < by, "the replacement never leads");
         for node in [1, 2] {
@@ -493,7 +496,7 @@ async fn a_replacement_that_leads_removes_its_predecessor_itself() {
         }
         sleep(Duration::from_millis(20)).await;
     }
-    // An answer of the group comes after it has published the new members.
+    // Wait for any reply from the Raft group, because that comes after it has published the new members.
     drop(shard(3).group.read_index().await);
     until(|| shard(3).group.status().learners.is_empty()).await.expect("the predecessor is removed");
     cluster.stop().await;
@@ -596,7 +599,7 @@ async fn app(node: &Node, call: WebhookCall) -> AppView {
 async fn the_list_of_applications_is_one_over_all_shards_and_its_iterator_outlives_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let mut expected = Vec::new();
-    // Uids have their shards by a hash that never changes; the others are where chance takes them.
+    // A uid's shard is given by a stable hash. Applications without a uid get a random shard.
     let uids = (0..6).map(|number| Some(format!("shop-{number}")));
     for uid in uids.chain([const { None }; 6]) {
         expected.push(app(&cluster.nodes[&1], create_app(uid.as_deref())).await);
@@ -640,7 +643,7 @@ async fn operational_endpoints_are_on_every_shard_when_their_change_is_answered_
     cluster.nodes[&1].webhook(create_endpoint(AppRef::Operational, "https://ops.example/1"), deadline()).await.unwrap();
     assert!(all_at(1), "with the answer");
 
-    // As if the node that received the call had stopped before it copied anything.
+    // Simulate a node that received the call and stopped before it copied anything to the data shards.
     let Prepared { shard, command, .. } =
         serving.webhooks.prepare(create_endpoint(AppRef::Operational, "https://ops.example/2")).unwrap();
     assert_eq!(shard, ShardId::SYSTEM);
@@ -722,7 +725,7 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
     cluster.stop().await;
 }
 
-/// Holds a token of the key `k` for a check that no node goes on with, and returns the shard.
+/// Holds one token of the key `k` for a check that is then abandoned, and returns the key's shard.
 async fn leave_hold(node: &Node) -> Arc<Shard> {
     put_policy(node).await;
     let shard = Placement::Key.shard("p", "k", 3);
@@ -744,7 +747,7 @@ async fn an_export_begins_after_the_holds_that_it_finds_have_ended() {
     cluster.stop().await;
 }
 
-/// Returns how many tokens a hold has cost that its node has left.
+/// Returns how many tokens a key has lost once an abandoned hold has been resolved.
 async fn cost_of_left_hold() -> u64 {
     let cluster = Cluster::start(1).await;
     let shard = leave_hold(&cluster.nodes[&1]).await;

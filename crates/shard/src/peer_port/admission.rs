@@ -39,7 +39,8 @@ impl Doorkeeper for PeerPort {
 
     fn admit(&self, peer: &Hello) -> Result<(), String> {
         let Some(node) = self.node.upgrade() else { return Err(STOPPED.to_owned()) };
-        // The settings of a node that joins name no other node, and those of the members don't name it.
+        // Reject an unlisted node only if neither side is a member yet. A joining node's settings list no other node,
+        // and the members' settings don't list it.
         if !node.config.peers.contains_key(&peer.node) && peer.cluster_id.is_none() && node.serving.load().is_none() {
             return Err(format!("node {} is not among the configured nodes of the cluster", peer.node));
         }
@@ -82,7 +83,7 @@ pub(super) async fn adopt(node: &Arc<LocalNode>, request: Inbound) -> Result<Byt
     if layout.as_ref().is_some_and(|layout| layout.shards.len() != manifest.shards().count()) {
         return Err(Refusal::new(RefusalCode::Invalid, "the layout has other shards than the manifest"));
     }
-    // In a task of its own, so that it isn't cancelled half-way when the caller disconnects.
+    // Run in a separate task, so that the adoption isn't cancelled half-way if the caller disconnects.
     let entering = node.clone();
     let entered = tokio::spawn(async move { enter(&entering, manifest, layout).await }).await;
     let failed = match entered {
@@ -90,12 +91,14 @@ pub(super) async fn adopt(node: &Arc<LocalNode>, request: Inbound) -> Result<Byt
         Ok(Err(error)) => error.to_string(),
         Err(crashed) => crashed.to_string(),
     };
-    // The node is stored as a member now, so nobody will adopt it again, but it doesn't serve. A restart tries again.
+    // The node is already stored as a member, so it won't be adopted again, but it isn't serving. Exit, so that a
+    // restart tries again.
     (node.config.on_fatal)(format!("entering the cluster: {failed}"));
     Err(Refusal::new(RefusalCode::Unavailable, failed))
 }
 
-/// Only a member of the cluster may adopt this node, and only with a manifest that names this data directory.
+/// Checks a request to adopt this node. It must come from a member of the cluster, with a manifest that names this data
+/// directory.
 fn judge_adoption(own: &Identity, from: &Hello, manifest: &Manifest) -> Result<(), &'static str> {
     if from.cluster_id != Some(manifest.cluster_id) {
         return Err("the sender doesn't belong to the cluster it speaks for");

@@ -21,9 +21,9 @@ use crate::{
     routing::{forward, router::Router},
 };
 
-/// Executes the commands that another node forwarded. Nothing is forwarded a second time. The first part has the checks
-/// that are answered from memory. Commands that finish together are answered in one part. A command whose deadline has
-/// passed on the way is refused.
+/// Executes the commands that another node has forwarded, without forwarding any of them again. The response is
+/// streamed: the first part has the checks that were answered from memory, and commands that finish together share a
+/// part. A command whose deadline has passed in transit is refused.
 pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, String> {
     let Forward { items } = wire::decode(&request.body)?;
     let now = Instant::now();
@@ -41,7 +41,7 @@ pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, 
     }
     let mut left = commands.len();
     let mut done = commands.ready_chunks(left.max(1));
-    // The commands wait in the queues of their shards now, and those have their own limits.
+    // Release the connection's permit. The commands wait in their shards' queues, which have their own limits.
     request.caller.free_place();
     while left > 0 {
         if !outcomes.is_empty() {

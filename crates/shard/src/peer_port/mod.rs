@@ -1,7 +1,8 @@
-//! Serves the calls of other nodes. No other module of this crate calls this one, except the node that opens the links.
+//! Serves the calls of other nodes. Within this crate, only the code that opens the node's links depends on this
+//! module.
 //!
-//! [`admission`] decides who may connect, and [`commands`] executes what was forwarded. Each other call goes to the
-//! module that it concerns.
+//! [`admission`] decides which nodes may connect, and [`commands`] executes forwarded commands. Every other call is
+//! dispatched to the module that it concerns.
 
 mod admission;
 pub(crate) mod commands;
@@ -43,10 +44,11 @@ use crate::{
     status,
 };
 
-/// Connects the links with the node. The links may outlive the node, so the reference is weak.
+/// The handler for connections and calls from other nodes. The links may outlive the node, so it holds only a weak
+/// reference to it.
 pub(crate) struct PeerPort {
     node: Weak<LocalNode>,
-    /// Used when the node is gone.
+    /// The handshake to send after the node has been dropped.
     last_hello: Hello,
 }
 
@@ -122,7 +124,7 @@ impl Handler for PeerPort {
 }
 
 impl PeerPort {
-    /// Handles the call in a [`Traced`] as a part of its trace.
+    /// Unwraps a [`TracedCall`], and handles the call inside it in a span of the caller's trace.
     fn handle_traced(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let Traced { parent, method, body } = match wire::decode(&request.body) {
             Ok(traced) => traced,
@@ -136,7 +138,7 @@ impl PeerPort {
         Box::pin(async move { span.around(handled).await })
     }
 
-    /// Handles a relayed call if its caller could have connected itself.
+    /// Handles a relayed call, provided that the original caller would have been allowed to connect directly.
     fn handle_relayed(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
         let admit = |request: Inbound| match self.is_member(&request.from.hello) {
             true => Ok(request),
@@ -145,7 +147,7 @@ impl PeerPort {
         detours::unwrap(request).and_then(admit).map_or_else(refuse, |request| self.handle_unwrapped(request))
     }
 
-    /// Returns whether the layout has this data directory. Unlike a full admission, this reads no rows.
+    /// Returns whether the peer's data directory is in the layout. Unlike the full admission check, this reads no rows.
     fn is_member(&self, peer: &Hello) -> bool {
         let layout = self.node.upgrade().and_then(|node| Some(node.serving.load().as_ref()?.router.context.layout()));
         layout.is_some_and(|layout| {
@@ -205,7 +207,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
         }
         Some(Method::Check) => {
             let check: CheckCommand = wire::decode(&request.body).map_err(invalid)?;
-            // It waits in the queue of its shard now, and that has its own limits.
+            // Release the connection's permit. The check waits in its shard's queue, which has its own limits.
             request.caller.free_place();
             let now = Instant::now();
             let deadline = now + forward::leaders_time(request.deadline.saturating_duration_since(now));

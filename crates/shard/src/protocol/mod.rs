@@ -1,5 +1,5 @@
-//! What nodes say to each other, and what a caller may conclude from it. Both the senders and the [`peer_port`] use
-//! this.
+//! The messages between nodes, and the possible outcomes of a call. Both the senders and the [`peer_port`] use this
+//! module.
 //!
 //! [`wire`] has the methods and their bodies. [`outcome`] says whether a command was applied.
 //!

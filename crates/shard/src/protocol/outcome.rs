@@ -1,5 +1,5 @@
-//! The outcomes of commands, and the one place where a command changes from "certainly not applied" to "may be
-//! applied".
+//! The outcomes of commands, and the ticket that marks the moment at which a command changes from "certainly not
+//! applied" to "may be applied".
 
 use std::{
     any::type_name,
@@ -21,18 +21,18 @@ use tracing::error;
 /// The outcome of a command or query.
 #[derive(Debug)]
 pub(crate) enum Outcome<T> {
-    /// Committed, synced on a majority and applied.
+    /// The command was synced on a majority, committed and applied.
     Applied(T),
-    /// Definitely not applied, now or later.
+    /// The command was not applied, and never will be.
     NotApplied(NotApplied),
-    /// Handed to a leader's log. It may or may not be applied.
+    /// The command may have reached a leader's log, so it may or may not be applied.
     Unknown,
 }
 
 /// Why a command was definitely not applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotApplied {
-    /// That node doesn't lead the shard. `hint` probably does.
+    /// The node that was called doesn't lead the shard. `hint` is the node that probably does.
     NotLeader { hint: Option<NodeId> },
     /// No leader with a quorum is known.
     NoQuorum,
@@ -42,19 +42,19 @@ pub(crate) enum NotApplied {
     DeadlinePassed,
     /// The command adds data, and the disk of the shard's leader is nearly full.
     DiskLow,
-    /// The query met a row that can't be decoded. All replicas have the same one, so no retry helps.
+    /// The query hit a row that can't be decoded. All replicas have the same row, so retrying doesn't help.
     Unreadable,
-    /// The cluster has not risen to the format that the command needs.
+    /// The cluster has not been upgraded to the format that the command needs.
     NeedsUpgrade { needed: Format, format: Format },
 }
 
-/// Why a call has no answer, as the HTTP contract distinguishes it.
+/// The reason why a call failed. Each variant maps to one HTTP status.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceError {
     /// 503: definitely not applied.
     #[error("not applied: {reason}")]
     Unavailable { reason: String, retry_after_ms: u64 },
-    /// 409: not applied, and not until the upgrade is finished.
+    /// 409: not applied, and it can't be until the cluster's upgrade is finished.
     #[error("this needs format {needed}, and the cluster has format {format}")]
     NeedsUpgrade { needed: Format, format: Format },
     /// 504: it may or may not have been applied.
@@ -62,11 +62,12 @@ pub enum ServiceError {
     Unknown,
 }
 
-/// A shard without a leader usually has one again after an election.
+/// The retry delay suggested while a shard has no leader. It usually has one again after an election.
 const RETRY_AFTER_ELECTION_MS: u64 = 1_000;
-/// A full queue drains within a few rounds; a second spreads the clients that come back.
+/// The retry delay suggested under overload. A full queue drains within a few log entries, and a whole second spreads
+/// out the clients' retries.
 const RETRY_AFTER_OVERLOAD_MS: u64 = 1_000;
-/// An operator has to act, for example to free space.
+/// The retry delay suggested when an operator has to act, for example to free disk space.
 const RETRY_AFTER_OPERATOR_MS: u64 = 10_000;
 
 pub(crate) const UNREADABLE: &str = "a stored row can't be decoded, and the log of the shard's leader names it; all \
@@ -93,14 +94,15 @@ impl From<NotApplied> for ServiceError {
 }
 
 impl Outcome<Reply> {
-    /// The outcome of an operation, with its own reply.
+    /// Converts the untyped reply to the reply type of the operation `O`.
     pub(crate) fn reply_to<O: Operation>(self) -> Outcome<O::Reply> {
         self.take(O::reply)
     }
 }
 
 impl<T> Outcome<T> {
-    /// The outcome with what was asked for, out of what such requests are answered.
+    /// Converts the reply to the expected type `R`. A reply of another type is logged as an error, and makes the
+    /// outcome unknown.
     pub(crate) fn answer<R: TryFrom<T>>(self) -> Outcome<R> {
         self.take(R::try_from)
     }
@@ -109,7 +111,7 @@ impl<T> Outcome<T> {
         match self {
             Outcome::Applied(reply) => take(reply).map_or_else(
                 |_| {
-                    // The reply itself may hold secrets.
+                    // Log only the expected type, because the reply itself may contain secrets.
                     error!(expected = type_name::<R>(), "{OtherReply}");
                     Outcome::Unknown
                 },
@@ -120,7 +122,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// The reply, where there is one.
+    /// Returns the reply if the command was applied.
     pub(crate) fn applied(self) -> Option<T> {
         match self {
             Outcome::Applied(reply) => Some(reply),
@@ -128,7 +130,7 @@ impl<T> Outcome<T> {
         }
     }
 
-    /// The outcome as the API answers it.
+    /// Converts the outcome to the result that the API returns.
     pub(crate) fn into_result(self) -> Result<T, ServiceError> {
         match self {
             Outcome::Applied(value) => Ok(value),
@@ -142,18 +144,20 @@ const QUEUED: u8 = 0;
 const HANDED_OVER: u8 = 1;
 const ABANDONED: u8 = 2;
 
-/// Decides the race between the deadline and the hand-over of a command: the first to change the state wins.
+/// Decides the race between a command's timeout and its handover to a log or another node. Whichever changes the state
+/// first wins.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ticket(Arc<AtomicU8>);
 
 impl Ticket {
-    /// Called right before the command goes to a log or to another node. False: the caller gave up, so the command must
-    /// be dropped.
+    /// Claims the command just before it goes to a log or to another node. Returns false if the caller has already
+    /// timed out, in which case the command must be dropped.
     pub(crate) fn hand_over(&self) -> bool {
         self.leave_queue(HANDED_OVER)
     }
 
-    /// The caller gives up. True: the command will never be handed over, so it is certainly not applied.
+    /// Cancels the command because its caller has timed out. Returns true if it was still queued, so that it is
+    /// certainly never applied.
     pub(crate) fn abandon(&self) -> bool {
         self.leave_queue(ABANDONED) || faults::active(Fault::RefuseAfterHandOver)
     }

@@ -1,5 +1,5 @@
-//! The messages between nodes besides those of Raft: methods 32–63 of the peer protocol, and the formats of their
-//! bodies. Positional MessagePack behind one version byte ([`onceward_core::codec`]); the golden files pin every shape.
+//! The messages between nodes other than Raft's: methods 32–63 of the peer protocol, and their bodies. A body is
+//! positional MessagePack after one version byte ([`onceward_core::codec`]), and golden files pin the encoding of each.
 
 use std::time::Duration;
 
@@ -18,68 +18,77 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::protocol::outcome::{NotApplied, Outcome};
 
-/// How long another node may take to answer a probe.
+/// How long another node may take to respond to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Methods below this one belong to consensus.
+/// The first method code of this crate. Lower codes belong to Raft.
 pub(crate) const METHODS_FROM: u8 = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Method {
-    /// Commands for shards that the receiver leads: [`Forward`] → [`Forwarded`].
+    /// Executes commands on shards that the receiver leads: [`ForwardBatch`] → [`ForwardResponse`].
     Forward,
-    /// A query answered behind ReadIndex: [`Query`] → [`Queried`].
+    /// Runs a linearizable query, using Raft's ReadIndex: [`Query`] → [`QueryResponse`].
     Query,
-    /// The receiver's shard clock: nothing, or whether the sender can read a [`Downtime`] → [`ClockReading`].
+    /// Reads the receiver's shard clock. The request is empty, or says whether the sender can decode a [`Downtime`].
+    /// The response is a [`ClockReading`].
     Clock,
-    /// The receiver's identity and state: nothing → [`Probed`].
+    /// Fetches the receiver's identity and state: no body → [`ProbeResponse`].
     Probe,
-    /// A member adopts the receiver into the cluster: [`Adopt`] → nothing.
+    /// Makes the receiver a member of the sender's cluster: [`Adoption`] → no body.
     Adopt,
-    /// The voters and learners of a shard, with their generations: nothing → [`Members`].
+    /// Fetches the voters and learners of a shard, with their generations: no body → [`ShardMembers`].
     Members,
-    /// A check on a shard that the receiver leads: `CheckCommand` → [`WireOutcome`]. Most are answered at once, so they
-    /// don't travel with the commands of [`Forward`].
+    /// Runs a rate-limit check on a shard that the receiver leads: `CheckCommand` → [`WireOutcome`]. Most checks are
+    /// answered at once, so they aren't batched with the commands of [`ForwardBatch`].
     Check,
-    /// Waits until the receiver uses the gates of a revision: `u64` → `bool`.
+    /// Waits until the receiver has applied the given revision of the gates: `u64` → `bool`.
     Gates,
-    /// What the server on one node asks the servers on the others, see [`crate::Node::ask_all`]: bytes → bytes.
+    /// Carries an opaque request that one node's server sends to all others, see
+    /// [`crate::ClusterCalls::query_all_nodes`]: bytes → bytes.
     Ask,
-    /// A call that is traced: [`Traced`] → what the call in it answers.
+    /// Wraps another call with a trace context: [`TracedCall`] → the response of the inner call.
     Traced,
-    /// Why the receiver is not ready: nothing → `Option<String>`. The release of format 2 refuses it.
+    /// Fetches the reason why the receiver is not ready: no body → `Option<String>`. The release of format 2 refuses
+    /// it.
     Readiness,
-    /// The receiver marks its directory with a format: `Format` → nothing.
+    /// Makes the receiver mark its data directory with a format, which locks out older builds: `Format` → no body.
     Mark,
-    /// From format 3 on, a hold in the memory of a shard's leader: (`HoldId`, `Vec<CheckItem>`) → `HeldAhead`.
+    /// Holds tokens in the memory of a shard's leader: (`HoldId`, `Vec<CheckItem>`) → `HeldAhead`. Needs format 3.
     HoldAhead,
-    /// From format 3 on, the end of such a hold: (`HoldId`, whether it is spent) → whether there was one.
+    /// Ends a hold in the leader's memory: (`HoldId`, whether its tokens are spent) → whether the hold existed. Needs
+    /// format 3.
     SettleAhead,
-    /// From format 3 on, what a planner needs to know of the receiver: nothing → `Report`.
+    /// Fetches the receiver's health and leaderships for the planner: no body → `NodeReport`. Needs format 3.
     Report,
-    /// From format 3 on, the receiver hands a shard to a node: `NodeId` → nothing.
+    /// Makes the receiver hand a shard's leadership to the given node: `NodeId` → no body. Needs format 3.
     HandOver,
-    /// From format 3 on, a step of reading a shard for a backup: `ExportCall` → `Exported`.
+    /// Runs one step of reading a shard for a backup: `ExportRequest` → `ExportResponse`. Needs format 3.
     Export,
-    /// From format 4 on, the same as `HoldAhead` for a check that has found room on all its shards.
+    /// Works like `HoldAhead`, for a check that has already seen enough tokens on all its shards. Needs format 4.
     HoldAfterLook,
-    /// Nothing → the receiver's `CommonSettings`. Releases up to format 3 refuse this and the next one.
+    /// Fetches the settings that must match on all nodes: no body → `CommonSettings`. Releases up to format 3 refuse
+    /// this method and `Notices`.
     CommonSettings,
-    /// The notices that only the receiver knows, such as its stalled moves: nothing → `Vec<String>`.
+    /// Fetches the notices that only the receiver knows, such as its stalled moves: no body → `Vec<String>`.
     Notices,
-    /// The sender's `Speed` → the receiver's. Releases up to format 4 refuse it.
+    /// Exchanges latency measurements: the sender's `LatencyReport` → the receiver's. Releases up to format 4 refuse
+    /// it.
     Speed,
-    /// Any bytes → nothing. Releases up to format 5 refuse this and the next three.
+    /// Measures a round trip: any bytes → no body. Releases up to format 5 refuse this method, `Gossip`, `Relay` and
+    /// `Relayed`.
     Ping,
-    /// The nodes that the sender can't ask → `Vec<Rumour>`.
+    /// Fetches health reports: the nodes that the sender can't reach itself → `Vec<GossipEntry>`.
     Gossip,
-    /// A call for a third node: `Relay` → what that node answers, or `None` if that is unknown.
+    /// Makes the receiver relay a call to a third node: `Relay` → that node's response, or `None` if the outcome is
+    /// unknown.
     Relay,
-    /// A call of a third node: `Relayed` → what the call in it answers.
+    /// Delivers a call that the sender relays for a third node: `Relayed` → the response of the inner call.
     Relayed,
-    /// From format 7 on, what the receiver knows that bears on a node's healing: `Question` → `Answer`.
+    /// Fetches the receiver's evidence on whether another node may heal itself: `WitnessRequest` → `WitnessResponse`.
+    /// Needs format 7.
     Witness,
-    /// From format 7 on, the receiver gives its damaged directory up: `SetAside` → nothing.
+    /// Orders the receiver to quarantine its damaged data directory: `QuarantineOrder` → no body. Needs format 7.
     SetAside,
 }
 
@@ -122,7 +131,7 @@ impl Method {
     }
 }
 
-/// A call and the span that it is a part of. So the receiver's spans belong to the same trace.
+/// A call together with the caller's trace context, so that the receiver's spans belong to the same trace.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Traced {
     pub parent: TraceContext,
@@ -131,7 +140,7 @@ pub(crate) struct Traced {
 }
 
 impl Traced {
-    /// Makes a request a part of this span, if it is traced.
+    /// Wraps a request with the context of `span`, if that span is being traced.
     pub(crate) fn wrap(span: &Span, request: Request) -> Request {
         let Some(parent) = span.context() else { return request };
         let body = encode(&Traced { parent, method: request.method, body: request.body });
@@ -152,14 +161,14 @@ pub(crate) struct ForwardItem {
     pub command: Command,
 }
 
-/// The outcomes of some of the items, each with its index in the request. An answer comes in several parts until every
-/// item is answered.
+/// One part of the streamed response to forwarded commands. It has the outcomes of some of them, each with its index in
+/// the request. Parts follow until every command has an outcome.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Forwarded {
     pub outcomes: Vec<(u16, WireOutcome)>,
 }
 
-/// [`Outcome`] between nodes.
+/// The serializable form of a [`CommandOutcome`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "it lives for one message")]
 pub(crate) enum WireOutcome {
@@ -177,7 +186,8 @@ impl From<Outcome<Reply>> for WireOutcome {
         match outcome {
             Outcome::Applied(reply) => WireOutcome::Applied(reply),
             Outcome::NotApplied(NotApplied::NotLeader { hint }) => WireOutcome::NotLeader { hint },
-            // Only the sender's router refuses a command for its format, and only a query is unreadable.
+            // The last two can't occur here: only the sender's router refuses a command for its format, and only a
+            // query can be unreadable.
             Outcome::NotApplied(NotApplied::NoQuorum | NotApplied::NeedsUpgrade { .. } | NotApplied::Unreadable) => {
                 WireOutcome::NoQuorum
             }
@@ -215,11 +225,11 @@ pub(crate) enum Queried {
     NoQuorum,
 }
 
-/// A replica's shard clock: `living` if it has received an entry since its process started. `guess` is estimated from
-/// what it stored and its wall clock.
+/// A replica's reading of its shard clock. `living` is its running clock, which it has only if it has received an entry
+/// since its process started. `guess` is an estimate from stored times and its wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ClockReading {
-    /// The term of the last entry that the clocks are based on.
+    /// The term of the last log entry that these readings are based on.
     pub log_term: Option<u64>,
     pub living: Option<ShardTime>,
     pub guess: ShardTime,
@@ -232,17 +242,17 @@ pub(crate) struct ClockReading {
 pub(crate) struct Probed {
     pub wall_ms: u64,
     pub incarnation: u128,
-    /// `None` while the node stands by with an empty directory.
+    /// The node's cluster, or `None` while it is on standby with an empty data directory.
     pub cluster_id: Option<u128>,
     pub http_address: String,
     pub peer_address: String,
-    /// Its disk is nearly full, so it should not lead.
+    /// Whether the node's disk is nearly full, so that it should not lead.
     #[serde(default)]
     pub disk_is_low: bool,
 }
 
 impl Probed {
-    /// The manifest entry of the node that sent this.
+    /// Builds the manifest entry for the node that sent this response.
     pub(crate) fn entry(&self, id: NodeId, generation: Generation) -> NodeEntry {
         NodeEntry {
             id,
@@ -254,11 +264,11 @@ impl Probed {
     }
 }
 
-/// The manifest. It contains the receiver, with the generation that it gets.
+/// The request that makes a standby node a member. Its manifest lists the receiver, with the generation that it gets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Adopt {
     pub manifest: Manifest,
-    /// `None` while the cluster is as it was founded.
+    /// The stored layout, or `None` while the cluster still has its initial one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<Layout>,
 }
@@ -266,7 +276,7 @@ pub(crate) struct Adopt {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
     pub led_here: bool,
-    /// Packed [`onceward_core::cluster::MemberId`]s.
+    /// The voters, as [`onceward_core::cluster::MemberId`]s packed into integers.
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
 }
@@ -279,12 +289,12 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     codec::decode(body).map_err(|error| format!("malformed body: {error}"))
 }
 
-/// Asks a node for its identity and state; `None` if it doesn't answer.
+/// Fetches a node's identity and state, or returns `None` if it doesn't respond.
 pub(crate) async fn probe(links: &dyn Links, node: NodeId) -> Option<Probed> {
     ask(links, node, Method::Probe).await
 }
 
-/// Makes a call that has no body; `None` if the node doesn't answer it.
+/// Calls a method that takes no body, and decodes the response. Returns `None` if the call fails.
 pub(crate) async fn ask<T: DeserializeOwned>(links: &dyn Links, node: NodeId, method: Method) -> Option<T> {
     decode(&call(links, node, method).await.ok()?).ok()
 }
@@ -329,7 +339,7 @@ mod tests {
         CheckCommand { items: vec![item], request_id: None }
     }
 
-    /// One body of each shape, by method code.
+    /// Returns a sample body of each message type, named by its method code.
     fn bodies() -> Vec<(String, bytes::Bytes)> {
         let name = |method: Method, what: &str| format!("{} {what}", method.code());
         let outcomes = vec![

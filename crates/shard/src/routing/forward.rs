@@ -204,8 +204,8 @@ fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
     Request { lane: Lane::Data, method: Method::Forward.code(), shard, body, timeout }
 }
 
-/// Returns when a bundle was made at the latest, from the deadline of its call. That deadline has lost the time of any
-/// delay on the way, also before a relay, and the times of the commands have not.
+/// Returns the latest time at which a bundle can have been sent, computed from the deadline of its call. Delays in
+/// transit, even before a relay, are deducted from that deadline, but not from the commands' `remaining_ms`.
 pub(crate) fn sent_at(items: &[ForwardItem], call_deadline: Instant, now: Instant) -> Instant {
     let longest = Duration::from_millis(items.iter().map(|item| item.remaining_ms).max().unwrap_or(0).into());
     let timeout = (longest + ANSWER_GRACE).min(CALL_TIMEOUT_MAX);

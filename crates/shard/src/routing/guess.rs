@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use onceward_core::cluster::NodeId;
 
 /// The node that is believed to lead a shard. Only a response or a failure of that node, or a hint from this node's own
-/// replica, replaces it. So a delayed response from a former leader can't undo newer knowledge.
+/// replica, replaces it. So a delayed response from a previous leader can't undo newer knowledge.
 #[derive(Default)]
 pub(super) struct LeaderGuess {
     leader: ArcSwap<Option<NodeId>>,
@@ -32,7 +32,7 @@ impl LeaderGuess {
         }
     }
 
-    /// Records that `node` has failed to answer, so that the next call tries another voter.
+    /// Records that `node` has failed to respond, so that the next call tries another voter.
     pub(super) fn suspect(&self, node: NodeId) {
         if self.leader() == Some(node) {
             self.leader.store(Arc::new(None));

@@ -3,7 +3,7 @@
 //! Only a dead shard lets the policy's `on_unavailable` decide, which may admit the check. If overload counted too, a
 //! flood of requests would disable the very limit that should stop it.
 //!
-//! A shard is merely busy if the node that was asked still leads it, still sends heartbeats or replies, and has
+//! A shard is merely busy if the node that was called still leads it, still sends heartbeats or replies, and has
 //! recently made progress.
 
 use std::time::Duration;
@@ -50,7 +50,7 @@ impl Wait {
     }
 
     /// Shortens the deadlines to half of the request's remaining time. So if one shard is down, a multi-shard check
-    /// still has time to ask the others.
+    /// still has time to call the others.
     pub(crate) fn for_first_step(self) -> Wait {
         let half = self.since + self.verdict_by.saturating_duration_since(self.since) / 2;
         Wait { answer_by: self.answer_by.min(half), verdict_by: half, ..self }
@@ -109,8 +109,8 @@ impl Liveness {
 }
 
 impl Router {
-    /// Notes which node a check for the shard will go to, just before it is sent. [`Router::is_busy`] needs that if the
-    /// check times out.
+    /// Records which node a check for the shard will go to, just before it is sent. [`Router::is_busy`] needs that if
+    /// the check times out.
     pub(crate) fn begin_call(&self, shard: ShardId, wait: Wait) -> PendingCall {
         PendingCall { shard, leader: self.first_to_try(shard), wait }
     }

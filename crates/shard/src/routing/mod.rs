@@ -19,9 +19,9 @@
 //!
 //! # Files
 //!
-//! [`forward`] batches the commands for other nodes. [`guess`] tracks the leader of a shard that has no replica here.
-//! [`leaders`] tells a client which node has served it. [`liveness`] is a failure detector, which tells an overloaded
-//! shard from a dead one.
+//! [`forward`] batches the commands for other nodes. [`leader_guess`] tracks the leader of a shard that has no replica
+//! here. [`leader_hint`] tells a client which node has served it. [`liveness`] is a failure detector, which tells an
+//! overloaded shard from a dead one.
 
 pub(crate) mod forward;
 mod guess;

@@ -47,8 +47,8 @@ use crate::{
 /// hundreds of milliseconds, and thousands of callers may be waiting for it.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(320);
-/// After this long without a reply, a query is sent again, unless this node's replica still hears from that leader.
-/// Repeating a query is safe, but it goes to the back of the leader's queue.
+/// After this long without a reply, a query is retried, unless this node's replica still hears from that leader.
+/// Retrying a query is safe, but it goes to the back of the leader's queue.
 const QUERY_TRY_MAX: Duration = Duration::from_millis(700);
 /// A shard is considered to have lost its quorum when it has had no leader for this many leader leases. An election
 /// would have ended by then.
@@ -451,7 +451,7 @@ impl Router {
         }
     }
 
-    /// Handles a refused try: it notes any leader hint, and waits before the next try. It returns the refusal instead
+    /// Handles a refused try: it records any leader hint, and waits before the next try. It returns the refusal instead
     /// if a retry can't help or the deadline is too close.
     async fn back_off(
         &self,
@@ -472,7 +472,7 @@ impl Router {
             NotApplied::NotLeader { hint } => {
                 view.guess.take_hint(if let Route::There(asked) = route { Some(*asked) } else { None }, hint);
                 match hint {
-                    // Follow the hint without a pause, but only for the first three tries, in case nodes with stale
+                    // Follow the hint without a backoff, but only for the first three tries, in case nodes with stale
                     // hints point at each other.
                     Some(_) if backoff.number <= 3 && Instant::now() < backoff.deadline => return Ok(()),
                     Some(_) => {}
@@ -553,7 +553,7 @@ pub(crate) async fn answer_here(shard: &Shard, query: &Query) -> Outcome<Answer>
 }
 
 /// Runs a query on this replica's current rows. The result may be stale unless the caller has confirmed the leadership,
-/// as [`answer_here`] does.
+/// as [`query_local`] does.
 async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     let answer = if let Query::Peek(peek) = query {
         let Some(now) = shard.clock_now() else { return Outcome::NotApplied(NotApplied::NoQuorum) };
@@ -583,8 +583,8 @@ async fn read_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
     match answer {
         _ if shard.group.has_stopped() => Outcome::NotApplied(NotApplied::NotLeader { hint: None }),
         Ok(answer) => Outcome::Applied(answer),
-        // A storage error ends this process, so report it as a missing leader, and the caller will retry with the next
-        // one.
+        // A storage error makes this process exit, so report it as a missing leader, and the caller will retry with the
+        // next one.
         Err(RowsError::Storage { .. }) => Outcome::NotApplied(NotApplied::NoQuorum),
         Err(error @ RowsError::Corrupt { .. }) => {
             tracing::error!(shard = %shard.id, %error, "query failed");

@@ -1,6 +1,6 @@
-//! Copies what every data shard must know from the system shard, where it is written under increasing revisions. A
-//! write is answered once the copies are made. A shard that could not be reached in time gets its copy as soon as it
-//! has a leader.
+//! Copies data that every data shard needs from the system shard, where it is written under increasing revisions. A
+//! write returns once the copies are made. A shard that could not be reached in time gets its copy as soon as it has a
+//! leader.
 
 use std::future::Future;
 
@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use crate::{actor::shard_actor::Shard, routing::router::Router};
 
-/// Something that is copied, such as the policies.
+/// A kind of data that is copied from the system shard to all data shards, such as the policies.
 pub(crate) trait Copied {
-    /// The newest revision on this node's replica of the system shard.
+    /// Returns the newest revision on this node's replica of the system shard.
     fn head(system: &Shard) -> Option<u64>;
 
     /// Brings one data shard to `revision` or later. Copying twice does no harm, so an unknown outcome is retried.

@@ -1,14 +1,14 @@
-//! Remembers which buckets their shards have found empty, so that a key over its limit gains nothing when its shard
-//! goes down.
+//! Remembers which buckets their shards last reported as empty, so that a key that is over its limit gains nothing when
+//! its shard goes down.
 //!
-//! Every answered check comes by here, so the table has a fixed size and no lock. A bucket may push another one out,
-//! which then only gets the share that every key has.
+//! Every check's result passes through this table, so it has a fixed size and no lock. On a hash collision, one bucket
+//! evicts another, whose key then gets the ordinary fallback share.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const SLOTS: usize = 1 << 16;
-/// A slot has a time in milliseconds in these bits, which last 34 years, and the upper bits of a bucket's hash in the
-/// others.
+/// The mask for the low bits of a slot, which hold a time in milliseconds and last 34 years. The other bits hold the
+/// upper bits of the bucket's hash.
 const TIME_BITS: u64 = (1 << 40) - 1;
 
 pub(super) struct Exhausted(Box<[AtomicU64]>);
@@ -24,7 +24,7 @@ impl Exhausted {
         self.slot(hash).store((hash & !TIME_BITS) | (now_us / 1_000).clamp(1, TIME_BITS), Ordering::Relaxed);
     }
 
-    /// Forgets a bucket, and returns when it was last found empty.
+    /// Removes a bucket from the table, and returns when it was last reported as empty, in microseconds.
     pub(super) fn take(&self, hash: u64) -> Option<u64> {
         let slot = self.slot(hash);
         let noted = slot.load(Ordering::Relaxed);

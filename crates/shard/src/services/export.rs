@@ -1,8 +1,8 @@
 //! Reads a shard's rows at one applied index, for a backup.
 //!
-//! The leader freezes its rows behind ReadIndex. A thread there makes the pieces of a snapshot from them, one for each
-//! call, so no file is written and a slow reader costs no memory. The frozen rows outlast the leadership and the
-//! replica.
+//! The leader confirms its leadership with ReadIndex, and takes a frozen view of its rows. A thread on that node
+//! encodes one snapshot chunk per request, so no file is written, and a slow reader costs no memory. The frozen view
+//! stays valid even if the node loses the leadership or the replica.
 
 use std::{
     collections::BTreeMap,
@@ -40,19 +40,20 @@ use crate::{
     routing::{leaders::noting_leader, router::Router},
 };
 
-/// A node runs at most this many exports at once. Each has a thread, and keeps the engine from removing old rows.
+/// The most exports that a node runs at once. Each takes a thread, and keeps the storage engine from removing old rows.
 const EXPORTS_MAX: usize = 4;
-/// An export ends if nobody asks for its next piece for this long.
+/// An export is abandoned if its next chunk isn't requested for this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// The largest piece takes five seconds at the lowest pace.
+/// The timeout of a request for one chunk. The largest chunk takes five seconds at the lowest rate limit.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// A hold ends within two seconds, unless its decider is unavailable.
+/// How long an export waits for the holds of multi-shard checks. A hold ends within two seconds, unless its deciding
+/// shard is unavailable.
 const HOLDS_WAIT_MAX: Duration = Duration::from_secs(4);
 const HOLDS_LOOK_EVERY: Duration = Duration::from_millis(20);
 
 const MOVED: &str = "the shard has moved to another node";
 
-/// What a backup must know of its cluster.
+/// The facts about a cluster that a backup needs, and its last successful backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupStatus {
     pub cluster_id: u128,
@@ -60,16 +61,17 @@ pub struct BackupStatus {
     pub last: Option<GoodBackup>,
 }
 
-/// A shard's rows, with everything that was acknowledged before the export began.
+/// A running export of one shard's rows. It includes every write that was acknowledged before it began.
 pub struct Export {
     pub cluster_id: u128,
     pub term: u64,
     pub index: u64,
-    /// The pieces of a snapshot. An error ends them.
+    /// The chunks of the shard's snapshot. The stream ends after an error.
     pub pieces: BoxStream<'static, Result<Bytes, String>>,
 }
 
-/// The caller draws the id, so that it can end an export whose beginning it has not heard of.
+/// One step of the export protocol. The caller generates the id, so that it can end an export even if the response to
+/// `Begin` was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum ExportCall {
     Begin { id: u128, bytes_per_s: u64 },
@@ -84,10 +86,10 @@ pub(crate) enum Exported {
     Ended,
 }
 
-/// The thread of an export answers one of these after the other.
+/// A request for an export thread's next response, as the channel to send it on. The thread serves these in order.
 type Demand = oneshot::Sender<Result<Exported, String>>;
 
-/// The exports that run on this node.
+/// The exports that are running on this node, by id.
 #[derive(Default)]
 pub(crate) struct Exports(Mutex<BTreeMap<u128, mpsc::Sender<Demand>>>);
 
@@ -110,7 +112,7 @@ pub(crate) async fn begin(
     if shard.0 > context.manifest.data_shards {
         return Ok(None);
     }
-    // The node that answers a query is the leader.
+    // Find the shard's leader by running a query, which only the leader serves.
     let (answer, leader) = noting_leader(router.ask(shard, Query::Clock, deadline)).await;
     answer.into_result()?;
     let id = context.entropy.nonce();
@@ -127,7 +129,7 @@ pub(crate) async fn begin(
     Ok(Some(Export { cluster_id: context.manifest.cluster_id, term, index, pieces: pieces.boxed() }))
 }
 
-/// The node that exports a shard, which may be this one.
+/// A client for the node that exports a shard, which may be this node.
 #[derive(Clone)]
 struct Exporter {
     router: Arc<Router>,
@@ -149,7 +151,7 @@ impl Exporter {
     }
 }
 
-/// Dropping this ends the export with this id.
+/// A guard that ends the export with this id when it is dropped.
 struct Reader(Exporter, u128);
 
 impl Drop for Reader {
@@ -161,7 +163,7 @@ impl Drop for Reader {
     }
 }
 
-/// Answers a call about an export on this node.
+/// Handles one step of an export that runs on this node.
 pub(crate) async fn answer(
     router: &Router,
     exports: &Arc<Exports>,
@@ -183,13 +185,14 @@ pub(crate) async fn answer(
         }
     };
     let (demand, answer) = oneshot::channel();
-    // If the export is gone, the demand is dropped.
+    // If the export has ended, the request is dropped, and the wait below fails.
     let _ = exports.0.lock().get(&id).map(move |demands| demands.send(demand));
     answer.await.map_err(|_| "the export has ended".to_owned())?
 }
 
-/// A check over several shards is answered before its holds end. Its decider may have forgotten it by the time that it
-/// is exported, and a restored hold would then be given back. So an export waits for the holds that it finds.
+/// Waits until the holds that the shard has right now have ended. A multi-shard check is answered before its holds end.
+/// Its deciding shard may have forgotten the outcome by the time that it is exported, and a restored hold would then be
+/// released instead of spent.
 async fn outlast_holds(group: &Group) -> Result<(), String> {
     let holding = || group.read(holding_attempts).map_err(|error| error.to_string());
     let (found, until) = (holding()?, Instant::now() + HOLDS_WAIT_MAX);
@@ -230,7 +233,7 @@ fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> 
     if index < applied {
         return Err(MOVED.to_owned());
     }
-    // Freezing takes a lock that others wait for, so the priority falls only now.
+    // Lower the thread's priority only now, because freezing takes a lock that other threads wait for.
     onceward_tasks::os::lower_thread_priority();
     give(demands, Ok(Exported::Begun { term, index })).map_err(|error| error.to_string())?;
     let mut begun = Instant::now();
@@ -244,7 +247,7 @@ fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> 
     paced.map_err(|error| error.to_string())
 }
 
-/// Waits for the next demand, and answers it.
+/// Waits for the next request, and sends `response` to it. Fails if the reader has gone.
 fn give(demands: &mpsc::Receiver<Demand>, answer: Result<Exported, String>) -> Result<(), StorageError> {
     let given = demands.recv_timeout(IDLE_MAX).ok().and_then(|demand| demand.send(answer).ok());
     given.ok_or_else(|| StorageError::Failed { place: "an export".to_owned(), detail: "nobody reads it".to_owned() })

@@ -1,7 +1,8 @@
-//! Local buckets that answer checks while a shard is unavailable.
+//! Node-local fallback buckets, which decide rate-limit checks while a shard is unavailable.
 //!
-//! A local bucket starts full, so that an election refuses no ordinary caller. It is kept when the shard comes back, so
-//! a shard that comes and goes grants no further burst. A key that its shard has found [`Exhausted`] starts empty.
+//! A local bucket starts full, so that no ordinary caller is denied during an election. It is kept when the shard comes
+//! back, so a flapping shard grants no further burst. A key that its shard last reported as empty
+//! ([`ExhaustedBuckets`]) starts empty.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -18,12 +19,13 @@ use parking_lot::Mutex;
 
 use super::exhausted::Exhausted;
 
-/// A node keeps this many buckets. Beyond that, the oldest one leaves only a [`Trace`].
+/// The most fallback buckets that a node keeps. Beyond that, the oldest is evicted, and leaves only an
+/// [`EvictionSummary`].
 const LOCAL_BUCKETS_MAX: usize = 100_000;
 const TRACES: u64 = 1 << 16;
-/// A trace counts in these parts of a bucket's capacity.
+/// The fixed-point scale in which an eviction summary stores a fraction of a bucket's capacity.
 const PARTS: u128 = 1 << 40;
-/// No answer without a shard names a longer wait, because the shard is usually back by then.
+/// The longest retry delay that a fallback decision reports, because the shard is usually back by then.
 const RETRY_AFTER_US: u64 = 1_000_000;
 
 type BucketKey = (String, String);
@@ -35,7 +37,8 @@ pub(crate) struct LocalBuckets {
     seed: Seed,
 }
 
-/// Keys come from callers. With this secret, none of them can choose a key that has the hash of another.
+/// The secret seed for hashing bucket keys. Callers choose the keys, so without it they could craft a collision with
+/// another caller's key.
 #[derive(Clone, Copy, Default)]
 struct Seed(u128);
 
@@ -47,7 +50,8 @@ impl Seed {
     }
 }
 
-/// A bucket of the check, and the total cost of its items.
+/// A working copy of one of a check's buckets, with this node's share of its limit and the total cost of the check's
+/// items on it.
 struct BucketInCheck {
     bucket: LocalBucket,
     share: Terms,
@@ -58,30 +62,30 @@ struct BucketInCheck {
 struct Buckets {
     by_key: HashMap<BucketKey, LocalBucket>,
     by_age: VecDeque<BucketKey>,
-    /// The keys are hashes of buckets' keys, below [`TRACES`].
+    /// The summaries of evicted buckets, keyed by the hash of a bucket's key modulo [`SUMMARY_SLOTS`].
     traces: HashMap<u64, Trace>,
     seed: Seed,
 }
 
-/// What was missing in buckets that were dropped, so that their keys gain no tokens by that. Buckets with the same hash
-/// share a trace, and it has the greatest of their values.
+/// The tokens that evicted buckets were missing, kept so that their keys gain nothing from the eviction. Buckets with
+/// the same hash share one summary, which has the greatest of their values.
 #[derive(Clone, Copy, Default)]
 struct Trace {
     missing_parts: u128,
     at_us: u64,
-    /// All of these buckets would be full by then.
+    /// The time by which all of these evicted buckets would have refilled.
     ends_us: u64,
 }
 
 impl LocalBuckets {
-    /// `seed` is drawn once for each process.
+    /// Creates an empty set of fallback buckets. `seed` is a random number that is generated once per process.
     pub(crate) fn new(clock: Arc<dyn Clock>, seed: u128) -> LocalBuckets {
         let seed = Seed(seed);
         let buckets = Mutex::new(Buckets { seed, ..Buckets::default() });
         LocalBuckets { clock, buckets, exhausted: Exhausted::default(), seed }
     }
 
-    /// Notes what the shard of an item has answered.
+    /// Records a shard's result for an item, so that the fallback knows whether the key was exhausted.
     pub(crate) fn note(&self, item: &CheckItem, result: &ItemResult) {
         let hash = self.seed.hash(&item.policy, &item.key);
         if result.remaining > 0 {
@@ -94,9 +98,9 @@ impl LocalBuckets {
         }
     }
 
-    /// Decides `items`, all or nothing, each by its policy's `on_unavailable`. Takes from the buckets only if all items
-    /// are allowed and `take` is set; otherwise the results only report the present state. This node is one of
-    /// `nodes` that share each limit.
+    /// Decides `items`, all or nothing, each by its policy's `on_unavailable`. It takes tokens only if all items are
+    /// allowed and `take` is set. Otherwise the results only report the current state. Each limit is divided among
+    /// `nodes` nodes.
     pub(crate) fn decide(
         &self,
         items: &[CheckItem],
@@ -117,7 +121,7 @@ impl LocalBuckets {
                 }
                 (Allowance::Limit(terms), OnUnavailable::Allow) => untouched(&terms, true),
                 (Allowance::Limit(terms), OnUnavailable::Deny) => untouched(&terms, false),
-                // A plan without an allowance has no share.
+                // A plan that includes no units leaves nothing to share among the nodes, so deny.
                 (Allowance::Limit(terms), OnUnavailable::Local) if terms.limit() == 0 => untouched(&terms, false),
                 (Allowance::Limit(terms), OnUnavailable::Local) => {
                     let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
@@ -148,8 +152,8 @@ impl LocalBuckets {
     }
 }
 
-/// The times of a local bucket say nothing about the shard's bucket, which may also admit a cost above this node's
-/// share.
+/// Caps the wait times in a fallback result. A local bucket's times say nothing about the shard's bucket, which may
+/// also admit a cost above this node's share.
 fn with_short_waits(result: ItemResult) -> ItemResult {
     let short = |us: u64| us.min(RETRY_AFTER_US);
     ItemResult {
@@ -165,7 +169,8 @@ fn bucket_key(item: &CheckItem) -> BucketKey {
 }
 
 impl Buckets {
-    /// Returns a copy of the bucket.
+    /// Returns a copy of the key's bucket. If there is none, it creates one, less the tokens that its eviction summary
+    /// says are missing.
     fn find(&self, key: &BucketKey, share: &Terms, now_us: u64) -> LocalBucket {
         if let Some(mut bucket) = self.by_key.get(key).cloned() {
             bucket.switch(share, now_us);
@@ -209,7 +214,7 @@ impl Buckets {
     }
 }
 
-/// The result for an item that is decided without a bucket.
+/// Returns the result for an item that is allowed or denied without using a bucket.
 fn untouched(terms: &Terms, allowed: bool) -> ItemResult {
     ItemResult {
         allowed,
@@ -340,7 +345,7 @@ mod tests {
         assert!(!take(&local, &large, item("k", 11)).allowed, "ten tokens have come back");
     }
 
-    /// With the shard, 9 at once are admitted.
+    /// The shard itself would admit a cost of 9 at once.
     #[test]
     fn a_cost_above_the_nodes_share_may_be_asked_for_again() {
         let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default()), 7), policy());

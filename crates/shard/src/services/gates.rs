@@ -1,4 +1,5 @@
-//! Writes gates, and limits for Envoys, to the system shard, and keeps those on this node's replica ready for requests.
+//! Writes gates and the rate-limit configurations of Envoy's domains to the system shard, and keeps an in-memory copy
+//! of both for serving requests.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,42 +28,42 @@ use crate::{
     routing::router::Router,
 };
 
-/// How soon a replica that begins empty is looked at again.
+/// How often to check whether a replica that started empty has caught up.
 const INFORMED_PAUSE: Duration = Duration::from_millis(20);
 
-/// A link is dialled again within a second. A node counts as pending only if its link stays down for this long.
+/// How long a write waits for a broken link before it reports the node as pending. A link is redialled within a second.
 const RELINK_MAX: Duration = Duration::from_millis(1_500);
 const RELINK_PAUSE: Duration = Duration::from_millis(50);
 
-/// The result of a write.
+/// The result of creating or replacing a gate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GateWrite {
-    /// Stored. Requests that begin after this answer meet it, except on `pending_nodes`: those get it once the cluster
+    /// The gate was stored, and applies to all later requests, except on `pending_nodes`. Those get it once the cluster
     /// reaches them.
     Stored { gate: Box<Gate>, created: bool, pending_nodes: Vec<NodeId> },
-    /// Another gate has this host.
+    /// Another gate already serves this host.
     HostTaken { host: String, gate: GateName },
-    /// A cluster has at most `max` gates.
+    /// The cluster already has the maximum of `max` gates.
     TooMany { max: u64 },
 }
 
-/// The result of writing a domain. See [`GateWrite`].
+/// The result of creating or replacing one of Envoy's domains. See [`GateWrite`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DomainWrite {
     Stored { created: bool, pending_nodes: Vec<NodeId> },
     TooMany { max: u64 },
 }
 
-/// All gates and domains, as requests to this node meet them.
+/// An immutable snapshot of all gates and Envoy domains, indexed for routing requests.
 #[derive(Debug, Default)]
 pub struct Gates {
-    /// `None` if there never was a gate.
+    /// The revision and the hash secret that all gates share, or `None` if no gate was ever written.
     pub head: Option<GatesHead>,
     by_name: BTreeMap<String, Arc<Gate>>,
     by_host: BTreeMap<String, Arc<Gate>>,
-    /// `*.example.com` is here as `.example.com`.
+    /// The gates with wildcard hosts, keyed by suffix: `*.example.com` is stored as `.example.com`.
     by_suffix: BTreeMap<String, Arc<Gate>>,
-    /// The limits for Envoys, by name.
+    /// The rate-limit configurations of Envoy's domains, sorted by name.
     pub domains: Vec<Domain>,
 }
 
@@ -90,20 +91,21 @@ impl Gates {
         self.by_name.get(name)
     }
 
-    /// The gate for a host, in lower case and without a port. The name itself goes first, then the longest wildcard.
+    /// Returns the gate that serves `host`, which must be in lower case and without a port. An exact match wins, then
+    /// the longest wildcard, then the catch-all.
     pub fn of_host(&self, host: &str) -> Option<&Arc<Gate>> {
         let by_wildcard = || host.match_indices('.').find_map(|(at, _)| self.by_suffix.get(&host[at..]));
         self.by_host.get(host).or_else(by_wildcard).or_else(|| self.by_host.get(ANY_HOST))
     }
 
-    /// The newest revision of gates and domains.
+    /// Returns the newest revision of the gates and domains.
     pub fn revision(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.revision)
     }
 }
 
-/// The gates on this node's replica of the system shard. `None` until the replica knows them: without that, a node with
-/// a new disk would say that there are none.
+/// A cache of the gates in this node's replica of the system shard. It is `None` until that replica has data, because a
+/// node with a new disk would otherwise report that there are no gates.
 #[derive(Default)]
 pub(crate) struct GateView(watch::Sender<Option<Arc<Gates>>>);
 
@@ -153,7 +155,7 @@ impl GateView {
         }
     }
 
-    /// Deletes a gate or a domain. Returns the nodes that still use it; `None` if there was none.
+    /// Deletes a gate or a domain. Returns the nodes that still use it, or `None` if it didn't exist.
     pub(crate) async fn delete(
         &self,
         router: &Router,
@@ -167,7 +169,7 @@ impl GateView {
         }
     }
 
-    /// Waits until every node uses the gates of this revision. Returns those that don't by the deadline.
+    /// Waits until every node has applied this revision of the gates. Returns the nodes that haven't by the deadline.
     async fn reach_everywhere(&self, router: &Router, revision: u64, deadline: Instant) -> Vec<NodeId> {
         let me = router.context.me.node;
         let layout = router.context.layout();
@@ -181,14 +183,15 @@ impl GateView {
         reached.await.into_iter().filter(|(_, reached)| !reached).map(|(node, _)| node).collect()
     }
 
-    /// Waits until this node uses the gates of this revision.
+    /// Waits until this node has applied the revision `wanted` of the gates. Returns false if the deadline passes
+    /// first.
     pub(crate) async fn reach(&self, wanted: u64, deadline: Instant) -> bool {
         let mut gates = self.0.subscribe();
         let has = |gates: &Option<Arc<Gates>>| gates.as_ref().is_some_and(|gates| gates.revision() >= wanted);
         matches!(timeout_at(deadline, gates.wait_for(has)).await, Ok(Ok(_)))
     }
 
-    /// Follows the replica until the group ends.
+    /// Keeps the cache up to date with the system shard's replica, until its Raft group stops.
     pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
         while !system.recovery.is_informed(&system.group.status()) {
@@ -237,7 +240,7 @@ async fn ask_to_reach(router: &Router, node: NodeId, revision: u64, deadline: In
     }
 }
 
-/// All gates by name, as the cluster has them now.
+/// Reads all gates from the leader of the system shard, sorted by name.
 pub(crate) async fn list(router: &Router, deadline: Instant) -> Result<Vec<Gate>, ServiceError> {
     let mut all: Vec<Gate> = Vec::new();
     loop {

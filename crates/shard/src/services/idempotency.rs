@@ -1,7 +1,8 @@
-//! Sends the commands of idempotency keys to their shard, and waits for other attempts.
+//! Routes the commands of idempotency keys to their shard, and lets a caller wait for another attempt to end.
 //!
-//! Nothing is decided here. A completed record is read behind ReadIndex; a log entry decides everything else. A command
-//! that got no answer is sent again only if it takes effect once, however often it arrives.
+//! This module decides nothing itself. A completed record is replayed by a linearizable read, and everything else is
+//! decided by a log entry. A command with an unknown outcome is retried only if duplicates of it have no further
+//! effect.
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,36 +34,37 @@ use crate::{
     services::permits::Permits,
 };
 
-/// The longest `retry_after`: most work finishes well before its lease ends.
+/// The longest `retry_after` that is reported for a key in progress. Most work finishes well before its lease ends.
 const ASK_AGAIN_MAX_MS: u64 = 1_000;
-/// How long a waiter relies on being woken. Then it asks again by itself.
+/// How long a waiting call relies on being woken, before it retries by itself.
 const WAIT_SLICE: Duration = Duration::from_secs(5);
-/// An answer older than this is checked again before it is given.
+/// After a wait of more than this, an "in progress" result is confirmed with the leader before it is returned.
 const STALE_AFTER: Duration = Duration::from_millis(20);
-/// An answer with a response of more bytes than this is large.
+/// A stored response of more bytes than this counts as large, and needs a permit to be fetched.
 const LARGE_RESPONSE_BYTES: u32 = 16 << 10;
-/// Large answers that this node requests at once. They share the link with log entries and must not fill it.
+/// The most large responses that this node fetches at once. They share the link with log entries and must not saturate
+/// it.
 const LARGE_ANSWERS_MAX: usize = 64;
-/// How many of them one account may have.
+/// The most large responses that are fetched at once for one account.
 const LARGE_ANSWERS_OF_ACCOUNT_MAX: usize = 16;
-/// How often a waiter asks a shard whose replica here is missing or slow; the interval grows from the first to the
-/// second.
+/// The range of the interval at which a waiting call polls the leader, if this node's replica is missing or slow. The
+/// interval doubles from the minimum to the maximum.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_millis(400);
 
-/// A validated `begin` request.
+/// A validated request to begin an attempt on an idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeginRequest {
     pub account: Account,
     pub key: Key,
     pub fingerprint: String,
-    /// The method and path of a gate's request.
+    /// The HTTP method and path of the request, if it came through a gate.
     pub request: Option<String>,
     pub ttl_ms: u64,
     pub lease_ms: u64,
     pub on_lease_expiry: OnLeaseExpiry,
     pub attempt_id: Option<String>,
-    /// How long it may wait for another attempt, in addition to the deadline.
+    /// How long the call may wait for another attempt to end, in addition to the deadline.
     pub wait_ms: u64,
     pub deadline: Instant,
 }
@@ -85,18 +87,18 @@ pub enum BeginAnswer {
     Retired,
 }
 
-/// How a wait ended.
+/// How a wait for another attempt on an idempotency key has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Waited {
     /// The other attempt seems to have ended.
     MovedOn,
-    /// It seems to hold the key still.
+    /// The time is up, and the other attempt still seems to hold the key.
     ForNow,
-    /// There was no wait: too many callers wait already, or the node is stopping.
+    /// The call couldn't wait, because too many calls are waiting already, or the node is stopping.
     InVain,
 }
 
-/// The result of one try.
+/// The result of one try to begin: either a final answer, or the lease of the attempt that holds the key.
 enum Tried {
     Answered(BeginAnswer),
     Held { token: u64, lease_remaining_us: u64 },
@@ -105,7 +107,7 @@ enum Tried {
 pub(crate) struct Idempotency {
     router: Arc<Router>,
     context: Arc<MemberContext>,
-    /// One permit for each caller that may wait.
+    /// Limits how many calls may wait for another attempt at once.
     waiters: Semaphore,
     large_answers: Permits<Account>,
     /// Cancelled when the node stops.
@@ -123,7 +125,7 @@ impl Idempotency {
         }
     }
 
-    /// Answers all waiting callers now. Later ones don't wait at all.
+    /// Ends the wait of all calls that wait for another attempt. Later calls don't wait at all.
     pub(crate) fn stop_waiting(&self) {
         self.stopping.cancel();
     }
@@ -155,7 +157,8 @@ impl Idempotency {
         }
     }
 
-    /// Tries again after each wait. Each try may take as long as `wait_max`.
+    /// Tries to begin an attempt. While another attempt holds the key, it waits and retries until `wait_until`. Each
+    /// try may take as long as `wait_max`.
     async fn begin_or_wait(
         &self,
         shard: ShardId,
@@ -176,7 +179,8 @@ impl Idempotency {
             if waited == Waited::MovedOn || (waited == Waited::ForNow && Instant::now() < wait_until) {
                 continue;
             }
-            // The answer from before the wait may be out of date, and this node's replica may not know yet.
+            // The result from before the wait may be stale, and this node's replica may not know that yet. So confirm
+            // it with the leader.
             let deadline = Instant::now() + wait_max;
             if began.elapsed() > STALE_AFTER && self.has_moved_on(shard, command, token, deadline).await? {
                 continue;
@@ -223,7 +227,8 @@ impl Idempotency {
         }
     }
 
-    /// The size of the response, if this node's replica has the record as completed. The replica may lag.
+    /// Returns the size of the stored response, if this node's replica has the record as completed. The replica may
+    /// lag.
     fn completed_bytes_here(&self, shard: ShardId, account: &Account, key: &Key) -> Option<u32> {
         let replica = self.router.settled(shard)?;
         replica.group.read(|rows| completed_bytes(rows, account, key)).unwrap_or_else(|error| {
@@ -232,7 +237,7 @@ impl Idempotency {
         })
     }
 
-    /// `bytes` is the size of the response, if known.
+    /// Fetches the stored response of a completed record from the leader. `bytes` is its size, if known.
     async fn replay(
         &self,
         shard: ShardId,
@@ -287,14 +292,14 @@ impl Idempotency {
             }
             sleep(pause.min(left)).await;
             pause = (pause * 2).min(LOOK_EVERY_MAX);
-            // An error means that the shard can't answer now; the next round asks again.
+            // An error means that the shard is unavailable right now, so poll again in the next round.
             if let Ok(true) = self.has_moved_on(shard, command, token, until).await {
                 return true;
             }
         }
     }
 
-    /// Asks the leader whether the attempt with `token` no longer holds the key.
+    /// Queries the leader whether the attempt with `token` no longer holds the key.
     async fn has_moved_on(
         &self,
         shard: ShardId,
@@ -330,7 +335,8 @@ impl Idempotency {
         }
     }
 
-    /// Sent only once. A second copy would find no record, and could not tell whether the first one had removed it.
+    /// Abandons an attempt. The command is never retried, because a duplicate would find no record, and could not tell
+    /// whether the first copy had removed it.
     pub(crate) async fn abandon(
         &self,
         command: AbandonCommand,
@@ -354,7 +360,8 @@ impl Idempotency {
         }
     }
 
-    /// Sent only once, for the same reason as `abandon`.
+    /// Deletes a record. The command is never retried, because a duplicate could not tell whether the first copy had
+    /// removed the record.
     pub(crate) async fn delete(
         &self,
         command: DeleteRecordCommand,
@@ -364,7 +371,8 @@ impl Idempotency {
         self.router.submit(shard, command, deadline).await.into_result()
     }
 
-    /// Sent only once: nothing in it would identify a late copy.
+    /// Settles an indeterminate record. The command is never retried, because nothing in it would identify a late
+    /// duplicate.
     pub(crate) async fn settle(
         &self,
         mut command: SettleRecordCommand,
@@ -403,7 +411,7 @@ impl Idempotency {
         self.query_response(shard, &account, query, None, deadline).await
     }
 
-    /// Indeterminate records of all accounts, at most `limit` of each shard.
+    /// Returns the indeterminate records of all accounts, at most `limit` per shard.
     pub(crate) async fn unsettled(&self, limit: u32, deadline: Instant) -> Result<Vec<Unsettled>, ServiceError> {
         let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
         let of_shard = |shard| async move {
@@ -418,15 +426,16 @@ impl Idempotency {
     }
 }
 
-/// Waits on this node's replica. If it lags behind the leader's, the wait only ends later.
+/// Watches this node's replica until the attempt with `token` has ended, and returns false if `until` comes first. If
+/// the replica lags, the wait only ends later.
 async fn wait_here(replica: &Shard, command: &BeginCommand, token: u64, until: Instant) -> bool {
     let (account, key) = (&command.account, &command.key);
     let mut waiter = replica.waiting.join(keys::record(account.as_str(), key.as_str()));
     loop {
         match replica.group.read(|rows| has_moved_on(rows, account, key, token)) {
             Ok(false) if replica.is_settled() => {}
-            // After a read error the caller asks the leader, which reports it. So it does if the replica leaves this
-            // node.
+            // After a read error, or if the replica is leaving this node, stop waiting. The caller then retries with
+            // the leader, which reports any error.
             Ok(_) | Err(_) => return true,
         }
         if timeout_at(until, waiter.woken()).await.is_err() {

@@ -1,9 +1,9 @@
 //! The calls of the API that take more than one command or query.
 //!
-//! [`limits`] decides checks over several shards, with [`fallback`] and [`exhausted`] for those that are down.
-//! [`idempotency`] and [`webhooks`] know which calls are safe to retry, and [`permits`] bounds their large answers.
-//! [`policies`], [`operational`] and [`gates`] write to the system shard; [`copies`] and [`reconcile`] bring that to
-//! every data shard. [`export`] reads whole shards for backups.
+//! [`limits`] decides checks over several shards, and uses [`fallback`] and [`exhausted`] for shards that are down.
+//! [`idempotency`] and [`webhooks`] know which calls are safe to retry, and [`permits`] limits how many of their large
+//! responses are fetched at once. [`policies`], [`operational`] and [`gates`] write to the system shard, and [`copies`]
+//! and [`reconcile`] copy such writes to every data shard. [`export`] reads whole shards for backups.
 
 pub(crate) mod copies;
 mod exhausted;

@@ -17,7 +17,7 @@ use crate::{
 
 pub(crate) struct OperationalEndpoints;
 
-/// Copies the present operational endpoints to every data shard. A shard that can't be reached by `deadline` gets them
+/// Copies the current operational endpoints to every data shard. A shard that can't be reached by `deadline` gets them
 /// later.
 pub(crate) async fn copy_to_all(router: &Router, deadline: Instant) {
     if let Some(revision) = revision_of(router, ShardId::SYSTEM, deadline).await {

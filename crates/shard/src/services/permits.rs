@@ -1,4 +1,4 @@
-//! Limits how many calls with large answers a node makes at once, fairly between accounts.
+//! Limits how many calls with large responses a node makes at once, and shares that limit fairly among accounts.
 
 use std::{
     collections::{HashMap, hash_map::Entry},
@@ -14,24 +14,24 @@ use tokio::{
 
 use crate::protocol::outcome::NotApplied;
 
-/// Calls of one account that may have a permit or wait for one. Further ones are refused, so that they can't use up all
-/// the slots for requests.
+/// The most calls of one account that may hold or wait for a permit. Further ones are refused, so that one account
+/// can't use up all the HTTP port's request slots.
 const CALLS_MAX: usize = 512;
 
 pub(crate) struct Permits<Account: Eq + Hash + Clone> {
     all: Semaphore,
-    /// How many of them one account may have.
+    /// The most permits that one account may hold at once.
     each: usize,
     accounts: Mutex<HashMap<Account, Calls>>,
 }
 
-/// The calls of one account.
+/// One account's own semaphore, and the number of its calls that hold or wait for a permit.
 struct Calls {
     permits: Arc<Semaphore>,
     number: usize,
 }
 
-/// A permit, which becomes free when this is dropped.
+/// The permit to make one call with a large response. It is released when dropped.
 pub(crate) struct Permit<'p, Account: Eq + Hash + Clone> {
     _of_all: SemaphorePermit<'p>,
     _own: OwnedSemaphorePermit,
@@ -48,7 +48,8 @@ impl<Account: Eq + Hash + Clone> Permits<Account> {
         Permits { all: Semaphore::new(all), each, accounts: Mutex::default() }
     }
 
-    /// Waits for a permit. A call waits for calls of its own account first, and only then for others.
+    /// Waits for a permit until `deadline`. A call first queues behind those of its own account, and only then for the
+    /// shared limit.
     pub(crate) async fn take(&self, account: Account, deadline: Instant) -> Result<Permit<'_, Account>, NotApplied> {
         let (call, own) = self.join(account)?;
         let waiting = async {

@@ -1,4 +1,4 @@
-//! Writes policies to the system shard and copies them into every data shard before the write is answered.
+//! Writes policies to the system shard, and copies them into every data shard before the write returns.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -24,41 +24,42 @@ use crate::{
     },
 };
 
-/// Bytes of policies in one copy command, so that it fits into an entry.
+/// The most bytes of policies in one copy command, so that it fits into a log entry.
 const COPY_BYTES_MAX: u32 = 512 << 10;
-/// How soon a shard is asked again that takes no changes yet, as it does for two seconds after a change of leaders.
+/// The backoff before retrying a shard that refuses policy changes, as it does for two seconds after a change of
+/// leaders.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
-/// Policies in one answer of a list query.
+/// How many policies one page of a list query has.
 const LIST_PAGE: u32 = 100;
 
-/// The result of a write.
+/// The result of creating, replacing or restoring a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PolicyWrite {
-    /// Stored. Checks that start after this answer use it, except on `pending_shards`: those get it once they have a
-    /// quorum.
+    /// The policy was stored, and applies to all later checks, except on `pending_shards`. Those get it once they have
+    /// a quorum.
     Stored { policy: Policy, created: bool, pending_shards: Vec<ShardId> },
-    /// The cluster has reached a limit: at most `max` of `what`.
+    /// Nothing was stored, because the cluster allows at most `max` of the things that `what` names.
     LimitReached { what: String, max: u64 },
-    /// Another algorithm would lose the periods that the policy keeps, so nothing was stored.
+    /// Nothing was stored, because changing the algorithm would lose the quota periods that the policy keeps.
     KeepsPeriods,
-    /// The policy is not as the write expects it, so nothing was stored.
+    /// Nothing was stored, because the current policy doesn't match the write's precondition.
     Changed,
 }
 
-/// How much of a name is deleted.
+/// What a deletion removes of the current and the earlier policies of one name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Removal {
-    /// The policy. It can be restored if its keys have data.
+    /// Deletes the policy. It stays restorable if its keys have data.
     Restorable,
-    /// The policy and its data.
+    /// Deletes the policy and its keys' data for good.
     Purge,
-    /// The data of the deleted policies.
+    /// Purges the data of all deleted policies of this name.
     PurgeDeleted,
-    /// The data of the deleted policy that this revision has created.
+    /// Purges the data of the deleted policy that was created at this revision.
     PurgeOne(u64),
 }
 
-/// Writes or restores a policy. `None`: there is none to restore.
+/// Writes or restores a policy, and copies it to the data shards. Returns `None` if there is no policy to restore.
 pub(crate) async fn store(
     router: &Router,
     command: SystemCommand,
@@ -76,14 +77,14 @@ pub(crate) async fn store(
     })
 }
 
-/// Asks all data shards what the keys of a policy have.
+/// Queries all data shards for whether any key has stored state under a policy, and which plans are in use.
 pub(crate) async fn holdings(router: &Router, policy: &PolicyName, deadline: Instant) -> Holdings {
     let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
     let ask = |shard| router.query::<Holdings>(shard, Query::Holdings { policy: policy.clone() }, deadline);
     join_all(shards.map(ask)).await.into_iter().map(Outcome::applied).fold(Holdings::default(), Holdings::and)
 }
 
-/// Returns the shards that still have the policy; `None` if there was no such policy.
+/// Deletes a policy. Returns the shards that still have it, or `None` if there was no such policy.
 pub(crate) async fn delete(
     router: &Router,
     name: PolicyName,
@@ -119,7 +120,7 @@ pub(crate) async fn get(router: &Router, name: &str, deadline: Instant) -> Resul
     router.query(ShardId::SYSTEM, query, deadline).await.into_result()
 }
 
-/// All policies by name.
+/// Reads all policies from the leader of the system shard, sorted by name.
 pub(crate) async fn list(router: &Router, deadline: Instant) -> Result<Vec<Policy>, ServiceError> {
     let mut all: Vec<Policy> = Vec::new();
     loop {
@@ -157,7 +158,8 @@ impl Copied for Policies {
                 return Some(reached);
             }
             match router.submit(shard, copy, deadline).await {
-                // Refused: a former leader of the shard may still answer by the policies that it knows.
+                // The shard has refused the copy, because its previous leader may still be answering checks under the
+                // old policies.
                 Outcome::Applied(synced_revision) if synced_revision <= reached => {
                     if Instant::now() + REFUSED_PAUSE >= deadline {
                         return Some(reached);
@@ -174,7 +176,8 @@ impl Copied for Policies {
 }
 
 impl Policies {
-    /// Drops the tombstones up to revision `through`, which every data shard has seen. False: it must be tried again.
+    /// Deletes the tombstones of policies up to revision `through`, which every data shard has seen. Returns false if
+    /// that must be retried.
     pub(crate) async fn forget_deleted(router: &Router, through: u64, deadline: Instant) -> bool {
         let command = SystemCommand::ForgetDeletedPolicies { through };
         let done = matches!(router.submit(ShardId::SYSTEM, command, deadline).await, Outcome::Applied(_));
@@ -185,7 +188,7 @@ impl Policies {
     }
 }
 
-/// The policies as they were at one instant.
+/// An immutable snapshot of this node's cached policies.
 #[derive(Clone)]
 pub(crate) struct Known(Arc<BTreeMap<String, Arc<Policy>>>);
 
@@ -194,15 +197,15 @@ impl Known {
         self.0.get(name).cloned().or_else(|| Policy::of_rate(name).map(Arc::new))
     }
 
-    /// Returns a policy that is stored, not one that stands for a rate.
+    /// Returns a stored policy. Unlike `get`, it doesn't make one from a name that is itself a rate.
     pub(crate) fn stored(&self, name: &str) -> Option<&Policy> {
         self.0.get(name).map(Arc::as_ref)
     }
 }
 
-/// The policies on this node's replica of the system shard. They may be a little old, so they only decide which shard
-/// is asked first, how long a check waits for it, and what happens when it doesn't answer. They also say whether a check
-/// reads first for a ban, and which items are checked apart as shadows.
+/// A cache of the policies in this node's replica of the system shard. It may be slightly stale, so it only decides
+/// which shard is called first, how long a check waits for it, and what happens if it doesn't reply. It also says
+/// whether a check must first read for a ban, and which items are checked separately as shadows.
 #[derive(Default)]
 pub(crate) struct PolicyView(ArcSwap<BTreeMap<String, Arc<Policy>>>);
 
@@ -215,7 +218,7 @@ impl PolicyView {
         self.0.load().get(name).is_some_and(|policy| policy.spec.is_shadow)
     }
 
-    /// Follows the replica until the group ends.
+    /// Keeps the cache up to date with the system shard's replica, until its Raft group stops.
     pub(crate) async fn follow(self: Arc<Self>, system: Arc<Shard>) {
         let mut applied = system.group.applied_index();
         let mut seen = None;

@@ -14,7 +14,7 @@ use crate::{
 
 /// How often the leader of the system shard checks whether a data shard lags. It sends nothing while none does.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
-/// The time limit of one round.
+/// The timeout of one round of copying to the lagging data shards.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// While this node leads the system shard, brings lagging data shards to the newest revisions, and drops tombstones
@@ -40,12 +40,14 @@ pub(crate) async fn reconcile(router: Arc<Router>) {
     }
 }
 
-/// The revision that each data shard is known to have. Revisions only grow, so there is no need to ask twice.
+/// The revision that each data shard is known to have. Revisions only grow, so a shard that is up to date needn't be
+/// queried again.
 #[derive(Default)]
 struct Reached(BTreeMap<ShardId, u64>);
 
 impl Reached {
-    /// Returns the revision that every data shard has.
+    /// Copies the newest revision to the data shards that lag. Returns the revision that all of them are then known to
+    /// have.
     async fn bring_up<C: Copied>(&mut self, router: &Router, system: &Shard, deadline: Instant) -> u64 {
         if let Some(head) = C::head(system) {
             let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());

@@ -1,5 +1,5 @@
-//! Encrypts the confidential values of all gates and endpoints anew, page by page. The system shard comes first,
-//! because data shards copy their operational endpoints from it.
+//! Re-encrypts the secret values of all gates and endpoints, page by page. The system shard comes first, because data
+//! shards copy their operational endpoints from it.
 
 use onceward_core::{
     cluster::ShardId,
@@ -11,10 +11,10 @@ use tokio::time::Instant;
 
 use crate::{protocol::outcome::ServiceError, routing::router::Router, services::gates};
 
-/// Returns what replaces a value, or `None` if the value stays.
+/// A callback that returns the re-encrypted form of a secret value, or `None` if the value needs no change.
 pub type Encrypt<'a> = &'a (dyn Fn(Use, &Sealed) -> Option<Sealed> + Send + Sync);
 
-/// A place among the endpoints of all shards.
+/// A position in the scan over the endpoints of all shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cursor {
     pub shard: ShardId,
@@ -24,7 +24,7 @@ pub struct Cursor {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reencrypted {
     pub replaced: u32,
-    /// `None` after the last page.
+    /// The position at which to continue, or `None` after the last page.
     pub next: Option<Cursor>,
 }
 

@@ -1,5 +1,5 @@
-//! Routes calls and queries of webhooks to their shard, makes calls safe to repeat, and merges the lists of
-//! applications of all data shards.
+//! Routes webhook commands and queries to their shard, makes commands safe to retry, and merges lists that span all
+//! data shards.
 //!
 //! Changes of operational endpoints are copied to every data shard, like changes of policies.
 
@@ -34,32 +34,32 @@ use crate::{
     services::{operational, permits::Permits},
 };
 
-/// Pages and payloads that this node requests at once. A page takes up to two megabytes, and together they must not
-/// fill the link.
+/// The most list pages and payloads that this node fetches at once. A page takes up to two megabytes, and together they
+/// must not saturate the link.
 const LARGE_ANSWERS_MAX: usize = 16;
-/// How many of them one application may have.
+/// The most list pages and payloads that are fetched at once for one application.
 const LARGE_ANSWERS_OF_APP_MAX: usize = 2;
-/// How long a receiver that waits for messages relies on being woken.
+/// How long a long poll for messages relies on being woken, before it queries the leader again.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
-/// How often a shard that has no replica on this node is asked for messages.
+/// How often a long poll queries the leader for messages, if this node has no usable replica of the shard.
 const LOOK_EVERY: Duration = Duration::from_millis(400);
-/// The scope of the keys that are drawn for calls without an `idempotency-key`. Scopes of callers have no control
-/// characters.
+/// The scope of the request keys that are generated for calls without an `idempotency-key`. It can't collide with a
+/// caller's scope, which has no control characters.
 const DRAWN_SCOPE: &str = "\u{1}drawn";
 
-/// A validated call that changes something.
+/// A validated request that changes webhook data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WebhookCall {
     pub action: Action,
-    /// Its `idempotency-key`.
+    /// The request's `idempotency-key` header, if it has one.
     pub request: Option<RequestKey>,
 }
 
-/// A call that is ready to be sent to its shard.
+/// A webhook command that is ready to be sent, and the shard that it goes to.
 pub(crate) struct Prepared {
     pub shard: ShardId,
     pub command: WebhookCommand,
-    /// It takes effect once, however often it is sent.
+    /// Whether the command takes effect only once, however often it is sent.
     pub lands_once: bool,
 }
 
@@ -67,7 +67,7 @@ pub(crate) struct Webhooks {
     router: Arc<Router>,
     context: Arc<MemberContext>,
     large_answers: Permits<(ShardId, Option<AppRef>)>,
-    /// One permit for each receiver that may wait for messages.
+    /// Limits how many long polls may wait for messages at once.
     waiters: Semaphore,
     /// Cancelled when the node stops.
     stopping: CancellationToken,
@@ -84,12 +84,12 @@ impl Webhooks {
         }
     }
 
-    /// Answers all waiting receivers now. Later ones don't wait at all.
+    /// Ends all long polls that are waiting for messages. Later ones don't wait at all.
     pub(crate) fn stop_waiting(&self) {
         self.stopping.cancel();
     }
 
-    /// Answers a [`WebhookQuery::Poll`]. If there are no messages, it waits for some until `until`.
+    /// Runs a [`WebhookQuery::Poll`]. If there are no messages, it waits for some until `until`.
     pub(crate) async fn poll(
         &self,
         query: WebhookQuery,
@@ -110,9 +110,9 @@ impl Webhooks {
             let local = replica.get_or_init(|| self.router.in_step(shard?));
             let coming = async {
                 match (local, &mut waiter) {
-                    // Look once more before waiting: something may have come in between.
+                    // Subscribe, and query once more before waiting, because a message may have arrived in between.
                     (Some(replica), None) => waiter = Some(replica.waiting.join(keys::endpoint_state(endpoint))),
-                    // This replica may lag behind the leader's, so it also asks by itself now and then.
+                    // This replica may lag behind the leader's, so also query the leader periodically.
                     (_, Some(waiter)) => drop(timeout(ASK_AGAIN, waiter.woken()).await),
                     (None, None) => sleep(LOOK_EVERY).await,
                 }
@@ -151,7 +151,8 @@ impl Webhooks {
         Ok(reply)
     }
 
-    /// `None`: the id of the job or token is not from this cluster.
+    /// Builds the command for a call, and chooses its shard. Returns `None` if the call names a job or token whose id
+    /// is not from this cluster.
     pub(crate) fn prepare(&self, call: WebhookCall) -> Option<Prepared> {
         let WebhookCall { mut action, request } = call;
         if self.router.cluster_format().has(Capability::CompressedPayloads) {
@@ -172,9 +173,9 @@ impl Webhooks {
         Some(Prepared { shard, command, lands_once })
     }
 
-    /// Draws a key for a call that has none, so that it is safe to send it again. Otherwise a second copy of a deletion
-    /// could delete what was created in between, and a second copy of an update could undo another one. Messages get no
-    /// key, because each key costs a row.
+    /// Generates a request key for a call that has none, so that it is safe to retry. Otherwise a duplicate deletion
+    /// could delete what was created in between, and a duplicate update could undo another one. Messages get no key,
+    /// because each key costs a row.
     fn draw_request(&self, action: &Action) -> Option<RequestKey> {
         if action.message().is_some() {
             return None;
@@ -189,7 +190,7 @@ impl Webhooks {
         match action {
             Action::CreateApp(create) => Some(match &create.uid {
                 Some(uid) => manifest.account_shard(uid.as_str()),
-                // So that a repeated call goes to the same shard.
+                // Choose the shard by the request key, so that a retry goes to the same one.
                 None => manifest.unnamed_app_shard(request?.key.as_str().as_bytes()),
             }),
             Action::Receive(receive) => Some(manifest.account_shard(receive.inbox.as_str())),
@@ -200,7 +201,8 @@ impl Webhooks {
         }
     }
 
-    /// What reads like an id of another cluster can only be a uid here, so it is placed like any account.
+    /// Returns the shard of an application. A name that looks like an id from another cluster can only be a uid here,
+    /// so it is hashed like any account.
     fn app_shard(&self, app: &AppRef) -> Option<ShardId> {
         let manifest = &self.context.manifest;
         match app {
@@ -247,12 +249,13 @@ impl Webhooks {
         self.router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.answer().into_result()
     }
 
-    /// A page of all applications, by age.
+    /// Returns a page of all applications, ordered by creation time.
     pub(crate) async fn apps(&self, page: PageIn, deadline: Instant) -> Result<Page<AppView>, ServiceError> {
         self.of_all_shards(|page| WebhookQuery::Apps { page }, page, |app: &AppView| app.id.0, deadline).await
     }
 
-    /// A page of what all data shards have. Fails if any shard doesn't answer, because the page would be incomplete.
+    /// Returns one page of a list that is merged from all data shards. Fails if any shard doesn't respond, because the
+    /// page would be incomplete.
     async fn of_all_shards<T>(
         &self,
         query: impl Fn(PageIn) -> WebhookQuery,
@@ -269,15 +272,15 @@ impl Webhooks {
     }
 }
 
-/// Whether the answer may take more than some tens of kilobytes.
+/// Returns whether the query's response may exceed some tens of kilobytes.
 fn is_large(query: &WebhookQuery) -> bool {
     query.is_list() || matches!(query, WebhookQuery::Message { with_payload: true, .. })
 }
 
-/// Merges one page of each shard. If a shard has more items than its page, the merged page ends where that one does:
-/// the next items may come from that shard.
+/// Merges one page from each shard. If a shard has more items than its page, the merged page ends where that page does,
+/// because the next items may come from that shard.
 fn merge<T>(pages: Vec<Page<T>>, asked: PageIn, id: impl Fn(&T) -> Id) -> Page<T> {
-    // The order of reading. Backwards, it is the reverse of the list's order.
+    // Whether ids fall in the order of reading. Paging backwards reverses the list's order.
     let falling = asked.descending != asked.backwards;
     let order = |one: &Id, other: &Id| if falling { other.cmp(one) } else { one.cmp(other) };
     let last_of = |items: &[T]| if asked.backwards { items.first().map(&id) } else { items.last().map(&id) };
@@ -303,12 +306,13 @@ mod tests {
 
     const LIMIT: usize = 5;
 
-    /// Ids of several shards, that are made at about the same time: the last character tells them apart.
+    /// Parses application ids. The test's ids come from several shards at about the same time, so only their last
+    /// characters differ.
     fn ids(texts: &[String]) -> Vec<Id> {
         texts.iter().map(|text| AppId::parse(text).unwrap().0).collect()
     }
 
-    /// What a shard with these ids answers; no page of it has more than `short`.
+    /// Simulates the page that a shard with these ids returns. It has at most `short` items.
     fn page_of(shard: &[Id], asked: PageIn, short: usize) -> Page<Id> {
         let falling = asked.descending != asked.backwards;
         let mut all = shard.to_vec();

@@ -28,17 +28,17 @@ use crate::{
     routing::router::Router,
 };
 
-/// Why a node needs another data directory.
+/// The reason why a node needs a new data directory.
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
     Empty,
-    /// The node serves, and has this damaged file.
+    /// The node is serving, but has found damage in the named file.
     Damaged(String),
-    /// The node doesn't serve, because its directory is damaged.
+    /// The node isn't serving, because it can't open its damaged data directory.
     Unopened,
 }
 
-/// Ends the permits that have lapsed, and takes the next step for each node that needs one.
+/// Cancels the healing permits that have expired, and takes the next step for each node that needs healing.
 pub(super) async fn round(node: &LocalNode, router: &Router) {
     let (context, members) = (&router.context, replacing::member_records(router));
     for record in &members {
@@ -57,7 +57,8 @@ pub(super) async fn round(node: &LocalNode, router: &Router) {
     }
 }
 
-/// Only a process that answers at the member's address counts, and not one that merely calls with its id.
+/// Returns a node's handshake and the reason why it needs healing, if it does. Only the process that responds at the
+/// member's address counts, not one that merely connects with its id.
 fn cause(node: &LocalNode, router: &Router, record: &NodeRecord) -> Option<(Hello, Cause)> {
     let (context, id) = (&router.context, record.entry.id);
     let hello = context.links.peer_hello(id).or_else(|| node.handshakes.latest(id, context.clock.as_ref()))?;
@@ -81,14 +82,15 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    /// Grants the permit, and lets a damaged node set its files aside. The error says what has to come first.
+    /// Grants the healing permit, and orders a damaged node to quarantine its files. The error describes the
+    /// precondition that isn't met yet.
     async fn advance(&self, members: &[NodeRecord]) -> Result<(), String> {
         let (router, id) = (self.router, self.hello.node);
         if !router.cluster_format().has(Capability::SelfHealing) {
             return Err("that needs `onceward upgrade finish`".to_owned());
         }
         match NoPermit::of(self.record, members, self.every_us, now(router)) {
-            // The status tells of the operator's replacement.
+            // An operator is already replacing this node, and the status reports that.
             Some(NoPermit::BeingReplaced(other)) if other == id => return Ok(()),
             Some(NoPermit::BeingReplaced(other)) => return Err(format!("node {other} is being replaced")),
             Some(NoPermit::HealedLately) => {
@@ -110,8 +112,8 @@ impl Case<'_> {
         if self.cause == Cause::Empty { Ok(()) } else { self.tell_to_set_aside(false).await }
     }
 
-    /// The files of a damaged node may have the last good copy of some rows. So it keeps them in use until a majority
-    /// has proved its own.
+    /// Checks with the other members that the healing is safe. A damaged node's files may hold the last good copy of
+    /// some rows, so they stay in use until a majority has verified its own files.
     async fn ask_witnesses(&self, live: &BTreeSet<NodeId>) -> Result<(), String> {
         let (id, has_files) = (self.hello.node, self.cause != Cause::Empty);
         let question = Question { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };

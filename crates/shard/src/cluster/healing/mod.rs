@@ -1,8 +1,9 @@
-//! Replaces the data directory of a node that has lost it or has found damage in it, without an operator.
+//! Self-healing: replaces a node's lost or damaged data directory without an operator.
 //!
-//! The leader of the system shard is [`granting`] the permit that an operator would give, and the usual replacement
-//! follows. Before that, it asks the other members as [`witnesses`]. A damaged node begins [`setting_aside`] its files
-//! only on that leader's order, and then comes back as an empty one.
+//! The leader of the system shard grants a *permit* ([`permit_grant`]), which stands in for an operator's `onceward
+//! replace`, and the usual replacement follows. Before that, it queries the other members as [`witnesses`]. A damaged
+//! node moves its files into [`quarantine`] only when that leader orders it to, and then restarts with an empty data
+//! directory.
 
 pub(crate) mod granting;
 pub(crate) mod setting_aside;
@@ -25,10 +26,11 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The status and the metrics tell of a healing for a day, because the disk may be failing.
+/// How long the status and the metrics report a healing. It is a whole day, because the node's disk may be failing.
 const TOLD_FOR_US: u64 = 86_400_000_000;
 
-/// Does this node's part until it stops.
+/// Runs until the node stops. It deletes this node's quarantined files once they are no longer needed, and grants
+/// healing permits while the node leads the system shard.
 pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     let mut may_have_old_files = router.context.me.generation > Generation(0);
     loop {
@@ -46,7 +48,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     }
 }
 
-/// Returns whether this generation of the node has taken its predecessor's place in all shards.
+/// Returns whether this generation of the node has replaced its predecessor in all shards.
 fn is_whole(router: &Router) -> bool {
     let me = router.context.me;
     let mut records = replacing::registry(router).into_iter();
@@ -59,7 +61,7 @@ pub(crate) fn healed_lately(router: &Router) -> Vec<NodeId> {
     records.iter().filter(|it| it.healing.was_used_within(TOLD_FOR_US, now)).map(|it| it.entry.id).collect()
 }
 
-/// Returns the time of the system shard, by which permits lapse.
+/// Returns the time of the system shard, against which healing permits expire.
 fn now(router: &Router) -> ShardTime {
     let system = router.local(ShardId::SYSTEM);
     system.map_or(ShardTime::ZERO, |it| it.group.shard_clock().unwrap_or_else(|| it.group.clock_guess()))

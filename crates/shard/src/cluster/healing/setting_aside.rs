@@ -1,4 +1,5 @@
-//! The side of a damaged node: it waits for the order to set its files aside, whether it serves meanwhile or not.
+//! The damaged node's side of self-healing. It waits for the order to quarantine its files, whether or not it can serve
+//! meanwhile.
 
 use std::{future::ready, sync::Arc};
 
@@ -22,18 +23,18 @@ use crate::{
     protocol::wire::{self, Method},
 };
 
-/// The incarnation that a node names while it has not opened its directory.
+/// The incarnation that a node sends in its handshakes while it hasn't opened its damaged data directory.
 pub(crate) const UNOPENED: u128 = 0;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SetAside {
-    /// The directory that the permit names.
+    /// The incarnation of the data directory that the healing permit is for.
     pub incarnation: u128,
-    /// The node only says whether it could.
+    /// If true, the node only checks whether it could quarantine its files.
     pub is_dry_run: bool,
 }
 
-/// Fails with the node's reason.
+/// Orders a node to quarantine its files. If the node refuses, the error is its reason.
 pub(super) async fn order(links: &dyn Links, to: NodeId, order: &SetAside) -> Result<(), String> {
     match wire::call_with(links, to, Method::SetAside, wire::encode(order)).await {
         Ok(_) => Ok(()),
@@ -42,7 +43,7 @@ pub(super) async fn order(links: &dyn Links, to: NodeId, order: &SetAside) -> Re
     }
 }
 
-/// Returns the order if it is from a member, and for this directory.
+/// Decodes a quarantine order. Fails unless it comes from a member and names this data directory.
 fn read_order(request: &Inbound, incarnation: u128) -> Result<SetAside, String> {
     let order: SetAside = wire::decode(&request.body)?;
     let is_meant = request.from.hello.cluster_id.is_some() && order.incarnation == incarnation;
@@ -53,10 +54,10 @@ fn refusal(why: String) -> Refusal {
     Refusal::new(RefusalCode::Unavailable, why)
 }
 
-/// Obeys the order on a node that serves. Its process then restarts.
+/// Handles a quarantine order on a node that is serving. Its process then restarts.
 pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes, Refusal> {
     let order = read_order(&request, node.identity.lock().incarnation).map_err(refusal)?;
-    // A caller that hangs up doesn't cancel this, so a decision that is on disk is always followed by the restart.
+    // A caller that disconnects doesn't cancel this task, so once the decision is on disk, the restart always follows.
     let obeyed = blocking(move || {
         let integrity = node.config.store.integrity();
         node.config.tuning.heals_every.ok_or("cluster.self_healing is off in its settings")?;
@@ -73,8 +74,8 @@ pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes
     obeyed.await.map_err(refusal)
 }
 
-/// Opens the peer port of a node that has not opened its damaged directory. It answers nothing but the order to set
-/// the files aside. Returns whether that has come before `give_up` ended.
+/// Opens only the peer port of a node that hasn't opened its damaged data directory, and rejects every request but the
+/// order to quarantine the files. Returns whether that order arrived before `give_up` completed.
 pub async fn await_order(
     network: &dyn Network,
     node: NodeId,
@@ -126,7 +127,7 @@ impl Handler for UnopenedPort {
         let order =
             if request.method == Method::SetAside.code() { read_order(&request, UNOPENED) } else { Err(self.waits()) };
         if order.as_ref().is_ok_and(|order| !order.is_dry_run) {
-            // The order may come twice.
+            // The order may arrive twice.
             let _ = self.ordered.set(());
         }
         Box::pin(ready(order.map(|_| Bytes::new()).map_err(refusal)))

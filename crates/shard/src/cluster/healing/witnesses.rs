@@ -1,5 +1,5 @@
-//! What each member contributes to the decision about another one: who answers at that node's address, whether its
-//! former process still calls, and whether the member's own files are sound.
+//! The evidence that each member gives before another node may heal itself: whether that node's previous process still
+//! calls it, and whether the member's own files are intact.
 
 use onceward_core::cluster::NodeId;
 use serde::{Deserialize, Serialize};
@@ -12,16 +12,17 @@ use crate::{
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Question {
     pub about: NodeId,
-    /// The incarnation of a damaged directory. The first question that names it begins a verification.
+    /// The incarnation of the damaged data directory, if there is one. The first request that names it makes the
+    /// witness start verifying its own files.
     pub verify_for: Option<u128>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    /// A serving member with that id has just called the witness.
+    /// Whether a serving member with the node's id has recently called the witness.
     pub hears_it: bool,
     pub is_damaged: bool,
-    /// The verification has ended, and the witness knows of no damage.
+    /// Whether the witness has finished verifying its files, and knows of no damage.
     pub has_verified: bool,
 }
 

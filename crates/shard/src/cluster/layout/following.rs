@@ -1,8 +1,8 @@
-//! A node follows the layout on its replica of the system shard: it dials the members, and opens and closes its
-//! replicas.
+//! Applies each new layout to this node: dials the members, and opens and deletes replicas. The layout comes from the
+//! node's replica of the system shard.
 //!
-//! After a crash, that replica may show an older layout for a while. So the node stores the newest one by itself before
-//! it acts on it, and never opens a replica again that it has deleted.
+//! After a crash, that replica may show an older layout for a while. So the node stores its own copy of the newest
+//! layout before it acts on it, and never reopens a replica that it has deleted.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ use crate::{
     config::StartError,
 };
 
-/// Dials the nodes of a layout, and no longer those that only the one before had. An address in the settings comes
-/// first.
+/// Dials the nodes of `layout`, and stops dialling those that it no longer contains. An address in the settings takes
+/// precedence over the one in the layout.
 pub(crate) fn dial(node: &LocalNode, before: Option<&Layout>, layout: &Layout) {
     let members = layout.nodes.iter().map(|(id, member)| (id, &member.entry.peer_address));
     for (id, address) in members.chain(&layout.awaited) {
@@ -39,7 +39,7 @@ pub(crate) fn dial(node: &LocalNode, before: Option<&Layout>, layout: &Layout) {
     }
 }
 
-/// Follows the layout until the node stops or is drained.
+/// Applies each new layout until the node stops or is drained.
 pub(crate) async fn run(node: Arc<LocalNode>, serving: Arc<Serving>) {
     match follow(&node, &serving).await {
         Ok(()) => {
@@ -67,13 +67,14 @@ async fn follow(node: &LocalNode, serving: &Serving) -> Result<(), StartError> {
             context.layout.send_replace(layout.clone());
             replicas.follow(&layout).await?;
         }
-        // A node that was down gets no layout without itself. It learns of that when it is refused.
+        // A node that was drained while it was down never receives the layout without itself. It finds out when a peer
+        // rejects it.
         let says_so = |other| node.links().last_refusal(other).is_some_and(|why| why.contains(&was_drained(me)));
         if !layout.nodes.contains_key(&me) || context.others().into_iter().any(says_so) {
             return Ok(());
         }
         if let Ok(Err(_)) = timeout(IDLE_INTERVAL, applied.changed()).await {
-            // The group has stopped, and so does the node.
+            // The Raft group has stopped, so the node is stopping too.
             std::future::pending::<()>().await;
         }
     }

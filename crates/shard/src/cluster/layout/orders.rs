@@ -1,4 +1,5 @@
-//! Carries out what people order: a node joins, a node is drained, or the shards get another number of replicas.
+//! Handles an operator's requests to change the layout: to add a node, to drain a node, or to change the number of
+//! replicas.
 
 use onceward_core::{
     format::Capability,
@@ -15,7 +16,7 @@ use crate::{
     routing::router::Router,
 };
 
-/// Puts the order into the layout, and returns that. The moves follow later.
+/// Records an operator's request in the layout, and returns the new layout. The replicas move later.
 pub(crate) async fn give(
     node: &LocalNode,
     router: &Router,

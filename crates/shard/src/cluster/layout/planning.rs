@@ -1,4 +1,5 @@
-//! The leader of the system shard admits awaited nodes, begins moves, lets drained nodes go, and spreads the leaders.
+//! The planner, which runs on the leader of the system shard. It admits joining nodes, starts replica moves, removes
+//! drained nodes, and balances the leaders.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -23,12 +24,12 @@ use crate::{
     routing::router::Router,
 };
 
-/// A move is turned around when the node that it goes to has not been healthy for this long. A restart takes less.
+/// How long a move waits for an unhealthy target node before it is reversed. A restart takes less time.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// The planner looks this often while nodes join or drain, replicas move, or leaders change.
+/// How often the planner runs while nodes join or drain, replicas move, or leaders change.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Plans while this node leads the system shard, until the node stops.
+/// Runs the planner whenever this node leads the system shard, until the node stops.
 pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     let mut changes = router.context.layout.subscribe();
     let mut planner = Planner { node: &node, router: &router, stalled: BTreeMap::new(), leaderless_since: None };
@@ -47,21 +48,22 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
 struct Planner<'a> {
     node: &'a LocalNode,
     router: &'a Router,
-    /// Since when the move of a shard has been waiting for a node that is not healthy.
+    /// For each shard whose move is waiting for an unhealthy node, the time at which the wait began.
     stalled: BTreeMap<ShardId, Instant>,
-    /// Since when a shard that moves has had no leader.
+    /// The time since which a moving shard has had no leader.
     leaderless_since: Option<Instant>,
 }
 
 impl Planner<'_> {
-    /// A cluster stays as it was founded until somebody gives an order, or the settings name zones or more replicas.
+    /// Returns whether the planner may change the layout. A cluster keeps its initial layout until an operator requests
+    /// a change, or the settings name a zone or a different number of replicas.
     fn may_change(&self, layout: &Layout) -> bool {
         let tuning = &self.node.config.tuning;
         let is_asked_for = !tuning.zone.is_empty() || usize::from(tuning.replicas) != REPLICATION_FACTOR;
         layout.is_stored() || (is_asked_for && self.router.cluster_format().has(Capability::MovingReplicas))
     }
 
-    /// Makes one change, and returns whether more may follow soon.
+    /// Makes at most one change to the layout or the leaders, and returns whether more may follow soon.
     async fn round(&mut self, layout: &Layout) -> bool {
         let mut reports = survey::ask(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
         for id in layout.awaited.keys() {
@@ -81,7 +83,8 @@ impl Planner<'_> {
         let drained = next.release_drained();
         self.reverse_stalled(&mut next, &survey);
         let awaits_leader = self.awaits_leader(&next, &survey);
-        // A pace is for all copies together.
+        // The restore's rate limit applies to all copies together, so shards are copied in parallel only if there is
+        // none.
         let is_unpaced = self.node.config.tuning.restore_bytes_per_s.is_none();
         let chosen = next.next_move(&survey).or_else(|| next.next_parallel_copy(&survey).filter(|_| is_unpaced));
         let begun = chosen.filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
@@ -103,12 +106,13 @@ impl Planner<'_> {
         true
     }
 
-    /// Notes the zones and addresses of members, and admits the awaited nodes that stand by.
+    /// Updates the members' zones and addresses in `layout`, and admits the joining nodes that respond from an empty
+    /// data directory.
     fn take_reports(&self, layout: &mut Layout, reports: &BTreeMap<NodeId, Report>) {
         for (id, report @ Report { probed, zone, .. }) in reports {
             if let Some(address) = layout.awaited.get(id).filter(|_| probed.cluster_id.is_none()) {
                 let former = replacing::registry(self.router).into_iter().find(|record| record.entry.id == *id);
-                // Generation 0 is for the founding.
+                // Generation 0 is reserved for the nodes that bootstrap the cluster.
                 let generation = Generation(former.map_or(0, |former| former.entry.generation.0).saturating_add(1));
                 let mut entry = probed.entry(*id, generation);
                 entry.peer_address.clone_from(address);
@@ -118,7 +122,8 @@ impl Planner<'_> {
             {
                 node.zone.clone_from(zone);
                 node.entry.http_address.clone_from(&probed.http_address);
-                // A node without `cluster.nodes` names the address at which it listens.
+                // A node without `cluster.nodes` reports its listen address, which may be a wildcard that peers can't
+                // dial.
                 let is_any =
                     probed.peer_address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
                 if !node.has_joined && !is_any {
@@ -128,7 +133,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Says so if a move could begin, were it not for full disks.
+    /// Records a stall if only full disks keep a move from starting.
     fn note_lack_of_room(&self, layout: &Layout, survey: &Survey) {
         let with_room = Survey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
         if let Some(Move { shard, to: Some(to), .. }) = layout.next_move(&with_room).filter(|_| !survey.full.is_empty())
@@ -150,7 +155,8 @@ impl Planner<'_> {
         }
     }
 
-    /// A shard that moves has no leader while it is handed over. Other shards go first only if that lasts.
+    /// Returns whether to postpone new moves because a moving shard has no leader. That is normal during a handover, so
+    /// other shards move first only if it lasts longer than [`STALL_TIMEOUT`].
     fn awaits_leader(&mut self, layout: &Layout, survey: &Survey) -> bool {
         let is_leaderless = |shard| layout.shard(shard).is_moving() && !survey.leaders.contains_key(&shard);
         let since = self.leaderless_since.unwrap_or_else(Instant::now);
@@ -158,7 +164,7 @@ impl Planner<'_> {
         self.leaderless_since.is_some_and(|since| since.elapsed() < WAIT_MAX)
     }
 
-    /// Asks one leader that has too many shards to hand one over, and returns whether it did.
+    /// Requests one handover from a node that leads too many shards, and returns whether it succeeded.
     async fn spread_leaders(&self, layout: &Layout, mut survey: Survey) -> bool {
         let map = self.router.context.mesh.map.load_full();
         survey
@@ -169,7 +175,7 @@ impl Planner<'_> {
     }
 }
 
-/// Asks the leader of a shard to hand it to a node, and returns whether it did.
+/// Requests that the leader of a shard hand it over to the node `to`, and returns whether that succeeded.
 async fn ask_to_hand_over(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
     if leader == router.context.me.node {
         let Some(shard) = router.local(shard) else { return false };

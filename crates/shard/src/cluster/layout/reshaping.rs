@@ -1,4 +1,5 @@
-//! The leader of a shard gives its Raft group the members that the layout names, and then finishes the move.
+//! Changes the Raft members of the shards that this node leads to match the layout, and then marks each move as
+//! finished.
 
 use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
 
@@ -16,12 +17,13 @@ use crate::{
     routing::router::Router,
 };
 
-/// A leader looks this often whether a new replica has caught up.
+/// How often a leader checks whether a new replica has caught up.
 const WAITING_INTERVAL: Duration = Duration::from_millis(100);
-/// A step that finds no majority for this long is given up, because the layout may have changed.
+/// The timeout of one membership step. A step that can't reach a majority is abandoned, because the layout may have
+/// changed meanwhile.
 const STEP_MAX: Duration = Duration::from_secs(8);
 
-/// Reshapes the shards that this node leads, until the node stops.
+/// Reconfigures the shards that this node leads, until the node stops.
 pub(crate) async fn run(router: Arc<Router>) {
     let mut changes = router.context.layout.subscribe();
     loop {
@@ -29,7 +31,7 @@ pub(crate) async fn run(router: Arc<Router>) {
         let mut pause = IDLE_INTERVAL;
         let differing = router.local_shards().filter(|shard| layout.is_stored() && differs(&layout, shard));
         let (here, led): (Vec<_>, Vec<_>) = differing.partition(|shard| shard.leads().is_err());
-        // The leader of a shard that moves may hand it to this node at any moment.
+        // Poll quickly, because the leader of a moving shard may hand it over to this node at any moment.
         if here.iter().any(|shard| layout.shard(shard.id).is_moving()) {
             pause = WAITING_INTERVAL;
         }
@@ -56,8 +58,9 @@ fn differs(layout: &Layout, shard: &Shard) -> bool {
     layout.shard(shard.id).is_moving() || status.joint || (status.voters, status.learners) != members(layout, shard.id)
 }
 
-/// This node's own copy of the layout may be old, and would bring back replicas that are deleted. So a leader reads the
-/// layout anew, and makes sure that it led both before and after.
+/// Moves the shard's Raft membership one step toward the layout. This node's copy of the layout may be stale, and could
+/// bring back deleted replicas. So it reads the layout from the system shard's leader, and confirms that it led in the
+/// same term before and after.
 async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send + Sync>> {
     let (group, me) = (&shard.group, shard.group.me());
     let term = group.status().term;
@@ -75,7 +78,7 @@ async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send
         if !heirs.is_empty() {
             return Ok(shard.hand_over_to(&heirs).await?);
         }
-        // The only voter needs another one to hand over to.
+        // The only voter stays for now, because it needs another voter to hand over to.
         voters.insert(me);
         learners.remove(&me);
     }

@@ -1,9 +1,10 @@
-//! Says why replicas don't reach a node, and how far those of a restore have come. Only the sender knows that, so a
-//! status asks all nodes.
+//! Reports why replicas aren't moving to a node, and the progress of copying a restored cluster's shards. Only the
+//! sending node knows either, so the status queries all nodes.
 
 use crate::routing::router::Router;
 
-/// Returns a sentence for each reason that this node knows.
+/// Returns a notice for each blocked move, replacement or healing, and each running copy after a restore, that this
+/// node knows of.
 pub(crate) fn here(router: &Router) -> Vec<String> {
     let postponed = router.local_shards().flat_map(|shard| {
         let tell = move |id, node, why| format!("Shard {id} can't be sent to node {node}: {why}.");

@@ -1,4 +1,4 @@
-//! Asks the nodes how they are, and what they lead.
+//! Collects a report from each node about its health and the shards that it leads.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -15,17 +15,18 @@ use crate::{
     protocol::wire::{self, Method, Probed},
 };
 
-/// An order waits this long for the nodes, which leaves it most of its time.
+/// How long to wait for the nodes' reports. It is short, so that an operator's request has most of its own timeout
+/// left.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// What a node says of itself.
+/// A node's report of its own health and leaderships, for the planner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Report {
     pub probed: Probed,
     pub zone: String,
-    /// It is a member, and is not stopping.
+    /// Whether the node is a serving member and is not stopping.
     pub serves: bool,
-    /// The shards that it leads, with the bytes of their rows.
+    /// The shards that the node leads, each with the size of its rows in bytes.
     pub leads: Vec<(ShardId, u64)>,
 }
 
@@ -40,7 +41,7 @@ pub(crate) fn report(node: &LocalNode) -> Report {
     }
 }
 
-/// Returns the reports of the nodes that answer.
+/// Queries the nodes for their reports, and returns those that arrive in time.
 pub(super) async fn ask(node: &LocalNode, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, Report> {
     let ask = async |id| {
         if id == node.config.node {

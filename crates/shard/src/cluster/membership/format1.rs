@@ -1,5 +1,5 @@
 //! Converts a data directory of format 1 before the node starts. Each step is one atomic write that records its own
-//! progress, so a conversion that was killed goes on at the next start.
+//! progress, so an interrupted conversion resumes at the next start.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,9 +18,11 @@ use crate::{
     config::{NodeConfig, StartError},
 };
 
-/// The release of format 2 would not make the replicas equal, so a converted directory goes straight to this format.
+/// The format to which a directory is converted. It skips format 2, because the release of that format would not make
+/// the converted replicas identical.
 const TARGET: Format = Format::THREE;
-/// A row is on the disk in the write-ahead log, in a new table file, and in the output of a compaction.
+/// How many times a converted row may be on disk at once: in the write-ahead log, in a new table file, and in the
+/// output of a compaction.
 const COPIES: u64 = 3;
 const TELL_EVERY: Duration = Duration::from_secs(1);
 
@@ -72,7 +74,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
     Ok(())
 }
 
-/// Converts everything without storing it, and returns how much there is to store.
+/// Runs the whole conversion without storing anything, and returns how many rows and bytes it would write.
 fn rehearse(store: &Arc<dyn Store>, shards: &[ShardId]) -> Result<Piece, StartError> {
     let mut all = Piece::default();
     for &shard in shards {

@@ -1,8 +1,8 @@
-//! Raises the format of the cluster.
+//! Upgrades the cluster's format, the version number of everything that two builds must agree on.
 //!
-//! A person finishes an upgrade. Every member then marks its directory, so that older builds refuse it, and after that
-//! the system shard rises. The leader of each data shard follows by itself, so it doesn't matter if the node that was
-//! asked dies.
+//! An operator finishes an upgrade. Every member then marks its data directory, so that older builds refuse to open it,
+//! and after that the system shard is upgraded. The leader of each data shard then upgrades it by itself, so it doesn't
+//! matter if the node that got the request dies.
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,7 +28,8 @@ use crate::{
     routing::router::Router,
 };
 
-/// A node looks this often while one of its replicas has yet to rise, and otherwise at the idle interval.
+/// How often a node polls while one of its replicas is behind the cluster's format. Otherwise it uses
+/// [`IDLE_INTERVAL`].
 const RISING_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +41,7 @@ pub enum Upgrade {
         from: Format,
         to: Format,
     },
-    /// These members keep the cluster from rising, each with its build if it can be reached.
+    /// These members block the upgrade. Each comes with its build, if it is reachable.
     Blocked {
         to: Format,
         members: Vec<(NodeId, Option<Build>)>,
@@ -55,14 +56,15 @@ pub(crate) fn build_of(context: &MemberContext, node: NodeId) -> Option<Build> {
     context.links.peer_hello(node).map(|hello| hello.build())
 }
 
-/// Raises the shards that this node leads to the cluster's format, until all replicas here have this node's newest one.
+/// Upgrades the shards that this node leads to the cluster's format. It runs until all local replicas have the newest
+/// format that this node supports.
 pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
     let lags = |shard: &Shard, target| shard.group.format().is_ok_and(|format| format < target);
     let newest = router.context.tuning.max_format;
     while router.local_shards().any(|shard| lags(&shard, newest)) {
         let target = router.cluster_format();
         let led: Vec<_> = router.local_shards().filter(|shard| shard.leads().is_ok() && lags(shard, target)).collect();
-        // One shard after the other, because each snapshot takes room on both disks.
+        // Upgrade one shard at a time, because each snapshot takes disk space on both the sender and the receiver.
         for shard in led {
             if lags(&shard, Format::TWO) && !shard.group.equalize().await {
                 continue;
@@ -74,7 +76,7 @@ pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
         let is_rising = router.local_shards().any(|shard| lags(&shard, target));
         sleep(if is_rising { RISING_INTERVAL } else { IDLE_INTERVAL }).await;
     }
-    // A node that joined while the cluster rose was not asked to mark its directory.
+    // Mark the directory here too, because a node that joined during the upgrade got no request to do so.
     if let Err(error) = blocking(move || store.raise_format(newest)).await {
         (router.context.on_fatal)(error.to_string());
     }
@@ -84,7 +86,7 @@ async fn raise(router: &Router, shard: ShardId, to: Format, deadline: Instant) -
     router.submit_until_known(shard, RaiseFormat { to }, deadline).await.0
 }
 
-/// Raises the cluster to the newest format that all members support, if they are all up.
+/// Upgrades the cluster to the newest format that all members support, provided that they are all up.
 pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant) -> Result<Upgrade, ServiceError> {
     let from = router.cluster_format();
     if from >= Format::NEWEST {
@@ -94,7 +96,7 @@ pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant)
     let layout = context.layout();
     let members = || layout.nodes.keys().copied();
     let builds = join_all(members().map(|member| async move {
-        // A node that hangs is still connected.
+        // Probe the node, because one that hangs still looks connected.
         let is_up = member == context.me.node || wire::probe(context.links.as_ref(), member).await.is_some();
         (member, build_of(context, member).filter(|_| is_up))
     }));
@@ -111,12 +113,13 @@ pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant)
         return Ok(Upgrade::Blocked { to, members: blocking });
     }
     raise(router, ShardId::SYSTEM, to, deadline).await.into_result()?;
-    // The leaders would do this in a moment. This way, the new features are there when the call returns.
+    // The leaders would do this by themselves in a moment. Doing it here makes the new features available when the call
+    // returns.
     raise_data_shards(router, to, deadline).await.map_err(|_| ServiceError::Unknown)?;
     Ok(Upgrade::Finished { from, to })
 }
 
-/// Returns once all data shards have this format, which the cluster must have.
+/// Upgrades all data shards to the format `to`, and returns when they have it. The system shard must already have it.
 pub(crate) async fn raise_data_shards(router: &Router, to: Format, deadline: Instant) -> Result<(), ServiceError> {
     let data_shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
     let raised = join_all(data_shards.map(|shard| raise(router, shard, to, deadline))).await;
@@ -132,7 +135,7 @@ async fn ask_to_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
     node.links().call(member, request).await.is_ok()
 }
 
-/// Makes builds that lack this format refuse the node's directory.
+/// Marks the node's data directory with `format`, so that builds that don't support it refuse to open the directory.
 pub(crate) async fn mark(node: &LocalNode, format: Format) -> Result<(), String> {
     let (store, max_format) = (node.config.store.clone(), node.config.tuning.max_format);
     if format > max_format {

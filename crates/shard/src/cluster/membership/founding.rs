@@ -1,5 +1,5 @@
-//! Founds a cluster, once. An operator runs `init` on one node. That node waits until every configured node answers
-//! with an empty data directory, writes the manifest, and adopts them.
+//! Bootstraps a new cluster. An operator runs `init` on one node, the *bootstrap node*. It waits until every configured
+//! node responds from an empty data directory, writes the manifest, and adopts those nodes as members.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::{
     protocol::wire::{self, Adopt, Method},
 };
 
-/// The pause before asking again the nodes that didn't answer yet.
+/// The interval between two rounds of probes while some nodes haven't responded yet.
 const ASK_PAUSE: Duration = Duration::from_millis(250);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -39,7 +39,7 @@ pub enum FoundError {
     Storage(#[from] StorageError),
 }
 
-/// What `onceward init` found or did.
+/// The cluster that `onceward init` has created, or has found in the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Founded {
     pub cluster_id: u128,
@@ -48,7 +48,8 @@ pub struct Founded {
     pub is_new: bool,
 }
 
-/// `onceward init`: marks the data directory as the founder's, unless it belongs to a cluster already.
+/// Implements `onceward init`: marks the data directory as that of the bootstrap node, unless it already belongs to a
+/// cluster.
 pub fn found(node: NodeId, store: &dyn Store, data_shards: u16, entropy: &dyn Entropy) -> Result<Founded, FoundError> {
     if !(1..=DATA_SHARDS_MAX).contains(&data_shards) {
         return Err(FoundError::DataShards(data_shards));
@@ -82,9 +83,9 @@ pub(crate) fn check_nodes(config: &NodeConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// Asks every other node who it is, until all have answered, and returns the manifest with the newest format that
-/// all support. The other nodes are adopted by any member that meets them, see [`adopt_known`]. `None`: a member of a
-/// cluster that exists already has let this node in.
+/// Probes all other nodes until each has responded, and returns the manifest, with the newest format that all support.
+/// Any member that connects to them later adopts them, see [`adopt_admitted_nodes`]. Returns `None` if a member of an
+/// existing cluster has accepted this node's connection.
 pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16) -> Option<Manifest> {
     let (links, own) = (node.links().as_ref(), node.probed().entry(node.config.node, Generation(0)));
     let others: Vec<NodeId> = node.config.peers.keys().copied().filter(|id| *id != own.id).collect();
@@ -126,8 +127,8 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
     }
 }
 
-/// Adopts every node that is standing by with the data directory that the layout names for it. Every member does
-/// this.
+/// Sends the manifest and the layout to each standby node whose data directory is the one that the layout names, which
+/// makes it a member. Every member does this.
 pub(crate) async fn adopt_known(context: &MemberContext, layout: &Layout, format: Format) {
     let nodes = layout.nodes.values().map(|node| node.entry.clone()).collect();
     let manifest = Manifest { nodes, format, ..context.manifest };
@@ -149,10 +150,10 @@ pub(crate) async fn adopt_known(context: &MemberContext, layout: &Layout, format
         match context.links.call(expected.id, request).await {
             Ok(_) => info!(node = %expected.id, "took the node into the cluster"),
             Err(error @ CallError::Refused { .. }) => warn!(node = %expected.id, %error, "could not take the node in"),
-            // A node drops its connections when the first member takes it in.
+            // This is expected, because a node drops its connections when the first member adopts it.
             Err(error) => debug!(node = %expected.id, %error, "the node did not answer its adoption"),
         }
-        // It has to reconnect, as a member now.
+        // The adopted node must reconnect to identify itself as a member.
         context.links.drop_connections_of(expected.id);
     }
 }

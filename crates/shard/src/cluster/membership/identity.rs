@@ -1,4 +1,4 @@
-//! The identity of a data directory. It is made once, synced to disk, and checked in every handshake.
+//! The identity of a data directory. It is created once, synced to disk, and checked in every handshake.
 
 use onceward_core::{
     cluster::{Generation, Manifest, NodeId},
@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::StartError;
 
-/// A data directory's identity.
+/// The stored record that says which node and which cluster a data directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub node: NodeId,
-    /// A random number, drawn when the directory was created.
+    /// A random number that identifies this data directory. It is generated when the directory is created.
     pub incarnation: u128,
     pub membership: Membership,
 }
@@ -22,11 +22,13 @@ pub(crate) struct Identity {
 /// Whether the node belongs to a cluster yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Membership {
-    /// An empty directory that waits to be adopted. It never founds or joins a cluster by itself.
+    /// An empty directory that waits for a member to adopt it. It never bootstraps or joins a cluster by itself.
     Empty,
-    /// `onceward init` ran here: this node founds the cluster once every configured node has answered.
+    /// `onceward init` ran on this directory, so the node bootstraps the cluster once every configured node has
+    /// responded.
     Founder { cluster_id: u128, data_shards: u16 },
-    /// A member, with the manifest as of its adoption. The manifest has this node's generation.
+    /// A member of a cluster, with the manifest as it was when the node joined. The manifest includes this node's
+    /// generation.
     Member { manifest: Manifest },
 }
 
@@ -70,13 +72,13 @@ impl Identity {
         }
     }
 
-    /// A founder names no cluster in handshakes. So the members of one that exists already can take it for the
-    /// replacement of a lost disk.
+    /// Returns the cluster id to send in handshakes, which is `None` until the node is a member. A bootstrap node sends
+    /// none either, so that an existing cluster can accept it as the replacement of a lost disk.
     pub(crate) fn member_of(&self) -> Option<u128> {
         self.cluster_id().filter(|_| matches!(self.membership, Membership::Member { .. }))
     }
 
-    /// 0 for a node of the founding that was never replaced.
+    /// Returns the node's generation, which is 0 for an original node of the cluster that was never replaced.
     pub(crate) fn generation(&self) -> Generation {
         match &self.membership {
             Membership::Member { manifest } => {

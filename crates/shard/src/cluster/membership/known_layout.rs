@@ -1,4 +1,5 @@
-//! The newest layout that this node has seen. It is stored beside the replicas, because those may lag after a crash.
+//! This node's own copy of the newest layout that it has seen. It is stored outside the system shard, because that
+//! replica may lag after a crash.
 
 use onceward_core::{
     cluster::{Manifest, NodeId, ShardId},
@@ -26,8 +27,8 @@ pub(crate) fn save(store: &dyn Store, layout: &Layout) -> Result<(), StorageErro
     store.sync()
 }
 
-/// Returns the newest layout that this node has, and the registry. The replica of the system shard gives both at one
-/// index.
+/// Returns the newest layout that this node has, and the registry of nodes. Both are read from the local replica of the
+/// system shard at the same log index.
 pub(crate) fn newest(router: &Router) -> Result<(Layout, Vec<NodeRecord>), RowsError> {
     let system = router.local(ShardId::SYSTEM).expect("every member has the system shard");
     let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &Query::Layout))?;
@@ -37,7 +38,7 @@ pub(crate) fn newest(router: &Router) -> Result<(Layout, Vec<NodeRecord>), RowsE
     Ok((newer.unwrap_or(&followed).with_registry(&records), records))
 }
 
-/// Members refuse the directory of a drained node with these words.
+/// Returns the message with which members reject a drained node. That node recognizes it by its text.
 pub(crate) fn was_drained(node: NodeId) -> String {
     format!("node {node} was drained: stop it, and delete its data directory")
 }

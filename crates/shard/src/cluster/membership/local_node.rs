@@ -1,4 +1,4 @@
-//! This node, from its start to its stop. It stands by until a cluster adopts it, and then it is a member and serves.
+//! The lifecycle of this node. It is on standby until a cluster adopts it, and then serves as a member.
 
 use std::sync::{
     Arc, OnceLock,
@@ -32,7 +32,7 @@ use crate::{
     stats::Stats,
 };
 
-/// The state of a node that exists from the start, before it serves.
+/// The part of a node's state that exists from startup, even before it is a member.
 pub(crate) struct LocalNode {
     pub config: NodeConfig,
     pub identity: Mutex<Identity>,
@@ -46,19 +46,19 @@ pub(crate) struct LocalNode {
     pub stats: Arc<Stats>,
     pub disk: Arc<Disk>,
     stopping: AtomicBool,
-    /// The node was drained, and serves no more.
+    /// Set once the node has been drained and has stopped serving.
     pub left: AtomicBool,
     /// Held while the node becomes a member, so that this happens only once.
     pub entering: tokio::sync::Mutex<()>,
     pub hashing: Hashing,
     pub handshakes: Handshakes,
     pub verifications: Verifications,
-    /// Set once the store will be empty at the next start.
+    /// Set once the damaged store is marked for quarantine, so that the node starts with an empty one next time.
     pub has_set_aside: SetOnce<()>,
     pub background: Arc<Background>,
-    /// What keeps this node from founding its cluster.
+    /// The reason why this node can't bootstrap its cluster yet.
     pub founding_waits: Mutex<Option<String>>,
-    /// How the server answers the servers on other nodes.
+    /// The server's handler for requests that another node broadcasts to all nodes.
     pub answer: OnceLock<Box<AskHandler>>,
 }
 
@@ -90,7 +90,7 @@ impl LocalNode {
         }
     }
 
-    /// Called once, before anything that calls peers.
+    /// Stores the links to the peers. It must be called once, before any call to a peer.
     pub(crate) fn set_links(&self, direct: Arc<dyn NodeLinks>) {
         let direct = self.direct_links.get_or_init(|| direct).clone();
         let links = Arc::new(Detours { direct, mesh: self.mesh.clone() });
@@ -101,7 +101,7 @@ impl LocalNode {
         self.links.get().expect("the links are opened before anything that calls peers")
     }
 
-    /// Returns the links without detours.
+    /// Returns the links that always call a peer directly, never through a relay node.
     pub(crate) fn direct_links(&self) -> &dyn NodeLinks {
         self.direct_links.get().expect("the links are opened before anything that calls peers").as_ref()
     }
@@ -131,7 +131,8 @@ impl LocalNode {
         self.left.load(Ordering::Acquire)
     }
 
-    /// Says how the configured nodes differ from the members of the cluster. A stored layout has the addresses itself.
+    /// Returns a warning for each difference between the configured nodes and the cluster's members. There are none
+    /// once a layout is stored, because that has the addresses itself.
     pub(crate) fn warnings(&self, layout: &Layout) -> Vec<String> {
         if layout.is_stored() {
             return Vec::new();
@@ -145,7 +146,7 @@ impl LocalNode {
         strangers.chain(missing).collect()
     }
 
-    /// Returns why one of these nodes has refused this one, when it was last dialled.
+    /// Returns the reason why one of these nodes rejected this node's last connection attempt, if any did.
     pub(crate) fn refusal_by(&self, others: impl IntoIterator<Item = NodeId>) -> Option<String> {
         let links = self.links.get()?;
         others.into_iter().find_map(|node| links.last_refusal(node))
@@ -168,7 +169,7 @@ impl LocalNode {
         }
     }
 
-    /// Turns a founder into an empty directory, because its cluster exists already.
+    /// Resets a bootstrap node to an empty standby node, because the cluster already exists.
     pub(crate) async fn stand_by(&self) -> Result<(), StartError> {
         let _entering = self.entering.lock().await;
         warn!("the other nodes have a cluster already, so this one founds none and stands by");
@@ -179,7 +180,7 @@ impl LocalNode {
         Ok(())
     }
 
-    /// The layout no longer has this node. It refuses all requests and peers from now on.
+    /// Stops serving because the layout no longer contains this node. From then on it rejects all requests and peers.
     pub(crate) async fn leave(&self) {
         self.left.store(true, Ordering::Release);
         let Some(serving) = self.serving.swap(None) else { return };
@@ -190,7 +191,8 @@ impl LocalNode {
         self.background.stop();
     }
 
-    /// Hands leaderships over, then stops everything. The store is let go with the last handle to the node.
+    /// Hands this node's leaderships over, then stops everything. The store is released when the last handle to the
+    /// node is dropped.
     pub(crate) async fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
         self.background.stop();

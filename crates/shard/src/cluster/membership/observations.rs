@@ -1,4 +1,5 @@
-//! What a node remembers about its peers' addresses and its own file checks, as evidence for replacing a peer.
+//! The evidence that a node keeps for replacing a peer: the latest handshake at each peer's address, and the
+//! verifications of its own files.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,13 +9,15 @@ use onceward_transport::Hello;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A node that is refused is dialled again within a second.
+/// How long a handshake counts as recent. That is long enough, because a rejected node is dialled again within a
+/// second.
 const HANDSHAKE_COUNTS_FOR_US: u64 = 3_000_000;
-/// A verification is forgotten when nobody has asked about it for this long. A node that keeps exiting is asked about
-/// only after each start, and Kubernetes waits up to five minutes between those.
+/// How long a file verification is remembered after the last request about it. A node in a crash loop causes a request
+/// only after each start, and Kubernetes waits up to five minutes between restarts.
 const ROUND_KEPT_FOR: Duration = Duration::from_secs(900);
 
-/// For each damaged directory, the round of verification that began for it, and when it was last asked about.
+/// The verifications of this node's files that were started for the healing of a peer. It maps the incarnation of the
+/// peer's damaged directory to the verification round and the time of the last request.
 #[derive(Default)]
 pub(crate) struct Verifications(Mutex<BTreeMap<u128, (u64, Instant)>>);
 
@@ -28,7 +31,7 @@ impl Verifications {
     }
 }
 
-/// Who has last answered at the address of each node, even if this one has then refused it.
+/// The latest handshake received from each node's address, even if this node then rejected it.
 #[derive(Default)]
 pub(crate) struct Handshakes(Mutex<BTreeMap<NodeId, (Hello, u64)>>);
 

@@ -1,4 +1,4 @@
-//! Puts a shard together from replicas that have damaged table files.
+//! Salvages a shard by combining the readable rows of replicas that have damaged table files.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -11,16 +11,17 @@ use super::restoring::RestoreError;
 
 const FLUSH_BYTES: usize = 2 << 20;
 
-/// What damaged table files cost a shard, from the least to the most.
+/// Which of a shard's rows are lost to damaged table files, ordered from the mildest loss to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LostRows {
     None,
     SomeKeys,
-    /// Only idempotency keys are left, and maybe not all of them.
+    /// Limits and webhooks are lost. Only idempotency keys are left, and maybe not all of them.
     LimitsAndWebhooks,
 }
 
-/// One replica, and then those that have applied the same entries.
+/// A replica to salvage, followed by the replicas that have applied exactly the same entries, and so can supply its
+/// unreadable rows.
 pub(super) struct Patchwork<'s>(Vec<&'s ShardState>);
 
 impl<'s> Patchwork<'s> {
@@ -31,7 +32,7 @@ impl<'s> Patchwork<'s> {
 
     pub(super) fn lost_rows(&self) -> Result<LostRows, RestoreError> {
         let cost = |RowRange { table, from, to }| match table {
-            // In the system shard, a due time only removes a row.
+            // In the system shard, the expiry index only schedules deletions, so losing it loses no data.
             Table::Expiry if self.0[0].shard().is_system() => LostRows::None,
             _ if spares_other_rows(table, &from, &to) => LostRows::SomeKeys,
             _ => LostRows::LimitsAndWebhooks,
@@ -39,7 +40,7 @@ impl<'s> Patchwork<'s> {
         Ok(read(&self.0, RowRange::all(), |_, _, _| Ok(()))?.into_iter().map(cost).max().unwrap_or(LostRows::None))
     }
 
-    /// Fills an empty state with the rows that can stay, and returns the holes.
+    /// Copies the rows that can be kept into an empty state, and returns the key ranges that no replica could read.
     pub(super) fn copy(&self, into: &mut ShardState, lost: LostRows) -> Result<Vec<RowRange>, RestoreError> {
         if let Some(applied) = self.0[0].applied() {
             into.set_applied(Bytes::copy_from_slice(applied));
@@ -49,9 +50,9 @@ impl<'s> Patchwork<'s> {
         Ok(copy(&self.0, RowRange::all(), into, stays)?)
     }
 
-    /// Replaces all but the idempotency keys of a state with these rows.
+    /// Replaces all rows of `into`, except its idempotency keys, with those of these replicas.
     pub(super) fn lend_limits_and_webhooks(&self, into: &mut ShardState) -> Result<(), StorageError> {
-        // Replayed entries may have made some.
+        // First delete the limit and webhook rows that replaying the log may have created.
         let own = ShardState::open_to_read(into.rows().store().clone(), into.shard())?;
         read(&[&own], RowRange::all(), |table, key, _| {
             if table == Table::State && !stays_with_keys(table, &key) {
@@ -63,7 +64,8 @@ impl<'s> Patchwork<'s> {
     }
 }
 
-/// Fills holes with the idempotency keys of replicas of another time, the best one first, and mends what is left.
+/// Fills unreadable key ranges with the idempotency keys of replicas at other log positions, trying the best one first.
+/// It then repairs the remaining inconsistencies.
 pub(super) fn fill(
     from: &[&ShardState],
     holes: &[RowRange],
@@ -71,7 +73,7 @@ pub(super) fn fill(
     wall_ms: u64,
 ) -> Result<(), RestoreError> {
     for source in from {
-        // A row whose partner can't be read doesn't fit.
+        // Skip a row if a related row that it must match can't be read.
         let fits =
             |rows: &ShardState, table, key: &Bytes| fits_from_other_time(rows, *source, table, key).unwrap_or(false);
         copy(&[source], holes.to_vec(), into, fits)?;
@@ -105,7 +107,7 @@ fn copy(
     into.flush().map(|()| holes)
 }
 
-/// Reads each row from the first replica that can give it, and returns the ranges that none can.
+/// Reads each row from the first replica in which it is readable, and returns the key ranges that are readable in none.
 fn read(
     replicas: &[&ShardState],
     mut ranges: Vec<RowRange>,

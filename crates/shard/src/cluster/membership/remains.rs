@@ -1,4 +1,4 @@
-//! Reads the data directories that are left of a cluster, and finds the most advanced replica of each shard.
+//! Reads the surviving data directories of a lost cluster, and finds the most advanced replica of each shard.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -21,13 +21,13 @@ use crate::cluster::membership::{
     restoring::{Restoration, RestoreError},
 };
 
-/// The data directories that are left of one cluster.
+/// The surviving data directories of a cluster, and what can be recovered from them.
 pub struct Remains {
     pub cluster_id: u128,
     pub data_shards: u16,
-    /// The index is the shard's id.
+    /// The surviving replicas of each shard, indexed by shard id.
     pub shards: Vec<ShardRemains>,
-    /// A sentence for each damaged file or replica.
+    /// A message for each damaged file or replica.
     pub damage: Vec<String>,
     directories: Vec<Directory>,
 }
@@ -36,20 +36,20 @@ pub struct Remains {
 pub struct OldDirectory {
     pub name: String,
     pub store: Arc<dyn Store>,
-    /// Why it lacks writes that it had acknowledged.
+    /// The error that shows that the directory has lost writes that it had acknowledged, if it has.
     pub loss: Option<StorageError>,
 }
 
-/// What is left of one shard.
+/// The best surviving replicas of one shard, and whether they have all its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardRemains {
-    /// `None` if no directory has anything of the shard.
+    /// The replica to recover from, or `None` if no directory has a usable one.
     pub best: Option<BestReplica>,
-    /// A newer replica that has lost limits or webhooks. The idempotency keys are taken from it.
+    /// A replica that is newer than `best`, but has lost limits or webhooks. The idempotency keys are taken from it.
     pub newer_keys: Option<BestReplica>,
-    /// These nodes had voters whose directories are damaged or not among the remains.
+    /// The nodes that had a voter of the shard, and whose directories are damaged or didn't survive.
     pub missing: BTreeSet<NodeId>,
-    /// The missing voters were no majority, so the best replica has everything that was acknowledged.
+    /// Whether the best replica has every acknowledged write. That requires that the missing voters were no majority.
     pub is_whole: bool,
 }
 
@@ -58,9 +58,9 @@ pub struct BestReplica {
     pub node: NodeId,
     pub term: u64,
     pub index: u64,
-    /// It took entries until about this wall time.
+    /// The approximate wall-clock time at which the replica received its last entry.
     pub wall_ms: Option<u64>,
-    /// Some of its rows can't be read, and are taken from other replicas if those have them.
+    /// Whether some of its rows are unreadable. They are taken from other replicas that have them.
     pub is_damaged: bool,
     pub lost_rows: LostRows,
 }
@@ -69,7 +69,7 @@ struct Replica {
     member: MemberId,
     state: ShardState,
     reached: Reached,
-    /// With this, its log ends before the first entry that can't be read.
+    /// Set if the log is damaged. It is then used only up to the first unreadable entry.
     log_damage: Option<RestoreError>,
 }
 
@@ -89,7 +89,7 @@ struct Directory {
 }
 
 impl Remains {
-    /// `damage` tells of the directories that did not open.
+    /// Examines the old data directories. `damage` has a message for each further directory that couldn't be opened.
     pub fn read(old: Vec<OldDirectory>, mut damage: Vec<String>) -> Result<Remains, RestoreError> {
         let mut directories: Vec<Directory> = Vec::new();
         for OldDirectory { name, store, loss } in old {
@@ -121,7 +121,8 @@ impl Remains {
         Ok(Remains { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, shards, damage, directories })
     }
 
-    /// Loads the best replica of a shard with all entries of its log. `sound_tables` may have rows that damage hides.
+    /// Loads the best replica of a shard into the new cluster, and replays its whole log. The stores in `intact_tables`
+    /// may supply rows that are otherwise lost to damage.
     pub fn load(
         &self,
         shard: ShardId,
@@ -223,7 +224,7 @@ impl ShardRemains {
 }
 
 impl Directory {
-    /// Returns `None` if it is not that of a member.
+    /// Reads a data directory's identity and layout. Returns `None` if it never belonged to a member of a cluster.
     fn read(name: String, store: Arc<dyn Store>, has_lost_writes: bool) -> Result<Option<Directory>, RestoreError> {
         let refused = |why: &str| RestoreError::Refused(format!("{name} {why}"));
         if store.format() == Format::ONE {

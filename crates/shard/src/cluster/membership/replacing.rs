@@ -1,7 +1,8 @@
-//! Brings a node back that lost its disk. An operator or [`healing`](crate::cluster::healing) asks for it. The node is
-//! admitted under a new generation, gets its data as a learner, and becomes a voter where its predecessor was one.
+//! Replaces a node that has lost its disk, at the request of an operator or of [`healing`](crate::cluster::healing).
+//! The node is admitted under a new generation, gets its data as a learner, and becomes a voter wherever its
+//! predecessor was one.
 //!
-//! Every node runs this loop; what it does depends on which shards it leads. Repeating a step does no harm.
+//! Every node runs the same loop, and takes the steps for the shards that it leads. All steps are idempotent.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -33,26 +34,27 @@ use crate::{
 };
 
 const CARE_INTERVAL: Duration = Duration::from_secs(1);
-/// While a cluster is founded, its nodes wait for each other. So a node looks more often in its first seconds.
+/// The loop's interval during a node's first seconds. It is short because the nodes of a new cluster wait for each
+/// other.
 const FOUNDING_INTERVAL: Duration = Duration::from_millis(50);
 const FOUNDING_TIME: Duration = Duration::from_secs(5);
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The node registry on this node's replica of the system shard. Empty until it was first written.
+/// Reads the registry of nodes from the local replica of the system shard. It is empty until it has first been written.
 pub(crate) fn registry(router: &Router) -> Vec<NodeRecord> {
     let Some(system) = router.local(ShardId::SYSTEM) else { return Vec::new() };
     let answer = system.group.read(|rows| query::answer(ShardId::SYSTEM, rows, &Query::Nodes));
     answer.ok().and_then(|answer| answer.try_into().ok()).unwrap_or_default()
 }
 
-/// The same without the nodes that were drained.
+/// Returns the registry's records of the current members, which excludes drained nodes.
 pub(crate) fn member_records(router: &Router) -> Vec<NodeRecord> {
     let layout = router.context.layout();
     registry(router).into_iter().filter(|record| layout.nodes.contains_key(&record.entry.id)).collect()
 }
 
-/// Returns the members besides `without` that answer from the directory that the cluster knows, and that have all their
-/// votes. One whose replacement is pending may be emptied at any moment, so it doesn't count.
+/// Returns the members other than `without` that respond from their registered data directory, and that vote in all
+/// their shards. A node whose replacement is pending doesn't count, because it may be wiped at any moment.
 pub(crate) async fn live_nodes(router: &Router, records: &[NodeRecord], without: NodeId) -> BTreeSet<NodeId> {
     let (context, layout) = (&router.context, router.context.layout().with_registry(records));
     let is_live = async |entry: &NodeEntry| {
@@ -82,7 +84,7 @@ pub(crate) fn expect_majorities(router: &Router, node: NodeId, live: &BTreeSet<N
     Err(format!("shards {} have no majority without node {node}{absent}", shards.iter().join(", ")))
 }
 
-/// Fails if `node` still serves, and has the only copy of a shard that is neither damaged nor down.
+/// Fails if `node` is still running, and has the only replica of some shard that is neither damaged nor down.
 fn expect_other_sound_copy(router: &Router, node: NodeId, live: &BTreeSet<NodeId>) -> Result<(), String> {
     let map = router.context.mesh.map.load();
     let sound = live.iter().copied().filter(|other| !map.says(*other, |health| health.damaged_file.is_some()));
@@ -93,13 +95,14 @@ fn expect_other_sound_copy(router: &Router, node: NodeId, live: &BTreeSet<NodeId
     Err(format!("the other replicas of shards {} are damaged or down", shards.iter().join(", ")))
 }
 
-/// An operator reports that the node lost its disk. The inner error says why the cluster can't do without the node.
+/// Starts replacing a node that an operator reports to have lost its disk. The inner error says why the cluster can't
+/// do without the node's data.
 pub(crate) async fn begin(
     router: &Router,
     node: NodeId,
     deadline: Instant,
 ) -> Result<Result<NodeReply, String>, ServiceError> {
-    // The registry also has the nodes that were drained.
+    // Check the layout and not the registry, because the registry also lists drained nodes.
     if !router.context.layout().nodes.contains_key(&node) {
         return Ok(Ok(NodeReply::NotFound));
     }
@@ -127,7 +130,8 @@ async fn await_empty_directory(router: &Router, node: NodeId, deadline: Instant)
     ask(router, SystemCommand::BeginReplace { node }, deadline).await
 }
 
-/// Lets the node keep the directory that the cluster knows, unless another one was admitted already.
+/// Cancels a replacement, so that the node keeps its registered data directory. That is too late once a new directory
+/// has been admitted.
 pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
     let records: Vec<NodeRecord> = router.query(ShardId::SYSTEM, Query::Nodes, deadline).await.into_result()?;
     let layout = router.context.layout().with_registry(&records);
@@ -141,7 +145,7 @@ pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> 
     } else if record.replace == ReplaceState::Filling {
         return Ok(NodeReply::NotAwaited(record));
     }
-    // If this can't be told now, the leader of the system shard finishes later.
+    // If the shards' members can't be confirmed in time, the leader of the system shard clears the mark later.
     if record.replace == ReplaceState::Filling
         && timeout_at(deadline, is_filled(router, &layout, &record)).await == Ok(true)
     {
@@ -154,10 +158,11 @@ async fn ask(router: &Router, command: SystemCommand, deadline: Instant) -> Resu
     router.submit(ShardId::SYSTEM, command, deadline).await.answer().into_result()
 }
 
-/// Admits nodes that join or come back, until this node stops.
+/// Runs the loop that adopts joining nodes and carries out replacements, until this node stops.
 pub(crate) async fn take_care(router: Arc<Router>) {
     let start = Instant::now();
-    // Sending a shard's state can take long, and nodes that wait to be adopted must not wait for it.
+    // Change the shards' members in a separate task. Sending a shard's state can take long, and must not delay the
+    // adoption of other nodes.
     let mut placing = JoinSet::new();
     loop {
         let mut records = registry(&router);
@@ -180,8 +185,9 @@ pub(crate) async fn take_care(router: Arc<Router>) {
     }
 }
 
-/// Adds every node to the shards led here that it should hold, and records replacements that are complete. Once the
-/// layout is stored, [`reshaping`](crate::cluster::layout::reshaping) adds them.
+/// Adds each connected node to the shards that this node leads and that it should hold, and records the replacements
+/// that are complete. Once a layout is stored, [`reconfiguration`](crate::cluster::layout::reconfiguration) adds the
+/// nodes instead.
 async fn place(router: Arc<Router>, layout: Layout, records: Vec<NodeRecord>) {
     for node in layout.nodes.values().filter(|node| !layout.is_stored() && is_here(&router.context, &node.entry)) {
         fill_led_shards(&router, &layout, &node.entry).await;
@@ -208,7 +214,7 @@ async fn submit(router: &Router, command: SystemCommand) -> Outcome<SystemReply>
     router.submit(ShardId::SYSTEM, command, Instant::now() + STEP_TIMEOUT).await
 }
 
-/// Admits the node's new, empty data directory if it is connected.
+/// Records the node's new, empty data directory as its next generation, if the node is connected.
 async fn admit(router: &Router, record: &NodeRecord) {
     let node = record.entry.id;
     let Some(probed) = wire::probe(router.context.links.as_ref(), node).await else { return };
@@ -219,7 +225,7 @@ async fn admit(router: &Router, record: &NodeRecord) {
     if let Err(why) = tuning.common.expect_of(me.node, links.as_ref(), node).await {
         return stats.stalls.note(node, format!("Node {node} is not let in: {why}."));
     }
-    // The registry assigns the next generation and ignores this one.
+    // The registry assigns the next generation itself, and ignores the one passed here.
     let entry = probed.entry(node, record.entry.generation);
     let admitted = submit(router, SystemCommand::AdmitReplacement { entry }).await.answer();
     if let Outcome::Applied(NodeReply::Recorded(record)) = admitted {
@@ -227,8 +233,8 @@ async fn admit(router: &Router, record: &NodeRecord) {
     }
 }
 
-/// For every shard led here that the node should hold: replaces an older generation of the node by the present one, or
-/// adds it as a learner if the shard has none.
+/// Adds a node's current generation to each shard that this node leads and that it should hold. It replaces an older
+/// generation if the shard has one, and otherwise joins as a learner.
 async fn fill_led_shards(router: &Router, layout: &Layout, entry: &NodeEntry) {
     let new = MemberId::new(entry.id, entry.generation);
     for shard in router.local_shards() {
@@ -253,7 +259,7 @@ fn is_older(member: MemberId, new: MemberId) -> bool {
     member.node == new.node && member.generation < new.generation
 }
 
-/// Whether, in every shard that the node should hold, the new generation is a member and no old one is.
+/// Returns whether, in every shard that the node should hold, its new generation is a member and no older one is.
 async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> bool {
     for shard in layout.shard_ids() {
         let Some(replica) = layout.shard(shard).on(record.entry.id) else { continue };
@@ -268,7 +274,7 @@ async fn is_filled(router: &Router, layout: &Layout, record: &NodeRecord) -> boo
     true
 }
 
-/// The members of a shard, from its leader. Asks every voter if the leader isn't known.
+/// Fetches the Raft members of a shard from its leader. It tries the presumed leader first, and then every voter.
 async fn members(router: &Router, shard: ShardId) -> Option<Members> {
     let believed = router.believed_leader(shard);
     for node in believed.into_iter().chain(router.context.layout().voters(shard)) {

@@ -1,5 +1,5 @@
-//! Makes the first node of a new cluster from old rows, while no node runs. The rows come from a backup, or from
-//! [`remains`](super::remains).
+//! Builds the data directory of a new cluster's first node from old rows, while no node is running. The rows come from
+//! a backup, or from an old cluster's surviving directories ([`survivors`](super::survivors)).
 //!
 //! The node becomes the only voter of every shard. The other nodes join by themselves, and get their replicas by
 //! ordinary moves.
@@ -44,7 +44,7 @@ pub enum RestoreError {
 }
 
 impl From<StorageError> for RestoreError {
-    /// Some errors advise what to do about a running node, which doesn't help here.
+    /// Rewords the storage errors whose advice is meant for a running node, and wouldn't help during a restore.
     fn from(error: StorageError) -> RestoreError {
         match error {
             StorageError::NoRoom { place, free_bytes, wanted_bytes } => RestoreError::Refused(format!(
@@ -57,26 +57,26 @@ impl From<StorageError> for RestoreError {
     }
 }
 
-/// The cluster that a restore makes.
+/// The configuration of the cluster that a restore creates.
 #[derive(Debug, Clone)]
 pub struct NewCluster {
-    /// This node has the rows at first.
+    /// The node that is being restored. At first, it is the only one with data.
     pub node: NodeId,
-    /// All nodes, that one included.
+    /// All nodes of the new cluster, including `node`.
     pub peers: BTreeMap<NodeId, PeerConfig>,
     pub replicas: u8,
-    /// The shards rise to this format once they run.
+    /// The format to which the shards are upgraded once they run.
     pub format: Format,
 }
 
-/// A new store that is being filled with the shards of an old cluster.
+/// A restore in progress: a new store that is being filled with the shards of an old cluster.
 pub struct Restoration {
     store: Arc<dyn Store>,
     room: Room,
     pub(super) data_shards: u16,
 }
 
-/// A shard whose snapshot is being loaded.
+/// Loads one shard's snapshot into a restored store, chunk by chunk.
 pub struct Loading {
     state: ShardState,
     install: Install,
@@ -87,7 +87,7 @@ impl Loading {
         Ok(self.install.take(piece)?)
     }
 
-    /// Returns the hash of the rows as the store gives them back.
+    /// Completes the load, and returns the hash of the rows as read back from the store.
     pub fn finish(mut self) -> Result<StateHash, RestoreError> {
         self.state.flip(self.install.finish()?)?;
         Ok(self.state.rows().freeze()?.hash()?)
@@ -109,7 +109,7 @@ impl Restoration {
         Ok(Loading { install: state.begin_install(self.room.clone()), state })
     }
 
-    /// Returns the confidential values of a loaded shard's next endpoints.
+    /// Returns the secret values of a loaded shard's next page of endpoints, starting after `after`.
     pub fn confidential(&self, shard: ShardId, after: Option<EndpointKey>) -> Result<ConfidentialPage, RestoreError> {
         Ok(confidential(&self.open(shard)?, after)?)
     }
@@ -119,8 +119,8 @@ impl Restoration {
         Ok(gates_newer(&self.open(ShardId::SYSTEM)?, 0)?.map(|set| set.gates).unwrap_or_default())
     }
 
-    /// Rewrites the rows, and makes the store that of a member. A shard that was not loaded begins empty. Returns the
-    /// id of the new cluster, and what its system shard remembers.
+    /// Rewrites the loaded rows for the new cluster, and gives the store a member's identity. A shard that was not
+    /// loaded starts empty. Returns the new cluster's id, and the record of the restore that its system shard keeps.
     pub fn finish(
         self,
         cluster: &NewCluster,
@@ -170,7 +170,7 @@ impl Restoration {
 }
 
 impl NewCluster {
-    /// Refuses data of a format that the cluster would not have.
+    /// Fails if the data has a newer format than the restored cluster would have.
     pub fn expect_support(&self, format: Format) -> Result<(), RestoreError> {
         let format = format.max(Capability::Backups.format());
         if format <= self.format {
@@ -191,8 +191,8 @@ impl NewCluster {
     }
 }
 
-/// The old cluster may itself have been restored. Its doubt about keys then lasts, and its floor must lie below the new
-/// one.
+/// Carries over the state of an earlier restore of the old cluster. If that still treats unknown idempotency keys as
+/// indeterminate, so does the new one. Fails unless the new floor for fencing tokens is above the earlier one.
 fn follow_earlier(restored: &mut Restored, earlier: Option<Restored>) -> Result<(), RestoreError> {
     let Some(earlier) = earlier else { return Ok(()) };
     if earlier.floor() >= restored.floor() {

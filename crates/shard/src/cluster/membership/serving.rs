@@ -1,4 +1,5 @@
-//! A node that is a member of its cluster: its shards, and what answers requests with them.
+//! The parts of a node that exist only while it is a member of a cluster: its replicas, and the services that handle
+//! requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -68,13 +69,14 @@ impl Serving {
         })
     }
 
-    /// Lets the groups run; those that begin here are initialised.
+    /// Starts the Raft groups. In a new cluster, it also initialises those whose first voter is this node.
     pub(crate) async fn run(&self) -> Result<(), StartError> {
         let MemberContext { me, manifest, background, .. } = self.router.context.as_ref();
         let is_as_founded = !self.router.context.layout().is_stored();
         for shard in self.router.local_shards() {
             shard.group.run();
-            // A node that joins or is replaced never founds a group: whatever it should hold exists already, elsewhere.
+            // A node that joins or is replaced never bootstraps a Raft group, because its shards already exist on other
+            // nodes.
             if is_as_founded && me.generation == Generation(0) && manifest.voters(shard.id)[0] == me.node {
                 let members =
                     manifest.voters(shard.id).iter().map(|node| MemberId::new(*node, Generation(0))).collect();
@@ -86,13 +88,14 @@ impl Serving {
         Ok(())
     }
 
-    /// Logs what was answered from memory and hands leaderships over, then stops the shards.
+    /// Logs the checks that were answered from memory, hands this node's leaderships over, and stops the replicas.
     pub(crate) async fn stop(&self) {
-        // The shards that others lead stay closed, too, in case they are handed to this node.
+        // Also close the shards that other nodes lead, so that this node answers nothing from memory if one is handed
+        // to it.
         let shards: Vec<_> = self.router.local_shards().collect();
         let _closed = join_all(shards.iter().map(|shard| shard.close())).await;
         let others = &self.router.context.others().into_iter().collect();
-        // A single node has nobody to hand anything over to.
+        // A shard with a single voter can't be handed over.
         let led = shards.iter().filter(|shard| shard.leads().is_ok() && shard.group.status().voters.len() > 1);
         join_all(led.map(|shard| async move {
             match timeout(HANDOVER_TIMEOUT, shard.hand_over_closed(others)).await {

@@ -1,9 +1,9 @@
-//! Notices that a data directory was put back from an old copy. Its node has forgotten votes and entries that it had
-//! acknowledged, so it must not count for a majority again.
+//! Detects a data directory that was restored from a stale copy, such as a disk snapshot. Its node has forgotten votes
+//! and entries that it had acknowledged, so it must not count toward a majority again.
 //!
 //! Each start of a node gets a random number. The directory lists its own starts, and the latest start that it has seen
-//! of every other node. In each handshake, a peer tells the node which start it has seen. An old copy doesn't list that
-//! one.
+//! of every other node. In each handshake, a peer reports the last start that it has seen of this node. A stale copy
+//! doesn't list that start.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,15 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::StartError;
 
-/// A directory lists at most this many starts. After that, it can no longer tell whether an unknown start was its own.
+/// The most of its own starts that a directory lists. Once the list is full, it can no longer tell whether an unknown
+/// start was its own.
 const OWN_MAX: usize = 10_000;
 
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 struct Row {
-    /// The newest comes last.
+    /// The random numbers of this directory's own starts, oldest first.
     own: Vec<u64>,
     seen: BTreeMap<NodeId, Start>,
-    /// This peer has seen a start that the directory doesn't list.
+    /// The peer that has exposed this directory as a stale copy, by reporting a start that it doesn't list.
     old_copy_by: Option<NodeId>,
 }
 
@@ -31,14 +32,15 @@ pub(crate) struct Starts {
     node: NodeId,
     pub current: Start,
     store: Arc<dyn Store>,
-    /// This is what the disk has.
+    /// An in-memory copy of the stored row. It is updated only after a write is on disk.
     row: Mutex<Row>,
-    /// This lock is held while the row is written, so that readers don't wait for the disk.
+    /// Serializes writes of the row. It is a separate lock, so that readers don't wait for the disk.
     writing: Mutex<()>,
 }
 
 impl Starts {
-    /// Records this start. It refuses a directory that is known to be an old copy, unless the operator accepts that.
+    /// Records this start of the node. Fails if the directory is known to be a stale copy, unless the operator accepts
+    /// that.
     pub(crate) fn begin(
         node: NodeId,
         incarnation: u128,
@@ -69,8 +71,8 @@ impl Starts {
         self.row.lock().seen.get(&of).copied()
     }
 
-    /// Returns why this node must end, if the peer knows of a start that this directory doesn't. The directory
-    /// remembers that, because its next peer may know less.
+    /// Fails if the peer has seen a start of this node that the directory doesn't list, in which case the node must
+    /// exit. The result is stored, because the next peer may know less.
     pub(crate) fn expect_known(&self, peer: &Hello) -> Result<(), String> {
         let Some(seen) = peer.introduction.and_then(|introduction| introduction.start_seen) else { return Ok(()) };
         let is_listed = |own: &[u64]| own.len() >= OWN_MAX || own.contains(&seen.number);
@@ -84,7 +86,7 @@ impl Starts {
         })
     }
 
-    /// Returns the peer's start, unless it is stored already.
+    /// Returns the peer's current start, unless it is already stored.
     pub(crate) fn news(&self, peer: &Hello) -> Option<Start> {
         let start = Start { incarnation: peer.incarnation, number: peer.introduction?.start };
         (self.seen(peer.node) != Some(start)).then_some(start)

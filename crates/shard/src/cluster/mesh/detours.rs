@@ -1,5 +1,5 @@
-//! Carries calls through a third node while the direct link is bad. That includes Raft's own, so neither the caller
-//! nor the handler knows of it.
+//! Relays calls through a third node while the direct link is bad. That includes Raft's own calls, and is transparent
+//! to both the caller and the handler.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::Mesh;
 use crate::protocol::wire::{self, Method};
 
-/// A call on its way to the relay.
+/// The request that asks a relay to pass a call on to the node `to`.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Relay {
     pub to: NodeId,
@@ -23,7 +23,7 @@ pub(crate) struct Relay {
     pub body: Bytes,
 }
 
-/// A call on its way from the relay, which vouches for the caller.
+/// A call as a relay delivers it to its destination. The relay vouches for the original caller's identity.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Relayed {
     pub from: Hello,
@@ -32,10 +32,10 @@ pub(crate) struct Relayed {
     pub body: Bytes,
 }
 
-/// The answer of a relay. `None` means that the outcome is unknown, which a refusal can't say.
+/// A relay's response. `None` means that the call's outcome is unknown, which a refusal couldn't express.
 type RelayAnswer = Option<Bytes>;
 
-/// The links of a node, with detours.
+/// A wrapper around a node's direct links that sends calls through a relay where the direct link is bad.
 pub(crate) struct Detours {
     pub direct: Arc<dyn NodeLinks>,
     pub mesh: Arc<Mesh>,
@@ -57,14 +57,14 @@ impl Detours {
     }
 }
 
-/// Forwards a call, and its answer. It never takes a further detour.
+/// Acts as the relay: forwards a call to its destination, and returns the response. It always uses the direct link.
 pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<Bytes, Refusal> {
     let Inbound { from: Peer { hello, .. }, lane, shard, body, deadline, caller, .. } = request;
     let Relay { to, method, body } = wire::decode(&body).map_err(|why| Refusal::new(RefusalCode::Invalid, why))?;
     let introduction = hello.introduction.map(|introduction| Introduction { start_seen: None, ..introduction });
     let body = wire::encode(&Relayed { from: hello, introduction, method, body });
     let timeout = deadline.saturating_duration_since(Instant::now());
-    // The next link has its own limits.
+    // Release the incoming connection's permit, because the outgoing link has its own limits.
     caller.free_place();
     let request = Request { lane, method: Method::Relayed.code(), shard, body, timeout };
     match direct.call_in_parts(to, request, Arc::new(move |part| caller.send_part(part))).await {
@@ -74,7 +74,7 @@ pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<By
     }
 }
 
-/// Returns a relayed call as its caller has made it.
+/// Unpacks a relayed call into the request that the original caller made.
 pub(crate) fn unwrap(request: Inbound) -> Result<Inbound, String> {
     let Relayed { from, introduction, method, body } = wire::decode(&request.body)?;
     if from.cluster_id.is_none() || from.cluster_id != request.from.hello.cluster_id {

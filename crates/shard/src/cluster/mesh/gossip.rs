@@ -1,5 +1,5 @@
-//! Spreads the health of each node to those that can't ask it. A node keeps only the last answer of each neighbour, and
-//! only briefly, so a node that hears nobody knows nothing.
+//! Spreads each node's health report to the nodes that can't reach it directly. A node keeps only the latest response
+//! of each neighbour, and only briefly, so an isolated node knows nothing about the others.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,22 +11,24 @@ use tokio::time::Instant;
 
 use super::map::Health;
 
-/// How long an answer counts. It is over before a link counts as bad, so the dead are never taken for better leaders.
+/// How long a gossip response stays valid. It expires before a link counts as bad, so a dead node is never mistaken for
+/// a better leader.
 const ANSWER_LASTS: Duration = Duration::from_millis(1_400);
-/// A leader must hear of the neighbours of each follower that it reaches through a relay.
+/// How many links a health report may cross. A leader must learn about the neighbours of each follower that it reaches
+/// through a relay.
 const HOPS_MAX: u8 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Rumour {
     pub node: NodeId,
-    /// How many links it has crossed.
+    /// How many links this report has crossed.
     pub hops: u8,
     pub health: Health,
 }
 
 #[derive(Default)]
 pub(crate) struct Gossip {
-    /// The last answer of each node, this one included.
+    /// The latest gossip response of each node, including this one, with the time of its arrival.
     answers: Mutex<BTreeMap<NodeId, (Instant, Vec<Rumour>)>>,
     asked_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
@@ -36,12 +38,13 @@ impl Gossip {
         self.answers.lock().insert(from, (Instant::now(), rumours));
     }
 
-    /// Returns the health of each node that is heard of.
+    /// Returns the health of each node about which there is a recent report.
     pub(super) fn known(&self) -> BTreeMap<NodeId, Health> {
         self.nearest(|_, _| true).map(|rumour| (rumour.node, rumour.health)).collect()
     }
 
-    /// Returns this node's health and that of the `wanted` ones, except what `asker` has told it.
+    /// Builds the gossip response for `requester`: this node's health, and that of the `wanted` nodes. It omits the
+    /// reports that came from `requester` itself.
     pub(crate) fn answer(&self, asker: NodeId, wanted: &[NodeId]) -> Vec<Rumour> {
         self.asked_at.lock().insert(asker, Instant::now());
         let told =
@@ -49,12 +52,12 @@ impl Gossip {
         told.map(|rumour| Rumour { hops: rumour.hops + 1, ..rumour }).collect()
     }
 
-    /// Returns the nodes that have just asked this one.
+    /// Returns the nodes that have recently requested gossip from this one.
     pub(crate) fn askers(&self) -> Vec<NodeId> {
         self.asked_at.lock().iter().filter(|(_, at)| at.elapsed() < ANSWER_LASTS).map(|(node, _)| *node).collect()
     }
 
-    /// Returns one rumour for each node. Of those that came equally far, it is the newest.
+    /// Returns the best report about each node: the one with the fewest hops, and among those the newest.
     fn nearest(&self, is_wanted: impl Fn(NodeId, &Rumour) -> bool) -> impl Iterator<Item = Rumour> {
         let mut found = Vec::new();
         for (from, (at, rumours)) in self.answers.lock().iter().filter(|(_, (at, _))| at.elapsed() < ANSWER_LASTS) {

@@ -1,7 +1,7 @@
-//! The links of the cluster, and the decisions that follow from them.
+//! The map of all links between nodes, and the choice of relays and leaders that is based on it.
 //!
-//! Every decision compares the least that the present choice takes with the most that another one takes. So nothing
-//! changes if all links are slow, or if load could explain the difference.
+//! Every decision compares a low estimate of the current choice's latency with a high estimate of the alternative's. So
+//! nothing changes if all links are slow, or if load could explain the difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,46 +11,48 @@ use serde::{Deserialize, Serialize};
 
 use super::window::STALLED_MS;
 
-/// The round trip of a link that doesn't answer.
+/// The round-trip time that stands for a link that doesn't respond.
 pub(super) const NEVER_MS: u16 = u16::MAX;
-/// A faster round trip is no reason for a change. Two of them fit into the default timeout of a check.
+/// A round trip that is faster than this never causes a relay or a change of leader. Two of them fit into the default
+/// timeout of a check.
 pub(super) const SLOW_MS: u16 = 100;
-/// A leader gives way to a majority that is this many times faster, and a call takes a detour that is.
+/// How many times faster another majority must be for a leader to step down, and a relay for calls to use it.
 const LEADER_GAIN: u16 = 5;
 const DETOUR_GAIN: u16 = 2;
-/// With such round trips, calls that wait behind others miss their deadline. A leader then gives way to a majority that
-/// is twice as fast.
+/// From this round-trip time on, queued calls miss their deadlines. A leader then steps down for a majority that is
+/// only twice as fast.
 const TOO_SLOW_MS: u16 = 250;
-/// The round trip that a node counts for while it is far slower than the others.
+/// The round-trip time that is assumed for a node while it is far slower than the others.
 const SLOW_NODE_MS: u16 = 1_000;
 
-/// What a node says of itself.
+/// A node's report of its own health and links, which is spread by gossip.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Health {
-    /// Its calls to each other member. This is empty for a node of a release that doesn't probe and doesn't relay.
+    /// The node's measurements of its link to each other member. It is empty for an older release, which neither probes
+    /// nor relays.
     pub links: BTreeMap<NodeId, Link>,
-    /// How much its load adds to a round trip.
+    /// How much the node's own load adds to a round trip.
     pub load_ms: u16,
-    /// It has just started, so what was measured of its links may be from before that.
+    /// Whether the node has just started, so that measurements of its links may date from when it was down.
     pub is_starting: bool,
-    /// Its disk, or even its best link, is far slower than the others' now.
+    /// Whether the node's disk, or even its best link, is currently far slower than those of the others.
     pub is_slow: bool,
-    /// Its disk is nearly full, or it is stopping.
+    /// Whether the node wants no leaderships, because its disk is nearly full or it is stopping.
     pub declines_shards: bool,
-    /// It has not been up and well for long, so no shards are spread to it.
+    /// Whether the node has been up and healthy only briefly, so that leader balancing skips it.
     pub is_on_probation: bool,
     pub drops_log_lines: bool,
-    /// It has found damage in this file, and still has the file.
+    /// A file in which the node has found damage, and which it still has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damaged_file: Option<String>,
 }
 
-/// The round trips of the last seconds on the slowest lane of a link.
+/// The round-trip times of a link over the last few seconds, for its slowest traffic class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Link {
-    /// A low estimate, without the delay that load explains.
+    /// A low estimate of the round trip, without the delay that the nodes' load explains.
     pub least_ms: u16,
-    /// A high estimate, with that delay.
+    /// A high estimate of the round trip, including the delay from load.
     pub most_ms: u16,
     pub fault: Option<LinkFault>,
 }
@@ -61,7 +63,7 @@ pub(crate) enum LinkFault {
     OnlyHeartbeats,
 }
 
-/// The health of the nodes that this one hears of, itself included.
+/// The latest health report of each node that this node hears from or about, including itself.
 #[derive(Debug, Default)]
 pub(crate) struct LinkMap(pub BTreeMap<NodeId, Health>);
 
@@ -86,8 +88,9 @@ impl LinkMap {
         is_far_slower(self.least_ms(from, to), DETOUR_GAIN, ms).then_some(via)
     }
 
-    /// Returns the nodes to which `leader` should give way: those of majorities that are far faster than any of its
-    /// own. A majority is `quorum` of the `voters`, and is as slow as its slowest node or link.
+    /// Returns the nodes that should lead instead of `leader`: those in majorities that are far faster than any
+    /// majority that includes it. A majority is any `quorum` of the `voters`, and is as slow as its slowest node or
+    /// link.
     pub(crate) fn better_leaders(&self, leader: NodeId, voters: &[NodeId], quorum: usize) -> BTreeSet<NodeId> {
         let time = |nodes: &[NodeId], link_ms: fn(&LinkMap, NodeId, NodeId) -> u16| {
             let slow = nodes.iter().any(|node| self.says(*node, |it| it.is_slow)).then_some(SLOW_NODE_MS);
@@ -101,11 +104,11 @@ impl LinkMap {
         let better = others.into_iter().filter(|nodes| is_better(time(nodes, LinkMap::most_ms))).flatten();
         let (declining, willing): (BTreeSet<_>, BTreeSet<_>) =
             better.partition(|it| self.says(*it, |it| it.declines_shards));
-        // A leader without space is worse than a slow one, and better than none.
+        // A leader with a nearly full disk is worse than a slow one, but better than none.
         if willing.is_empty() && own_ms == NEVER_MS { declining } else { willing }
     }
 
-    /// Returns whether a call hangs between any two nodes that are up.
+    /// Returns whether calls are stalled between any two nodes that are up.
     pub(super) fn has_stalled_link(&self) -> bool {
         self.0.keys().array_combinations().any(|[a, b]| self.most_ms(*a, *b) >= STALLED_MS)
     }
@@ -114,8 +117,8 @@ impl LinkMap {
         self.both_ways(a, b).any(|link| link.fault == Some(LinkFault::OnlyHeartbeats)) && !self.is_new(a, b)
     }
 
-    /// Returns a sentence for each link that fails although both its nodes are up. The `callers` are up, even if they
-    /// answer nobody.
+    /// Returns a message for each link that fails although both its nodes are up. The `callers` have recently called
+    /// this node, so they count as up even if no node can reach them.
     pub(super) fn broken_links(&self, callers: &[NodeId]) -> Vec<String> {
         let sentence = |(from, to): (&NodeId, &NodeId)| {
             Some(match self.0[from].links.get(to).filter(|_| !self.is_new(*from, *to))?.fault? {
@@ -134,7 +137,8 @@ impl LinkMap {
         self.0.keys().cartesian_product(self.0.keys().chain(callers).unique()).filter_map(sentence).collect()
     }
 
-    /// Returns a sentence for each link that works, and is far slower than the best one. A slow node has its own.
+    /// Returns a message for each link that works, but is far slower than the best one. It skips the links of slow
+    /// nodes, which are reported separately.
     pub(crate) fn slow_links(&self) -> Vec<String> {
         let pairs = || self.0.keys().copied().array_combinations();
         let best_ms = pairs().map(|[a, b]| self.most_ms(a, b)).min().unwrap_or(0);

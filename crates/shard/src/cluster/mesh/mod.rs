@@ -1,9 +1,10 @@
-//! Keeps shards serving while links fail by halves: slowly, in one direction, or only for large packets.
+//! Keeps shards serving through partial network failures: links that are slow, work in only one direction, or drop
+//! large packets.
 //!
-//! Each node is [`probing`] its links, and learns the others' results by [`gossip`]. That gives it a [`map`], from which
-//! two things follow. Calls take [`detours`] around a bad link, and a leader belongs to a majority that is not far
-//! slower than the best one. Any two majorities share a node, so one detour reaches the leader from every node that is
-//! linked to a majority.
+//! Each node measures its links with a [`prober`], and learns the other nodes' results by [`gossip`]. From the
+//! resulting [`map`], it makes two decisions. Calls go through [`relays`] around a bad link, and a leader steps down
+//! unless it belongs to a majority that is not far slower than the best one. Any two majorities share a node, so a
+//! single relay reaches the leader from every node that is linked to a majority.
 
 pub(crate) mod detours;
 pub(crate) mod gossip;
@@ -21,21 +22,22 @@ use tracing::warn;
 
 use self::{gossip::Gossip, map::LinkMap};
 
-/// How often a node measures itself, and acts on the results.
+/// How often a node samples its links and its speed, and acts on the results.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A node that was unfit to lead gets no shards until it has been well for this long.
+/// How long a node that was unfit to lead must be healthy before it gets leaderships again.
 pub(crate) const WELL_FOR: Duration = Duration::from_secs(30);
-/// A link is reported as broken after this many looks. The links of a node that comes back recover one after the other.
+/// How many consecutive samples must show a link as broken before it is reported. The delay avoids false reports while
+/// the links of a restarted node recover one after the other.
 const LOOKS_TO_REPORT: u64 = 4;
 
-/// What this node knows about the links of the cluster.
+/// This node's view of the links between all nodes, and the relays that it has chosen from that.
 #[derive(Default)]
 pub(crate) struct Mesh {
     pub gossip: Gossip,
     pub map: ArcSwap<LinkMap>,
     /// The relay for each node that is not called directly.
     relays: ArcSwap<BTreeMap<NodeId, NodeId>>,
-    /// The sentence of each broken link, and at how many looks in a row it was broken.
+    /// The message for each broken link, and the number of consecutive samples in which it was broken.
     broken: Mutex<BTreeMap<String, u64>>,
     unfit_at: Mutex<Option<Instant>>,
 }
@@ -45,12 +47,12 @@ impl Mesh {
         self.relays.load().get(&node).copied()
     }
 
-    /// Returns a sentence for each link that keeps failing although both its nodes are up.
+    /// Returns a message for each link that keeps failing although both its nodes are up.
     pub(crate) fn broken_links(&self) -> Vec<String> {
         self.broken.lock().iter().filter(|(_, looks)| **looks >= LOOKS_TO_REPORT).map(|(it, _)| it.clone()).collect()
     }
 
-    /// Notes that this node should not lead at the moment.
+    /// Records that this node is currently unfit to lead.
     pub(crate) fn note_unfit(&self) {
         *self.unfit_at.lock() = Some(Instant::now());
     }
@@ -59,7 +61,7 @@ impl Mesh {
         self.unfit_at.lock().is_some_and(|at| at.elapsed() < WELL_FOR)
     }
 
-    /// Makes the map from the latest gossip, and chooses the relays of `me`.
+    /// Rebuilds the link map from the latest gossip, and chooses the relays for the node `me`.
     fn redraw(&self, me: NodeId) {
         let map = LinkMap(self.gossip.known());
         let relays = map.0.keys().filter_map(|node| Some((*node, map.relay(me, *node)?)));

@@ -1,8 +1,9 @@
-//! Times a call on each lane to each other member, again and again, and draws the map from that.
+//! Periodically measures the round trip to every other member in each traffic class, and builds the link map from the
+//! results.
 //!
-//! The probe on the control lane asks for gossip. The one on the snapshot lane may be larger than a packet, so if
-//! large packets vanish, it blocks no lane that calls need. The peers get such a probe in turn, so that idle traffic
-//! doesn't grow with the square of the nodes.
+//! The probe in the control class also requests gossip. The one in the snapshot class may be larger than a packet, so
+//! if large packets are dropped, it blocks no connection that ordinary calls need. The peers get that large probe in
+//! turn, so that idle traffic doesn't grow with the square of the number of nodes.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -31,16 +32,17 @@ use crate::{
 };
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// More than a jumbo frame, and less than TCP's first window.
+/// The body of a large probe. It exceeds a jumbo frame, but fits into TCP's initial window.
 static PADDING: [u8; 9_216] = [0; _];
-/// While no link stalls, one peer gets a large probe at one of this many looks.
+/// While no link is stalled, one large probe is sent per this many sampling rounds, to one peer.
 const LOOKS_PER_LARGE_PROBE: u64 = 3;
-/// The connections to a node are closed when this many probes wait on its control lane. If only its answers are lost,
-/// heartbeats would otherwise go on arriving there, and prevent an election.
+/// The connections to a node are closed when this many control probes are unanswered. Otherwise, if only its responses
+/// are lost, it would keep receiving heartbeats, which prevent an election.
 const UNANSWERED_MAX: usize = 8;
-/// A lane that has finished this much work since the last look is busy, and a probe that queues there shows no fault.
+/// A traffic class that has transferred this many bytes since the last sample counts as busy. A slow probe in it then
+/// doesn't indicate a fault.
 const BUSY_BYTES: u64 = 256 << 10;
-/// For how many looks a node counts as starting, and for how many it is on probation then.
+/// For how many sampling rounds after its start a node reports that it is starting, and that it is on probation.
 const STARTING_LOOKS: u64 = 9;
 const PROBATION_LOOKS: u64 = 20;
 
@@ -67,14 +69,14 @@ struct Peer {
 
 #[derive(Default)]
 struct LaneProbes {
-    /// When the unanswered probes were sent.
+    /// The send times of the unanswered probes, oldest first.
     waiting: VecDeque<Instant>,
     last_ms: u16,
     work_done: u64,
 }
 
 impl LaneProbes {
-    /// Returns the last round trip, or the age of an unanswered probe if that is more.
+    /// Returns the last round-trip time, or the age of the oldest unanswered probe if that is greater.
     fn ms(&self) -> u16 {
         self.last_ms.max(self.waiting.front().map_or(0, |sent| millis(sent.elapsed())))
     }
@@ -84,7 +86,7 @@ fn millis(time: Duration) -> u16 {
     time.as_millis().try_into().unwrap_or(NEVER_MS)
 }
 
-/// Probes until the node stops.
+/// Probes the links to the other members until the node stops.
 pub(crate) async fn run(node: Arc<LocalNode>, context: Arc<MemberContext>) {
     let mut prober = Prober { node, context, peers: BTreeMap::new(), probes: FuturesUnordered::new(), looks: 0 };
     let mut due = Instant::now();
@@ -146,12 +148,13 @@ impl Prober {
         peer.window.note(look)
     }
 
-    /// Probes the control lanes, and each other lane at every second look unless it was slow.
+    /// Sends this round's probes. The control class is probed every round, and the other classes every second round
+    /// unless they were slow.
     fn send(&mut self) {
         let unheard = self.peers.iter().filter(|(_, peer)| peer.lanes[&Lane::Control].ms() >= millis(LOOK_EVERY));
         let wanted = wire::encode(&unheard.map(|(node, _)| *node).collect::<Vec<_>>());
         let turn = self.looks % (LOOKS_PER_LARGE_PROBE * self.peers.len().max(1) as u64);
-        // A detour or a new leader may have to use any link, so all must be known then.
+        // While a link is stalled, a relay or a new leader may need any other link, so test them all with large probes.
         let are_all_large = self.context.mesh.map.load().has_stalled_link();
         for (index, (&to, peer)) in (0..).zip(&mut self.peers) {
             let control_ms = peer.lanes[&Lane::Control].last_ms;
@@ -159,7 +162,7 @@ impl Prober {
                 let has_turn = lane == Lane::Snapshot && turn == index * LOOKS_PER_LARGE_PROBE;
                 let is_due = probes.waiting.is_empty()
                     && (has_turn || self.looks.is_multiple_of(2) || probes.last_ms >= SLOW_MS);
-                // A small probe must not hide what a large one has found.
+                // Keep a slow link on large probes, or a small one would hide the fault that a large one has found.
                 let is_large = has_turn || are_all_large || probes.last_ms >= control_ms.saturating_add(SLOW_MS);
                 let (method, body) = match lane {
                     Lane::Control => (Method::Gossip, wanted.clone()),
@@ -180,7 +183,7 @@ impl Prober {
         let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.lanes.get_mut(&lane)) else { return };
         let MemberContext { mesh, speeds, .. } = self.context.as_ref();
         if answer == Err(CallError::TimedOut) && probes.last_ms < NEVER_MS && mesh.relay_to(to).is_some() {
-            // The calls that hang on this link can be repeated through the relay.
+            // Drop the connections, so that the calls that hang on this link fail and can be retried through the relay.
             self.node.direct_links().drop_connections_of(to);
         }
         probes.waiting.retain(|at| *at != sent);
@@ -191,7 +194,7 @@ impl Prober {
         match answer {
             _ if lane != Lane::Control => {}
             Ok(body) => mesh.gossip.note(to, wire::decode(&body).unwrap_or_default()),
-            // An earlier release doesn't know the question.
+            // An older release doesn't support the gossip request.
             Err(CallError::Refused { code: RefusalCode::Invalid, .. }) => {
                 let is_slow = speeds.slow().contains(&to);
                 let health = Health { is_slow, is_on_probation: is_slow, ..Health::default() };

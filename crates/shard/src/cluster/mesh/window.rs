@@ -1,20 +1,21 @@
-//! Sums up the last looks at a link, so that neither a short stall nor one lucky probe decides anything.
+//! A sliding window over a link's latest samples, so that neither a short stall nor one lucky probe decides anything.
 
 use super::map::{Link, LinkFault, NEVER_MS};
 
 const LOOKS: usize = 6;
-/// A link takes at least as long as it did at this many of the looks.
+/// The low estimate of a link's round trip is the time that at least this many samples in the window have reached.
 const LOOKS_TO_COUNT: usize = 4;
-/// A link that is this slow at the last look is no alternative to another, whatever it was before.
+/// A link whose latest sample is this slow is ruled out as an alternative to another, whatever its earlier samples
+/// were.
 pub(super) const STALLED_MS: u16 = 450;
-/// A lane that is this slow doesn't work: it is the default deadline of a call.
+/// A traffic class that is this slow counts as broken, because this is the default deadline of a call.
 const FAULTY_MS: u16 = 2_000;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Look {
     pub control_ms: u16,
     pub slowest_ms: u16,
-    /// How much the load of the two nodes explains.
+    /// How much of the round trip the load on the two nodes explains.
     pub load_ms: u16,
 }
 
@@ -29,7 +30,7 @@ impl Look {
     }
 }
 
-/// The last looks, the newest first.
+/// The latest samples of one link, newest first.
 #[derive(Default)]
 pub(super) struct Window([Look; LOOKS]);
 

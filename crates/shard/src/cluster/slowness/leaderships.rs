@@ -1,5 +1,5 @@
-//! Gives up the shards that other nodes could lead far better, or more safely because this one is damaged. The planner
-//! brings shards back once this node is well.
+//! Steps down as the leader of shards that other nodes could lead much faster, or more safely because this node has
+//! damaged files. The planner moves leaderships back once this node is healthy.
 
 use std::{collections::BTreeSet, mem, sync::Arc};
 
@@ -11,12 +11,12 @@ use tracing::{debug, warn};
 
 use crate::{actor::shard_actor::Shard, cluster::mesh::LOOK_EVERY, routing::router::Router};
 
-/// Runs until the node stops.
+/// Periodically checks whether this node should step down as the leader of any shard, until the node stops.
 pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
     let (context, mut unfit) = (&router.context, BTreeSet::new());
     loop {
         let (is_damaged, mut handing_over) = (store.integrity().damaged_file().is_some(), Vec::new());
-        // The parts of the map differ in age, so one look is not enough.
+        // The reports in the link map differ in age, so step down only if two consecutive rounds agree.
         let (unfit_before, mut resigning) = (mem::take(&mut unfit), Vec::new());
         for shard in router.local_shards() {
             let mut heirs = Vec::from_iter(shard.better_leaders(context.me.node));
@@ -32,7 +32,7 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
             }
             context.mesh.note_unfit();
             if shard.group.holds_office() {
-                // Taking turns spreads the shards.
+                // Rotate the successors, so that the shards are spread among them.
                 let first = resigning.len() % heirs.len();
                 heirs.rotate_left(first);
                 resigning.push(resign(shard, heirs));
@@ -43,7 +43,8 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
     }
 }
 
-/// Unlike [`resign`], this keeps the shard until another replica has caught up.
+/// Hands a shard over because this node is damaged. Unlike [`resign`], it keeps leading until another replica has
+/// caught up.
 async fn hand_over(shard: Arc<Shard>, sound: BTreeSet<NodeId>) {
     match shard.hand_over_to(&sound).await {
         Ok(()) => warn!(shard = %shard.id, "handed the shard over, because this node is damaged"),
@@ -58,6 +59,6 @@ async fn resign(shard: Arc<Shard>, heirs: Vec<NodeId>) {
         return;
     }
     shard.group.resign(&heirs).await;
-    // The shard stays closed until another node leads it, or the lease is over.
+    // Answer no checks from memory until another node leads the shard, or the leader lease has expired.
     let _ = timeout(shard.context.tuning.timing.leader_lease(), shard.leadership_change()).await;
 }

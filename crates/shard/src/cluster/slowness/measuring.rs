@@ -1,5 +1,5 @@
-//! Times a sync and the round trips to the other nodes, and exchanges the results with them. An idle cluster in which
-//! no node is slow measures nothing.
+//! Measures the latency of a disk sync and of the round trips to the other nodes, and exchanges the results with them.
+//! An idle cluster in which no node is slow measures nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ use crate::{
 
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Measures until the node stops. `place` names its disk.
+/// Measures this node's latencies until it stops. `place` identifies its disk in messages.
 pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: String) {
     let mut probe = Probe { writer, clock: context.clock.clone(), under_way: None, last: Duration::ZERO, submitted: 0 };
     let (me, mut verdict, mut due) = (context.me.node, Verdict::default(), Instant::now());
@@ -44,7 +44,8 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
         let (sync, answers) = join(probe.time(), join_all(nodes.iter().map(|node| exchange(&context, *node)))).await;
         let (round_trips, others): (Vec<Duration>, Vec<Speed>) = answers.into_iter().flatten().unzip();
         let round_trip = round_trips.into_iter().min().unwrap_or_default();
-        // The node's own load is no reason to give shards away, because the load would follow them.
+        // Subtract the delay from this node's own load. That is no reason to give up leaderships, because the load
+        // would follow them.
         let of_load = delay_by_load(lateness);
         let was_slow = verdict.slow.is_some();
         verdict.note(
@@ -75,7 +76,7 @@ fn sentence(node: NodeId, place: &str, Finding { part, own, others, .. }: Findin
     )
 }
 
-/// Tells a node this node's speed. Returns the round trip, and that node's speed.
+/// Sends this node's latency report to `node`. Returns the round-trip time, and that node's report.
 async fn exchange(context: &MemberContext, node: NodeId) -> Option<(Duration, Speed)> {
     let (method, body) = (Method::Speed.code(), wire::encode(&context.speeds.last(context.me.node)));
     let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: EXCHANGE_TIMEOUT };
@@ -85,15 +86,15 @@ async fn exchange(context: &MemberContext, node: NodeId) -> Option<(Duration, Sp
     Some((began.elapsed(), speed))
 }
 
-/// Sends one small write at a time through the log writer. The writer's thread stops the clock, so that tasks which
-/// wait for a processor don't count.
+/// Measures the disk's sync latency by sending one small write at a time through the log writer. The end time is taken
+/// on the writer's thread, so that waiting for a processor isn't counted.
 struct Probe {
     writer: LogWriter,
     clock: Arc<dyn Clock>,
-    /// When the write began, and where it tells when it has ended.
+    /// The start time of the running write, and the channel on which its end time arrives, both in microseconds.
     under_way: Option<(u64, oneshot::Receiver<u64>)>,
     last: Duration,
-    /// The count of the writer after the probe's last write.
+    /// The log writer's count of submitted writes after the last probe. If it hasn't changed, the node is idle.
     submitted: u64,
 }
 
@@ -102,7 +103,8 @@ impl Probe {
         self.under_way.is_none() && self.writer.submitted() == self.submitted
     }
 
-    /// Returns how long a write takes. It waits for one look at most, and then answers with what it knows.
+    /// Returns how long a synced write takes. If the write outlasts one sampling interval, it returns the time so far,
+    /// or the previous result if that is greater.
     async fn time(&mut self) -> Duration {
         let (began_us, mut ended) = self.under_way.take().unwrap_or_else(|| self.write());
         let until = |us: u64| Duration::from_micros(us.saturating_sub(began_us));
@@ -118,7 +120,7 @@ impl Probe {
         let (began_us, clock, (tell, ended)) = (self.clock.monotonic_us(), self.clock.clone(), oneshot::channel());
         let mut set = WriteSet::new();
         set.delete(Family::RaftMeta, keys::probe());
-        // The writer reports its errors itself, and nobody listens once the node stops.
+        // Ignore errors. The writer reports its own, and the receiver is gone only when the node stops.
         let done = Box::new(move |_| _ = tell.send(clock.monotonic_us()));
         self.writer.submit(LogWrite { set, synced: true, done: Some(done) });
         self.submitted = self.writer.submitted();

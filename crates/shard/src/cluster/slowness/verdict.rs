@@ -1,4 +1,5 @@
-//! Decides whether this node is far slower than the others. It says so within seconds, and takes it back only slowly.
+//! Decides whether this node is far slower than the others. It has hysteresis: a node becomes slow within seconds, but
+//! recovers only gradually.
 
 use std::time::Duration;
 
@@ -9,16 +10,17 @@ use crate::cluster::{
     speeds::{Part, Speed},
 };
 
-/// A node is far slower if it takes at least this long, and [`SLOWER`] times as long as most others. Once it is slow,
-/// half of that keeps it so.
+/// A node is far slower if its latency is at least this, and [`SLOWDOWN_FACTOR`] times that of most others. Once it is
+/// slow, half of that keeps it slow.
 const SLOW_MIN: Duration = Duration::from_millis(50);
 const SLOWER: u32 = 5;
-/// It becomes slow if it was far slower at this many of the last eight looks.
+/// A node becomes slow if it was far slower in this many of the last eight samples.
 const LOOKS_TO_BECOME: u32 = 6;
-/// This many keep it slow. Every disk has a single slow sync now and then.
+/// A slow node stays slow if it was far slower in this many of the last eight samples. One isn't enough, because every
+/// disk has a slow sync now and then.
 const LOOKS_TO_STAY: u32 = 2;
 
-/// What was far slower here than on most other nodes.
+/// A measurement in which this node's disk or links were far slower than those of most other nodes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Finding {
     pub part: Part,
@@ -29,19 +31,19 @@ pub(super) struct Finding {
 
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
-    /// A bit for each of the last looks, which is set if this node was far slower.
+    /// One bit for each of the last eight samples, which is set if this node was far slower.
     looks: u8,
-    /// The last finding, while the node is slow.
+    /// The latest slow measurement, for as long as the node counts as slow.
     pub slow: Option<Finding>,
 }
 
 impl Verdict {
-    /// Returns whether further looks are needed even if the node is idle.
+    /// Returns whether further samples are needed even if the node is idle.
     pub(super) fn is_open(&self) -> bool {
         self.looks != 0 || self.slow.is_some()
     }
 
-    /// Returns whether the node is slow, and not just waiting until it has been well for long enough.
+    /// Returns whether the node is still measurably slow, and not just waiting out its recovery period.
     pub(super) fn is_slow_now(&self) -> bool {
         self.slow.is_some() && self.looks.count_ones() >= LOOKS_TO_STAY
     }
@@ -71,7 +73,8 @@ mod tests {
     use super::*;
     use crate::cluster::mesh::LOOK_EVERY;
 
-    /// Returns the looks at which the verdict changes, within two minutes. The numbers are times of syncs in ms.
+    /// Simulates two minutes, and returns the numbers of the samples at which the node becomes slow or recovers. The
+    /// inputs are sync latencies in milliseconds.
     fn changes(own: impl Fn(u32) -> u64, others: &[u64]) -> Vec<u32> {
         let speed = |ms| Speed { sync: Duration::from_millis(ms), ..Speed::default() };
         let (mut verdict, began, others) =

@@ -44,7 +44,7 @@ impl ShardReply {
 }
 
 impl Limits {
-    /// Asks one shard to decide a check and take its cost. `wait` supplies the deadlines, and is called only if this
+    /// Calls one shard to decide a check and take its cost. `wait` supplies the deadlines, and is called only if this
     /// node can't answer from its own memory.
     pub(super) async fn ask_to_check(
         &self,

@@ -24,8 +24,8 @@ pub(super) struct Attempt {
     /// request share a reservation.
     pub hold: HoldId,
     pub nonce: u128,
-    /// Set under older storage formats, where no shard records the decision. A reservation that nobody ends then
-    /// expires and counts as spent.
+    /// Set under older storage formats, where no shard records the decision. A reservation that is never committed or
+    /// released then expires, and counts as spent.
     pub lapses: bool,
 }
 
@@ -76,8 +76,8 @@ impl Attempt {
         router.submit(shard, EndHold { id, attempt, is_admitted }, deadline).await.applied()
     }
 
-    /// Commits the reservations on all `holders`. If all of them confirm, it tells the `decider` shard to delete its
-    /// record of the decision, which nobody needs any more.
+    /// Commits the reservations on all `holders`. If all of them confirm, it has the `decider` shard delete its record
+    /// of the decision, which is no longer needed.
     pub(super) async fn commit(self, router: Arc<Router>, holders: Vec<ShardId>, decider: Option<ShardId>) {
         let ended = join_all(holders.into_iter().map(|shard| self.end_hold(&router, shard, true))).await;
         if let Some(decider) = decider.filter(|_| ended.iter().all(Option::is_some)) {

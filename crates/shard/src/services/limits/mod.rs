@@ -13,8 +13,9 @@
 //! coordinates. It first *holds* (reserves) the cost on the shards, and then commits or releases the holds. A check on
 //! one shard goes there too if it must read before it takes, or if its leader's reply doesn't decide it.
 //!
-//! If a shard doesn't reply, [`asking`] finds out why. An overloaded shard fails the check. For a shard that is down,
-//! the policy's `on_unavailable` decides: it fails open, fails closed, or applies this node's own share of the limit.
+//! If a shard doesn't reply, [`shard_call`] finds out why. An overloaded shard fails the check. For a shard that is
+//! down, the policy's `on_unavailable` decides: it fails open, fails closed, or applies this node's own share of the
+//! limit.
 //!
 //! # Invariants
 //!
@@ -28,7 +29,7 @@
 //!
 //! # Other files
 //!
-//! [`placing`] maps items to shards, [`batch`] shares messages among many checks, and [`bans`] logs the bans that
+//! [`locator`] maps items to shards, [`batch`] shares messages among many checks, and [`bans`] logs the bans that
 //! denials cause. [`leases`] extends and settles leases, [`date`] gives quotas their calendar, and [`overdue`] finishes
 //! the checks of coordinators that have died.
 
@@ -69,7 +70,7 @@ use crate::{
     },
 };
 
-/// The pause before retrying a refund, a settlement or a ban that its shard has asked to wait.
+/// The backoff before retrying a refund, a settlement or a ban that its shard has deferred.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// How long a node tries to commit or release the tokens that a multi-shard check has reserved.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,7 +1,7 @@
-//! The recovery of the two-phase commit: it finishes multi-shard checks whose coordinating node has died or given up.
+//! The recovery of the two-phase commit: it finishes multi-shard checks whose coordinating node has died or timed out.
 //!
-//! A shard with an overdue reservation asks the deciding shard for the outcome. That question also aborts the check if
-//! it is still undecided. A deciding shard with an overdue admission tells the other shards to commit.
+//! A shard with an overdue reservation requests the outcome from the deciding shard. That request also aborts the check
+//! if it is still undecided. A deciding shard with an overdue admission tells the other shards to commit.
 
 use std::{sync::Arc, time::Duration};
 

@@ -128,7 +128,7 @@ async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, s
         return settle_here(router, shard, id, spent);
     }
     let (method, body) = (Method::SettleAhead.code(), wire::encode(&(id, spent)));
-    // Nobody sends this again, so the leader must accept it for as long as the reservation lasts.
+    // This request is never retried, so the leader must accept it for as long as the reservation lasts.
     let request = Request { lane: Lane::Data, method, shard, body, timeout: Duration::from_micros(HOLD_LEASE_US) };
     let answer = timeout(SETTLE_TIMEOUT, router.context.links.call(node, request)).await;
     matches!(answer, Ok(Ok(body)) if wire::decode(&body) == Ok(true))

@@ -5,7 +5,8 @@
 //! That entry is the commit point. The node then commits or releases the holds. If it dies first, their shards
 //! [ask the decider](crate::services::limits::overdue).
 //!
-//! Under older storage formats, the decider records nothing, and a hold that nobody ends expires and counts as spent.
+//! Under older storage formats, the decider records nothing, and a hold that is never committed or released expires and
+//! counts as spent.
 
 use futures::future::join_all;
 use onceward_core::{cluster::ShardId, limits::Mode};
@@ -47,7 +48,8 @@ impl Coordinator {
                         true => decided_by = Some(part.shard),
                         false => self.held.push(part.shard),
                     }
-                    // These results assume that the cost is taken, so keep them aside until all shards have allowed it.
+                    // These results assume that the cost is taken, so don't record them until all shards have allowed
+                    // it.
                     taken.push((part, decision));
                     continue;
                 }

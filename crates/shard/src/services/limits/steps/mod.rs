@@ -429,7 +429,7 @@ impl Backoff {
         Backoff { longest: BACKOFF_MIN, until }
     }
 
-    /// Returns the next pause, or `None` at the deadline. Half of it is random, so that checks that wait for the same
+    /// Returns the next backoff, or `None` at the deadline. Half of it is random, so that checks that wait for the same
     /// reservations don't all retry at once.
     fn next(&mut self, now: Instant, entropy: &dyn Entropy) -> Option<Duration> {
         let part = (entropy.nonce() % 1_024) as u32;
