@@ -1,4 +1,4 @@
-//! Makes Rust of the messages in `proto`.
+//! Generates Rust code from the protobuf files in `proto`.
 
 use std::error::Error;
 

@@ -1,4 +1,4 @@
-//! `POST /v1/configuration/diff`: checks a whole configuration, and lists the changes that would put it in force.
+//! `POST /v1/configuration/diff`: validates a whole configuration, and lists the changes that would apply it.
 
 use std::sync::Arc;
 
@@ -27,10 +27,10 @@ use crate::{
     report::{DiffOut, Listed, Report, Section},
 };
 
-/// No section holds more.
+/// An upper bound on the number of entries in any section of a configuration.
 const ENTRIES_MAX: usize = 1_000;
 
-/// A comparison holds everything that the cluster has, so a node makes one at a time.
+/// Lets a node run only one comparison at a time, because each loads the cluster's whole configuration into memory.
 static COMPARING: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone)]
@@ -64,7 +64,8 @@ pub struct DiffBody {
     owners: Field<RawObject>,
 }
 
-/// An empty section prunes all, so `[]` doesn't stand for one.
+/// The entries of one section, as a JSON object keyed by name. `[]` is not accepted as an empty section, because an
+/// empty section prunes every entry.
 struct Entries<T>(ByName<T, ENTRIES_MAX>);
 
 impl<'de, T: FromJson<'de>> FromJson<'de> for Entries<T> {
@@ -108,7 +109,7 @@ pub async fn diff_configuration(
         Right::Policies if only_reads && has(Right::Limits).is_ok() => Ok(()),
         right => has(right),
     };
-    // No tenant may make a node read a large body.
+    // Check permissions before reading the body, so that a tenant's API token can't make the node read a large one.
     if Section::ALL.into_iter().all(|section| may_compare(section).is_err()) {
         return Err(Problem::new(Code::Forbidden, "this token may change no section of a configuration"));
     }
@@ -155,7 +156,7 @@ pub async fn diff_configuration(
 
 struct Reader {
     validator: Validator,
-    /// The sections that the body has.
+    /// The sections that are present in the request body.
     sections: Vec<Section>,
 }
 

@@ -1,4 +1,5 @@
-//! The section `envoy_domains`. The cluster stores a domain as text, so its lines are compared.
+//! Compares the `envoy_domains` section of a configuration. The cluster stores each domain as text, so the comparison
+//! is line by line.
 
 use onceward_api::App;
 use onceward_gateway::api::domains::{self, DOMAIN_BODY_BYTES_MAX};

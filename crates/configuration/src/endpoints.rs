@@ -1,4 +1,4 @@
-//! The section `operational_endpoints`. The name of an entry is the endpoint's uid.
+//! Compares the `operational_endpoints` section of a configuration. Each entry is named by its endpoint's uid.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub const FIELDS: [&str; 13] = [
     "oauth",
 ];
 
-/// Returns the endpoints as they will be after the changes.
+/// Adds this section's changes to `report`, and returns the endpoints as they will be after those changes.
 pub async fn compare(
     report: &mut Report,
     app: &App,
@@ -68,7 +68,7 @@ pub async fn compare(
         report.refuse_unknown(&at, &entry, &FIELDS);
         let Some(mut wanted) = report.checked(&at, read(&name, &entry))? else { continue };
         if has_credentials(&wanted.spec.url) {
-            // No call shows a stored password, so a new one would go unnoticed.
+            // The API never returns a stored password, so the diff couldn't detect that it has changed.
             report.refuse(&at, "url", "must have no user or password; send them in the header Authorization");
             continue;
         }
@@ -85,7 +85,7 @@ pub async fn compare(
         let (mut fields, id) = (None, stored.get(&name).map(|endpoint| endpoint.id.to_string()));
         if let Some(endpoint) = stored.get(&name) {
             let before = described(app, endpoint, wanted.secret.is_some(), deadline()).await?;
-            // A chat's URL is its password.
+            // The webhook URL of a chat service is itself a credential, so it is masked.
             let hides_url = [&before, &wanted].iter().any(|it| it.spec.options.has_own_body());
             fields = Some(changes(&settings(app, &before, hides_url)?, &settings(app, &wanted, hides_url)?));
         }
@@ -95,7 +95,8 @@ pub async fn compare(
     Ok(after)
 }
 
-/// An endpoint without a uid goes by its id. A uid must not read like an id, so the name has a hyphen.
+/// Returns the endpoint's entry name: its uid, or else its id. The id is written with a hyphen, because an entry name
+/// must be a valid uid, and a uid must not look like an id.
 fn name_of(endpoint: &EndpointView) -> String {
     endpoint.uid.as_ref().map_or_else(|| endpoint.id.to_string().replace('_', "-"), |uid| uid.as_str().to_owned())
 }
@@ -105,7 +106,8 @@ fn read(name: &str, entry: &RawObject) -> Result<Described, Problem> {
     endpoint::parse(within(entry.text(), WEBHOOKS_BODY_BYTES_MAX)?)
 }
 
-/// An entry without a secret keeps the one that its endpoint has, so that is read only `with_secret`.
+/// Loads and decrypts the settings of a stored endpoint for comparison. The signing secret is read only if
+/// `with_secret` is set, because an entry that omits it keeps the stored one.
 async fn described(
     app: &App,
     stored: &EndpointView,

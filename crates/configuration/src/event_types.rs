@@ -1,4 +1,4 @@
-//! The section `event_types`. Pruning archives a type, as the API's `DELETE` does.
+//! Compares the `event_types` section of a configuration. Pruning archives an event type, as the API's `DELETE` does.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub async fn compare(
         let Some(change) = Change::write(SECTION, &name, fields) else { continue };
         report.checked(&at, event_type::check_schemas(app, spec.schemas.as_deref(), spec.validates))?;
         report.writes.push(change);
-        // Compiling a schema takes a while.
+        // Compiling a JSON Schema is slow, so let other tasks run between entries.
         tokio::task::yield_now().await;
     }
     Ok(())
@@ -50,7 +50,7 @@ fn read(name: &str, entry: &RawObject) -> Result<EventTypeSpec, Problem> {
 
 fn differences(before: &EventTypeSpec, after: &EventTypeSpec) -> Vec<FieldChange> {
     let mut fields = changes(&settings(before), &settings(after));
-    // Customers see the properties of a schema in their order.
+    // The order of a schema's properties is visible to customers, so reordering them counts as a change.
     let schemas = |spec: &EventTypeSpec| spec.schemas.as_deref().and_then(onceward_yaml::compact);
     if fields.is_empty() && schemas(before) != schemas(after) {
         fields.push(FieldChange { field: "the order in schemas".to_owned(), before: None, after: None });

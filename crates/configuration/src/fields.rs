@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 
-/// The only member of an object that stands for a secret.
+/// The single key of the placeholder object that replaces a secret during a comparison.
 const SECRET: &str = "\0secret";
 const MASK: &str = "****";
 
@@ -24,12 +24,13 @@ pub struct FieldChange {
     pub after: Option<Value>,
 }
 
-/// Returns the value that stands for a secret.
+/// Returns a placeholder for a secret. It holds the secret's hash, so it can be compared, and it is masked in the
+/// output.
 pub fn secret(bytes: &[u8]) -> Value {
     json!({ SECRET: hex::encode(Sha256::digest(bytes)) })
 }
 
-/// Returns the JSON of an answer, without the members that describe no setting.
+/// Serializes an API response body, without `revision` and `warnings`, which are not settings.
 pub fn settings_of(answer: impl Serialize) -> Value {
     let mut value = json!(answer);
     if let Some(members) = value.as_object_mut() {
@@ -55,7 +56,7 @@ fn compare(path: &str, before: Option<&Value>, after: Option<&Value>, found: &mu
             }
         }
         (Some(Value::Array(old)), Some(Value::Array(new))) => {
-            // An element that was added or removed doesn't make those behind it differ.
+            // Skip the common suffix, so that adding or removing an element doesn't make all later ones differ.
             let same_end = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
             let (old, new) = (&old[..old.len() - same_end], &new[..new.len() - same_end]);
             for at in 0..old.len().max(new.len()) {

@@ -1,4 +1,5 @@
-//! The section `gates`. Gates name policies and share the hosts, so each is checked against all that there will be.
+//! Compares the `gates` section of a configuration. Gates refer to policies and can't have a host in common, so each is
+//! validated against all policies and gates as they will be after the changes.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use crate::{
 
 const SECTION: Section = Section::Gates;
 
-/// A change, and the hosts that its gate has afterwards.
+/// A change to a gate, and the hosts that the gate has after it.
 type Step = (Change, Vec<String>);
 
 pub async fn compare(
@@ -53,7 +54,8 @@ pub async fn compare(
         let (at, before) = (SECTION.path(&name), stored.iter().find(|gate| gate.name.as_str() == name));
         let Some(entry) = entry else { continue };
         let Some(gate) = report.checked(&at, read(gateway, &name, before, &entry))? else { continue };
-        // The error of a policy is enough. Each of its limits would repeat it.
+        // Skip this check if the gate uses an invalid policy. That error is already reported, and each of the gate's
+        // limits would repeat it.
         if !policies.refused.iter().any(|name| gate.spec.uses(name)) {
             let warnings = report.checked(&at, gates::policies::check(&gate.spec, &policies.after))?;
             report.warn(&at, warnings.unwrap_or_default());
@@ -86,8 +88,8 @@ fn read(gateway: &Gateway, name: &str, stored: Option<&Gate>, entry: &RawObject)
     Ok(Gate { spec: gates::read(gateway, &name, stored.map(|gate| &gate.spec), json)?, name, revision: 0 })
 }
 
-/// Refuses changes of policies that would break a gate which the configuration doesn't list, and warns of those that
-/// would spoil it.
+/// Checks the policy changes against a gate that the configuration doesn't list. Reports the errors and warnings that
+/// they would newly cause for the gate.
 fn check_kept(report: &mut Report, gate: &Gate, policies: &Policies) {
     if !policies.refused.is_empty() {
         return;
@@ -101,10 +103,11 @@ fn check_kept(report: &mut Report, gate: &Gate, policies: &Policies) {
     }
 }
 
-/// The masks of an answer differ with each encryption, so the secrets themselves are compared.
+/// Returns a gate's settings as JSON for comparison. It uses hashes of the decrypted secrets, because the masks in an
+/// API response differ with each encryption.
 fn settings(app: &App, gate: &Gate) -> Value {
     let mut value = settings_of(GateAnswerBody::new(gate, Masks(None), Vec::new()));
-    // A secret that this node can't decrypt differs from all others.
+    // A secret that this node can't decrypt compares as different from every real secret.
     let compared = |sealed| secret(reveal(&app.vault, sealed).as_deref().unwrap_or_default());
     for (at, route) in gate.spec.routes.iter().enumerate() {
         let Some(receive) = &route.receive else { continue };

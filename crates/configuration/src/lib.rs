@@ -1,10 +1,10 @@
-//! Compares a configuration with what the cluster has, for `onceward diff` and `onceward apply`. The command makes
-//! each change with the usual call, so rights and the audit log are those of that call.
+//! Compares a declarative configuration with the cluster's state, for `onceward diff` and `onceward apply`. The CLI
+//! then makes each change through the ordinary API call, so that call's permission check and audit entry apply.
 //!
-//! - `diff`: the operation; `report`, `fields`: its answer
+//! - `diff`: the HTTP handler; `report`, `fields`: its response
 //! - `policies`, `gates`, `event_types`, `domains`, `endpoints`: the sections of a configuration
-//! - `owners`: whose entries a run may prune
-//! - [`schema`]: the JSON Schema of a file
+//! - `owners`: which entries a run may prune
+//! - [`schema`]: the JSON Schema of a configuration file
 
 mod diff;
 mod domains;

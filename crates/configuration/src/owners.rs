@@ -1,5 +1,5 @@
-//! The owners of entries. A run prunes only the entries of its files' owners, and files without one prune only the
-//! entries that have none.
+//! Ownership of configuration entries, which limits pruning. A run prunes only entries that belong to the owners named
+//! in its files. Files without an owner prune only unowned entries.
 
 use std::collections::BTreeMap;
 
@@ -26,13 +26,14 @@ use utoipa::ToSchema;
 
 use crate::report::Section;
 
-/// No entry has a longer name.
+/// An upper bound on the length of an entry's name, in any section.
 const NAME_BYTES_MAX: usize = 256;
 
-/// The empty name stands for no owner.
+/// The owners of configuration entries, both as the files declare them and as the cluster stores them. The empty name
+/// means "no owner".
 #[derive(Default)]
 pub struct Owners {
-    /// The sections and the entries in the files of each owner. It is empty if no file has one.
+    /// For each owner, the sections and entry names in that owner's files. Empty if no file names an owner.
     listed: BTreeMap<String, BTreeMap<Section, Vec<String>>>,
     stored: BTreeMap<Section, BTreeMap<String, String>>,
 }
@@ -63,7 +64,8 @@ impl Owners {
         self.stored.get(&section).and_then(|owners| owners.get(name)).map_or("", String::as_str)
     }
 
-    /// Returns whether the files have this section for the owner of the entry.
+    /// Returns whether this run may prune the entry, which requires that the files of the entry's owner contain this
+    /// section.
     pub fn may_prune(&self, section: Section, name: &str) -> bool {
         match self.stored(section, name) {
             "" if self.listed.is_empty() => true,
@@ -71,7 +73,7 @@ impl Owners {
         }
     }
 
-    /// Returns the entries whose files have an owner, each with that owner.
+    /// Returns the owner that the files declare for each entry, leaving out files without an owner.
     pub fn claims(&self) -> BTreeMap<(Section, &str), &str> {
         let mut claims = BTreeMap::new();
         for (owner, sections) in self.listed.iter().filter(|(owner, _)| !owner.is_empty()) {

@@ -1,4 +1,4 @@
-//! The section `policies`, and the counts that its changes would lose.
+//! Compares the `policies` section of a configuration, and works out which usage counts the changes would lose.
 
 use onceward_api::{App, bounds::POLICY_BODY_BYTES_MAX, deleted_policies, lost_counts, policies, policy_warnings};
 use onceward_core::{
@@ -19,13 +19,13 @@ use crate::{
 
 const SECTION: Section = Section::Policies;
 
-/// The policies that gates are checked against.
+/// The policies before and after the changes, against which gates are validated.
 pub struct Policies {
     pub before: Vec<Policy>,
     pub after: Vec<Policy>,
-    /// The names of the entries without errors.
+    /// The names of the configuration's valid policy entries.
     pub listed: Vec<PolicyName>,
-    /// The names of the entries that have errors.
+    /// The names of the configuration's invalid policy entries.
     pub refused: Vec<String>,
 }
 
@@ -109,7 +109,7 @@ fn read(app: &App, name: &str, entry: &RawObject) -> Result<Policy, Problem> {
     Ok(Policy { name, revision: 0, created_revision: 0, spec, placement: Default::default() })
 }
 
-/// Warns of the plans that an edit takes from keys, and of the keys that it no longer denies.
+/// Returns warnings about a policy edit that removes a plan which keys are assigned to, or that stops denying a key.
 async fn side_effects(
     app: &App,
     before: &Policy,
@@ -132,7 +132,8 @@ async fn side_effects(
     Ok(warnings)
 }
 
-/// Returns the counts that an edit loses. Only a run that prunes may lose any.
+/// Returns a description of the usage counts that a policy edit would lose. Such an edit is reported as an error unless
+/// the run prunes.
 fn check_edit(report: &mut Report, at: &str, before: &PolicySpec, after: &PolicySpec) -> Option<String> {
     if before.keep_periods() > 0 && after.kind.calendar().is_none() {
         let message = "must stay calendar while the policy keeps periods; first apply keep_periods: 0";

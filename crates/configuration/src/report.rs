@@ -1,4 +1,4 @@
-//! The answer of a comparison, and how the sections add to it.
+//! The response of a configuration diff, and the builder to which each section adds its changes, warnings and errors.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,8 @@ use utoipa::ToSchema;
 
 use crate::{fields::FieldChange, owners::Owners};
 
-/// The entries of a section by name. One that has the wrong type is `None`, and its error is reported already.
+/// The entries of one configuration section, by name. An entry of the wrong JSON type is `None`, and its error has
+/// already been reported.
 pub type Listed<T> = BTreeMap<String, Option<T>>;
 
 /// The sections are in the order in which they are written. Deletions come last, in the opposite order.
@@ -46,7 +47,7 @@ impl Section {
         }
     }
 
-    /// The calls that change the section need this permission.
+    /// Returns the permission that is needed to change this section.
     pub fn right(self) -> Right {
         match self {
             Section::Policies | Section::EnvoyDomains => Right::Policies,
@@ -66,7 +67,7 @@ impl Section {
         }
     }
 
-    /// Returns the path of an entry in the request.
+    /// Returns the path of an entry in the request body, such as `gates["shop"]`, for errors and warnings.
     pub fn path(self, name: &str) -> String {
         format!("{}[{:?}]", self.name(), name.chars().take(256).collect::<String>())
     }
@@ -101,7 +102,8 @@ pub struct Change {
 }
 
 impl Change {
-    /// `fields` is `None` if the cluster has no such entry. Returns `None` if nothing differs.
+    /// Builds an update from the differing `fields`, or a creation if `fields` is `None` because the cluster has no
+    /// such entry. Returns `None` if nothing differs.
     pub fn write(section: Section, name: &str, fields: Option<Vec<FieldChange>>) -> Option<Change> {
         let action = if fields.is_some() { Action::Update } else { Action::Create };
         let change = Change { action, fields: fields.unwrap_or_default(), ..Change::delete(section, name) };
@@ -135,7 +137,7 @@ pub struct DiffOut {
 pub struct Report {
     pub prunes: bool,
     pub owners: Owners,
-    /// The changes that come before the last deletions. Those of one section are in their order.
+    /// All changes except the deletions that run last. Within a section, they are in the order in which to apply them.
     pub writes: Vec<Change>,
     deletions: Vec<Change>,
     warnings: Vec<Warning>,
@@ -147,12 +149,14 @@ impl Report {
         Report { prunes, owners, writes: Vec::new(), deletions: Vec::new(), warnings: Vec::new(), validator }
     }
 
-    /// Notes an entry that only the cluster has, unless it is another owner's.
+    /// Records the deletion of an entry that is in the cluster but not in the configuration, unless it belongs to
+    /// another owner.
     pub fn unlisted(&mut self, deletion: Change) {
         self.deletions.extend(Some(deletion).filter(|it| self.owners.may_prune(it.section, &it.name)));
     }
 
-    /// `at` is the path of the entry. `field` is empty if the error is about all of it.
+    /// Records a validation error. `at` is the path of the entry, and `field` is empty if the error concerns the whole
+    /// entry.
     pub fn refuse(&mut self, at: &str, field: &str, message: impl Into<String>) {
         self.validator.refuse(if field.is_empty() { at.to_owned() } else { format!("{at}.{field}") }, message);
     }
@@ -161,7 +165,8 @@ impl Report {
         self.warnings.extend(messages.into_iter().map(|message| Warning { field: at.to_owned(), message }));
     }
 
-    /// Notes what is wrong with an entry, and returns `None` for it. Only a failure of the cluster ends the comparison.
+    /// Returns the value of `outcome`, or records its validation errors for the entry at `at` and returns `None`. Only
+    /// a server error aborts the comparison.
     pub fn checked<T>(&mut self, at: &str, outcome: Result<T, Problem>) -> Result<Option<T>, Problem> {
         match outcome {
             Ok(value) => return Ok(Some(value)),
@@ -172,7 +177,8 @@ impl Report {
         Ok(None)
     }
 
-    /// The Svix API ignores unknown fields. In a file they are mistakes.
+    /// Records an error for each field of `entry` that is not in `known`. The Svix-compatible API ignores unknown
+    /// fields, but in a configuration file they are mistakes.
     pub fn refuse_unknown(&mut self, at: &str, entry: &RawObject, known: &[&str]) {
         let names: BTreeMap<String, IgnoredAny> = serde_json::from_str(entry.text()).unwrap_or_default();
         for name in names.keys().filter(|name| !known.contains(&name.as_str())) {
@@ -180,7 +186,8 @@ impl Report {
         }
     }
 
-    /// Refuses more new entries than fit beside the `stored` ones. Deletions make no room, because they come last.
+    /// Records an error if `new` entries on top of the `stored` ones would exceed the section's limit. Deletions don't
+    /// free capacity, because they are applied last.
     pub fn check_room(&mut self, section: Section, stored: usize, new: usize) {
         let max = section.entries_max();
         if new > 0 && (stored + new) as u64 > max {
@@ -189,7 +196,8 @@ impl Report {
         }
     }
 
-    /// An entry in a file without an owner keeps the one that it has, unless it is new.
+    /// Adds the changes of ownership to the report. An existing entry that is listed in a file without an owner keeps
+    /// its stored owner.
     fn change_owners(&mut self) {
         let owners = std::mem::take(&mut self.owners);
         let claims = owners.claims();
@@ -236,7 +244,8 @@ impl Report {
     }
 }
 
-/// Refuses an entry that its own call would find too large.
+/// Returns an entry's bytes, or an error if they exceed `bytes_max`, the body limit of the API call that would write
+/// the entry.
 pub fn within(text: &str, bytes_max: usize) -> Result<&[u8], Problem> {
     match text.len() {
         bytes if bytes <= bytes_max => Ok(text.as_bytes()),
@@ -244,7 +253,7 @@ pub fn within(text: &str, bytes_max: usize) -> Result<&[u8], Problem> {
     }
 }
 
-/// Turns the error about a name in a path into one about the name of an entry.
+/// Rewords an error about a name in a URL path as an error about the name of a configuration entry.
 pub fn about_name(problem: Problem) -> Problem {
     let messages: Vec<String> = problem.errors.into_iter().map(|error| error.message).collect();
     Problem::invalid(format!("the name {}", messages.join("; ")))

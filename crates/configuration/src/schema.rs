@@ -1,4 +1,4 @@
-//! The JSON Schema of a configuration file, for editors. It is made from the descriptions of the API's bodies.
+//! The JSON Schema of a configuration file, for editors. It is derived from the OpenAPI schemas of the request bodies.
 
 use std::sync::LazyLock;
 
@@ -13,7 +13,8 @@ use utoipa::{OpenApi, ToSchema};
 
 use crate::{endpoints, event_types};
 
-/// These fields exist so that an answer can be sent back. A file has no use for them.
+/// Fields that a request body accepts only so that a client can send a response back as it is. Configuration files
+/// don't have them.
 const OF_ANSWERS: [&str; 5] = ["name", "revision", "pending_shards", "pending_nodes", "warnings"];
 
 #[derive(OpenApi)]

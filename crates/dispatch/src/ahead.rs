@@ -1,5 +1,5 @@
-//! An endpoint's deliveries that are due, read, and not started. New messages go before those that are sent again, so a
-//! job doesn't make them late.
+//! The read-ahead buffer of an endpoint: due deliveries that have been read but not started. New messages go before
+//! retries and redeliveries, so that a redelivery job doesn't delay them.
 
 use std::collections::VecDeque;
 
@@ -11,12 +11,13 @@ use crate::bounds::{OVERTAKING_MAX, READ_AHEAD};
 pub(crate) struct Ahead {
     new: VecDeque<DueDelivery>,
     old: VecDeque<DueDelivery>,
-    /// How many new ones were taken since the last old one.
+    /// How many new messages have been taken since the last retry or redelivery.
     overtaking: usize,
 }
 
 impl Ahead {
-    /// Keeps the first deliveries of each kind. Returns whether any were left out.
+    /// Replaces the buffer's contents with `found`, keeping at most `READ_AHEAD` new deliveries and as many old ones.
+    /// Returns whether any were left out.
     pub(crate) fn replace(&mut self, found: impl Iterator<Item = DueDelivery>) -> bool {
         self.clear();
         let mut is_cut = false;

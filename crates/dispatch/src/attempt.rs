@@ -1,4 +1,5 @@
-//! One attempt to make a delivery: it reads the rows, sends what they say at that moment, and returns the outcome.
+//! One delivery attempt: reads the delivery and its endpoint from the shard, sends the request with the settings of
+//! that moment, and returns the outcome.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,10 +36,11 @@ use crate::{
     verdict::{as_chat_means_it, verdict, verdict_in_inbox},
 };
 
-/// A token from before the client got its role has 403.
+/// The statuses by which a receiver rejects an OAuth token. 403 is included because a token that was issued before the
+/// client got its role causes it.
 const REFUSES_TOKEN: [u16; 2] = [401, 403];
 
-/// What all shards of a node share.
+/// The state that all dispatchers of a node share.
 pub(crate) struct Node {
     pub config: DispatchConfig,
     pub sender: Arc<dyn Exchange>,
@@ -51,44 +53,44 @@ pub(crate) struct Node {
     pub entropy: Arc<dyn Entropy>,
 }
 
-/// A delivery of an endpoint.
+/// A delivery that has been started for an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Delivery {
     pub endpoint: EndpointKey,
     pub item: DueItem,
     pub payload_bytes: usize,
-    /// What was known about the endpoint when the attempt began.
+    /// The endpoint's health when the attempt began.
     pub health: EndpointHealth,
     pub began: Instant,
 }
 
-/// How an attempt ended.
+/// The result of a delivery attempt, as reported to the dispatcher.
 #[derive(Debug)]
 pub(crate) enum Ended {
     Made(Box<DeliveryOutcome>, Urgency),
-    /// A probe has failed, and is not recorded.
+    /// A probe (an early retry of an inbox event) failed. The failure is not written to the log.
     Probed {
         was_sent: bool,
         status: u16,
     },
-    /// This node doesn't lead any more, or its lease has ended.
+    /// This node is no longer the leader, or its leader lease has expired.
     NotLeading,
-    /// The delivery isn't pending any more, or its endpoint takes no deliveries.
+    /// The delivery is no longer pending, or its endpoint is disabled or deleted.
     NothingToDo,
-    /// The attempt was not finished: the rows couldn't be read, or its task ended.
+    /// The attempt has no outcome, because the rows couldn't be read or its task ended early.
     Crashed,
 }
 
-/// What the rows say about a delivery.
+/// The stored data that an attempt needs: the endpoint, the delivery and its event.
 struct Found {
     target: Target,
     delivery: PendingDelivery,
-    /// It is read only for a template, a preset or a second signature.
+    /// The message's event. It is loaded only if the endpoint has a template, a preset or a second signature.
     event: Option<Event>,
     omits_failed_probes: bool,
 }
 
-/// What a delivery needs of its endpoint, decrypted.
+/// An endpoint's URL, headers and credentials, decrypted for one attempt.
 struct Revealed {
     url: String,
     headers: Vec<(String, Bytes)>,
@@ -116,11 +118,11 @@ impl Revealed {
     }
 }
 
-/// A delivery that only has to be sent.
+/// An attempt that is fully prepared and only has to be sent.
 struct Ready {
     found: Found,
     outgoing: Outgoing,
-    /// It is not due yet.
+    /// Whether this is a probe, which is sent before the delivery is due.
     is_probe: bool,
     occasion: Occasion,
     started_wall_ms: u64,
@@ -206,7 +208,8 @@ impl Node {
         Ok(Outgoing::ToEndpoint { revealed, message_id, signature, body })
     }
 
-    /// Posts with the endpoint's token. If the receiver refuses that, it posts once more with a new one, if it gets one.
+    /// Posts with the endpoint's OAuth token. If the receiver rejects the token and a new one can be fetched, posts
+    /// once more.
     async fn post_with_token(&self, post: &Post<'_>, grant: (EndpointKey, &Grant), occasion: Occasion) -> Answered {
         let post_with = async |token: &Token| {
             let (authorization, mut post) = (token.authorization(), post.clone());
@@ -240,7 +243,8 @@ impl Node {
         Answered { took: began.elapsed(), ..answered }
     }
 
-    /// Also returns whether the upstream may have got the event.
+    /// Forwards an inbox event to its upstream. Returns the response, and whether the upstream may have received the
+    /// event.
     async fn hand_on(&self, inbox: &Inbox, event: InboxEvent) -> (Answered, bool) {
         let began = Instant::now();
         let response = match &self.config.upstreams {
@@ -260,7 +264,8 @@ impl Node {
         }
     }
 
-    /// Also returns false if an event of an inbox has certainly not reached its upstream.
+    /// Sends a prepared attempt and returns its outcome. The flag is false if the request certainly never reached its
+    /// destination.
     async fn send(
         &self,
         Delivery { endpoint, item, began, .. }: Delivery,
@@ -285,7 +290,7 @@ impl Node {
                     body,
                 };
                 let answered = match &revealed.grant {
-                    // Boxed, because most attempts need none of it.
+                    // Boxed to keep this future small, because most endpoints don't use OAuth.
                     Some(grant) => Box::pin(self.post_with_token(&post, (endpoint, grant), occasion)).await,
                     None => self.sender.post(&post).await,
                 };
@@ -302,7 +307,8 @@ impl Node {
         self.stats.note_attempt(&answered);
         let own = target.retry_schedule_s.iter().flatten().map(|pause_s| Duration::from_secs((*pause_s).into()));
         let (tries, schedule): (u16, &[Duration]) = match (delivery.scheduled_tries, &target.retry_schedule_s) {
-            // The next retry has its time already. Only `Retry-After` can postpone it.
+            // This attempt is outside the retry schedule, so the next retry already has its time. Only `Retry-After`
+            // can postpone it.
             (None, _) => (0, &[Duration::ZERO]),
             (Some(tries), Some(_)) => (tries, &own.collect::<Vec<_>>()),
             (Some(tries), None) if is_of_inbox => (tries, &upstreams::schedule()),
@@ -334,7 +340,7 @@ impl Node {
     }
 }
 
-/// Says in the span of an attempt what was delivered and how that ended.
+/// Records the delivery's ids and the attempt's result in its trace span.
 fn describe(span: &Span, DeliveryOutcome { app, endpoint, message, tries_before, answer, .. }: &DeliveryOutcome) {
     span.set("onceward.app", app.to_string());
     span.set("onceward.endpoint", endpoint.to_string());
@@ -346,11 +352,12 @@ fn describe(span: &Span, DeliveryOutcome { app, endpoint, message, tries_before,
     }
 }
 
-/// Logs each attempt at `debug`, and at `info` only the last attempt of a delivery, so that a busy node's log stays
-/// short.
+/// Logs an attempt: at `info` if the delivery has failed for good, otherwise at `debug`, so that a busy node's log
+/// stays short.
 fn log(DeliveryOutcome { app, endpoint, message, tries_before, answer, verdict, .. }: &DeliveryOutcome) {
     let (attempt, status, took_ms) = (tries_before.saturating_add(1), answer.status_code, answer.duration_ms);
-    // The body of an answer belongs to the receiver and isn't logged. Without an answer, it says what went wrong.
+    // A response body is the receiver's data and is not logged. If there was no response, `body` holds our own error
+    // message.
     let error = if status == 0 { answer.body.as_str() } else { "" };
     macro_rules! line {
         ($level:ident, $outcome:literal) => {
@@ -381,7 +388,7 @@ fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<Fo
     })
 }
 
-/// What is stored of an answer. If the answer was not complete, that is only what went wrong.
+/// Converts a response to the form that is stored. For an incomplete response, only the error message is stored.
 fn receiver_answer(answered: Answered, started_wall_ms: u64, url: String) -> ReceiverAnswer {
     let duration_ms = u32::try_from(answered.took.as_millis()).unwrap_or(u32::MAX);
     let (status_code, body, truncated) = match answered.failure {
@@ -391,12 +398,12 @@ fn receiver_answer(answered: Answered, started_wall_ms: u64, url: String) -> Rec
     ReceiverAnswer { status_code, body, truncated, duration_ms, started_wall_ms, url }
 }
 
-/// How soon an outcome must be recorded.
+/// How soon an attempt's outcome must be written to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Urgency {
-    /// It is a failure, or the next message of a queue waits for it.
+    /// At once, because the attempt failed, or because the next message of an ordered endpoint waits for this one.
     Now,
-    /// It may wait for others, see [`REPORT_EVERY`](crate::bounds::REPORT_EVERY).
+    /// May be batched with later outcomes. See [`REPORT_EVERY`](crate::bounds::REPORT_EVERY).
     Soon,
 }
 

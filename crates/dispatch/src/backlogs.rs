@@ -21,18 +21,19 @@ use crate::{
 };
 
 const COUNT_EVERY: Duration = Duration::from_secs(5);
-/// The pause after a count is at least this many times as long as the count.
+/// The delay before the next count is at least this many times as long as the last count took.
 const PAUSE_FACTOR: u32 = 50;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
     pub inbox: Inbox,
     pub events: u64,
-    /// How long ago the oldest of them has arrived. It is 0 if there is none.
+    /// The age of the oldest waiting event, in seconds, or 0 if there is none.
     pub oldest_s: u64,
 }
 
-/// Ends with the node, and doesn't keep the shards.
+/// Periodically counts the waiting events of each inbox. It holds only weak references, so it doesn't keep shards alive
+/// and returns once the dispatchers are dropped.
 pub(crate) async fn keep_counting(node: Weak<Node>, feeds: Vec<Weak<dyn Feed>>) {
     let mut pause = COUNT_EVERY;
     loop {
@@ -40,7 +41,7 @@ pub(crate) async fn keep_counting(node: Weak<Node>, feeds: Vec<Weak<dyn Feed>>) 
         let Some(node) = node.upgrade() else { return };
         let led: Vec<Arc<dyn Feed>> = feeds.iter().filter_map(Weak::upgrade).filter(|feed| feed.leads()).collect();
         let began = Instant::now();
-        // A replica that is being moved can't be read, and the next leader counts.
+        // Errors are ignored: a replica that is being moved can't be read, and the next leader will do the counting.
         let counting = spawn_blocking(move || led.iter().flat_map(|feed| count(&**feed).unwrap_or_default()).collect());
         let counted = counting.await.unwrap_or_default();
         *node.stats.backlogs.lock() = counted;

@@ -1,8 +1,9 @@
-//! Finds the rate that a receiver accepts, from its 429 responses.
+//! An adaptive rate limit per endpoint, which learns from a receiver's 429 responses how fast it accepts requests.
 //!
-//! Some receivers refuse certain messages at any rate, and slowing down would only starve the others. So the first 429
-//! pauses the endpoint, and further ones count only if many attempts get one. Then the endpoint is limited for some
-//! minutes, as by TCP's congestion control: each 429 pauses it and cuts its rate, and successes raise that again.
+//! Some receivers reject certain messages at any rate, and slowing down would only starve the other messages. So the
+//! first 429 pauses the endpoint, and further ones count only if a large share of the attempts get one. The endpoint is
+//! then limited for some minutes, as in TCP's congestion control: each 429 pauses it and cuts its rate, and successes
+//! raise the rate again.
 //!
 //! The state is per node, because all shards send to the same operational endpoints. It is only in memory, and changes
 //! no delivery's retries: it only delays attempts that are due.
@@ -21,77 +22,81 @@ use tokio::time::Instant;
 use crate::{bounds::PAUSE_MAX, sender::Answered};
 
 const TOO_MANY_REQUESTS: u16 = 429;
-/// The pause if the receiver names none.
+/// How long a 429 without `Retry-After` pauses the endpoint.
 const PAUSE_DEFAULT: Duration = Duration::from_secs(1);
 /// How long an endpoint's state is kept after its last 429.
 const STATE_KEPT: Duration = Duration::from_secs(600);
-/// Attempts per second: at the beginning of a slow start, and at least.
+/// The rate at the beginning of a slow start, and the lowest rate, both in attempts per second.
 const RATE_START: f64 = 0.5;
 const RATE_MIN: f64 = 0.1;
-/// A 429 multiplies the rate by this.
+/// The factor by which a 429 cuts the endpoint's rate.
 const DECREASE: f64 = 0.7;
-/// After a cut, the rate doubles in this time, and four times in twice this time. It is longer after a long pause,
-/// because the next 429 will cost as much.
+/// The shortest time in which the rate doubles after a cut. In twice this time, it doubles four times. After a long
+/// pause a longer time is used, because another 429 would cost an equally long pause.
 const DOUBLING_MIN: Duration = Duration::from_secs(30);
-/// A rate that has doubled this often is no limit any more.
+/// After this many doublings, the rate counts as unlimited.
 const DOUBLINGS_MAX: f64 = 15.0;
-/// A receiver is overloaded if it has refused this share of the last attempts. A lower one is enough if it accepts their
-/// retries.
+/// The share of recent attempts that must get a 429 for the receiver to count as overloaded. The lower share applies if
+/// the receiver accepts retries of the messages that it rejected.
 const OVERLOAD_SHARE: f64 = 0.65;
 const OVERLOAD_SHARE_WITH_RETRIES: f64 = 0.2;
 const OVERLOAD_REFUSALS_MIN: usize = 3;
 const HISTORY_KEPT: usize = 32;
-/// How long an overload limits the endpoint.
+/// How long an endpoint stays rate-limited after its receiver was found to be overloaded.
 const LIMIT_LASTS: Duration = Duration::from_secs(300);
-/// The accepted rate is measured over this many successes.
+/// The number of recent successes from which the receiver's accepted rate is measured.
 const SUCCESSES_KEPT: usize = 8;
-/// After a backlog, the retries of all its refused messages are due together, and must not look like an overload.
+/// How many messages that got a 429 are remembered. It is large because after a backlog all their retries are due
+/// together, and must not look like an overload.
 const REFUSED_KEPT: usize = 1_024;
-/// An attempt that starts late by up to this time doesn't delay the next ones. Timers are coarser than a high rate.
+/// An attempt may start this much late without delaying the following ones. At a high rate, timers are coarser than the
+/// interval between attempts.
 const SLACK: Duration = Duration::from_millis(10);
 
-/// An endpoint that a node slows down.
+/// An endpoint that this node is slowing down because its receiver responded with 429.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct SlowedEndpoint {
     pub endpoint: EndpointKey,
     pub per_second: f64,
-    /// What is left of its pause.
+    /// The remaining time of the endpoint's pause, in milliseconds.
     pub paused_ms: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Backoffs {
     all: Mutex<HashMap<EndpointKey, Backoff>>,
-    /// While it is false, no attempt takes the lock.
+    /// Whether `all` has any entries. While it is false, attempts skip the lock.
     has_any: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Backoff {
-    /// Another URL is another receiver.
+    /// The URL that returned the 429. The state is dropped if the endpoint's URL changes.
     url: String,
     refused_at: Instant,
     resumes_at: Instant,
-    /// Until then, each 429 counts.
+    /// The end of the rate-limited period, during which every 429 counts as a sign of overload.
     limited_until: Instant,
-    /// When the rate was last set, and to what. Successes have raised it to `rate`.
+    /// When the rate was last set to `base_rate`. Successes have since raised it to `rate`.
     set_at: Instant,
     base_rate: f64,
     rate: f64,
-    /// After a cut, the rate rises slowly at first and ever faster, as in CUBIC. Without this, it doubles each second.
+    /// The time in which the rate first doubles after a cut. It rises slowly at first and then ever faster, as in
+    /// CUBIC. `None` means slow start, in which it doubles every second.
     doubling: Option<Duration>,
-    /// The last attempt's place in the even spacing.
+    /// The scheduled start of the last attempt, from which the next one is evenly spaced.
     last_start: Option<Instant>,
     successes: VecDeque<Instant>,
     /// For each of the last responses, whether it was a 429.
     history: VecDeque<bool>,
-    /// The last messages that got a 429.
+    /// The most recent messages that got a 429.
     refused: VecDeque<MessageId>,
-    /// Whether the last retry of one of them was accepted, so that its 429 was not about the message.
+    /// Whether the last retry of a rejected message succeeded, which shows that the 429 was not caused by the message
+    /// itself.
     takes_retries: bool,
 }
 
-/// What an attempt was made for.
+/// The facts about an attempt that decide whether its 429 is a sign of overload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Attempted {
     pub message: MessageId,
@@ -100,7 +105,8 @@ pub(crate) struct Attempted {
 }
 
 impl Backoffs {
-    /// Lets an attempt start if the endpoint's rate allows it, and `throttles` too. Otherwise it returns the wait.
+    /// Lets an attempt start if both the endpoint's adaptive rate and `throttles` allow it. Otherwise returns how long
+    /// to wait.
     pub(crate) fn take_turn(
         &self,
         (endpoint, url): (EndpointKey, &str),
@@ -114,7 +120,7 @@ impl Backoffs {
         };
         let turn = backoff.next_turn();
         if now < turn {
-            // The endpoint may get another URL during a long pause.
+            // Cap the wait, so that a change of the endpoint's URL is noticed during a long pause.
             return Err((turn - now).min(PAUSE_DEFAULT));
         }
         throttles()?;
@@ -152,7 +158,7 @@ impl Backoffs {
     }
 }
 
-/// Returns the endpoint's state, unless it is outdated.
+/// Returns the endpoint's backoff state. Removes it instead if it has expired or belongs to a previous URL.
 fn current<'a>(
     all: &'a mut HashMap<EndpointKey, Backoff>,
     (endpoint, url): (EndpointKey, &str),
@@ -219,7 +225,7 @@ impl Backoff {
     fn note_refusal(&mut self, attempt: Attempted, now: Instant, pause: Duration) {
         self.refused_at = now;
         let is_limited = now < self.limited_until && self.rate.is_finite();
-        // A retry of a refused message says little about the receiver.
+        // Another 429 for an already rejected message says little about the receiver's load.
         if !attempt.is_asked && self.refused.contains(&attempt.message) {
             self.takes_retries = false;
             return;
@@ -234,10 +240,11 @@ impl Backoff {
             self.set_rate(RATE_START, None, now);
             self.successes.clear();
         } else if attempt.began > self.set_at {
-            // Attempts that ran together tell of the same overload, so only one of them gets here.
+            // Concurrent attempts report the same overload, so only one that began after the last cut may cut the rate
+            // again.
             let rate = (self.accepted_rate(now).min(self.rate) * DECREASE).max(RATE_MIN);
             self.set_rate(rate, Some(DOUBLING_MIN.max(2 * pause)), now);
-            // The time of a long pause must not lower the accepted rate.
+            // Shift the recorded successes, so that a long pause doesn't lower the measured rate.
             self.successes.iter_mut().for_each(|at| *at += pause.saturating_sub(PAUSE_DEFAULT));
         }
         self.resumes_at = self.resumes_at.max(now + pause);
@@ -249,7 +256,7 @@ impl Backoff {
         refusals >= OVERLOAD_REFUSALS_MIN && refusals as f64 >= share * self.history.len() as f64
     }
 
-    /// Returns the successes per second of late. It is infinite if there are too few to tell.
+    /// Returns the recent successes per second, or infinity if there are too few to measure.
     fn accepted_rate(&self, now: Instant) -> f64 {
         let first = self.successes.front().filter(|_| self.successes.len() > 1);
         first.map_or(f64::INFINITY, |first| self.successes.len() as f64 / (now - *first).as_secs_f64())

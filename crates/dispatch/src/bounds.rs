@@ -1,112 +1,116 @@
-//! All limits and default times of the dispatchers, each with its reason.
+//! The limits and default durations of webhook delivery, each with its reason.
 
 use std::time::Duration;
 
-/// How much of an answer's head a connection may buffer. Every usual head fits, and each attempt in flight may need
-/// this much.
+/// The most bytes of a response head that a connection buffers. Any ordinary head fits, and each attempt in flight may
+/// use this much memory.
 pub const HEAD_BYTES_MAX: usize = 32 << 10;
-/// The headers of an answer. A page may have a `Link` for each of its files.
+/// The most headers in a receiver's response. A web page may have a `Link` header for each of its files.
 pub const HEADERS_MAX: usize = 256;
 
-/// How many lookups of names may run for deliveries of this node. Each occupies a thread for as long as the system's
-/// resolver takes, and the runtime has 512 threads for such work.
+/// The most concurrent DNS lookups for this node's deliveries. Each blocks a thread until the system's resolver
+/// returns, and the runtime has 512 blocking threads.
 pub const LOOKUPS_MAX: usize = 128;
-/// The same for endpoints that are being created. Beyond it, their names are checked at the first attempt.
+/// The most concurrent DNS lookups for endpoints that are being created. Beyond that, a host name is only checked at
+/// the first attempt.
 pub const CREATE_LOOKUPS_MAX: usize = 32;
-/// How many addresses of a name are tried, one after another.
+/// How many of a host name's IP addresses are tried, one after another.
 pub const DIAL_ADDRESSES_MAX: usize = 3;
-/// How long an address may take to accept a connection while there is another one to try.
+/// The connect timeout for an IP address while there is another one left to try.
 pub const DIAL_NEXT_AFTER: Duration = Duration::from_secs(3);
 
-/// Idle connections of the whole node. All of them may lead to one server, which can be the receiver of many endpoints.
+/// The most idle connections on the whole node. All of them may go to one server, which can be the receiver of many
+/// endpoints.
 pub const IDLE_MAX: usize = 512;
-/// Common servers close idle connections after 5 s. This is shorter, so that few requests meet a connection that is
-/// closing.
+/// How long an idle connection is kept. Common servers close theirs after 5 s, so a shorter time keeps requests from
+/// racing with the close.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
-/// New connections notice that a receiver has moved to another address.
+/// How long a connection is reused. Reconnecting notices when a receiver has moved to another IP address.
 pub const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// The most attempts in flight to an endpoint that answers, unless a setting says otherwise.
+/// The default limit on concurrent attempts to a healthy endpoint.
 pub const LANE_HEALTHY_MAX: usize = 32;
-/// The same for an endpoint that isn't known to answer. It grows by one with every success.
+/// The limit on concurrent attempts to an endpoint of unknown health. It grows by one with every success.
 pub const LANE_NEW_MAX: usize = 4;
-/// The same for an endpoint that fails: enough to notice that it answers again.
+/// The limit on concurrent attempts to a failing endpoint, which is enough to notice its recovery.
 pub const LANE_FAILING_MAX: usize = 2;
-/// After this many failures in a row, an endpoint that used to answer counts as failing. A single failure must not hold
-/// up a busy endpoint.
+/// After this many consecutive failures, a healthy endpoint counts as failing. A single failure must not slow down a
+/// busy endpoint.
 pub const FAILING_STREAK: u32 = 3;
-/// One endpoint may use a quarter of the free attempts of the node. An application may exceed its share by as much for
-/// endpoints that have nothing in flight, so that many slow endpoints leave room for its other ones.
+/// One endpoint may use a quarter of the node's free permits. An application may exceed its own share by as much for
+/// endpoints that have nothing in flight, so that its slow endpoints can't starve its other ones.
 pub const LANE_SHARE: usize = 4;
-/// How many new deliveries are kept ahead of their attempts, and how many others.
+/// How many new deliveries are buffered per endpoint, and separately how many retries and redeliveries.
 pub const READ_AHEAD: usize = 64;
-/// After this many new messages, one that is sent again has its turn. So it is also sent to an endpoint that is always
-/// busy.
+/// After this many new messages in a row, one retry or redelivery is sent, so that those don't starve on an endpoint
+/// that is always busy.
 pub const OVERTAKING_MAX: usize = 8;
-/// The most attempts to one endpoint that have ended and are not yet recorded, while as many as allowed are in flight.
+/// How many finished attempts to one endpoint may wait to be recorded, on top of a full set of attempts in flight.
 pub const LANE_UNRECORDED_MAX: usize = 256;
-/// An idle endpoint is forgotten after this time. That is longer than the window of its rate limit, and long enough
-/// that most endpoints are still known when they get their next message.
+/// How long the dispatcher keeps the state of an idle endpoint. It is longer than the window of the endpoint's rate
+/// limit, and long enough that most endpoints still have their state when the next message arrives.
 pub const LANE_IDLE: Duration = Duration::from_secs(60);
 /// How long an endpoint pauses after an attempt that ended without an outcome.
 pub const LANE_PAUSE: Duration = Duration::from_secs(1);
-/// How often an inbox tries a waiting event early, and how often that pause may double for one event: to about an hour.
+/// The interval at which an inbox retries a waiting event early (a probe), and how many times the backoff for one event
+/// may double, which takes it to about an hour.
 pub const PROBE_EVERY: Duration = Duration::from_secs(15);
 pub const PROBE_DOUBLINGS_MAX: u32 = 8;
-/// A proxy answers 502 or 503 for a crashed handler, and also while the app is down. Then the pause stops at 4 min.
+/// How many times the probe backoff may double after a 502 or 503, which caps it at 4 min. A proxy returns these both
+/// for a crashed handler and while the whole upstream is down.
 pub const PROBE_DOUBLINGS_IN_DOUBT: u32 = 4;
-/// How many endpoints with pending deliveries are loaded at once, before others get their turn.
+/// How many endpoints with pending deliveries the dispatcher loads in one step, before it handles other work.
 pub const LOAD_PAGE: usize = 256;
-/// A new leader looks for the endpoints whose last attempt failed: so many at a time, with this pause in between.
+/// The page size, and the delay between pages, when a new leader scans for endpoints whose last attempt failed.
 pub const RECALL_PAGE: usize = 32;
 pub const RECALL_PAUSE: Duration = Duration::from_millis(10);
-/// How many failures in a row it counts for each.
+/// The most consecutive failures per endpoint that a new leader reads from the stored attempts.
 pub const RECALLED_FAILURES_MAX: usize = 32;
 
-/// The OAuth tokens that a node keeps. Each has at most 16 KiB, and usually one.
+/// The most OAuth tokens that a node caches. Each takes at most 16 KiB, and usually 1 KiB.
 pub const TOKENS_MAX: usize = 10_000;
-/// A token is renewed after nine tenths of its life, but at most this long before it expires.
+/// An OAuth token is renewed after nine tenths of its lifetime, but no earlier than this long before it expires.
 pub const TOKEN_MARGIN_MAX: Duration = Duration::from_secs(60);
-/// While a receiver refuses new tokens too, one is fetched at most this often.
+/// The shortest time between OAuth token requests while the receiver rejects fresh tokens too.
 pub const TOKEN_COOLDOWN: Duration = Duration::from_secs(300);
-/// How long a token is used if its server doesn't say, and how long at most.
+/// The lifetime of an OAuth token if its server states none, and the longest lifetime that is accepted.
 pub const TOKEN_LIFE_DEFAULT: Duration = Duration::from_secs(3_600);
 pub const TOKEN_LIFE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
-/// The bytes of all payloads in flight. As many payloads of usual size fit as there are attempts, and large ones are
-/// limited. Only an application that has none in flight may exceed this, with one payload.
+/// The limit on the total size of all payloads in flight. With payloads of ordinary size, the limit on attempts is
+/// reached first. Only an application with nothing in flight may exceed it, by one payload.
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
-/// Reading and signing a larger payload takes a core for up to a millisecond. A node does that with one at a time, so
-/// that small payloads don't wait for a large one to a hundred endpoints.
+/// Payloads above this size are read and signed one at a time per node. That takes a core for up to a millisecond, and
+/// small payloads must not wait while a large one is prepared for a hundred endpoints.
 pub const LARGE_PAYLOAD_BYTES: usize = 32 << 10;
-/// The most bytes of outcomes in one command, so that its log entry has room for other commands.
+/// The most bytes of outcomes in one command, so that other commands still fit into the same log entry.
 pub const OUTCOME_BYTES_MAX: usize = 512 << 10;
-/// How many outcomes of a shard may wait to be recorded. One application may have half of them. Beyond that, no attempt
-/// of it is started.
+/// The most outcomes per shard that may wait to be written to the log. One application may use half of that, and then
+/// starts no more attempts.
 pub const UNRECORDED_MAX: usize = 4_096;
-/// The bytes of these outcomes.
+/// The most bytes of outcomes per shard that may wait to be written to the log.
 pub const UNRECORDED_BYTES_MAX: usize = 8 << 20;
-/// Successes wait until the last report began this long ago, so that many share a log entry. If the leader is lost, the
-/// next one sends them again.
+/// The shortest interval between batches of successful outcomes, so that many share a log entry. If the leader fails
+/// before it writes a batch, the next leader redelivers those messages.
 pub const REPORT_EVERY: Duration = Duration::from_millis(10);
-/// How long a report may take before its result counts as unknown.
+/// The timeout for writing a batch of outcomes to the log, after which the result counts as unknown.
 pub const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before a report is repeated. It doubles each time, from the first value to the second.
+/// The first and the longest backoff before writing a batch of outcomes is retried. It doubles each time.
 pub const RECORD_AGAIN_MIN: Duration = Duration::from_millis(20);
 pub const RECORD_AGAIN_MAX: Duration = Duration::from_secs(1);
 
-/// How long a new leader waits to learn whether its rows are up to date, before it asks again.
+/// How long a new leader waits for confirmation that its rows are up to date, before it tries again.
 pub const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a leader starts nothing after it has lost touch with its majority, before it asks again.
+/// How long a leader that has lost contact with its majority starts no attempts, before it checks again.
 pub const LEAD_PAUSE: Duration = Duration::from_secs(1);
-/// How soon a leader tries again if it couldn't read its shard or its clock.
+/// The delay before a leader retries after it failed to read its shard or the shard clock.
 pub const AGAIN: Duration = Duration::from_millis(100);
-/// How long running attempts may take to end when the node stops.
+/// How long running attempts may take to finish when the node shuts down.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A longer `Retry-After` from a receiver is cut to this.
+/// The cap on a receiver's `Retry-After`.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// A 429 pauses its whole endpoint for at most this long. No chat's `Retry-After` counts as longer either, because
-/// Discord may give it in milliseconds.
+/// The longest time for which a 429 pauses a whole endpoint. It also caps the `Retry-After` of chat services, because
+/// Discord may give that in milliseconds.
 pub const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Retries are moved by up to this many percent in both directions, so that a receiver that comes back isn't flooded.
+/// The jitter of retry delays, in percent in either direction, so that a recovering receiver isn't flooded.
 pub const JITTER_PERCENT: u64 = 20;

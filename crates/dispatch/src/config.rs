@@ -9,26 +9,27 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 #[derive(Debug, Clone)]
 pub struct DispatchConfig {
-    /// The pauses between attempts. A delivery is given up if the attempt after the last pause fails.
+    /// The delays between attempts. A delivery is exhausted if the attempt after the last delay fails.
     pub schedule: Vec<Duration>,
     /// The time limit of one attempt: name resolution, connection, TLS, head and body.
     pub timeout: Duration,
-    /// An endpoint is disabled if its messages are given up for this long without a success in between.
+    /// An endpoint is disabled once its deliveries have been ending as exhausted for this long, with no success in
+    /// between.
     pub disable_after: Duration,
     /// How long messages to operational endpoints are kept.
     pub retention: Duration,
-    /// How many attempts this node makes at once. Failing endpoints get at most half of them, and so does one
-    /// application.
+    /// The most concurrent attempts on this node. Failing endpoints together get at most half of them, and so does any
+    /// one application.
     pub in_flight_max: usize,
-    /// How many of them may go to one endpoint.
+    /// The most concurrent attempts to one endpoint.
     pub endpoint_in_flight_max: usize,
     pub guard: Guard,
-    /// Deliveries carry `PREFIX-id`, `PREFIX-timestamp` and `PREFIX-signature` for each of them.
+    /// For each prefix, deliveries carry the headers `PREFIX-id`, `PREFIX-timestamp` and `PREFIX-signature`.
     pub header_prefixes: Vec<String>,
     pub transport: Transport,
     /// Decrypts the confidential parts of endpoints.
     pub vault: Vault,
-    /// Without them, every attempt for an event of an inbox fails.
+    /// Forwards inbox events to the upstreams of gates. If it is `None`, every attempt for an inbox event fails.
     pub upstreams: Option<Arc<dyn Upstreams>>,
 }
 

@@ -47,17 +47,17 @@ enum Requests {
     Two(http2::SendRequest<Full<Bytes>>),
 }
 
-/// Why a request has no answer.
+/// The error of a request that got no response.
 pub(crate) struct Unanswered {
     pub failure: Failure,
-    /// The connection ended before the head of an answer arrived.
+    /// Whether the connection was closed or reset before a response head arrived.
     pub without_answer: bool,
     /// The request, if no part of it was sent.
     pub unsent: Option<Outgoing>,
 }
 
 impl Connection {
-    /// Dials exactly `address`. `tls` has the name from the URL.
+    /// Connects to exactly `address`. For HTTPS, `tls` has the connector and the host name from the URL.
     pub(crate) async fn dial(
         address: SocketAddr,
         tls: Option<(&TlsConnector, ServerName<'static>)>,
@@ -65,12 +65,12 @@ impl Connection {
         Connection::over(TcpStream::connect(address).await.map_err(|error| Failure::connect(&error))?, tls).await
     }
 
-    /// Uses a connection to the receiver, or to a proxy that has connected to it.
+    /// Sets up TLS and HTTP on an open stream, which leads to the receiver directly or through a proxy's tunnel.
     pub(crate) async fn over(
         stream: TcpStream,
         tls: Option<(&TlsConnector, ServerName<'static>)>,
     ) -> Result<Connection, Failure> {
-        // Without this, small requests would wait for acknowledgements. A socket that refuses it is only slower.
+        // Disable Nagle's algorithm, which would delay small requests. A failure only costs speed, so it is ignored.
         let _ = stream.set_nodelay(true);
         match tls {
             None => Connection::speak_http1(stream).await,
@@ -87,7 +87,7 @@ impl Connection {
     async fn speak_http1(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Connection, Failure> {
         let mut builder = http1::Builder::new();
         builder.max_buf_size(HEAD_BYTES_MAX).max_headers(HEADERS_MAX);
-        // A receiver that has taken the message must not get it again for such flaws in its answer.
+        // Tolerate these flaws in a response, or a receiver that has accepted the message would get it again.
         builder.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         let (requests, driver) =
             builder.handshake(TokioIo::new(stream)).await.map_err(|error| Failure::exchange(&error))?;
@@ -126,8 +126,8 @@ impl Connection {
         })
     }
 
-    /// Reads the body of an answer into `into`, up to a little more than [`ANSWER_BYTES_MAX`], so that one can see
-    /// whether it is complete.
+    /// Reads a response body into `into`. It stops one byte after [`ANSWER_BYTES_MAX`], so that the caller can detect
+    /// truncation.
     pub(crate) async fn read_body(&mut self, mut body: Incoming, into: &mut BytesMut) -> Result<(), Failure> {
         while into.len() <= ANSWER_BYTES_MAX {
             let Some(frame) = self.driver.run(body.frame()).await else { return Ok(()) };
@@ -154,7 +154,7 @@ impl Reusable for Connection {
     }
 }
 
-/// HTTP/2 has the host in the URL, and no header for it.
+/// Moves the `Host` header into the URI, where HTTP/2 expects it.
 fn for_http2(mut request: Outgoing) -> Option<Outgoing> {
     let host = request.headers_mut().remove(HOST)?;
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str()).to_owned();

@@ -1,4 +1,5 @@
-//! The dispatchers of a node: one for each of its shards, which is restarted if it dies, and the parts that they share.
+//! Starts and supervises a node's dispatchers, one per shard, and holds the state that they share. A dispatcher that
+//! crashes is restarted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -29,17 +30,17 @@ use crate::{
     tokens::Tokens,
 };
 
-/// An actor that dies at every start must not keep a core busy.
+/// The delay before a crashed dispatcher is restarted, so that a crash loop doesn't keep a core busy.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
 
-/// Delivers the due messages of this node's shards, while the node leads them.
+/// The webhook delivery service of a node. It delivers the due messages of the shards that this node leads.
 pub struct Dispatch {
     node: Arc<Node>,
     actors: Actors,
     supervisor: ActorRef<Start>,
 }
 
-/// The running dispatchers by the index of their feed.
+/// The running dispatchers, by the index of their shard's feed.
 type Actors = Arc<Mutex<BTreeMap<usize, ActorRef<dispatcher::Signal>>>>;
 
 /// Why the dispatchers cannot start.
@@ -52,7 +53,7 @@ pub enum StartError {
 }
 
 impl Dispatch {
-    /// Delivers over HTTP.
+    /// Starts the dispatchers, delivering over HTTP.
     pub async fn start(
         config: DispatchConfig,
         feeds: Vec<Arc<dyn Feed>>,
@@ -65,7 +66,7 @@ impl Dispatch {
         Ok(Dispatch::over(config, feeds, Arc::new(sender), clock, entropy).await?)
     }
 
-    /// Delivers through any [`Exchange`].
+    /// Starts the dispatchers, delivering through the given [`WebhookClient`].
     pub async fn over(
         config: DispatchConfig,
         feeds: Vec<Arc<dyn Feed>>,
@@ -99,29 +100,29 @@ impl Dispatch {
         self.node.stats.read()
     }
 
-    /// The endpoints whose last attempt failed, as far as this node knows, the oldest trouble first.
+    /// Returns the endpoints whose last attempt failed, as far as this node knows, the longest-failing first.
     pub fn failing(&self) -> Vec<FailingEndpoint> {
         self.node.failing.list()
     }
 
-    /// Returns the endpoints that this node slows down, because their receivers have answered 429.
+    /// Returns the endpoints that this node slows down because their receivers responded with 429.
     pub fn slowed(&self) -> Vec<SlowedEndpoint> {
         self.node.backoffs.slowed()
     }
 
-    /// Lets the next refusal of the endpoint's OAuth token renew it.
+    /// Ends the endpoint's cooldown, so that its OAuth token is renewed the next time that the receiver rejects it.
     pub fn end_token_cooldown(&self, endpoint: EndpointKey) {
         self.node.tokens.end_cooldown(endpoint);
     }
 
-    /// Starts no more attempts, and gives running ones [`STOP_TIMEOUT`] to end and to be recorded. The next leader
-    /// repeats those that don't make it.
+    /// Stops starting attempts, and gives running ones [`STOP_TIMEOUT`] to finish and be recorded. The next leader
+    /// retries the rest.
     pub async fn stop(&self) {
         let asked: Vec<_> = self.actors.lock().values().filter_map(ask_to_stop).collect();
         if timeout(STOP_TIMEOUT, join_all(asked)).await.is_err() {
             warn!("webhooks: some attempts did not end in time");
         }
-        // The dispatchers end together with their supervisor.
+        // Stopping the supervisor also stops the dispatchers.
         self.supervisor.stop(None);
     }
 }

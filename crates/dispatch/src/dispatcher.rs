@@ -7,12 +7,12 @@
 //! sends the message again. So a crash of the actor loses no delivery, but only unreported outcomes, and the state of
 //! its rate limits and probes.
 //!
-//! Each endpoint with work has a *lane*: its due deliveries, its rate limit and its running attempts. Applications are
-//! served round-robin, and so are the lanes of each, one attempt at a time. An attempt needs a *permit* from the node.
-//! Failing endpoints may hold at most half of the permits, and together with untested ones three quarters (a bulkhead).
-//! So receivers that are known to hang can't take all permits from the healthy ones.
+//! Each endpoint with work has an [`EndpointQueue`]: its due deliveries, its rate limit and its running attempts.
+//! Applications are served round-robin, and so are the endpoints of each, one attempt at a time. An attempt needs a
+//! *permit* from the node. Failing endpoints may hold at most half of the permits, and together with untested ones
+//! three quarters (a bulkhead). So receivers that are known to hang can't take all permits from the healthy ones.
 //!
-//! Attempts and reports run in their own tasks, and send the actor a [`Signal`] when they end.
+//! Attempts and reports run in their own tasks, and send the actor a [`DispatcherEvent`] when they end.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -62,7 +62,7 @@ pub(crate) enum Signal {
         term: u64,
         after: Option<EndpointKey>,
     },
-    /// Reads the next page of endpoints, starting after `after`, to learn which were failing under the former leader.
+    /// Reads the next page of endpoints, starting after `after`, to learn which were failing under the previous leader.
     Recall {
         term: u64,
         after: Option<EndpointKey>,
@@ -95,8 +95,8 @@ pub(crate) struct Dispatcher {
     phase: Phase,
     /// The term in which this node leads. Tasks that log outcomes watch it, and stop retrying when it changes.
     term: watch::Sender<Option<u64>>,
-    /// When this node began to dispatch. The endpoints' rate limits start from then, because the former leader's counts
-    /// are unknown.
+    /// When this node began to dispatch. The endpoints' rate limits start from then, because the previous leader's
+    /// counts are unknown.
     leads_since: Instant,
     /// The end of a pause in starting attempts, which began when this leader lost contact with its majority.
     paused_until: Option<Instant>,
@@ -359,7 +359,7 @@ impl Dispatcher {
     }
 
     /// Returns a permit for one concurrent attempt if the node has one free. Otherwise it starts waiting for one, which
-    /// arrives as [`Signal::Permit`].
+    /// arrives as [`DispatcherEvent::Permit`].
     fn permit(&mut self, health: EndpointHealth, myself: &ActorRef<Signal>) -> Option<Permit> {
         let node = self.node.clone();
         let request = &mut self.permit_requests[health as usize];

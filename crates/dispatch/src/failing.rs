@@ -1,5 +1,5 @@
-//! The endpoints whose last attempt failed, for people who look for trouble. A node notes its own attempts in memory,
-//! and reads the earlier ones when it begins to lead a shard.
+//! Tracks the endpoints whose last attempt failed, for troubleshooting. A node records its own attempts in memory, and
+//! loads earlier failures when it becomes a shard's leader.
 
 use std::collections::HashMap;
 
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::bounds::{RECALL_PAGE, RECALLED_FAILURES_MAX};
 
-/// Endpoints that are remembered. Beyond that, the one that was tried longest ago is forgotten.
+/// The most failing endpoints that are tracked. Beyond that, the least recently attempted one is evicted.
 const ENDPOINTS_MAX: usize = 500;
-/// How much of an error is kept.
+/// The length to which an error message is truncated.
 const ERROR_CHARS_MAX: usize = 200;
 
 /// An endpoint whose last attempt failed.
@@ -23,14 +23,14 @@ pub struct FailingEndpoint {
     pub app: AppId,
     pub endpoint: EndpointId,
     pub url: String,
-    /// When the first of these failures began, in display time.
+    /// The wall-clock time at which the first of the consecutive failed attempts began. Only for display.
     pub since_wall_ms: u64,
     pub last_wall_ms: u64,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     pub failures: u64,
-    /// 0 if there was no answer.
+    /// The HTTP status of the last attempt, or 0 if there was no response.
     pub status_code: u16,
-    /// Why there was no answer. Empty if there was one.
+    /// Why the last attempt got no response. Empty if it got one.
     pub error: String,
 }
 
@@ -47,7 +47,8 @@ impl Failing {
         }
     }
 
-    /// Notes the stored failures of some endpoints after `after`. Returns where to go on, or `None` at the end.
+    /// Loads the stored failures of one page of endpoints, starting after `after`. Returns the cursor for the next
+    /// page, or `None` at the end.
     pub(crate) fn recall(
         &self,
         rows: &dyn ReadRows,
@@ -67,7 +68,8 @@ impl Failing {
 
     fn note_failure(&self, endpoint: EndpointKey, answer: &ReceiverAnswer) {
         let mut failing = self.0.lock();
-        // The body of an answer belongs to the receiver. Without an answer, it says what went wrong.
+        // A response body is the receiver's data and is not kept. If there was no response, `body` holds our own error
+        // message.
         let error =
             if answer.status_code == 0 { answer.body.chars().take(ERROR_CHARS_MAX).collect() } else { String::new() };
         let before = failing.get(&endpoint);
@@ -88,7 +90,7 @@ impl Failing {
         failing.insert(endpoint, now);
     }
 
-    /// Those that have been failing for the longest time first.
+    /// Returns the failing endpoints, the longest-failing first.
     pub(crate) fn list(&self) -> Vec<FailingEndpoint> {
         let mut all: Vec<FailingEndpoint> = self.0.lock().values().cloned().collect();
         all.sort_by_key(|known| known.since_wall_ms);

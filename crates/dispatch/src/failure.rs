@@ -1,4 +1,5 @@
-//! Why an attempt failed, in words for the owner of the endpoint. They reveal nothing about the inner network.
+//! The reasons why a delivery attempt failed, worded for the endpoint's owner. They reveal nothing about the private
+//! network.
 
 use std::{io, time::Duration};
 
@@ -8,10 +9,10 @@ use crate::guard::Refused;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The guard refused the address in the URL.
+    /// The SSRF guard blocked the IP address in the URL.
     #[error("{0}")]
     Refused(Refused),
-    /// The guard refused all addresses of the name. The addresses are not named.
+    /// The SSRF guard blocked all addresses of the host name. The message doesn't reveal them.
     #[error("the name {0} has no address that webhooks may reach: it must resolve to a public one")]
     RefusedName(String),
     #[error("the name {0} does not resolve")]
@@ -28,15 +29,15 @@ pub enum Failure {
     Closed,
     #[error("the answer is not HTTP")]
     Protocol,
-    /// What the proxy says about the receiver is not told: it may be an inner address.
+    /// The proxy couldn't connect to the receiver. Its own error is withheld, because it may contain a private address.
     #[error("the receiver cannot be reached through the proxy")]
     Proxy,
     #[error("only https:// is allowed")]
     HttpsOnly,
-    /// URLs are checked when an endpoint gets them, but this one still cannot be requested.
+    /// No request can be built from the URL, although it was validated when it was set.
     #[error("the URL cannot be requested")]
     Url,
-    /// The upstream of an inbox has not answered. Only operators read this.
+    /// The upstream of an inbox didn't respond. Only operators see this message.
     #[error("{0}")]
     Upstream(String),
     #[error("nothing was sent, because the token URL gave no token: {0}")]

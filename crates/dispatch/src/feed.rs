@@ -1,4 +1,5 @@
-//! The view that a dispatcher has of its shard. The shard implements it, and tests implement it with rows in memory.
+//! The interface through which a dispatcher uses its shard. The real shard implements it, and so do tests, with rows in
+//! memory.
 
 use std::collections::HashSet;
 
@@ -11,52 +12,53 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-/// The replica of a data shard on this node.
+/// A dispatcher's access to this node's replica of a data shard.
 pub trait Feed: Send + Sync + 'static {
     fn shard(&self) -> ShardId;
 
-    /// The term in which this node leads, or `None` while it doesn't. It begins with the current value and then has
-    /// every change.
+    /// Returns a stream of the Raft term in which this node leads, or `None` while it doesn't. It yields the current
+    /// value first, and then every change.
     fn terms(&self) -> BoxStream<'static, Option<u64>>;
 
-    /// Waits until the rows of this replica cover everything that was acknowledged before the call. False if this node
-    /// can't tell.
+    /// Waits until this replica has applied every write that was acknowledged before the call. Returns false if this
+    /// node can't confirm that.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
 
-    /// Whether this node leads, and a majority has confirmed that within the lease.
+    /// Returns whether this node is the leader and holds a valid leader lease.
     fn leads(&self) -> bool;
 
-    /// The shard clock. `None` if this node has none that runs.
+    /// Returns the time of the shard clock, or `None` if that clock isn't running on this node.
     fn now(&self) -> Option<ShardTime>;
 
-    /// Waits until endpoints got due deliveries or were changed since the last call. There is only one listener.
+    /// Waits for the endpoints that have changed or gained due deliveries since the last call. Only one task may call
+    /// this.
     fn touched(&self) -> BoxFuture<'_, Touched>;
 
-    /// Reads the applied rows. This is called often, and is short each time.
+    /// Calls `read` with the applied rows. Reads are frequent and short.
     fn read(&self, read: &mut dyn FnMut(&dyn ReadRows) -> Result<(), RowsError>) -> Result<(), RowsError>;
 
-    /// Writes a report to the log. A report may be repeated.
+    /// Writes a batch of delivery outcomes to the log. Writing the same batch again is safe.
     fn record(&self, report: RecordOutcomes, deadline: Instant) -> BoxFuture<'_, Recorded>;
 }
 
-/// Endpoints that got due deliveries, or that were changed.
+/// The endpoints that have changed or gained due deliveries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touched {
     Endpoints(HashSet<EndpointKey>),
-    /// It may have been any endpoint.
+    /// Any endpoint may have changed.
     All,
 }
 
-/// The result of a report.
+/// The result of writing a batch of delivery outcomes to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recorded {
     Applied,
-    /// The report is definitely not applied, now or later.
+    /// The batch was not applied, and never will be.
     NotApplied,
     Unknown,
 }
 
-/// Returns what `read` makes of the rows.
+/// Runs `read` on the shard's applied rows, and returns its result.
 pub(crate) fn read<T>(
     feed: &dyn Feed,
     read: impl FnOnce(&dyn ReadRows) -> Result<T, RowsError>,

@@ -1,7 +1,8 @@
-//! The guard against requests into inner networks: which addresses may be dialled, and which URLs an endpoint may have.
+//! Protection against server-side request forgery (SSRF): decides which IP addresses webhooks may connect to, and which
+//! URLs an endpoint may have.
 //!
-//! Every address is judged in its canonical form, so that no notation gets around the guard. The sender resolves names,
-//! and dials exactly the addresses that were judged.
+//! Every address is checked in its canonical form, so that no alternative notation bypasses the check. The sender
+//! resolves host names itself, and connects only to the addresses that were checked.
 
 use std::{
     fmt,
@@ -38,8 +39,9 @@ const SPECIAL_V4: [(Ipv4Addr, u8, &str); 17] = [
     (Ipv4Addr::new(240, 0, 0, 0), 4, "a reserved address"),
 ];
 
-/// The same for IPv6. Addresses that contain an IPv4 address are refused as a whole, except mapped ones, which are
-/// dialled as their IPv4 address. If an operator allows such a range, the IPv4 address in it is judged, too.
+/// The IPv6 ranges that no public receiver has. Ranges that embed an IPv4 address are blocked entirely, except
+/// IPv4-mapped addresses, which are treated as their IPv4 address. If an operator allows such a range, the embedded
+/// IPv4 address is checked too.
 const SPECIAL_V6: [(Ipv6Addr, u8, &str); 17] = [
     (Ipv6Addr::UNSPECIFIED, 128, "the unspecified address"),
     (Ipv6Addr::LOCALHOST, 128, "a loopback address"),
@@ -60,10 +62,10 @@ const SPECIAL_V6: [(Ipv6Addr, u8, &str); 17] = [
     (Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0), 8, "a multicast address"),
 ];
 
-/// The range of IPv6 that has all public addresses.
+/// The IPv6 range that contains all public addresses.
 const GLOBAL_V6: (Ipv6Addr, u8) = (Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3);
 
-/// An address that may not be dialled, and what kind of address it is.
+/// An IP address that webhooks may not connect to, and a description of its kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refused {
     pub address: IpAddr,
@@ -76,7 +78,7 @@ impl fmt::Display for Refused {
     }
 }
 
-/// Why an endpoint can't have a URL. It completes "the url …".
+/// The reason why an endpoint's URL is rejected. Each message completes the sentence "the url …".
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     #[error("has {0} bytes; at most {URL_BYTES_MAX} are allowed")]
@@ -93,12 +95,13 @@ pub enum UrlError {
     Port,
     #[error("points to an address that webhooks may not reach: {0}")]
     Address(Refused),
-    /// The addresses of the name are not named: the caller may not know the network of this node.
+    /// The host name resolves only to blocked addresses. They are not listed, because the caller must not learn about
+    /// this node's network.
     #[error("points to {0}, which has no address that webhooks may reach: it must resolve to a public one")]
     Name(String),
 }
 
-/// The rules for addresses and URLs, as the operator sets them.
+/// The operator's rules for which IP addresses and URLs webhooks may reach.
 #[derive(Debug, Clone, Default)]
 pub struct Guard {
     /// Ranges that webhooks may reach although they aren't public.
@@ -107,8 +110,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Returns the address to dial. It is in canonical form, so that a mapped address is the address that it stands
-    /// for.
+    /// Checks that webhooks may connect to `address`. Returns its canonical form, in which an IPv4-mapped address
+    /// becomes the IPv4 address.
     pub fn vet(&self, address: IpAddr) -> Result<IpAddr, Refused> {
         let address = address.to_canonical();
         match special(address) {
@@ -120,7 +123,8 @@ impl Guard {
         }
     }
 
-    /// The addresses of a name that may be dialled, in their order. If there are none, why the first one may not.
+    /// Returns the allowed ones among `addresses`, in order. If there are none, returns why the first was blocked, or
+    /// `None` for an empty list.
     pub(crate) fn vet_all(&self, addresses: &[IpAddr]) -> Result<Vec<IpAddr>, Option<Refused>> {
         let mut refused = None;
         let vetted = addresses.iter().filter_map(|&address| match self.vet(address) {
@@ -174,7 +178,7 @@ impl Guard {
         self.vet(address).map(drop).map_err(UrlError::Address)
     }
 
-    /// Refuses a name that has addresses, but none that may be reached.
+    /// Rejects a host name that resolves to addresses of which none is allowed.
     pub(crate) fn check_name(&self, name: &str, addresses: &[IpAddr]) -> Result<(), UrlError> {
         match self.vet_all(addresses) {
             Err(Some(_)) => Err(UrlError::Name(name.to_owned())),
@@ -183,14 +187,14 @@ impl Guard {
     }
 }
 
-/// Names that mean this host, whatever a resolver says ([RFC
-/// 6761](https://www.rfc-editor.org/rfc/rfc6761#section-6.3)). The URL parser has made them lower-case.
+/// Returns whether the name always means the local host, whatever a resolver says ([RFC
+/// 6761](https://www.rfc-editor.org/rfc/rfc6761#section-6.3)). The URL parser has already lower-cased it.
 fn is_local_name(name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     name == "localhost" || name.ends_with(".localhost")
 }
 
-/// The kind of an address that isn't public.
+/// Returns a description of a non-public address, or `None` for a public one.
 fn special(address: IpAddr) -> Option<&'static str> {
     match address {
         IpAddr::V4(address) => {
@@ -205,19 +209,19 @@ fn special(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// The IPv4 addresses to which a gateway may connect when it gets this IPv6 address.
+/// Returns the IPv4 addresses embedded in an IPv6 address, to which a translating gateway may connect.
 fn carried(address: IpAddr) -> Vec<Ipv4Addr> {
     let IpAddr::V6(address) = address else { return Vec::new() };
     let bytes = address.octets();
     let read = |places: [usize; 4]| Ipv4Addr::from(places.map(|place| bytes[place]));
     let last = read([12, 13, 14, 15]);
     match address.segments() {
-        // The unspecified address and loopback only look like one.
+        // `::` and `::1` only look like IPv4-compatible addresses.
         [0, 0, 0, 0, 0, 0, 0, ..=1] => Vec::new(),
         // IPv4-compatible, IPv4-translated, NAT64.
         [0, 0, 0, 0, 0, 0, ..] | [0, 0, 0, 0, 0xffff, 0, ..] | [0x64, 0xff9b, 0, 0, 0, 0, ..] => vec![last],
-        // NAT64 for local use. The prefix of its gateway is unknown, so the address is judged for each possible prefix
-        // length (RFC 6052, 2.2). Zeros at the end mean a shorter prefix.
+        // Local-use NAT64. The gateway's prefix length is unknown, so the embedded address is checked for each possible
+        // one (RFC 6052, 2.2). Trailing zeros indicate a shorter prefix.
         [0x64, 0xff9b, 1, ..] => {
             let by_prefix = [[6, 7, 9, 10], [7, 9, 10, 11], [9, 10, 11, 12]].into_iter();
             let possible = by_prefix.filter(|places| bytes[places[3] + 1..].iter().all(|byte| *byte == 0)).map(read);

@@ -1,4 +1,5 @@
-//! What the dispatcher knows about one endpoint. Its pending deliveries stay in the rows. Only the next ones are here.
+//! The dispatcher's in-memory queue and limits for one endpoint. Pending deliveries stay in the shard's rows, and only
+//! the next few are buffered here.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,7 +20,7 @@ use crate::{
     throttle::Throttle,
 };
 
-/// Messages a second, as they were in the rows when these were last read.
+/// The rate limits of an endpoint and of its application, in messages per second, as last read from the shard.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Rates {
     pub endpoint: Option<u32>,
@@ -29,46 +30,48 @@ pub(crate) struct Rates {
 #[derive(Debug)]
 pub(crate) struct Lane {
     ahead: Ahead,
-    /// Deliveries that are started but not recorded. They are still in the rows, and must not be started again.
+    /// Deliveries that are started, but whose outcome is not recorded yet. They are still due in the rows, and must not
+    /// be started again.
     marks: BTreeSet<DueItem>,
     running: InFlight,
-    /// The rows may have due deliveries that aren't in `ahead`.
+    /// Whether the rows may have due deliveries that aren't in `read_ahead`.
     unread: bool,
-    /// New messages may be among them.
+    /// Whether the unread deliveries may include new messages.
     new_unread: bool,
-    /// The endpoint may have changed since its row was last read.
+    /// Whether the endpoint's settings may have changed since its row was last read.
     pub changed: bool,
-    /// When the rows will have a due delivery.
+    /// When the endpoint's next stored delivery becomes due.
     due_at: Option<Instant>,
-    /// Nothing starts before this time, because of a rate limit or after a crash.
+    /// No attempt starts before this time, because of a rate limit or a crashed attempt.
     not_before: Option<Instant>,
-    /// The endpoint is deleted or disabled. Nothing starts until it is touched.
+    /// Whether the endpoint is deleted or disabled. No attempt starts until [`EndpointQueue::mark_changed`] is called.
     closed: bool,
-    /// Failures in a row.
+    /// The number of consecutive failed attempts.
     streak: u32,
-    /// How many attempts may be in flight, judged by the results so far.
+    /// The current concurrency limit, which successes raise and failures lower.
     window: usize,
-    /// The same while a job sends messages again.
+    /// An additional concurrency limit, which applies while a redelivery job runs.
     pacing: Pacing,
     pub has_jobs: bool,
-    /// Everything up to here is recorded, and nothing new appears before it, because a command files deliveries as due
-    /// at its stamp or later. Without this, each read would have to skip the rows that were deleted since the store
-    /// last cleaned up.
+    /// The position in the index of due deliveries from which reads start. Everything before it is recorded, and
+    /// nothing new can appear there, because a command never schedules a delivery before its own timestamp. Without it,
+    /// each read would have to skip all rows that were deleted since the last compaction.
     floor: Option<DueItem>,
     pub url: Arc<str>,
     pub rates: Rates,
-    /// The endpoint is that of an inbox, whose route sets its rate and its concurrency.
+    /// The inbox, if this endpoint forwards an inbox's events. The inbox's route then sets the rate and the
+    /// concurrency.
     pub inbox: Option<Inbox>,
-    /// The most attempts in flight.
+    /// The configured maximum of concurrent attempts.
     pub concurrency: usize,
     pub probes: Probes,
     pub throttle: Option<Throttle>,
     used: Instant,
-    /// The endpoint waits for its turn.
+    /// Whether the endpoint is in the scheduler's round-robin queue.
     pub queued: bool,
-    /// The endpoint waits until its application has fewer attempts in flight.
+    /// Whether the endpoint is waiting until its application has fewer attempts in flight.
     pub held_back: bool,
-    /// When the endpoint is looked at again: its entry among the timers.
+    /// The time of the endpoint's entry in the scheduler's timers, if it has one.
     pub wake: Option<Instant>,
 }
 
@@ -102,7 +105,7 @@ impl Lane {
         }
     }
 
-    /// The endpoint may have a due delivery, or it was changed.
+    /// Records that the endpoint's settings may have changed, or that it may have a new due delivery.
     pub(crate) fn touch(&mut self) {
         self.unread = true;
         self.new_unread = true;
@@ -110,7 +113,7 @@ impl Lane {
         self.closed = false;
     }
 
-    /// The endpoint will have a due delivery at this time.
+    /// Records that the endpoint will have a due delivery at `at`.
     pub(crate) fn note_due(&mut self, at: Instant) {
         self.due_at = Some(self.due_at.map_or(at, |due_at| due_at.min(at)));
     }
@@ -119,7 +122,7 @@ impl Lane {
         self.not_before = Some(until);
     }
 
-    /// Ends the pauses that are over.
+    /// Clears an expired pause, and marks the rows for reading if a delivery has become due.
     pub(crate) fn pass_time(&mut self, now: Instant) {
         if self.not_before.is_some_and(|at| at <= now) {
             self.not_before = None;
@@ -138,7 +141,7 @@ impl Lane {
         }
     }
 
-    /// Whether the endpoint has something to start and its own limits allow it.
+    /// Returns whether the endpoint may have a delivery to start, and its own limits allow another attempt.
     pub(crate) fn may_start(&self) -> bool {
         let has_some = self.unread || !self.ahead.is_empty();
         let window = match self.inbox {
@@ -151,26 +154,26 @@ impl Lane {
         has_some && has_room && !self.closed && !self.held_back && self.not_before.is_none()
     }
 
-    /// From where the rows must be read, and how many. `None` if they need not be read.
+    /// Returns the position from which to read due deliveries and how many to read, or `None` if no read is needed.
     pub(crate) fn wants_rows(&self) -> Option<(Option<DueItem>, usize)> {
         let ahead = if self.seeks_new() { AHEAD_MAX + READ_AHEAD } else { READ_AHEAD };
         (self.unread && (self.ahead.is_empty() || self.seeks_new())).then(|| (self.floor, self.marks.len() + ahead))
     }
 
-    /// Whether to look for new messages behind the old ones, as far as a job fills the rows. A failing endpoint isn't
-    /// worth it.
+    /// Returns whether to read past the buffered retries and redeliveries to find new messages. That isn't worth it for
+    /// a failing endpoint.
     fn seeks_new(&self) -> bool {
         let has_only_old = self.ahead.new_len() == 0 && !self.ahead.is_empty();
         self.new_unread && has_only_old && self.health() != EndpointHealth::Failing
     }
 
-    /// Takes the deliveries that were read as [`Lane::wants_rows`] said. All others, also those that appear later, come
-    /// after these or are due no earlier than `clock`.
+    /// Buffers the deliveries from the read that [`EndpointQueue::next_read`] requested. Every other delivery,
+    /// including future ones, must sort after these or be due no earlier than `clock`.
     pub(crate) fn take_rows(&mut self, found: Vec<DueDelivery>, limit: usize, next: Option<Instant>, clock: ShardTime) {
         self.floor = Some(DueItem::before(found.first().map_or(clock, |first| first.item.at.min(clock))));
         self.due_at = next;
         let (sought_new, is_full) = (self.seeks_new(), found.len() >= limit);
-        // An event that is woken during its probe has another due time.
+        // Compare by message id, because an event that is rescheduled while its probe runs has a different due time.
         let probed = self.running_probe().map(|probe| probe.message);
         let is_free = |due: &DueDelivery| !self.marks.contains(&due.item) && Some(due.item.message) != probed;
         let is_cut = self.ahead.replace(found.into_iter().filter(is_free));
@@ -184,7 +187,7 @@ impl Lane {
         self.probes.last.filter(|probe| self.marks.contains(probe))
     }
 
-    /// Returns whether to probe now, and plans the next look while events of an inbox wait.
+    /// Returns whether to send a probe now. While an inbox has waiting events, it also schedules the next check.
     pub(crate) fn wants_probe(&mut self) -> bool {
         if self.inbox.is_none() || self.due_at.is_none() {
             return false;
@@ -198,12 +201,12 @@ impl Lane {
         self.ahead.push_old(waiting);
     }
 
-    /// The next delivery to start.
+    /// Returns the next delivery to start, without removing it.
     pub(crate) fn next(&self) -> Option<DueDelivery> {
         self.ahead.next()
     }
 
-    /// Takes the next delivery. It counts as started.
+    /// Removes the next delivery from the buffer, and marks it as started.
     pub(crate) fn start(&mut self, now: Instant) -> Option<DueDelivery> {
         let next = self.ahead.take()?;
         self.marks.insert(next.item);
@@ -217,7 +220,7 @@ impl Lane {
         self.running
     }
 
-    /// An attempt has ended. Its mark stays until the outcome is recorded.
+    /// Records the end of an attempt. The delivery stays marked as started until its outcome is recorded.
     pub(crate) fn end(&mut self, payload_bytes: usize, began: Instant, now: Instant) {
         self.pacing.learn(now.saturating_duration_since(began), self.running.attempts);
         self.running.attempts = self.running.attempts.saturating_sub(1);
@@ -238,25 +241,25 @@ impl Lane {
         }
     }
 
-    /// The outcome of a delivery is in the rows.
+    /// Unmarks a delivery whose outcome has been applied to the rows.
     pub(crate) fn record(&mut self, item: DueItem) {
         self.marks.remove(&item);
         self.unread |= self.probes.last == Some(item);
     }
 
-    /// A started delivery will not be recorded. It must be read again.
+    /// Unmarks a started delivery whose outcome will not be recorded, so that it is read again.
     pub(crate) fn give_up(&mut self, item: DueItem) {
         self.marks.remove(&item);
         self.unread = true;
     }
 
-    /// Starts nothing more until the endpoint is touched.
+    /// Stops starting attempts until [`EndpointQueue::mark_changed`] is called.
     pub(crate) fn close(&mut self) {
         self.stop();
         self.closed = true;
     }
 
-    /// Forgets the deliveries that aren't started, because this node doesn't lead any more.
+    /// Drops the buffered deliveries and the timers, for example because this node is no longer the leader.
     pub(crate) fn stop(&mut self) {
         self.ahead.clear();
         self.unread = false;
@@ -266,7 +269,7 @@ impl Lane {
         self.floor = None;
     }
 
-    /// When the endpoint must be looked at again if nothing happens before.
+    /// Returns when the scheduler must check this endpoint again, if nothing happens before.
     pub(crate) fn next_look(&self) -> Option<Instant> {
         if self.unread || !self.ahead.is_empty() {
             return self.not_before;
@@ -274,8 +277,8 @@ impl Lane {
         self.due_at.or_else(|| self.marks.is_empty().then(|| self.used + LANE_IDLE))
     }
 
-    /// Whether the lane can be forgotten: there is nothing left to do, and nothing that a rate limit still has to
-    /// count.
+    /// Returns whether the queue can be dropped: it has no work left, and has been idle for longer than a rate limit's
+    /// window.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         let idle = now.saturating_duration_since(self.used) >= LANE_IDLE;
         let has_none = self.ahead.is_empty() && !self.unread && self.due_at.is_none();

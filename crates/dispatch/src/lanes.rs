@@ -1,5 +1,5 @@
-//! The endpoints of a shard that have something to do: whose turn it is, and when the others are looked at again.
-//! Applications take turns, and so do the endpoints of each.
+//! Schedules the endpoints of a shard that have work. Ready endpoints are served round-robin, first by application and
+//! then within each. The others have a timer.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -22,7 +22,7 @@ use crate::{
 pub(crate) struct Lanes {
     lanes: HashMap<EndpointKey, Lane>,
     timers: BTreeSet<(Instant, EndpointKey)>,
-    /// The order of turns, one for each [`EndpointHealth`].
+    /// The round-robin queues of ready endpoints, one for each [`EndpointHealth`].
     queues: [Turns<AppId, EndpointKey>; EndpointHealth::ALL.len()],
     shares: AppShares,
     node: Arc<Node>,
@@ -54,8 +54,8 @@ impl Lanes {
         self.lanes.keys().copied().collect()
     }
 
-    /// Call this after any change of a lane. It gives the endpoint a turn if it may start something, and sets its
-    /// timer.
+    /// Enqueues the endpoint if it may start an attempt, and updates its timer. Call this after every change to its
+    /// [`EndpointQueue`].
     pub(crate) fn settle(&mut self, endpoint: EndpointKey) {
         let Some(lane) = self.lanes.get_mut(&endpoint) else { return };
         if !lane.queued && lane.may_start() {
@@ -75,7 +75,7 @@ impl Lanes {
         !self.queues[health as usize].is_empty()
     }
 
-    /// The endpoint whose turn it is. Call `settle` for it afterwards.
+    /// Dequeues the next ready endpoint. The caller must call `reschedule` for it afterwards.
     pub(crate) fn next_turn(&mut self, health: EndpointHealth) -> Option<EndpointKey> {
         let endpoint = self.queues[health as usize].next_turn()?;
         if let Some(lane) = self.lanes.get_mut(&endpoint) {
@@ -84,14 +84,14 @@ impl Lanes {
         Some(endpoint)
     }
 
-    /// Whether the shares of the endpoint and of its application allow its next delivery.
+    /// Returns whether the endpoint's next delivery fits into the fair shares of the endpoint and of its application.
     pub(crate) fn has_share(&self, endpoint: EndpointKey) -> bool {
         let Some(lane) = self.lanes.get(&endpoint) else { return false };
         let payload_bytes = lane.next().map_or(0, |next| next.payload_bytes as usize);
         self.shares.may_start(endpoint.app, lane.health(), lane.in_flight(), payload_bytes, &self.node.permits)
     }
 
-    /// The endpoint gets no turn until an attempt of its application has ended.
+    /// Stops scheduling the endpoint until an attempt of its application has ended.
     pub(crate) fn hold_back(&mut self, endpoint: EndpointKey) {
         if let Some(lane) = self.lanes.get_mut(&endpoint) {
             lane.held_back = true;
@@ -99,7 +99,7 @@ impl Lanes {
         }
     }
 
-    /// An attempt of an application has ended, so its other endpoints may continue.
+    /// Resumes some of the application's held-back endpoints, after one of its attempts has ended.
     pub(crate) fn release(&mut self, app: AppId) {
         for endpoint in self.shares.release(app) {
             if let Some(lane) = self.lanes.get_mut(&endpoint) {
@@ -109,7 +109,7 @@ impl Lanes {
         }
     }
 
-    /// Takes the endpoint's next delivery. It counts as started.
+    /// Removes the endpoint's next delivery from its queue, and counts it as in flight.
     pub(crate) fn start(&mut self, endpoint: EndpointKey, now: Instant) -> Option<Delivery> {
         let lane = self.lanes.get_mut(&endpoint)?;
         let (health, next) = (lane.health(), lane.start(now)?);
@@ -118,7 +118,7 @@ impl Lanes {
         Some(Delivery { endpoint, item: next.item, payload_bytes, health, began: now })
     }
 
-    /// An attempt has ended.
+    /// Records the end of an attempt, and frees its part of the application's share.
     pub(crate) fn end(&mut self, Delivery { endpoint, payload_bytes, health, began, .. }: Delivery, now: Instant) {
         if let Some(lane) = self.lanes.get_mut(&endpoint) {
             lane.end(payload_bytes, began, now);
@@ -131,7 +131,7 @@ impl Lanes {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Looks at the lanes whose time has come. Forgets those that are over, and returns them.
+    /// Handles the expired timers. Drops the queues that are idle, and returns their endpoints.
     pub(crate) fn pass_time(&mut self, now: Instant) -> Vec<EndpointKey> {
         let mut over = Vec::new();
         while let Some(&(at, endpoint)) = self.timers.first().filter(|(at, _)| *at <= now) {
@@ -149,7 +149,7 @@ impl Lanes {
         over
     }
 
-    /// Starts nothing more. Lanes with running attempts are kept until these have ended.
+    /// Stops scheduling, when this node loses leadership. Queues with running attempts are kept until those have ended.
     pub(crate) fn stand_down(&mut self) {
         self.timers.clear();
         self.queues = Default::default();
@@ -163,7 +163,8 @@ impl Lanes {
         }
     }
 
-    /// Call this on a node that doesn't lead.
+    /// Drops the endpoint's queue if no attempt is running or waiting to be recorded. Call this only while the node
+    /// isn't the leader.
     pub(crate) fn forget_if_quiet(&mut self, endpoint: EndpointKey) {
         if self.lanes.get(&endpoint).is_some_and(Lane::is_quiet) {
             self.forget(endpoint);

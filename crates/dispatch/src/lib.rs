@@ -1,20 +1,21 @@
-//! Webhook delivery: signed POSTs to receivers, by the leader of each shard, at least once.
+//! Webhook delivery. The leader of each shard sends signed POST requests to receivers, at least once.
 //!
-//! A [`Feed`] shows a shard: it gives the applied rows and the endpoints with due deliveries, and takes the outcomes as
-//! commands. Nothing here knows of Raft, RocksDB or Onceward's own HTTP API.
+//! The crate reaches a shard only through [`ShardFeed`], which provides the applied rows and the endpoints with due
+//! deliveries, and writes outcomes as commands. Nothing here depends on Raft, RocksDB or Onceward's own HTTP API.
 //!
-//! - [`dispatch`]: a node's dispatchers, which are restarted if they die
-//! - [`dispatcher`]: one actor a shard, with its [`lanes`]: one [`lane`] for each endpoint with something to do
-//! - [`attempt`]: one attempt, from rows to outcome; [`verdict`], what happens to the delivery next
-//! - [`failing`]: the endpoints whose last attempt failed
-//! - [`unrecorded`], [`recording`]: reports with the outcomes of attempts
-//! - [`permits`], [`shares`], [`throttle`], [`pacing`]: how many attempts at once, how they are shared, and how fast;
-//!   [`backoff`], how fast after a receiver's 429
-//! - [`sender`]: the POST, over [`connection`]s that are kept in a pool, to addresses that the [`guard`] allows;
-//!   [`transport`], how these are reached; [`spelling`], headers with capitals
-//! - [`signature`]: Standard Webhooks, with keys from the [`vault`]; [`second_signature`], as a former sender's;
-//!   [`tokens`], for receivers behind OAuth 2
-//! - [`upstreams`]: the events of inboxes, which gates sign and send; [`probes`] and [`backlogs`], those that wait
+//! - [`dispatch`]: starts a node's dispatchers, and restarts them if they crash
+//! - [`dispatcher`]: one actor per shard. Its [`scheduler`] has an [`endpoint_queue`] for each endpoint with work
+//! - [`attempt`]: one delivery attempt, from reading rows to its outcome; [`verdict`]: whether to retry
+//! - [`failing_endpoints`]: the endpoints whose last attempt failed
+//! - [`pending_outcomes`], [`report_writer`]: batching outcomes and writing them to the log
+//! - [`permits`], [`fair_share`], [`adaptive_concurrency`]: concurrency limits
+//! - [`throttle`]: configured rate limits; [`backoff`]: slowing down after a receiver's 429
+//! - [`sender`]: the POST, over pooled [`connection`]s, to addresses that the SSRF [`guard`] allows
+//! - [`transport`]: TLS and proxy settings; [`header_case`]: preserving the case of header names
+//! - [`signature`]: Standard Webhooks signatures, with keys from the [`vault`]; [`second_signature`]: an additional one
+//!   in a previous sender's scheme; [`oauth_tokens`]: access tokens for receivers that require OAuth 2
+//! - [`upstreams`]: forwarding inbox events, which gates sign and send; [`probes`] and [`backlogs`]: retrying and
+//!   counting the events that wait
 
 mod ahead;
 mod attempt;

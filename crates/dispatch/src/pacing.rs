@@ -1,16 +1,17 @@
-//! How many attempts to an endpoint may run while a job sends its messages again: as many as hardly wait for each
-//! other, at the receiver or on this node. So other deliveries wait behind few. TCP Vegas sends by the same rule.
+//! An adaptive concurrency limit for an endpoint during a redelivery job, in the style of TCP Vegas. It estimates from
+//! latency how many attempts are queueing, at the receiver or on this node, and keeps that number small, so that other
+//! deliveries are hardly delayed.
 
 use std::{ops::RangeInclusive, time::Duration};
 
-/// How many attempts may wait for others.
+/// The target range for the estimated number of queueing attempts.
 const WAITING: RangeInclusive<f64> = 2.0..=4.0;
-/// After this many attempts, it finds out again how quick the receiver is when it has little to do.
+/// After this many attempts, the limit is reset, to measure the receiver's unloaded latency again.
 const ATTEMPTS: u32 = 4_000;
 
 #[derive(Debug)]
 pub(crate) struct Pacing {
-    /// The quickest attempt lately. `None`: not known yet.
+    /// The lowest latency since the last reset, or `None` before the first attempt.
     quickest: Option<Duration>,
     window: usize,
     window_max: usize,
@@ -26,7 +27,7 @@ impl Pacing {
         self.window
     }
 
-    /// An attempt has ended that ran beside others. `running`: their number, with itself.
+    /// Adjusts the limit after an attempt. `running` is the number of attempts that were in flight, including this one.
     pub(crate) fn learn(&mut self, took: Duration, running: usize) {
         self.attempts += 1;
         if self.attempts >= ATTEMPTS {
@@ -48,7 +49,8 @@ mod tests {
     use super::*;
     use crate::bounds::LANE_HEALTHY_MAX;
 
-    /// The window after many attempts. Each takes `own_ms`, and as many as `at_once` are worked on at the same time.
+    /// Simulates many attempts, and returns the resulting limit. The receiver takes `own_ms` for each, and handles
+    /// `at_once` in parallel.
     fn settled(pacing: &mut Pacing, own_ms: u64, at_once: usize) -> usize {
         for _ in 0..2 * ATTEMPTS - 100 {
             let running = pacing.window();

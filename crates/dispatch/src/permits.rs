@@ -1,5 +1,5 @@
-//! How many attempts the node may have in flight, over all of its shards, and how many of them to endpoints that aren't
-//! known to answer.
+//! The node-wide limit on concurrent delivery attempts, with smaller limits for failing and untested endpoints (a
+//! bulkhead).
 
 use std::sync::{
     Arc,
@@ -10,10 +10,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::bounds::{LARGE_PAYLOAD_BYTES, PAYLOAD_BYTES_MAX};
 
-/// What is known about an endpoint.
+/// The health class of an endpoint, judged by its recent attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EndpointHealth {
-    /// It answers.
+    /// Recent attempts have succeeded.
     Proven,
     /// There was no attempt yet, or none for a while.
     Unknown,
@@ -25,25 +25,25 @@ impl EndpointHealth {
         [EndpointHealth::Proven, EndpointHealth::Unknown, EndpointHealth::Failing];
 }
 
-/// Failing endpoints get at most half of the permits, and unknown ones a quarter more. So each kind finds some permits
-/// that the worse kinds can't have.
+/// The node's permits for concurrent attempts. Failing endpoints may hold at most half of them, and together with
+/// unknown ones three quarters. So each health class has some permits that the worse classes can't take.
 pub(crate) struct Permits {
-    /// The permits for failing endpoints, for these and unknown ones together, and for all endpoints.
+    /// Three nested limits: for failing endpoints, for failing and unknown ones together, and for all endpoints.
     semaphores: [Arc<Semaphore>; 3],
     /// The bytes of all payloads in flight.
     payload_bytes: Arc<AtomicUsize>,
-    /// For reading and signing a payload of more than [`LARGE_PAYLOAD_BYTES`].
+    /// Allows one payload of more than [`LARGE_PAYLOAD_BYTES`] to be read and signed at a time.
     large_payload: Semaphore,
 }
 
-/// Attempts, and the bytes of their payloads.
+/// A number of attempts, and the total size of their payloads.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct InFlight {
     pub attempts: usize,
     pub payload_bytes: usize,
 }
 
-/// The right to make one attempt. It is given back when it is dropped.
+/// A permit for one attempt, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
     _parts: Vec<OwnedSemaphorePermit>,
@@ -56,7 +56,7 @@ impl Permits {
         Permits { semaphores, payload_bytes: Arc::default(), large_payload: Semaphore::new(1) }
     }
 
-    /// What is left for endpoints with this health and with worse health together.
+    /// Returns the capacity that is still available to endpoints of this health class and the worse ones together.
     pub(crate) fn left(&self, health: EndpointHealth) -> InFlight {
         let bytes_max = match health {
             EndpointHealth::Proven => PAYLOAD_BYTES_MAX,
@@ -78,14 +78,14 @@ impl Permits {
     /// Waits for a permit.
     pub(crate) async fn take(&self, health: EndpointHealth) -> Permit {
         let mut parts = Vec::with_capacity(3);
-        // The order is always the same, so that two tasks never wait for each other.
+        // Always acquire in the same order, to avoid deadlock.
         for semaphore in self.needed(health) {
             parts.push(semaphore.clone().acquire_owned().await.expect("the semaphores are never closed"));
         }
         Permit { _parts: parts }
     }
 
-    /// Waits until a payload of this size may be read and signed. Hold the result meanwhile.
+    /// Waits until a payload of this size may be read and signed. The caller holds the returned permit while doing so.
     pub(crate) async fn turn_to_prepare(&self, payload_bytes: usize) -> Option<SemaphorePermit<'_>> {
         if payload_bytes <= LARGE_PAYLOAD_BYTES {
             return None;
@@ -99,7 +99,7 @@ impl Permits {
         Weight { all: self.payload_bytes.clone(), bytes }
     }
 
-    /// The semaphores that an endpoint needs a permit of. The last one is for all endpoints.
+    /// Returns the semaphores that an endpoint of this health must acquire. The last one is shared by all endpoints.
     fn needed(&self, health: EndpointHealth) -> &[Arc<Semaphore>] {
         match health {
             EndpointHealth::Proven => &self.semaphores[2..],

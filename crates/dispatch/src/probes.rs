@@ -1,8 +1,8 @@
-//! While the events of an inbox wait for late retries, one after the other is tried early, to notice that the upstream
-//! is back. The success of such a probe wakes the other events.
+//! Detects that an inbox's upstream has recovered. While events wait for distant retries, they are tried early, one at
+//! a time. When such a *probe* succeeds, the other events are retried at once.
 //!
-//! An event may be what its handler fails at. So each failure doubles the pause before that event's next probe, unless
-//! the upstream could not be reached.
+//! The event itself may be what makes the upstream's handler fail. So each failure doubles the backoff before that
+//! event's next probe, unless the upstream could not be reached at all.
 
 use std::collections::HashMap;
 
@@ -17,10 +17,11 @@ use crate::bounds::{PROBE_DOUBLINGS_IN_DOUBT, PROBE_DOUBLINGS_MAX, PROBE_EVERY};
 
 #[derive(Debug)]
 pub(crate) struct Probes {
-    /// When the next turn is.
+    /// When the next probe may be sent.
     pub turn_at: Instant,
     pub last: Option<DueItem>,
-    /// Each turn adds one at most, and they are forgotten, so there are only some hundred.
+    /// The backoff of each event whose probe failed. Each probe adds at most one entry and old ones expire, so there
+    /// are only a few hundred.
     backoffs: HashMap<MessageId, Backoff>,
     gate_revision: u64,
 }
@@ -29,7 +30,7 @@ pub(crate) struct Probes {
 struct Backoff {
     doublings: u32,
     until: Instant,
-    /// Another event has succeeded while it failed.
+    /// Whether another event has succeeded while this one was failing, which shows that the upstream is up.
     fails_alone: bool,
 }
 
@@ -38,7 +39,7 @@ impl Probes {
         Probes { turn_at: now + PROBE_EVERY, last: None, backoffs: HashMap::new(), gate_revision: 0 }
     }
 
-    /// Returns whether it is time for a probe.
+    /// Returns whether it is time for a probe, and if so restarts the interval.
     pub(crate) fn take_turn(&mut self, now: Instant) -> bool {
         let is_time = self.turn_at <= now;
         if is_time {
@@ -47,7 +48,8 @@ impl Probes {
         is_time
     }
 
-    /// Chooses the next of the events that are not due before the next turn, and whose pause is over.
+    /// Picks the next event to probe, round-robin among those that are not due within the probe interval and whose
+    /// backoff has expired.
     pub(crate) fn choose(
         &mut self,
         rows: &dyn ReadRows,
@@ -69,7 +71,7 @@ impl Probes {
         Ok(chosen)
     }
 
-    /// Notes that the upstream may have got this event in a probe, and has failed.
+    /// Doubles an event's backoff after a failed probe that may have reached the upstream.
     pub(crate) fn back_off(&mut self, event: MessageId, status: u16, now: Instant) {
         let (before, fails_alone) = self.backoffs.get(&event).map_or((0, false), |it| (it.doublings, it.fails_alone));
         let most =
@@ -79,12 +81,12 @@ impl Probes {
         self.backoffs.retain(|_, it| now < it.until + PROBE_EVERY * (1 << PROBE_DOUBLINGS_MAX));
     }
 
-    /// The upstream is up, so the events that fail are at fault.
+    /// Records that the upstream is up, so that the remaining failures are blamed on their events.
     pub(crate) fn note_success(&mut self) {
         self.backoffs.values_mut().for_each(|it| it.fails_alone = true);
     }
 
-    /// An edit of the gate may have fixed what the events fail at.
+    /// Clears all backoffs if the gate was edited, because the edit may have fixed the cause of the failures.
     pub(crate) fn follow_gate(&mut self, revision: u64) {
         if std::mem::replace(&mut self.gate_revision, revision) != revision {
             self.backoffs.clear();

@@ -1,4 +1,5 @@
-//! A report on its way into the log. It is repeated until it is certainly applied, or the term is over.
+//! Writes a batch of delivery outcomes (a report) to the log, and retries until it is known to be applied or the Raft
+//! term ends.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +17,7 @@ use crate::{
     feed::{Feed, Recorded},
 };
 
-/// The dispatcher is told the result, however this ends.
+/// The task that writes one batch of outcomes. It notifies the dispatcher of the result on drop, so also after a panic.
 pub(crate) struct Recording {
     actor: ActorRef<Signal>,
     applied: bool,
@@ -51,7 +52,7 @@ impl Recording {
                     self.applied = true;
                     return;
                 }
-                // Outcomes that are recorded already change nothing when they come again.
+                // Retrying is safe, because outcomes that are already recorded are ignored.
                 Recorded::NotApplied | Recorded::Unknown => sleep(pause).await,
             }
             pause = (pause * 2).min(RECORD_AGAIN_MAX);

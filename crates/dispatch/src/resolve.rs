@@ -1,8 +1,8 @@
-//! Looking up the addresses of names: the seam to the resolver, and the limits on lookups.
+//! DNS lookups for deliveries: the resolver trait, and the limits on concurrent lookups.
 //!
-//! Attempts that need the same name at the same time share one lookup. Nothing is cached: an answer is used once by
-//! each attempt that waited for it. Applications share the running lookups fairly, so an application whose names take
-//! long delays only itself.
+//! Attempts that need the same name at the same time share one lookup. Nothing is cached: a result is used only by the
+//! attempts that waited for it. Applications share the concurrent lookups fairly, so one whose names resolve slowly
+//! delays only itself.
 
 use std::{
     collections::HashMap,
@@ -21,7 +21,7 @@ use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::bounds::{CREATE_LOOKUPS_MAX, LOOKUPS_MAX};
 
-/// Knows the addresses of names.
+/// A DNS resolver, which tests can replace.
 pub trait Resolve: Send + Sync + 'static {
     fn lookup(&self, name: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
 }
@@ -40,16 +40,16 @@ impl Resolve for SystemResolver {
 /// The result of a lookup. `None` if the name doesn't resolve.
 type Addresses = Option<Arc<[IpAddr]>>;
 
-/// The lookups of a node.
+/// A node's DNS lookups, which it deduplicates and limits.
 pub(crate) struct Names {
     resolver: Box<dyn Resolve>,
     under_way: Mutex<HashMap<Arc<str>, watch::Receiver<Addresses>>>,
     slots: Mutex<Slots>,
-    /// The lookups for endpoints that are being created.
+    /// Limits the concurrent lookups for endpoints that are being created.
     creating: Arc<Semaphore>,
 }
 
-/// Lookups for deliveries.
+/// The running and waiting DNS lookups for deliveries, by application.
 struct Slots {
     running: Shares<AppId>,
     waiting: Turns<AppId, (AppId, oneshot::Sender<Slot>)>,
@@ -62,8 +62,8 @@ impl Names {
         Arc::new(Names { resolver, under_way: Mutex::default(), slots: Mutex::new(slots), creating })
     }
 
-    /// The addresses of `name`. `None` if it doesn't resolve. A caller that stops waiting doesn't end the lookup for
-    /// the others.
+    /// Returns the addresses of `name`, or `None` if it doesn't resolve. Cancelling the call doesn't cancel the lookup
+    /// for other callers.
     pub(crate) async fn lookup(self: &Arc<Names>, app: AppId, name: &str) -> Addresses {
         let under_way = self.under_way.lock().get(name).cloned();
         let found = match under_way {
@@ -76,8 +76,8 @@ impl Names {
         answer(found).await
     }
 
-    /// Like [`Names::lookup`], for an endpoint that is being created. It is also `None` if there are too many lookups
-    /// at the moment.
+    /// Like [`DnsLookups::lookup`], but for an endpoint that is being created. It doesn't queue, and returns `None` if
+    /// too many lookups are running.
     pub(crate) async fn lookup_if_free(self: &Arc<Names>, name: &str) -> Addresses {
         let permit = self.creating.clone().try_acquire_owned().ok()?;
         answer(self.join_or_start(name, permit)).await
@@ -97,8 +97,8 @@ impl Names {
         waiting.await.ok()
     }
 
-    /// `slot` is held until the lookup ends, even if nobody waits for it any more, because its thread is busy until
-    /// then.
+    /// Joins the running lookup of `name`, or starts one. A new lookup holds `slot` until it ends, even if no caller is
+    /// still waiting, because its thread is blocked until then.
     fn join_or_start(self: &Arc<Names>, name: &str, slot: impl Send + 'static) -> watch::Receiver<Addresses> {
         let mut under_way = self.under_way.lock();
         if let Some(found) = under_way.get(name) {
@@ -122,11 +122,11 @@ impl Names {
 }
 
 async fn answer(mut found: watch::Receiver<Addresses>) -> Addresses {
-    // If the name doesn't resolve, the sender is dropped without an answer.
+    // If the name doesn't resolve, the sender is dropped without a value.
     found.wait_for(Option::is_some).await.ok()?.clone()
 }
 
-/// The right to one lookup. It is passed on when it is dropped.
+/// A permit for one DNS lookup. On drop, it passes to the next waiting caller.
 struct Slot {
     names: Arc<Names>,
     app: AppId,
@@ -140,14 +140,14 @@ impl Drop for Slot {
             slots.next()
         };
         for (app, waiting) in next {
-            // If a receiver has just stopped waiting, dropping its slot passes it on.
+            // If that caller has just stopped waiting, the unsent permit is dropped and so passes to the next one.
             let _ = waiting.send(Slot { names: self.names.clone(), app });
         }
     }
 }
 
 impl Slots {
-    /// The lookups that may begin now. Their slots are taken.
+    /// Dequeues the waiting lookups that may start, and reserves their permits.
     fn next(&mut self) -> Vec<(AppId, oneshot::Sender<Slot>)> {
         let Slots { running, waiting } = self;
         let mut next = Vec::new();
@@ -163,7 +163,7 @@ impl Slots {
     }
 }
 
-/// The entry of a lookup in the list. It is removed even if the task of the lookup ends early.
+/// A guard that removes a name from the running lookups on drop, even if the lookup's task ends early.
 struct Listed {
     names: Weak<Names>,
     name: Arc<str>,

@@ -1,4 +1,4 @@
-//! Adds an endpoint's second signature to the headers of a delivery.
+//! Adds an endpoint's second signature, which uses another sender's signing scheme, to the headers of a delivery.
 
 use bytes::Bytes;
 use onceward_core::webhooks::SecondSignature;
@@ -10,7 +10,8 @@ use url::{Position, Url};
 
 use crate::vault::{Use, Vault};
 
-/// It replaces the endpoint's own `headers` of the same names, because a customer can set those.
+/// Adds the headers of the second signature. They replace custom `headers` of the same names, because a customer can
+/// set those.
 pub(crate) fn add_second_signature(
     headers: &mut Vec<(String, Bytes)>,
     SecondSignature { signed_by, secret }: &SecondSignature,

@@ -1,8 +1,8 @@
 //! One attempt over HTTP: a POST with one deadline for name resolution, connection, TLS, head and body.
 //!
-//! A name is resolved once, its addresses are judged, and exactly these are dialled. With a proxy, the name goes to the
-//! proxy. Redirects are not followed. This module doesn't know which deliveries are sent when, or what happens to them
-//! afterwards.
+//! A host name is resolved once, the SSRF guard checks its addresses, and only those are connected to. With a proxy,
+//! the proxy resolves the name. Redirects are not followed. This module doesn't schedule deliveries or decide about
+//! retries.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -62,27 +62,27 @@ const OF_THE_CONNECTION: [&str; 9] = [
     "upgrade",
 ];
 
-/// What is sent. It contains confidential values in clear, so it can't be printed.
+/// The request of one delivery attempt. It doesn't implement `Debug`, because it holds decrypted secrets.
 #[derive(Clone)]
 pub struct Post<'p> {
     /// The application. Connections and lookups are shared fairly between applications.
     pub app: AppId,
     pub url: &'p str,
     pub message_id: &'p str,
-    /// The wall clock at this attempt.
+    /// The wall-clock time of this attempt, in Unix seconds.
     pub timestamp_s: u64,
     pub signature: &'p str,
     pub sequence: Option<u64>,
-    /// The numbers before `sequence` that a restore has jumped over.
+    /// The sequence numbers before `sequence` that were skipped by a restore from backup.
     pub skipped: Option<Skipped>,
-    /// The attempt, if it is traced.
+    /// The trace context of the attempt, if it is traced.
     pub trace: Option<TraceContext>,
     /// The endpoint's own headers. Those with reserved names are not sent.
     pub headers: Vec<(&'p str, &'p [u8])>,
     pub body: Bytes,
 }
 
-/// A request for an OAuth token. It contains a secret in clear, so it can't be printed.
+/// A request for an OAuth token. It doesn't implement `Debug`, because it holds a decrypted secret.
 pub struct TokenRequest<'r> {
     pub app: AppId,
     pub url: &'r str,
@@ -90,37 +90,37 @@ pub struct TokenRequest<'r> {
     pub form: Bytes,
 }
 
-/// What is sent to a receiver, or to its token URL. Both pass the same guard, proxy and timeout.
+/// A request to a receiver or to its OAuth token URL. Both use the same SSRF guard, proxy and timeout.
 #[derive(Clone, Copy)]
 enum Call<'c> {
     Delivery(&'c Post<'c>),
     Token(&'c TokenRequest<'c>),
 }
 
-/// The result of an attempt.
+/// The receiver's response to an attempt, or the failure to get one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Answered {
-    /// 0 if no answer arrived, or only a part of its head.
+    /// The HTTP status, or 0 if no complete response head arrived.
     pub status: u16,
-    /// At most [`ANSWER_BYTES_MAX`] bytes. Bytes that aren't UTF-8 are replaced.
+    /// The start of the response body, at most [`ANSWER_BYTES_MAX`] bytes. Invalid UTF-8 is replaced.
     pub body: String,
-    /// Whether the body was longer.
+    /// Whether `body` was cut short.
     pub truncated: bool,
     pub took: Duration,
     /// How long the receiver asks to wait before the next attempt.
     pub retry_after: Option<Duration>,
-    /// What else the receiver asks for.
+    /// The instruction in the response's `webhook-delivery` header, if any.
     pub directive: Option<Directive>,
-    /// `None` if the answer was read completely, or as far as it is kept.
+    /// What went wrong, or `None` if the response was read to its end or to the size limit.
     pub failure: Option<Failure>,
 }
 
-/// What a receiver may answer in the header `webhook-delivery`.
+/// An instruction that a receiver can give in the `webhook-delivery` response header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Directive {
-    /// `disable`: no messages any more.
+    /// `disable`: disable the endpoint.
     Disable,
-    /// `abort-message`: not this message again.
+    /// `abort-message`: don't retry this message.
     Abort,
 }
 
@@ -134,7 +134,7 @@ impl Directive {
     }
 }
 
-/// Carries posts to receivers: over HTTP, or in memory for a simulation.
+/// Sends requests to receivers: over HTTP, or in memory for a simulation.
 pub trait Exchange: Send + Sync + 'static {
     fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered>;
     fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, Answered>;
@@ -150,12 +150,12 @@ impl Exchange for Sender {
     }
 }
 
-/// Sends the attempts of a node.
+/// The HTTP client that sends a node's delivery attempts.
 pub struct Sender {
     guard: Guard,
     timeout: Duration,
     resolved: Arc<Names>,
-    /// The addresses of these connections were judged when they were dialled.
+    /// Idle connections. The SSRF guard checked their addresses when they were opened.
     pool: Arc<Pool<Connection>>,
     tls: TlsConnector,
     proxy: Option<Proxy>,
@@ -164,7 +164,7 @@ pub struct Sender {
     names: Vec<SignedNames>,
 }
 
-/// The headers with a message's id, the time of the attempt, and the signature.
+/// The names of the three headers for the message id, the attempt's timestamp and the signature.
 type SignedNames = [HeaderName; 3];
 
 fn signed_names(prefix: &str) -> Option<SignedNames> {
@@ -187,7 +187,7 @@ impl Sender {
         Ok(Sender { guard, timeout, resolved: Names::new(resolver), pool, tls, proxy, no_proxy, clock, names: signed })
     }
 
-    /// Says in which headers the signatures are. A prefix that can't be in the name of a header is left out.
+    /// Sets the prefixes of the signature headers. A prefix that isn't valid in a header name is ignored.
     pub fn with_prefixes(self, prefixes: &[String]) -> Sender {
         Sender { names: prefixes.iter().filter_map(|prefix| signed_names(prefix)).collect(), ..self }
     }
@@ -196,9 +196,9 @@ impl Sender {
         &self.guard
     }
 
-    /// Checks the URL of an endpoint that is being created or changed. A name that doesn't resolve passes, because its
-    /// addresses are judged again whenever they are dialled. So a caller that can't wait for a slow name may continue
-    /// without the result.
+    /// Checks the URL of an endpoint that is being created or changed. A name that doesn't resolve passes, because
+    /// addresses are checked again on every connect. For the same reason, a caller may time out on a slow lookup and
+    /// continue without the result.
     pub async fn check_url(&self, text: &str) -> Result<Url, UrlError> {
         let url = self.guard.check_url(text)?;
         if let Some(Host::Domain(name)) = url.host()
@@ -256,15 +256,15 @@ impl Sender {
         if let Some(mut connection) = self.pool.take(&origin) {
             match connection.send(request).await {
                 Ok(response) => return self.read(app, origin, connection, response, answered).await,
-                // The receiver has closed an idle connection. If it got a part of the request, the repetition has the
-                // same id, and receivers must expect repetitions anyway.
+                // The receiver closed the idle connection, so retry on a new one. If it already got part of the
+                // request, the retry has the same message id, and receivers must expect duplicates anyway.
                 Err(unanswered) if unanswered.without_answer => {
                     request = unanswered.unsent.map_or_else(make_request, Ok)?;
                 }
                 Err(unanswered) => return Err(unanswered.failure),
             }
         }
-        // Boxed, because handshakes take kilobytes that most attempts would only carry around.
+        // Boxed, because the handshake's state takes kilobytes, and most attempts reuse a connection.
         let mut connection = Box::pin(self.connect(app, &url)).await?;
         let response = connection.send(request).await.map_err(|unanswered| unanswered.failure)?;
         self.read(app, origin, connection, response, answered).await
@@ -275,7 +275,7 @@ impl Sender {
         self.proxy.as_ref().filter(|_| !is_direct())
     }
 
-    /// Connects to an address of the URL that may be reached.
+    /// Opens a connection to the URL's host, through the proxy or to an address that the SSRF guard allows.
     async fn connect(&self, app: AppId, url: &Url) -> Result<Connection, Failure> {
         let tls = if url.scheme() == "https" { Some(server_name(url)?) } else { None };
         let port = url.port_or_known_default().ok_or(Failure::Url)?;
@@ -339,12 +339,12 @@ impl Sender {
             None => text_of(&bytes),
         };
         let has_length = head.headers.contains_key(CONTENT_LENGTH) || head.headers.contains_key(TRANSFER_ENCODING);
-        // Such a body ends with its connection, and many servers close that without TLS's goodbye.
+        // A body without a length ends when the connection closes, and many servers close without a TLS `close_notify`.
         if read == Err(Failure::Closed) && !has_length && head.version < Version::HTTP_2 {
             return Ok(());
         }
         read?;
-        // If the receiver still has more of this answer to send, the connection is dropped and thereby closed.
+        // Reuse the connection only if the whole body was read and it isn't too old. Otherwise dropping it closes it.
         if bytes.len() <= ANSWER_BYTES_MAX && connection.dialled.elapsed() < CONNECTION_AGE_MAX {
             self.pool.put(app, origin, connection);
         }
@@ -418,7 +418,7 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
     if let Some(trace) = post.trace {
         headers.insert(TRACEPARENT, value(&trace.to_string())?);
     }
-    // Common firewall rules refuse a request without it.
+    // Common firewall rules reject a request without an `Accept` header.
     let sets_accept = post.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(ACCEPT.as_str()));
     if !sets_accept {
         headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
@@ -438,17 +438,17 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
     Ok(headers)
 }
 
-/// The beginning of a body as text, cut between characters, and whether there is more.
+/// Returns the start of a body as text, cut at a character boundary, and whether it was truncated.
 pub(crate) fn text_of(bytes: &[u8]) -> (String, bool) {
     let kept = &bytes[..bytes.len().min(ANSWER_BYTES_MAX)];
     let cut = kept.len() < bytes.len();
     let kept = match str::from_utf8(kept) {
-        // The cut went through a character.
+        // The cut split a multi-byte character, so drop that character.
         Err(error) if cut && error.error_len().is_none() => &kept[..error.valid_up_to()],
         _ => kept,
     };
     let mut text = String::from_utf8_lossy(kept).into_owned();
-    // A replacement character is longer than the byte that it replaces.
+    // The text may have grown past the limit, because U+FFFD is longer than the invalid byte that it replaces.
     let longer = text.len() > ANSWER_BYTES_MAX;
     if longer {
         let boundary = (0..=ANSWER_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at));

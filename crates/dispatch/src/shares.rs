@@ -1,9 +1,9 @@
-//! How the applications of a shard share the attempts in flight of the node, and how the endpoints of each application
-//! share its part.
+//! Fair sharing of the node's concurrent attempts among a shard's applications, and among the endpoints of each
+//! application.
 //!
-//! An application may have as many attempts as it leaves to others, and a few more for those of its endpoints that have
-//! none in flight yet. So an application with a hundred slow endpoints fills neither the node nor its own share. An
-//! endpoint that has to wait is looked at again when an attempt of its application has ended.
+//! An application may hold as many attempts as it leaves free for others, plus a few for those of its endpoints that
+//! have none in flight. So an application with a hundred slow endpoints starves neither other applications nor its own
+//! other endpoints. An endpoint that has to wait is checked again when an attempt of its application ends.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -17,7 +17,8 @@ use crate::{
     permits::{EndpointHealth, InFlight, Permits},
 };
 
-/// More than one, because the end of a large message makes room for several small ones.
+/// How many held-back endpoints resume when an attempt ends. It is more than one, because a large payload frees
+/// capacity for several small ones.
 const RELEASED_AT_ONCE: usize = 2;
 
 #[derive(Debug, Default)]
@@ -25,15 +26,17 @@ pub(crate) struct AppShares(HashMap<AppId, Share>);
 
 #[derive(Debug, Default)]
 struct Share {
-    /// For each [`EndpointHealth`], the attempts to endpoints with it and with worse ones, as permits are counted.
+    /// For each [`EndpointHealth`], the application's attempts in flight to endpoints of that class or a worse one.
+    /// Permits are counted in the same way.
     attempts: [usize; EndpointHealth::ALL.len()],
     payload_bytes: usize,
-    /// Each endpoint is here at most once, in the order in which they came.
+    /// The endpoints that wait for a share, in arrival order and without duplicates.
     held_back: VecDeque<EndpointKey>,
 }
 
 impl AppShares {
-    /// Whether an endpoint with `own` in flight may start an attempt with this many bytes. It has its permit already.
+    /// Returns whether an endpoint that has `own` in flight may start another attempt with a payload of
+    /// `payload_bytes`. The caller already holds the attempt's permit.
     pub(crate) fn may_start(
         &self,
         app: AppId,
@@ -63,7 +66,7 @@ impl AppShares {
         share.payload_bytes = share.payload_bytes.saturating_sub(payload_bytes);
     }
 
-    /// The endpoint waits until an attempt of its application has ended.
+    /// Queues the endpoint until an attempt of its application has ended.
     pub(crate) fn hold_back(&mut self, endpoint: EndpointKey) {
         let held_back = &mut self.0.entry(endpoint.app).or_default().held_back;
         if !held_back.contains(&endpoint) {
@@ -71,8 +74,8 @@ impl AppShares {
         }
     }
 
-    /// An attempt has ended: returns the endpoints that may try again. These are a few of the waiting ones, because
-    /// there is room for a few. If no other attempt is left that could end, it is all of them.
+    /// Returns the held-back endpoints that may try again after an attempt has ended. That is normally only a few. If
+    /// the application has no attempt left in flight, it is all of them, because nothing else would release them.
     pub(crate) fn release(&mut self, app: AppId) -> Vec<EndpointKey> {
         let Some(share) = self.0.get_mut(&app) else { return Vec::new() };
         if share.attempts[0] == 0 {
@@ -86,7 +89,8 @@ impl AppShares {
     }
 }
 
-/// Whether an application and its endpoint may have `more`, if `left` then remains for everybody.
+/// Returns whether an application and its endpoint stay within their fair shares if they take `more`, leaving `left`
+/// free on the node.
 fn is_within(of_app: usize, of_endpoint: usize, more: usize, left: usize) -> bool {
     let part = left / LANE_SHARE;
     let to_app = if of_endpoint == 0 { left + part } else { left };

@@ -1,23 +1,23 @@
-//! Signatures of deliveries by [Standard Webhooks](https://github.com/standard-webhooks/standard-webhooks) v1.
+//! Signs deliveries according to [Standard Webhooks](https://github.com/standard-webhooks/standard-webhooks) v1.
 //!
-//! The input is the keys that are valid now and the signed content, and the result is the value of the header. This
-//! module doesn't decide which keys are valid, and keeps none.
+//! The caller passes the currently valid keys and the content, and gets the value of the signature header. This module
+//! doesn't decide which keys are valid, and stores none.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use onceward_core::webhooks::SecretKind;
 use ring::{hmac, signature::Ed25519KeyPair};
 
-/// A key that signs, in clear.
+/// A decrypted signing key.
 pub struct SigningKey {
     pub kind: SecretKind,
     pub key: Bytes,
 }
 
-/// The length of one entry: `v1,` and 32 bytes in base64.
+/// The length of one HMAC signature in the header: `v1,` and 32 bytes in base64.
 const ENTRY_LEN: usize = 3 + 44;
 
-/// The value of `webhook-signature`: one entry for each key, in their order.
+/// Returns the value of the `webhook-signature` header: one signature for each key, in the order of `keys`.
 pub fn sign<'k>(keys: impl IntoIterator<Item = &'k SigningKey>, id: &str, timestamp_s: u64, body: &[u8]) -> String {
     let head = format!("{id}.{timestamp_s}.");
     let mut entries = String::with_capacity(2 * (ENTRY_LEN + 1));
@@ -36,7 +36,7 @@ pub fn sign<'k>(keys: impl IntoIterator<Item = &'k SigningKey>, id: &str, timest
                 mac.update(body);
                 add("v1,", mac.sign().as_ref());
             }
-            // The API accepts only pairs.
+            // The API accepts only valid key pairs, so no key is skipped here.
             SecretKind::Ed25519 => {
                 if let Some(pair) = ed25519_pair(key) {
                     add("v1a,", pair.sign(&[head.as_bytes(), body].concat()).as_ref());
@@ -47,7 +47,7 @@ pub fn sign<'k>(keys: impl IntoIterator<Item = &'k SigningKey>, id: &str, timest
     entries
 }
 
-/// Whether a key has a private half and the public half that belongs to it.
+/// Returns whether `key` is an Ed25519 seed followed by its matching public key.
 pub fn is_ed25519_pair(key: &[u8]) -> bool {
     ed25519_pair(key).is_some()
 }

@@ -1,8 +1,8 @@
-//! Headers with the capitals that their owner gave them. HTTP ignores capitals, but some receivers don't.
+//! Preserves the case of an endpoint's custom header names. HTTP ignores case, but some receivers don't.
 //!
-//! hyper writes the names of headers in small letters, unless they come from a request that it has read: a proxy can
-//! pass on a request as it was spelled. So the names are written into a request, hyper reads it, and its spelling goes
-//! to the delivery.
+//! hyper writes header names in lower case, unless the request has the extension in which hyper's server records their
+//! original case for proxies. So this module writes the names into a dummy request, has hyper parse it, and attaches
+//! the resulting extension to the delivery.
 
 use std::convert::Infallible;
 
@@ -12,7 +12,8 @@ use hyper::{Request, Response, body::Incoming, http::Extensions, server::conn::h
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncWriteExt, duplex};
 
-/// The spelling of these names, for a request. Empty if they have no capitals.
+/// Returns request extensions that make hyper write `names` in their original case. They are empty if all names are
+/// lower-case.
 pub(crate) async fn spelling(names: impl Iterator<Item = &str> + Clone) -> Extensions {
     if !names.clone().any(|name| name.bytes().any(|byte| byte.is_ascii_uppercase())) {
         return Extensions::new();
@@ -20,11 +21,11 @@ pub(crate) async fn spelling(names: impl Iterator<Item = &str> + Clone) -> Exten
     let mut text = "GET / HTTP/1.1\r\nconnection: close\r\n".to_owned();
     names.for_each(|name| text.extend([name, ": 1\r\n"]));
     text.push_str("\r\n");
-    // Boxed, so that deliveries without such names don't carry a server around.
+    // Boxed, so that other deliveries don't carry an HTTP server's state in their futures.
     Box::pin(read(text)).await
 }
 
-/// What hyper notes about this request.
+/// Parses `text` with hyper's server, and returns the request's extensions, which record the case of its header names.
 async fn read(text: String) -> Extensions {
     let (mut writer, reader) = duplex(text.len());
     let (sender, read) = std::sync::mpsc::sync_channel(1);
@@ -34,7 +35,7 @@ async fn read(text: String) -> Extensions {
     });
     if writer.write_all(text.as_bytes()).await.is_ok() {
         let mut server = http1::Builder::new();
-        // The answer goes nowhere.
+        // The response is not needed.
         drop(writer);
         let _ =
             server.preserve_header_case(true).half_close(true).serve_connection(TokioIo::new(reader), service).await;

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 
 use crate::{backlogs::Backlog, failure::Failure, sender::Answered};
 
-/// The upper ends, in milliseconds, of the ranges in which the lag of first attempts is counted. One more range has no
-/// upper end.
+/// The upper bounds, in milliseconds, of the histogram buckets for the lag of first attempts. A final bucket is
+/// unbounded.
 pub const LAG_BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000, 30_000];
 
 #[derive(Debug, Default)]
@@ -73,30 +73,31 @@ impl Class {
     }
 }
 
-/// The values of all counters. Attempts are counted by outcome.
+/// A snapshot of the delivery counters. Attempts are counted by outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DispatchStats {
     pub attempts_2xx: u64,
     pub attempts_3xx: u64,
     pub attempts_4xx: u64,
     pub attempts_5xx: u64,
-    /// Answered with a status outside these classes.
+    /// Attempts whose response had a status outside 200 to 599.
     pub attempts_other: u64,
     pub attempts_timed_out: u64,
-    /// Without a connection, or with one that broke.
+    /// Attempts that couldn't connect, or whose connection broke.
     pub attempts_failed: u64,
-    /// The guard allowed none of the addresses, or not the scheme.
+    /// Attempts whose addresses or URL scheme the SSRF guard blocked.
     pub attempts_refused: u64,
     /// Attempts whose task ended without an outcome. Each one is a bug.
     pub attempts_crashed: u64,
-    /// Applied commands with outcomes, and the outcomes in them.
+    /// The batches of outcomes that were applied, and the number of outcomes in them.
     pub reports: u64,
     pub outcomes_recorded: u64,
-    /// Attempts in flight now, and endpoints that had something to do within the last minute or will have.
+    /// The attempts in flight, and the endpoints that have a queue in memory because they have pending work or had some
+    /// in the last minute.
     pub in_flight: u64,
     pub lanes: u64,
-    /// The time from a message's publication to the start of its first attempt: how many were in each range of
-    /// [`LAG_BOUNDS_MS`], and the sum.
+    /// A histogram of the time from a message's publication to the start of its first attempt: the count for each
+    /// bucket of [`LAG_BOUNDS_MS`], and the sum.
     pub lag_counts: [u64; LAG_BOUNDS_MS.len() + 1],
     pub lag_sum_us: u64,
     pub backlogs: Vec<Backlog>,

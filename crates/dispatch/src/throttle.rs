@@ -1,14 +1,14 @@
 //! Limits how many messages an endpoint or an application gets per second, with the same limiter as rate limits.
 //!
-//! The limiter lives in the leader's process. It is empty at the beginning of the term, so that a change of leaders
-//! never lets more messages through.
+//! The limiter is only in the leader's memory. It starts each term with no tokens, so that a leader change never lets
+//! extra messages through.
 
 use std::time::Duration;
 
 use onceward_core::limits::{Algorithm, LocalBucket, Rate, RateUnit, Terms};
 use tokio::time::Instant;
 
-/// At most `rate` messages in any second.
+/// A sliding-window limiter that admits at most `rate` messages in any second.
 #[derive(Debug, Clone)]
 pub(crate) struct Throttle {
     bucket: LocalBucket,
@@ -16,16 +16,16 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// No message was let through since `since`. What happened before that is unknown.
+    /// Creates a limiter that has no tokens at `since`, because the traffic before that time is unknown.
     pub(crate) fn new(rate: u32, since: Instant) -> Throttle {
         Throttle { bucket: LocalBucket::new(&terms(rate), 0), since }
     }
 
-    /// Lets one message through, or says how long it has to wait.
+    /// Admits one message, or returns how long to wait.
     pub(crate) fn take(&mut self, rate: u32, now: Instant) -> Result<(), Duration> {
         let now_us = now.saturating_duration_since(self.since).as_micros() as u64;
         let taken = self.bucket.take(&terms(rate), 1, now_us);
-        // The window is one second, so the wait always has an end.
+        // The window is one second, so the wait is always finite.
         let wait_us = taken.retry_after_us.unwrap_or(1_000_000).max(1_000);
         if taken.allowed { Ok(()) } else { Err(Duration::from_micros(wait_us)) }
     }
@@ -37,7 +37,7 @@ fn terms(rate: u32) -> Terms {
     Terms::new(Algorithm::SlidingWindow, a_second, rate)
 }
 
-/// Takes from all throttles, or takes from none and says how long to wait.
+/// Takes one token from every throttle. If any has none, it takes nothing and returns how long to wait.
 pub(crate) fn take_all<'t>(
     throttles: impl IntoIterator<Item = (&'t mut Throttle, u32)>,
     now: Instant,

@@ -1,10 +1,10 @@
-//! The access tokens of endpoints with OAuth 2, by the client credentials grant of RFC 6749.
+//! Fetches and caches the access tokens of endpoints that use OAuth 2, with the client credentials grant of RFC 6749.
 //!
 //! All attempts to an endpoint share one token, and one request for it. Tokens are only in this node's memory, so a new
-//! leader asks for its own.
+//! leader fetches its own.
 //!
-//! A token that the receiver refuses is renewed. Token servers count their tokens, so a [`Cooldown`] follows, unless the
-//! receiver accepts the new one.
+//! A token that the receiver rejects is renewed. Token servers meter the tokens that they issue, so a
+//! [`RenewalCooldown`] follows, unless the receiver accepts the new token.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -25,15 +25,17 @@ use crate::{
 
 const FORBIDDEN: u16 = 403;
 const MASK: &str = "****";
-/// A shorter part of a token may be an ordinary word.
+/// The shortest alphanumeric part of a token that counts as a leak if a response contains it. A shorter one may be an
+/// ordinary word.
 const TELLING_RUN_MIN: usize = 8;
 const ERROR_CHARS_MAX: usize = 64;
 
-/// What a token is asked for with. A token serves only as long as all of this stays the same.
+/// The credentials and parameters with which an OAuth token is requested. A cached token is used only while all of them
+/// stay the same.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Grant {
     client: OAuth,
-    /// It is decrypted.
+    /// The decrypted client secret.
     secret: Bytes,
     receiver_origin: String,
 }
@@ -45,26 +47,26 @@ pub(crate) struct Token {
 
 type Fetch = Shared<BoxFuture<'static, Result<Arc<Token>, NoToken>>>;
 
-/// Why a token URL gave no token, and how long it asks the attempt to wait.
+/// The reason why the token URL returned no token, and its `Retry-After`.
 #[derive(Clone)]
 pub(crate) struct NoToken {
     pub failure: Failure,
     pub retry_after: Option<Duration>,
 }
 
-/// What lets an attempt renew a refused token during a [`Cooldown`].
+/// The facts about an attempt that can allow it to renew a rejected token during a [`RenewalCooldown`].
 #[derive(Clone, Copy)]
 pub(crate) struct Occasion {
     /// The time of the endpoint's last edit.
     pub edited_wall_ms: u64,
-    /// When a person has asked for this attempt.
+    /// When a user requested this attempt, if it is a manual one.
     pub asked_at: Option<Instant>,
 }
 
-/// The time after a renewal in which no refused token is renewed.
+/// The period after a token renewal during which a rejected token is not renewed again.
 struct Cooldown {
     since: Instant,
-    /// The response that caused the renewal.
+    /// The HTTP status that caused the renewal.
     status: u16,
     edited_wall_ms: u64,
 }
@@ -86,7 +88,7 @@ struct Known {
 }
 
 impl Known {
-    /// Returns whether its token is still being fetched, or still good.
+    /// Returns whether the token is still being fetched, or is not yet due for renewal.
     fn serves(&self) -> bool {
         self.fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(|token| Instant::now() < token.renew_at))
     }
@@ -100,8 +102,8 @@ impl Known {
 pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, Known>>);
 
 impl Tokens {
-    /// Returns the endpoint's token, and asks for one if there is none that is still good. `refused` is one that the
-    /// receiver has refused, with the status. During a cooldown, that one is returned again, and so it is if the renewal
+    /// Returns the endpoint's token, fetching one if none is cached or it is due for renewal. `refused` is a token that
+    /// the receiver has rejected, with the status. That same token is returned during a cooldown, or if the renewal
     /// after a 403 fails.
     pub(crate) async fn get(
         &self,
@@ -112,7 +114,7 @@ impl Tokens {
         let start_fetch = |fallback: Option<Arc<Token>>| {
             let fetch = grant.clone().fetch(sender.clone(), endpoint);
             let fetch = fetch.map(|fetched| fetched.or_else(|why| fallback.ok_or(why))).boxed().shared();
-            // The request ends in its time even if all attempts that wait for it are dropped.
+            // Spawn the request, so that it completes or times out even if all attempts that wait for it are dropped.
             tokio::spawn(fetch.clone().map(drop));
             fetch
         };
@@ -131,7 +133,7 @@ impl Tokens {
                 known.cooldown =
                     Some(Cooldown { since: Instant::now(), status, edited_wall_ms: occasion.edited_wall_ms });
                 replaced = Some(token);
-                // A 403 may be about one message, and the token still good for the others.
+                // A 403 may concern only one message, so keep the old token in case the renewal fails.
                 known.fetch = start_fetch((status == FORBIDDEN).then(|| token.clone()));
             } else if !known.serves() {
                 known.fetch = start_fetch(None);
@@ -139,14 +141,14 @@ impl Tokens {
             known.fetch.clone()
         };
         let token = fetch.await?;
-        // The renewal has failed, so it has cost no token.
+        // The renewal failed, so no token was issued and no cooldown is needed.
         if replaced.is_some_and(|replaced| Arc::ptr_eq(replaced, &token)) {
             self.end_cooldown(endpoint);
         }
         Ok(token)
     }
 
-    /// Lets the next refusal renew the endpoint's token.
+    /// Ends the endpoint's cooldown, so that the next rejection renews its token.
     pub(crate) fn end_cooldown(&self, endpoint: EndpointKey) {
         if let Some(known) = self.0.lock().get_mut(&endpoint) {
             known.cooldown = None;
@@ -157,7 +159,7 @@ impl Tokens {
 fn make_room(all: &mut BTreeMap<EndpointKey, Known>) {
     if all.len() >= TOKENS_MAX {
         all.retain(|_, known| known.serves());
-        // A quarter goes at once, so that the next endpoints find room without this search.
+        // Evict down to three quarters, so that the next insertions don't repeat this scan.
         while all.len() > TOKENS_MAX / 4 * 3 {
             all.pop_first();
         }
@@ -194,7 +196,7 @@ impl Grant {
 }
 
 impl Token {
-    /// Reads the answer of a token URL. An error has nothing of it but its status and its member `error`.
+    /// Parses the response of a token URL. An error message reveals only the response's status and its `error` field.
     fn of(answered: Answered, asked_at: Instant, secret: &str) -> Result<Token, String> {
         if let Some(failure) = answered.failure {
             return Err(failure.to_string());
@@ -203,7 +205,7 @@ impl Token {
         let is_printable = |text: &&str| !text.is_empty() && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         let value = body["access_token"].as_str().filter(is_printable);
         let Some(value) = value.filter(|_| (200..300).contains(&status)) else {
-            // Anything but a code like `invalid_client` may be an echo of the request.
+            // Show only a plain code like `invalid_client`. Anything else may echo the request, including the secret.
             let is_code = |text: &&str| {
                 (1..=ERROR_CHARS_MAX).contains(&text.len())
                     && text.bytes().all(|it| it.is_ascii_alphabetic() || it == b'_')
@@ -226,8 +228,8 @@ impl Token {
         format!("Bearer {}", self.value)
     }
 
-    /// Removes the token from an answer that echoes it. The longest run of its letters and digits survives the escapes of
-    /// JSON, HTML and URLs. If that is still there, nothing of the answer is kept.
+    /// Masks the token in a response that echoes it. The token may also appear escaped for JSON, HTML or a URL, which
+    /// leaves its longest alphanumeric run intact. If the body still contains that run, the whole body is masked.
     pub(crate) fn mask(&self, answered: &mut Answered) {
         let body = answered.body.replace(&self.value, MASK);
         let run = self.value.split(|char: char| !char.is_ascii_alphanumeric()).max_by_key(|run| run.len());

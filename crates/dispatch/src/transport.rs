@@ -1,4 +1,4 @@
-//! How receivers are reached: which certificates count, and through which proxy.
+//! The network settings for reaching receivers: trusted certificates, a client certificate and a proxy.
 
 use std::{error::Error, fmt, net::IpAddr, sync::Arc};
 
@@ -21,13 +21,13 @@ use crate::{failure::Failure, guard::Cidr};
 pub struct Transport {
     /// Certificates that are trusted in addition to the usual CAs.
     pub authorities: Vec<CertificateDer<'static>>,
-    /// What receivers get that ask for a certificate.
+    /// The client certificate for receivers that require mutual TLS.
     pub client: Option<Arc<dyn ResolvesClientCert>>,
     pub proxy: Option<Proxy>,
     pub no_proxy: Vec<DirectHosts>,
     /// Whether receivers may choose HTTP/2. It needs TLS.
     pub http2: bool,
-    /// At most this many idle connections are kept, if that is fewer than the usual number.
+    /// A limit on idle connections, which applies if it is lower than the default.
     pub idle_max: Option<usize>,
 }
 
@@ -46,12 +46,12 @@ impl Transport {
     }
 }
 
-/// Hosts that deliveries reach without the proxy.
+/// One `no_proxy` entry: hosts that deliveries reach without the proxy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DirectHosts {
-    /// This name, and all names below it.
+    /// A domain and all of its subdomains.
     Domain(String),
-    /// URLs that have such an address instead of a name.
+    /// An address range. It matches only URLs whose host is an IP address.
     Range(Cidr),
 }
 
@@ -89,20 +89,21 @@ impl fmt::Display for DirectHosts {
     }
 }
 
-/// A proxy through which deliveries go: HTTP with CONNECT, or SOCKS5. It looks the names of receivers up, and must
-/// refuse inner addresses by itself.
+/// An outbound proxy for deliveries: HTTP with CONNECT, or SOCKS5. The proxy resolves the receivers' names, so it must
+/// block private addresses itself.
 #[derive(Clone)]
 pub struct Proxy(Url);
 
 impl Proxy {
-    /// `None` unless it is like `http://user:password@proxy.example:3128` or `socks5://proxy.example:1080`.
+    /// Parses a URL like `http://user:password@proxy.example:3128` or `socks5://proxy.example:1080`. Returns `None` for
+    /// anything else.
     pub fn parse(text: &str) -> Option<Proxy> {
         let url = Url::parse(text).ok()?;
         let is_proxy = matches!(url.scheme(), "http" | "socks5") && url.has_host() && matches!(url.path(), "" | "/");
         (is_proxy && url.query().is_none()).then_some(Proxy(url))
     }
 
-    /// `receiver`: host and port.
+    /// Opens a tunnel through the proxy to `receiver`, which is `host:port`.
     pub(crate) async fn connect(&self, receiver: &str) -> Result<TcpStream, Failure> {
         let to: Uri = format!("https://{receiver}").parse().map_err(|_| Failure::Url)?;
         self.tunnel(to).await.map_err(|_| Failure::Proxy)
@@ -137,14 +138,14 @@ impl Proxy {
     }
 }
 
-/// Without its password.
+/// Prints only the host and port, never the password.
 impl fmt::Debug for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0[Position::BeforeHost..Position::AfterPort])
     }
 }
 
-/// The user name and the password of a URL, for Basic authentication (RFC 7617).
+/// Returns the Basic `Authorization` value (RFC 7617) for a URL's user name and password, if it has any.
 pub(crate) fn credentials(url: &Url) -> Option<String> {
     if url.username().is_empty() && url.password().is_none() {
         return None;

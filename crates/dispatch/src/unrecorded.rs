@@ -1,8 +1,8 @@
-//! Outcomes that wait for the log. A shard has one report under way at a time, and outcomes that arrive meanwhile go
-//! into the next one. Applications take turns in a report, and none may fill the queue, so large answers to one
-//! application delay no other.
+//! Queues the delivery outcomes that wait to be written to the log, and batches them into *reports*. A shard has one
+//! report in flight at a time, and outcomes that arrive meanwhile go into the next. Reports are filled round-robin by
+//! application, and no application may fill the queue, so large responses to one don't delay the others.
 //!
-//! A log entry costs as much as several deliveries. So outcomes that nothing waits for gather for a moment.
+//! A log entry costs as much as several deliveries. So outcomes that aren't urgent are held briefly, to be batched.
 
 use onceward_core::{
     command::BATCH_ROWS_MAX,
@@ -16,18 +16,20 @@ use crate::{
     bounds::{OUTCOME_BYTES_MAX, REPORT_EVERY, UNRECORDED_BYTES_MAX, UNRECORDED_MAX},
 };
 
-/// About how much an outcome takes in addition to its texts.
+/// The approximate size of an outcome without its response body and URL.
 const OUTCOME_BYTES: usize = 128;
-/// The least that an outcome counts for, so that no more than [`UNRECORDED_MAX`] can wait.
+/// The minimum size that is counted for an outcome, so that the byte limit also keeps their number within
+/// [`UNRECORDED_MAX`].
 const WEIGHT_MIN: usize = UNRECORDED_BYTES_MAX / UNRECORDED_MAX;
 
 #[derive(Debug)]
 pub(crate) struct Unrecorded {
     waiting: Turns<AppId, (Delivery, DeliveryOutcome)>,
     shares: Shares<AppId>,
-    /// What the current report contains.
+    /// The deliveries whose outcomes are in the report that is in flight.
     reported: Vec<Reported>,
-    /// The next report waits until then. `None`: it has an urgent outcome, or the last one was full.
+    /// The earliest start of the next report. `None` means at once, because an outcome is urgent or the last report was
+    /// full.
     gathers_until: Option<Instant>,
 }
 
@@ -45,7 +47,7 @@ impl Default for Unrecorded {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reported {
     pub delivery: Delivery,
-    /// The delivery will be attempted again.
+    /// Whether the delivery will be retried.
     pub again: bool,
 }
 
@@ -58,17 +60,18 @@ impl Unrecorded {
         self.waiting.push(outcome.app, (delivery, outcome));
     }
 
-    /// Whether outcomes wait and no report is under way.
+    /// Returns whether outcomes are waiting and no report is in flight.
     fn has_next(&self) -> bool {
         self.reported.is_empty() && !self.waiting.is_empty()
     }
 
-    /// When the next report begins, if it only waits for that time.
+    /// Returns when the next report is due, if only the batching delay holds it back.
     pub(crate) fn next_report_at(&self) -> Option<Instant> {
         self.gathers_until.filter(|_| self.has_next())
     }
 
-    /// The next report. `None` if one is under way, or if there is nothing to report yet. From now on it is under way.
+    /// Takes the next batch of outcomes and marks it as in flight. Returns `None` if one is already in flight, or if
+    /// nothing is due yet.
     pub(crate) fn next_report(&mut self, now: Instant) -> Option<Vec<DeliveryOutcome>> {
         if !self.has_next() || self.gathers_until.is_some_and(|until| now < until) {
             return None;
@@ -89,7 +92,7 @@ impl Unrecorded {
         Some(outcomes)
     }
 
-    /// The current report has ended. Returns what it contained.
+    /// Ends the report in flight, and returns its deliveries.
     pub(crate) fn end_report(&mut self) -> Vec<Reported> {
         std::mem::take(&mut self.reported)
     }
@@ -101,8 +104,8 @@ impl Unrecorded {
         std::iter::from_fn(|| waiting.next_turn()).map(|(delivery, _)| delivery).collect()
     }
 
-    /// Whether another outcome of this application fits. If not, at least one of its outcomes is waiting to be
-    /// recorded.
+    /// Returns whether this application may queue another outcome. If not, at least one of its outcomes is waiting to
+    /// be recorded.
     pub(crate) fn has_share(&self, app: AppId) -> bool {
         self.shares.may_take(app, WEIGHT_MIN)
     }

@@ -1,4 +1,5 @@
-//! How the events of inboxes leave. Only the gates know where they go and how they are signed.
+//! The interface for forwarding inbox events to upstreams. The gateway implements it, because only gates know where
+//! events go and how they are signed.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -7,21 +8,22 @@ use futures::future::BoxFuture;
 use hyper::Response;
 use onceward_core::webhooks::{Inbox, MessageId, ReceivedRequest};
 
-/// The upstreams of the routes that receive.
+/// Forwards the webhooks that gates have received to their upstreams.
 pub trait Upstreams: Debug + Send + Sync + 'static {
-    /// Returns `None` if its gate has no route that receives.
+    /// Returns the rate and concurrency limits of an inbox, or `None` if its gate has no route that receives webhooks.
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits>;
 
-    /// Signs an event and sends it. Returns the response with the beginning of its body, or says why there is none.
+    /// Signs an event and sends it to the upstream. Returns the response with the start of its body, or the reason why
+    /// there is none.
     fn hand_on<'a>(&'a self, inbox: &'a Inbox, event: InboxEvent)
     -> BoxFuture<'a, Result<Response<Bytes>, Unanswered>>;
 }
 
-/// Why an attempt has no response.
+/// The reason why forwarding an event got no response.
 #[derive(Debug)]
 pub struct Unanswered {
     pub why: String,
-    /// The upstream may have got the event.
+    /// Whether the upstream may have received the event.
     pub was_sent: bool,
 }
 
@@ -33,24 +35,24 @@ impl Unanswered {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InboxLimits {
-    /// Events a second.
+    /// The most events per second.
     pub rate: Option<u32>,
     pub concurrency: u32,
-    /// It changes with each edit of the gate.
+    /// The gate's revision, which changes with each edit.
     pub gate_revision: u64,
 }
 
 pub struct InboxEvent {
     pub message: MessageId,
-    /// The attempts that were recorded before this one.
+    /// The number of attempts that were recorded before this one.
     pub tries: u16,
     pub request: ReceivedRequest,
-    /// The time of this attempt.
+    /// The wall-clock time of this attempt, in Unix seconds.
     pub timestamp_s: u64,
 }
 
-/// The pauses between the attempts for an event. The first ones are short, because the upstream has probably just
-/// restarted. All together take three days, as long as Stripe tries.
+/// Returns the retry delays for inbox events. The first are short, because the upstream has probably just restarted.
+/// They add up to three days, which is as long as Stripe retries.
 pub(crate) fn schedule() -> Vec<Duration> {
     let short = [1, 2, 4, 8, 15, 30, 30, 60, 90, 120, 300, 600, 1_800];
     short.into_iter().chain([1, 2, 5, 10, 14, 20, 20].map(|hours| hours * 3_600)).map(Duration::from_secs).collect()

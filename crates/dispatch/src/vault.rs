@@ -1,7 +1,7 @@
 //! Encrypts confidential values with keys from the configuration (XChaCha20-Poly1305), and decrypts them for their use.
 //!
-//! The nonce is computed from the value (HMAC-SHA256) instead of drawn. So values that are equal also look alike, and a
-//! repeated call is recognised without decrypting anything.
+//! The nonce is derived from the value with HMAC-SHA256, so encryption is deterministic. Equal values have equal
+//! ciphertexts, and a retried call is recognised without decrypting anything.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ use onceward_core::webhooks::Sealed;
 pub use onceward_core::webhooks::Use;
 use sha2::Sha256;
 
-/// The name of a use is the associated data of its values.
+/// Returns the associated data that binds a ciphertext to its purpose.
 fn name(of: Use) -> &'static [u8] {
     match of {
         Use::Signing => b"signing",
@@ -35,14 +35,14 @@ pub enum VaultError {
     Damaged,
 }
 
-/// The keys of a node. Without any, values are stored as they are.
+/// A node's encryption keys. Without any, values are stored in clear text.
 #[derive(Clone, Default)]
 pub struct Vault {
-    /// The first one encrypts.
+    /// The first key encrypts, and all of them decrypt.
     keys: Vec<Key>,
 }
 
-/// It never prints its keys.
+/// Prints only the ids of the keys.
 impl fmt::Debug for Vault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.keys.iter().map(|key| key.id)).finish()
@@ -84,7 +84,7 @@ fn mac(keyed: &Hmac<Sha256>, parts: &[&[u8]]) -> [u8; 32] {
 }
 
 impl Vault {
-    /// The id and the secret of each key. The first one encrypts; the others only decrypt.
+    /// Creates a vault from the id and the secret of each key. The first key encrypts, and the others only decrypt.
     pub fn new<'s>(keys: impl IntoIterator<Item = (u32, &'s [u8])>) -> Vault {
         Vault { keys: keys.into_iter().map(|(id, secret)| Key::new(id, secret)).collect() }
     }
@@ -109,7 +109,7 @@ impl Vault {
         value.map(Bytes::from).map_err(|_| VaultError::Damaged)
     }
 
-    /// Whether the key that encrypts new values has encrypted this one.
+    /// Returns whether `sealed` was encrypted with the key that encrypts new values.
     pub fn is_current(&self, sealed: &Sealed) -> bool {
         matches!((sealed, self.keys.first()), (Sealed::Encrypted { key, .. }, Some(first)) if *key == first.id)
     }
@@ -128,8 +128,8 @@ impl Vault {
         self.keys.iter().map(fingerprint).collect()
     }
 
-    /// A digest of something that may contain a confidential value. Without the key, nobody can find the value by
-    /// trying. The key with the lowest id makes it, so that it stays the same when keys are added.
+    /// Returns a keyed digest of the hash of data that may contain a secret, so that the secret can't be brute-forced
+    /// without the key. It uses the key with the lowest id, so that it stays the same when keys are added.
     pub fn digest(&self, hash: [u8; 32]) -> [u8; 32] {
         match self.keys.iter().min_by_key(|key| key.id) {
             Some(key) => mac(&key.for_digests, &[&hash]),

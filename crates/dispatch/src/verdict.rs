@@ -1,4 +1,5 @@
-//! What happens to a delivery after an attempt: a pure function of the answer, the number of tries so far and a nonce.
+//! Decides what happens to a delivery after an attempt. It is a pure function of the response, the number of attempts
+//! so far, and a random number for jitter.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::{
 const NOT_FOUND: u16 = 404;
 const GONE: u16 = 410;
 
-/// Applies a chat's own rules to its answer. Discord forbids calling a hook again after 404.
+/// Adjusts a response by the rules of the endpoint's chat service: caps `Retry-After`, and disables the endpoint after
+/// a 404 from Discord, which forbids calling that webhook again.
 pub(crate) fn as_chat_means_it(mut answered: Answered, preset: Option<Preset>) -> Answered {
     if preset.is_some() {
         answered.retry_after = answered.retry_after.map(|asked| asked.min(PAUSE_MAX));
@@ -23,7 +25,8 @@ pub(crate) fn as_chat_means_it(mut answered: Answered, preset: Option<Preset>) -
     answered
 }
 
-/// `tries` is the number of attempts of the schedule before this one.
+/// Decides whether a delivery has succeeded, is retried or has failed for good. `tries` is the number of scheduled
+/// attempts before this one.
 pub(crate) fn verdict(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
     let complete = answered.failure.is_none();
     match answered.status {
@@ -35,7 +38,8 @@ pub(crate) fn verdict(answered: &Answered, tries: u16, schedule: &[Duration], no
     }
 }
 
-/// The same for an event of an inbox. Its upstream was written for the provider, so it can't ask to stop.
+/// Like [`verdict`], but for an inbox event. The upstream was written for the provider's webhooks, so 410 and
+/// `webhook-delivery` don't stop the retries.
 pub(crate) fn verdict_in_inbox(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
     if (200..300).contains(&answered.status) {
         Verdict::Succeeded
@@ -51,7 +55,7 @@ fn after_failure(answered: &Answered, tries: u16, schedule: &[Duration], nonce: 
     Verdict::Retry { after_us: u64::try_from(pause.as_micros()).unwrap_or(u64::MAX) }
 }
 
-/// Makes a pause longer or shorter by up to [`JITTER_PERCENT`].
+/// Makes a delay longer or shorter by up to [`JITTER_PERCENT`].
 fn jittered(pause: Duration, nonce: u64) -> Duration {
     const PARTS: u64 = 1 << 20;
     let spread = pause * JITTER_PERCENT as u32 / 100;
@@ -68,7 +72,7 @@ mod tests {
 
     fn of(status: u16, tries: u16, retry_after_s: Option<u64>) -> Verdict {
         let answered = Answered { status, retry_after: retry_after_s.map(Duration::from_secs), ..Answered::default() };
-        // This nonce is the middle of the spread.
+        // This nonce gives no jitter.
         verdict(&answered, tries, &DispatchConfig::default().schedule, 1 << 20)
     }
 

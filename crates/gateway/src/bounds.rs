@@ -1,90 +1,96 @@
-//! Limits of gates that nobody needs to change, each with its reason.
+//! The fixed limits and timeouts of gates, each with its reason.
 
 use std::time::Duration;
 
-/// The body of an `explain`: the head of a request, and as much of its body as limits read by default, with escapes.
+/// The largest body of an `explain` call. It fits a request head and as much of a body as limits read by default, with
+/// JSON escapes.
 pub const EXPLAIN_BODY_BYTES_MAX: usize = 2 << 20;
 
-/// A server that couldn't be reached is tried last for this long.
+/// How long an unreachable upstream server is moved to the end of the order in which servers are tried.
 pub const SERVER_AVOIDED_FOR: Duration = Duration::from_secs(10);
 
-/// The log has one line in this time about a server that keeps failing.
+/// The shortest interval between log lines about a server that keeps failing.
 pub const SERVER_LOGGED_EVERY: Duration = Duration::from_secs(10);
 
-/// The headers of an upstream's response. A page may have a `Link` for each of its files.
+/// The most headers in an upstream's response. A web page may have a `Link` header for each of its files.
 pub const RESPONSE_HEADERS_MAX: usize = 256;
 
-/// How long a connection to an API is kept for the next request. Common servers close idle connections after 2 s or
-/// more.
+/// How long an idle connection to an upstream is kept. Common servers close idle connections after 2 s or more.
 pub const API_IDLE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How often the system asks whether the host of an API still exists, while it is silent.
+/// The TCP keepalive time of upstream connections, which detects a host that has disappeared.
 pub const API_KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// The names and values of the headers that are kept for retries. A content security policy alone may take several kB.
+/// The most bytes of response headers, names and values, that are stored for an idempotency key. A content security
+/// policy alone may take several kB.
 pub const KEPT_HEADER_BYTES_MAX: usize = 32 << 10;
 
-/// A response of unknown length to a request with a key is a stream if it hasn't ended after this time.
+/// For a request with an idempotency key, a response of unknown length is treated as a stream if it hasn't ended after
+/// this time.
 pub const STREAM_AFTER: Duration = Duration::from_secs(1);
 
-/// The preflights of one client that a gate passes on without an account. A browser sends one for a request at most.
+/// The rate limit per client for CORS preflights, which a gate forwards without an account. A browser sends at most one
+/// per request.
 pub const PREFLIGHTS_RATE: &str = "100/s";
 
-/// A gate reads this much of a body for the keys of limits, even if `gates.max_body_bytes` is less.
+/// A gate reads up to this much of a body to find rate-limit keys, even if `gates.max_body_bytes` is lower.
 pub const KEYS_BODY_BYTES_MIN: usize = 64 << 10;
 
-/// How long a retry waits for the first request with its idempotency key. Then the client asks again.
+/// How long a retry waits for the running request with the same idempotency key. After that, the client has to retry
+/// again.
 pub const RETRY_WAIT_MS: u64 = 5_000;
 
-/// The lease of a call to an API. It is renewed three times as often. If the node dies, retries learn of it after this,
-/// and the call's slots are free.
+/// The length of the leases that an upstream call holds, which are renewed every third of this time. If the node dies,
+/// the call's slots are freed and retries learn of it after this time.
 pub const CALL_LEASE_MS: u64 = 9_000;
 
-/// How long the end of a response waits for the settlement of its leases. That is enough for an election.
+/// How long the end of a response is held back while its leases are settled. That is enough for a leader election.
 pub const SETTLE_WAIT: Duration = Duration::from_secs(2);
 
-/// How long a received event waits for its shard, and the backoff between the tries. GitHub waits for 10 s, and never
+/// How long a gate tries to store a received webhook, and the backoff between tries. GitHub waits for 10 s, and never
 /// retries.
 pub const STORE_WAIT: Duration = Duration::from_secs(8);
 pub const STORE_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// The bodies of one inbox may take this part of `http.max_buffered_bytes`, so that a flood leaves the rest to other
-/// routes.
+/// The request bodies of one inbox may use `http.max_buffered_bytes` divided by this, so that a flood leaves the rest
+/// to other routes.
 pub const INBOX_SHARES: usize = 4;
 
-/// A secret that a route shares with a provider.
+/// The longest secret that a route can share with a webhook provider.
 pub const SECRET_BYTES_MAX: usize = 512;
 
-/// How long a gate repeats a write whose outcome it doesn't know. By then, a shard that can have a leader has one.
+/// How long a gate retries a write whose outcome is unknown. By then, a shard that can elect a leader has done so.
 pub const REPEAT_FOR: Duration = Duration::from_secs(60);
-/// The deadline of a refund that has no request id. Nobody may send it again, so it must outlast its connection.
+/// The deadline of a refund that has no request id. It is long because such a refund can't be retried, and so must not
+/// time out before its connection does.
 pub const GIVE_BACK_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The calls whose checks may have counted, and which a node goes on settling for as long as that takes. While a shard is
-/// down, every call that `on_unavailable` decides looks like one.
+/// The most calls with a check of unknown outcome for which a node retries the settlement without a time limit. The
+/// bound is needed because while a shard is down, every call that `on_unavailable` decides is such a call.
 pub const UNSURE_CALLS_MAX: usize = 4_096;
 
-/// An answer without a usage has a token for so many bytes of its text.
+/// The bytes of text per LLM token, for estimating the cost of a response that reports no usage.
 pub const TOKEN_BYTES: u64 = 4;
 
-/// After a refusal by a quota, `identify` is asked again, but only once in this time for each credential.
+/// The shortest interval, per credential, at which a quota denial causes a fresh call to the gate's `identify` URL.
 pub const IDENTIFY_AFTER_REFUSAL_EVERY: Duration = Duration::from_secs(1);
-/// How long `identify` may take. A request waits for it.
+/// The timeout of a call to a gate's `identify` URL, for which the client's request waits.
 pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
-/// A credential that was refused, or whose call has failed, is asked about again after this time. A key that was just
-/// issued may reach the API's database a moment late.
+/// How long an unknown credential or a failed `identify` call is cached. It is short because a newly issued API key may
+/// reach the upstream's database a moment late.
 pub const IDENTIFY_AGAIN_AFTER: Duration = Duration::from_secs(5);
-/// The calls that a node has open to one gate's `identify`. Further ones wait.
+/// The most concurrent calls from a node to one gate's `identify` URL. Further ones wait.
 pub const IDENTIFY_CALLS_MAX: usize = 64;
-/// The credentials of one gate that a node remembers. A known one takes about 200 bytes.
+/// The most valid and the most unknown credentials that a node caches per gate. A valid one takes about 200 bytes.
 pub const IDENTITIES_MAX: usize = 100_000;
 pub const UNKNOWN_CREDENTIALS_MAX: usize = 10_000;
-/// A longer credential counts as unknown. Tokens with many claims have a few kB.
+/// The longest credential that is looked up. A longer one counts as unknown. JWTs with many claims have a few kB.
 pub const CREDENTIAL_BYTES_MAX: usize = 8 << 10;
-/// The answer of `identify`. It may be the customer's whole record.
+/// The largest response from an `identify` URL, which may be the customer's whole record.
 pub const IDENTITY_BYTES_MAX: usize = 64 << 10;
 
-/// A gate reads at most this much of an answer whose client has left. The longest completions have some MB of events.
+/// The most bytes of a response that a gate reads after its client has disconnected. The longest LLM completions have a
+/// few MB of events.
 pub const READ_ON_BYTES_MAX: usize = 64 << 20;
-/// The `stream_options` of a request, and an event that may be the usage of a stream.
+/// The most bytes that are buffered of a request's `stream_options`, or of a streamed event that may report the usage.
 pub const USAGE_TEXT_BYTES_MAX: usize = 8 << 10;

@@ -1,4 +1,4 @@
-//! The front ends that protect somebody else's API.
+//! The front ends that protect a user's own API, which is called the upstream.
 //!
 //! - [`proxy`] is the reverse proxy that runs gates.
 //! - [`envoy`] is the rate limit service that Envoy calls over gRPC.
@@ -20,14 +20,14 @@ use proxy::{
     upstreams::Upstreams,
 };
 
-/// The state of gates.
+/// The state that all gates on a node share.
 pub struct Gateway {
-    /// Gates check limits and publish events as the API does.
+    /// The node's own API state, through which gates check limits and publish events.
     api: App,
     settings: GateSettings,
-    /// Connections to the APIs behind gates.
+    /// The HTTP client for the upstreams of gates.
     upstreams: Arc<Upstreams>,
-    /// The key sets for tokens that say who calls these APIs.
+    /// Verifies the JWTs that identify callers, and caches their key sets.
     tokens: JwtVerifier,
     identities: Identities,
     turns: Turns,
@@ -35,7 +35,8 @@ pub struct Gateway {
     pub traffic: Traffic,
 }
 
-/// Nodes ask each other with these bytes whether they have `gates.listen`. The answer is one byte, which is 0 for no.
+/// The request by which a node finds out whether another one has `gates.listen` set. The response is one byte, which is
+/// 0 for no.
 pub const HAS_GATE_PORT: &[u8] = b"has gate port";
 
 impl Gateway {
@@ -43,7 +44,7 @@ impl Gateway {
         self.settings.listen.is_some()
     }
 
-    /// The error names a setting whose file can't be read.
+    /// Creates the gateway. Fails with the name of a setting if the file that it refers to can't be read.
     pub fn new(settings: &Settings, api: App) -> Result<Arc<Gateway>, String> {
         let upstreams = Arc::new(Upstreams::new(settings)?);
         let (tokens, inboxes) =

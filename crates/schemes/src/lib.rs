@@ -1,9 +1,9 @@
-//! The schemes by which senders of webhooks prove who they are. Gates verify by them, and sign again for their upstreams.
-//! An endpoint's second signature uses them too.
+//! The signing schemes with which webhook providers authenticate their requests. Gates use them to verify webhooks, and
+//! to sign them again for their upstreams. An endpoint's second signature uses them too.
 //!
 //! - [`scheme`]: the description of a scheme; `presets.json` has those of known providers
-//! - [`signature`]: verifies and makes an HMAC
-//! - [`sending`]: the headers of a delivery
+//! - [`signature`]: verifies and creates HMAC signatures
+//! - [`sending`]: the signature headers of an outgoing delivery
 //! - [`token`]: for providers that send the secret itself
 
 pub mod scheme;

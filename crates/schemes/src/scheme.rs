@@ -1,5 +1,5 @@
-//! A scheme says how a provider signs with HMAC or where it sends a token, and where its events have their ids. Presets
-//! and the schemes of users are the same JSON.
+//! A scheme describes how a provider signs webhooks with HMAC, or where it sends a secret token, and where an event's
+//! id is. Presets and user-defined schemes have the same JSON form.
 
 use std::{
     borrow::Cow,
@@ -26,12 +26,12 @@ use super::token::Token;
 const TOLERANCE_S_DEFAULT: u64 = 300;
 const TOLERANCE_S_MAX: u64 = 86_400;
 
-/// The JSON of a user's own scheme. It is read for each request.
+/// The largest JSON of a user-defined scheme. It is small because it is parsed for each request.
 const SCHEME_BYTES_MAX: usize = 2 << 10;
 
 static PRESETS: LazyLock<BTreeMap<String, Scheme>> =
     LazyLock::new(|| serde_json::from_str(include_str!("presets.json")).expect("a test reads the presets"));
-/// These providers sign as another one does.
+/// Pairs of a provider and the preset whose scheme it shares.
 const ALIASES: [(&str, &str); 4] = [
     ("gitlab", "standard-webhooks"),
     ("onceward", "standard-webhooks"),
@@ -45,30 +45,31 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// A header may have several names. The first one that a request has counts.
+/// How a webhook provider authenticates its requests and identifies its events. Where a header has several names, the
+/// first that is present in a request is used.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scheme {
-    /// It stands instead of a signature.
+    /// The location of a secret token, which the provider sends instead of a signature.
     pub token: Option<Token>,
     #[serde(default, deserialize_with = "names")]
     pub signature_header: Vec<HeaderName>,
-    /// It stands between the entries of the signature's header, if that is a list.
+    /// The separator between the entries of the signature header, if that is a list.
     pub separator: Option<char>,
     #[serde(default)]
     pub signature_prefix: String,
-    /// The entry of that list with this prefix is the timestamp.
+    /// The prefix of the entry in the signature header that holds the timestamp.
     pub timestamp_prefix: Option<String>,
     #[serde(default, deserialize_with = "names")]
     pub timestamp_header: Vec<HeaderName>,
     timestamp_format: Option<TimeFormat>,
     pub(crate) tolerance_s: Option<u64>,
-    /// It has the event's id, which is signed.
+    /// The header with the event's id, which the signature covers.
     #[serde(default, deserialize_with = "names")]
     pub id_header: Vec<HeaderName>,
     #[serde(default = "only_body", deserialize_with = "signed")]
     pub signed: Vec<Signed>,
-    /// These characters are signed without their percent-encoding.
+    /// The characters that are percent-decoded in the URL before it is signed.
     #[serde(default)]
     pub url_decoded: String,
     #[serde(default)]
@@ -77,15 +78,15 @@ pub struct Scheme {
     pub encoding: Encoding,
     #[serde(default)]
     key: KeyForm,
-    /// The first template counts whose parts the request has.
+    /// Templates for the event's id. The first one that the request can fill is used.
     #[serde(default, deserialize_with = "templates")]
     pub event_id: Vec<KeyTemplate>,
     #[serde(default, deserialize_with = "templates")]
     pub event_type: Vec<KeyTemplate>,
-    /// Each of these tells the subscribers of an event apart.
+    /// Templates whose values distinguish the subscriptions that receive the same event.
     #[serde(default, deserialize_with = "templates")]
     pub subscriber: Vec<KeyTemplate>,
-    /// Members with this name count the provider's attempts, so the hash of a body leaves their numbers out.
+    /// The name of a JSON field that counts the provider's attempts. Its value is left out when the body is hashed.
     pub attempt_member: Option<String>,
     pub handshake: Option<Handshake>,
 }
@@ -100,7 +101,7 @@ pub enum TimeFormat {
     Date,
 }
 
-/// A part of the text that is signed.
+/// One part of the text that a scheme signs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Signed {
     Text(String),
@@ -109,7 +110,7 @@ pub enum Signed {
     Id,
     /// The public URL with its query.
     Url,
-    /// The fields of a form, as Twilio writes them.
+    /// The names and values of a form's fields, sorted and concatenated as Twilio does.
     Form,
 }
 
@@ -130,7 +131,7 @@ pub enum Encoding {
     Base64,
 }
 
-/// How the key is written in the secret.
+/// How the HMAC key is encoded in the secret.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum KeyForm {
@@ -143,14 +144,16 @@ enum KeyForm {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Handshake {
-    /// A signed POST of the type `url_verification` is answered with its `challenge`. Forms need the app's own answer.
+    /// A signed POST of the type `url_verification` gets its `challenge` as the response. Forms need the upstream's own
+    /// response.
     Slack,
-    /// A GET with the right `hub.verify_token` is answered with its `hub.challenge`.
+    /// A GET with the correct `hub.verify_token` gets its `hub.challenge` as the response.
     Meta,
 }
 
 impl Scheme {
-    /// The error completes "the provider …" or "the scheme …".
+    /// Looks up a preset, or parses and validates a user-defined scheme. The error completes "the provider …" or "the
+    /// scheme …".
     pub fn of(signed_by: &SignedBy) -> Result<Cow<'static, Scheme>, String> {
         match signed_by {
             SignedBy::Provider(name) => {
@@ -176,7 +179,7 @@ impl Scheme {
         }
     }
 
-    /// Refuses a scheme under which something would count that is not signed, or nothing could be verified.
+    /// Rejects a scheme that would trust something unsigned, or that could never verify a request.
     fn check(&self) -> Result<(), String> {
         let (has_entry, has_header) = (self.timestamp_prefix.is_some(), !self.timestamp_header.is_empty());
         let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
@@ -240,12 +243,12 @@ impl Scheme {
         self.timestamp_format.unwrap_or_default()
     }
 
-    /// How far a signed timestamp may be from this node's clock.
+    /// Returns how many seconds a signed timestamp may differ from this node's clock.
     pub fn tolerance_s(&self) -> u64 {
         self.tolerance_s.unwrap_or(TOLERANCE_S_DEFAULT)
     }
 
-    /// Returns the key in a secret. The error completes "the secret …".
+    /// Decodes a secret into an HMAC key. The error completes "the secret …".
     pub fn key(&self, secret: &[u8]) -> Result<hmac::Key, &'static str> {
         self.token.iter().try_for_each(|token| token.check(secret))?;
         let key = match self.key {
@@ -271,7 +274,7 @@ impl Scheme {
 }
 
 impl TimeFormat {
-    /// Returns Unix seconds. The error says what the text must be.
+    /// Parses a timestamp into Unix seconds. The error names the expected format.
     pub fn read(self, text: &str) -> Result<u64, &'static str> {
         match self {
             TimeFormat::Seconds => text.parse().map_err(|_| "whole number of seconds"),

@@ -1,4 +1,4 @@
-//! Signs a delivery as another sender would, for an endpoint's second signature.
+//! Signs an outgoing delivery in another sender's scheme, for an endpoint's second signature.
 
 use hyper::http::{HeaderMap, HeaderName, HeaderValue};
 use onceward_core::gates::{KeyTemplate, SignedBy};
@@ -8,7 +8,7 @@ use crate::{
     signature::Content,
 };
 
-/// What a scheme can say about a delivery.
+/// The parts of an outgoing delivery that a scheme can sign or put into headers.
 pub struct Sent<'s> {
     pub url: &'s str,
     pub message_id: &'s str,
@@ -18,7 +18,8 @@ pub struct Sent<'s> {
 }
 
 impl Scheme {
-    /// Checks that deliveries can follow the scheme. The error completes "the provider …" or "the scheme …".
+    /// Checks that the scheme can be used for outgoing deliveries. The error completes "the provider …" or "the scheme
+    /// …".
     pub fn check_for_sending(&self, signed_by: &SignedBy) -> Result<(), &'static str> {
         let only_receives = self.tolerance_s.is_some()
             || self.handshake.is_some()
@@ -35,14 +36,14 @@ impl Scheme {
         }
     }
 
-    /// Returns the names of the headers that [`Scheme::headers_of`] makes.
+    /// Returns the names of the headers that [`SigningScheme::delivery_headers`] creates.
     pub fn sent_names(&self) -> impl Iterator<Item = HeaderName> {
         let signing = [&self.signature_header, &self.timestamp_header].into_iter().flat_map(|names| names.first());
         signing.cloned().chain(self.id_name()).chain(header_among(&self.event_type))
     }
 
-    /// Returns the signature, and the message's id and type if the scheme has headers for those. The error completes
-    /// "the secret …".
+    /// Returns the signature headers, and those for the message's id and type if the scheme has them. The error
+    /// completes "the secret …".
     pub fn headers_of(&self, sent: &Sent<'_>, secret: &[u8]) -> Result<HeaderMap, &'static str> {
         let named = [(self.id_name(), sent.message_id), (header_among(&self.event_type), sent.event_type)];
         let named = named.into_iter().filter_map(|(name, text)| Some((name?, HeaderValue::try_from(text).ok()?)));
@@ -56,13 +57,13 @@ impl Scheme {
     }
 }
 
-/// Returns the header of the first template that is only a header.
+/// Returns the header name from the first template that consists of a single header.
 fn header_among(templates: &[KeyTemplate]) -> Option<HeaderName> {
     templates.iter().find_map(|template| template.only_header()?.parse().ok())
 }
 
-/// Returns a header's name with the capitals that a user's scheme gives it, or else with one for each word. Some
-/// receivers look it up in exactly the former sender's spelling.
+/// Returns a header name in the case that a user-defined scheme gives it, or else in Title-Case. Some receivers look it
+/// up case-sensitively, as the previous sender wrote it.
 pub fn spelled(name: &HeaderName, signed_by: &SignedBy) -> String {
     let as_written = |json: &str| {
         let lower = json.to_ascii_lowercase();

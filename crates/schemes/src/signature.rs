@@ -9,12 +9,12 @@ use url::{Position, Url, form_urlencoded};
 
 use super::scheme::{Scheme, Signed};
 
-/// The fields of a signed form. They are sorted before anybody knows whether the form is forged.
+/// The most fields in a signed form. It is bounded because they have to be sorted before the signature can be checked.
 const FORM_FIELDS_MAX: usize = 1_000;
-/// The parameter in which a URL has the hash of a body that is no form.
+/// The query parameter that holds the hash of a body that isn't a form.
 pub const BODY_HASH: &str = "bodySHA256";
 
-/// What is wrong with a request. Each text is a sentence for the owner of the gate.
+/// The reason why a webhook failed verification. Each text is a sentence for the gate's owner.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Wrong {
     Header(String),
@@ -22,7 +22,7 @@ pub enum Wrong {
     Time(String),
 }
 
-/// What the headers of a request say.
+/// The signatures, timestamp and id in a request's headers, before they are verified.
 #[derive(Debug)]
 pub struct Claimed<'h> {
     signatures: Vec<Vec<u8>>,
@@ -30,10 +30,10 @@ pub struct Claimed<'h> {
     pub id: Option<&'h str>,
 }
 
-/// What a signature covers besides headers.
+/// The parts of a request that a signature covers, besides headers.
 #[derive(Clone, Copy)]
 pub struct Content<'c> {
-    /// It is empty if the scheme signs no URL.
+    /// The URL prefix that the provider calls. Empty if the scheme doesn't sign the URL.
     pub public_url: &'c str,
     /// The path with its query.
     pub target: &'c str,
@@ -41,7 +41,7 @@ pub struct Content<'c> {
 }
 
 impl Scheme {
-    /// Reads the headers, which needs neither the body nor a secret.
+    /// Parses the signature headers, which needs neither the body nor a secret.
     pub fn claimed<'h>(&self, headers: &'h HeaderMap) -> Result<Claimed<'h>, Wrong> {
         let (name, value) = first(headers, &self.signature_header)?;
         let entries = || value.split(|it| Some(it) == self.separator).map(str::trim);
@@ -61,8 +61,8 @@ impl Scheme {
         Ok(Claimed { signatures, timestamp, id: agreed(headers, &self.id_header)? })
     }
 
-    /// Returns the numbers of the keys that fit, in the order of the signatures. The time is judged last, so a wrong
-    /// time says that the secret is right.
+    /// Verifies the request, and returns the indexes of the matching keys in the order of the signatures. The timestamp
+    /// is checked last, so a timestamp error means that the secret is correct.
     pub fn verify(
         &self,
         claimed: &Claimed<'_>,
@@ -107,8 +107,8 @@ impl Scheme {
         }
     }
 
-    /// Signs under each name that the provider has used. A list gets a signature for each key, and any other header one
-    /// for the first key.
+    /// Signs the request, writing to each of the header's names that the provider used. A list-valued header gets a
+    /// signature for each key, and any other header only for the first key.
     pub fn sign(
         &self,
         headers: &mut HeaderMap,
@@ -127,7 +127,7 @@ impl Scheme {
         for (names, text) in [(&self.signature_header, entries), (&self.timestamp_header, timestamp)] {
             let value = HeaderValue::try_from(text).expect("a scheme has only visible characters");
             let used: Vec<_> = names.iter().filter(|name| headers.contains_key(*name)).collect();
-            // The route may have had another scheme when the event came.
+            // Fall back to the first name, because the route may have had another scheme when the event arrived.
             for name in if used.is_empty() { Vec::from_iter(names.first()) } else { used } {
                 headers.insert(name, value.clone());
             }
@@ -154,14 +154,14 @@ impl Scheme {
         self.as_signed([content.public_url, content.target].concat())
     }
 
-    /// Writes a URL or a part of one as it is signed.
+    /// Returns a URL, or a part of one, in the form in which it is signed.
     pub fn as_signed(&self, url: String) -> String {
         let decode = |url: String, char: char| url.replace(&format!("%{:02X}", u32::from(char)), &char.to_string());
         self.url_decoded.chars().fold(url, decode)
     }
 
-    /// Returns the names and values of a form's fields, sorted and joined. Any other body has its hash in the signed
-    /// URL instead.
+    /// Returns the names and values of a form's fields, sorted and concatenated. For any other body, it checks the hash
+    /// in the signed URL instead and returns an empty string.
     fn form(&self, Content { target, body, .. }: Content<'_>) -> Result<String, Wrong> {
         if !self.signs(&Signed::Form) {
             return Ok(String::new());
@@ -181,7 +181,7 @@ impl Scheme {
     }
 }
 
-/// Twilio signs a URL sometimes with its port, and sometimes without.
+/// Returns the URL with its port added or removed, because Twilio signs it in either form.
 fn with_other_port(public_url: &str) -> Option<String> {
     let url = Url::parse(public_url).ok()?;
     let (before, path) = (&url[..Position::AfterHost], url.path().trim_end_matches('/'));
@@ -199,8 +199,8 @@ fn first<'n, 'h>(headers: &'h HeaderMap, names: &'n [HeaderName]) -> Result<(&'n
     Ok((name, text.ok_or_else(|| Wrong::Header(format!("the header {name} is empty, or is not ASCII")))?))
 }
 
-/// Returns the one value of these headers, or `None` if there are no names. The upstream may read any of them, so they
-/// must agree.
+/// Returns the single value of these headers, or `None` if `names` is empty. They must all agree, because the upstream
+/// may read any of them.
 fn agreed<'h>(headers: &'h HeaderMap, names: &[HeaderName]) -> Result<Option<&'h str>, Wrong> {
     if names.is_empty() {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! Some providers send the secret itself. It is taken out of a request before that is stored, and put back for each
-//! attempt.
+//! Webhook authentication for providers that send the secret itself as a token. The token is removed before a request
+//! is stored, and put back for each attempt.
 
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, header::AUTHORIZATION};
 use memchr::memmem;
@@ -8,21 +8,22 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::{scheme::Encoding, signature::Wrong};
 
-/// Where a request has the secret.
+/// The location of the secret token in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Token {
     Header(#[serde(deserialize_with = "header")] HeaderName),
     Query(#[serde(deserialize_with = "parameter")] String),
-    /// The secret is `user:password`.
+    /// HTTP Basic authentication. The secret is `user:password`.
     Basic,
 }
 
 impl Token {
-    /// The error completes "the secret …".
+    /// Checks that the secret can be sent in this location. The error completes "the secret …".
     pub fn check(&self, secret: &[u8]) -> Result<(), &'static str> {
         match self {
-            // With one spelling, the URL can be put together again as the provider may have signed it.
+            // Such a secret has only one URL encoding, so the URL can be rebuilt exactly as the provider may have
+            // signed it.
             Token::Query(_) if !is_unreserved(secret) => {
                 Err("is part of a URL, so it may only have letters, digits and -._~")
             }
@@ -48,7 +49,7 @@ impl Token {
         found.ok_or_else(|| Wrong::Header(format!("{place} is missing")))
     }
 
-    /// Empties the place of the token.
+    /// Blanks the token in the request's headers or query.
     pub fn remove(&self, headers: &mut HeaderMap, target: &mut String) {
         if let Token::Query(name) = self {
             // Proxies repeat the URL in headers such as X-Original-Uri.
@@ -72,7 +73,8 @@ impl Token {
                 let own = format!("{name}={}", String::from_utf8_lossy(secret));
                 let mut all: Vec<&str> =
                     pairs(target).map(|pair| if value_of(pair, name).is_some() { &own } else { pair }).collect();
-                // The route may have had another scheme when the event came.
+                // Append the parameter if it is missing, because the route may have had another scheme when the event
+                // arrived.
                 if !all.contains(&own.as_str()) {
                     all.push(&own);
                 }
@@ -82,7 +84,7 @@ impl Token {
     }
 }
 
-/// Overwrites a token in an answer of the upstream. Error pages repeat URLs and headers, and answers are stored.
+/// Masks a token in an upstream's response body, because error pages echo URLs and headers, and responses are stored.
 pub fn hide(answer: &mut [u8], secret: &[u8]) {
     for spelling in [secret, Encoding::Base64.encode(secret).as_bytes()] {
         for at in memmem::find_iter(answer, spelling).collect::<Vec<_>>() {

@@ -1,4 +1,4 @@
-//! The schedule of backups, and the way to their store.
+//! `[backup]`: the schedule of backups, and how to reach their storage.
 
 use std::path::{Path, PathBuf, absolute};
 

@@ -1,4 +1,4 @@
-//! The rules between settings, beyond each one's own range. A node starts only if they hold.
+//! Validates the rules that involve several settings, beyond each one's own range. A node starts only if they hold.
 
 use std::{collections::BTreeSet, fmt, fs, io, path::PathBuf};
 
@@ -17,15 +17,15 @@ use crate::{
     gates::is_link_local, schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
 };
 
-/// A shorter token is refused. One below [`TOKEN_BYTES_ADVISED`] gets a warning.
+/// The shortest API token secret. One shorter than [`TOKEN_BYTES_ADVISED`] gets a warning.
 const TOKEN_BYTES_MIN: usize = 8;
 const TOKEN_BYTES_ADVISED: usize = 16;
-/// Somebody who records a handshake between nodes can try secrets without limit. The transport also refuses shorter
-/// ones.
+/// The shortest peer secret. Anyone who records a handshake between nodes can brute-force it offline. The transport
+/// also rejects shorter ones.
 const PEER_SECRET_BYTES_MIN: usize = 16;
-/// Somebody who has the files of a node can try keys without limit.
+/// The shortest encryption key. Anyone who has a node's files can brute-force it offline.
 const KEY_BYTES_MIN: usize = 32;
-/// A longer one is probably the wrong file.
+/// The longest secret. A longer one probably comes from the wrong file.
 const SECRET_BYTES_MAX: usize = 1_024;
 
 /// Why the settings cannot be used.
@@ -33,7 +33,7 @@ const SECRET_BYTES_MAX: usize = 1_024;
 pub enum SettingsError {
     /// The file cannot be read or is not TOML.
     File { path: PathBuf, detail: String },
-    /// Settings that don't exist, have the wrong type or range, or don't go together.
+    /// Settings that are unknown, have the wrong type or range, or conflict with each other.
     Invalid(Vec<InvalidSetting>),
 }
 
@@ -76,7 +76,7 @@ pub(super) fn check(settings: &mut Settings, errors: &mut Vec<InvalidSetting>) {
 }
 
 impl Settings {
-    /// Names the settings that are allowed, but probably not meant.
+    /// Returns warnings about settings that are valid but probably unintended.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (at, token) in self.auth.tokens.iter().enumerate() {
@@ -298,7 +298,8 @@ fn names<T: Copy>(values: &[T], name: impl Fn(T) -> &'static str) -> String {
     values.iter().map(|value| format!("\"{}\"", name(*value))).collect::<Vec<_>>().join(", ")
 }
 
-/// Reads the secret from its file, if it has one. A line end at the end of the file doesn't count.
+/// Loads a secret from its `_file` setting, if that is set, and checks its length. Trailing newlines in the file are
+/// ignored.
 fn take_secret(
     name: &str,
     bytes_min: usize,

@@ -1,4 +1,4 @@
-//! `[gates]`: where requests to APIs come in, and which APIs gates may call.
+//! `[gates]`: the listener for gates, and the upstreams that they may call.
 
 use std::{
     fmt,
@@ -40,22 +40,24 @@ section! {
     }
 }
 
-/// Each call reserves the size of the largest response that is stored.
+/// The valid range of `gates.max_buffered_bytes`. The minimum is what one call reserves: the size of the largest
+/// storable response.
 pub(crate) const BUFFERED_BYTES: RangeInclusive<u64> = BODY_BYTES_MAX as u64..=1 << 40;
 
 impl GateSettings {
-    /// Returns `max_buffered_bytes`, or by default so much that the half that one account gets admits `max_open_calls`.
+    /// Returns `max_buffered_bytes`. The default is large enough that one account's half of it admits `max_open_calls`
+    /// calls.
     pub fn buffered_bytes(&self) -> u64 {
         self.max_buffered_bytes.unwrap_or(2 * u64::from(self.max_open_calls) * BUFFERED_BYTES.start())
     }
 }
 
-/// An API that gates may call: `http://127.0.0.1:8080`, or `http://127.0.0.1:*` for all ports of a host.
+/// An entry of the allow list of upstreams: `http://127.0.0.1:8080`, or `http://127.0.0.1:*` for all ports of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Upstream {
-    /// Without a port.
+    /// The scheme and host, without a port.
     url: Url,
-    /// `None`: all.
+    /// The allowed port, or `None` for all ports.
     port: Option<u16>,
 }
 
@@ -78,7 +80,7 @@ impl Upstream {
         self.port
     }
 
-    /// The address, if it is named by one.
+    /// Returns the host's IP address, unless the host is a domain name.
     pub fn address(&self) -> Option<IpAddr> {
         match self.url.host()? {
             Host::Ipv4(address) => Some(address.into()),
@@ -98,7 +100,7 @@ impl fmt::Display for Upstream {
     }
 }
 
-/// A URL that names a server, without a path or anything behind it.
+/// Parses an HTTP or HTTPS URL that is only an origin, without credentials, path, query or fragment.
 pub fn origin(text: &str) -> Option<Url> {
     let url = Url::parse(text).ok()?;
     let is_origin = matches!(url.scheme(), "http" | "https")
@@ -111,7 +113,8 @@ pub fn origin(text: &str) -> Option<Url> {
     is_origin.then_some(url)
 }
 
-/// Cloud providers hand out credentials at link-local addresses.
+/// Returns whether the address is link-local. Gates must not call those, because cloud providers serve credentials
+/// there.
 pub fn is_link_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => address.is_link_local(),

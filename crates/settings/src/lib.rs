@@ -184,13 +184,14 @@ section! {
 const MOVE_BYTES_PER_S: std::ops::RangeInclusive<u64> = 64 << 10..=16 << 30;
 
 impl ClusterSettings {
-    /// Returns the least time between two healings of a node, if nodes heal themselves.
+    /// Returns the shortest interval between two self-healings of a node, or `None` if self-healing is off.
     pub fn heals_every(&self) -> Option<Duration> {
         self.self_healing.then(|| Duration::from_secs(self.self_healing_every_s.into()))
     }
 
-    /// Returns the pace that the operator has chosen for restores. The packages' file states every default, so the
-    /// default of `move_bytes_per_s` is no such choice.
+    /// Returns the restore rate in bytes per second, if the operator has chosen one: `restore_bytes_per_s`, or else a
+    /// changed `move_bytes_per_s`. The default of the latter doesn't count, because the packaged configuration file
+    /// spells out every default.
     pub fn restore_pace(&self) -> Option<u64> {
         let of_moves = Some(self.move_bytes_per_s).filter(|pace| *pace != Self::default().move_bytes_per_s);
         self.restore_bytes_per_s.or(of_moves)
@@ -260,7 +261,7 @@ choice! {
 }
 
 impl Settings {
-    /// All nodes of the cluster: the configured ones, or this one alone.
+    /// Returns all nodes of the cluster: the configured ones, or else only this node.
     pub fn nodes(&self) -> Vec<NodeAddress> {
         if !self.cluster.nodes.is_empty() {
             return self.cluster.nodes.clone();
@@ -272,7 +273,8 @@ impl Settings {
         }]
     }
 
-    /// The ports of all nodes, as far as this node knows them. No gate may call them.
+    /// Returns the ports that Onceward's nodes use, as far as this node knows them. A gate must not use them as an
+    /// upstream.
     pub fn own_ports(&self) -> BTreeSet<u16> {
         let nodes = self.nodes();
         let addresses = nodes.iter().flat_map(|node| [&node.http_address, &node.peer_address]);
@@ -281,7 +283,7 @@ impl Settings {
         ports.chain(listens.into_iter().flatten().map(|listen| listen.port())).collect()
     }
 
-    /// The names of all settings.
+    /// Returns the name and notation of every setting.
     pub fn declared() -> Vec<Declared> {
         let mut declared = Vec::new();
         Settings::declare("", &mut declared);

@@ -1,4 +1,4 @@
-//! Where settings come from: the file, the environment and the command line. Each overrides the one before.
+//! Loads the settings from the file, the environment and the command line. Each overrides the one before.
 
 use std::{
     ffi::OsString,
@@ -16,7 +16,7 @@ use crate::{
 
 /// Environment variables with this prefix are settings: `ONCEWARD_HTTP__LISTEN` is `http.listen`.
 const ENV_PREFIX: &str = "ONCEWARD_";
-/// Separates the section from the name. Names themselves contain single underscores.
+/// The separator between section and name in an environment variable. Names themselves contain single underscores.
 const ENV_SEPARATOR: &str = "__";
 
 /// One `key=value` from the command line. Never print it: it may be a secret.
@@ -69,7 +69,7 @@ pub fn load(sources: &Sources) -> Result<Settings, SettingsError> {
             if !has_heartbeat {
                 settings.raft.heartbeat_ms = settings.raft.heartbeat_ms.min(settings.raft.election_min_ms / 2);
             }
-            // Rules between settings make sense only if each setting has a value of its own.
+            // Check the rules between settings only if every single setting was valid.
             if errors.is_empty() {
                 check(&mut settings, &mut errors);
             }
@@ -79,7 +79,7 @@ pub fn load(sources: &Sources) -> Result<Settings, SettingsError> {
     }
 }
 
-/// The settings as they would be written in a file, without secrets.
+/// Renders the settings as TOML, with secrets hidden.
 pub fn effective(settings: &Settings) -> String {
     match settings.show() {
         Some(Value::Table(table)) => toml::to_string(&table).expect("a table of tables and values is TOML"),
@@ -97,8 +97,9 @@ fn read_file(path: &Path) -> Result<Table, SettingsError> {
     })
 }
 
-/// `http.listen` for `ONCEWARD_HTTP__LISTEN`. A variable without the separator isn't a setting, because container
-/// platforms set such variables by themselves. It is an error if it would be a setting with the separator.
+/// Returns the setting that an environment variable names, such as `http.listen` for `ONCEWARD_HTTP__LISTEN`. A
+/// variable without the separator is ignored, because container platforms set such variables themselves. But it is an
+/// error if it looks like a setting with a mistyped separator.
 fn setting_of_variable(name: &str, errors: &mut Vec<InvalidSetting>) -> Option<String> {
     let rest = name.strip_prefix(ENV_PREFIX)?;
     if rest.contains(ENV_SEPARATOR) {
@@ -111,7 +112,7 @@ fn setting_of_variable(name: &str, errors: &mut Vec<InvalidSetting>) -> Option<S
     None
 }
 
-/// Puts a value into the tree at its dotted name.
+/// Parses `text` as the setting `path`, and inserts it into the TOML tree.
 fn place(tree: &mut Table, path: &str, text: &str, declared: &[super::Declared], errors: &mut Vec<InvalidSetting>) {
     let Some(setting) = declared.iter().find(|declared| declared.name == path) else {
         let names: Vec<&str> = declared.iter().map(|declared| declared.name.as_str()).collect();
@@ -143,6 +144,6 @@ fn place(tree: &mut Table, path: &str, text: &str, declared: &[super::Declared],
 
 fn parse_value(text: &str) -> Option<Value> {
     let mut table = format!("value = {text}").parse::<Table>().ok()?;
-    // More than one key means that the text had a line break and went on.
+    // More than one key means that the text had a line break followed by further TOML.
     if table.len() == 1 { table.remove("value") } else { None }
 }

@@ -9,20 +9,20 @@ use std::{fmt::Display, net::SocketAddr, ops::RangeInclusive, path::PathBuf};
 use serde::Deserialize;
 use toml::{Table, Value};
 
-/// What is wrong with a setting, in a sentence that begins with its name.
+/// An error in a setting, as a sentence that begins with the setting's name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidSetting(pub String);
 
 /// How a value is written as text: in an environment variable, or after `--set`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notation {
-    /// As it is.
+    /// A plain string, without quotes.
     Text,
     /// As in the TOML file: a number, a boolean, an array of tables.
     Toml,
 }
 
-/// A setting that has been declared.
+/// The name and notation of a setting.
 #[derive(Debug, Clone)]
 pub struct Declared {
     /// `section.name`. For a setting inside an array of tables, the name of the array stands for its elements.
@@ -32,13 +32,13 @@ pub struct Declared {
 
 /// A value that can be a setting, or a section of them.
 pub trait Setting: Sized {
-    /// Reads the value at `path`. `None` if an error leaves nothing to go on with.
+    /// Parses the value of the setting `path`. Returns `None` if an error leaves no usable value.
     fn read(value: Value, path: &str, errors: &mut Vec<InvalidSetting>) -> Option<Self>;
 
-    /// The value as it would be written in a file, without secrets. `None` if it isn't set.
+    /// Returns the value as it would be written in a file, with secrets hidden, or `None` if it isn't set.
     fn show(&self) -> Option<Value>;
 
-    /// Adds the settings at and below `path`.
+    /// Appends the settings at and below `path` to `declared`.
     fn declare(path: &str, declared: &mut Vec<Declared>);
 }
 
@@ -164,7 +164,7 @@ impl<T: Setting> Setting for Vec<T> {
     }
 }
 
-/// A setting that is a list of values. A `Vec` is an array of tables.
+/// A setting that is a list of plain values. A `Vec`, in contrast, is an array of tables.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct List<T>(pub Vec<T>);
 
@@ -320,7 +320,7 @@ pub(crate) fn refuse_unknown(table: &Table, path: &str, known: &[&str], errors: 
     }
 }
 
-/// A value as errors quote it.
+/// Returns a short description of a value for an error message.
 pub(crate) fn brief(value: &Value) -> String {
     match value {
         Value::Table(_) => "a table".to_owned(),
@@ -329,7 +329,7 @@ pub(crate) fn brief(value: &Value) -> String {
     }
 }
 
-/// The known name that was probably meant: at most a third of its letters differ.
+/// Returns the known name that is closest to a misspelled one, if at most a third of its letters differ.
 pub(crate) fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     let (near, distance) =
         known.iter().map(|known| (*known, edits(name, known))).min_by_key(|(_, distance)| *distance)?;

@@ -1,4 +1,4 @@
-//! Tokens: the secret of each, what it may do, for whom and until when.
+//! `[auth]`: the API tokens, each with its secret, permissions, account and expiry.
 
 use std::path::PathBuf;
 
@@ -79,7 +79,7 @@ choice! {
 }
 
 impl Right {
-    /// Rights that a token bound to an account never has, because they concern all accounts.
+    /// The permissions that a token bound to one account can't have, because they affect all accounts.
     pub const NEVER_BOUND: [Right; 6] =
         [Right::Policies, Right::Gates, Right::Cluster, Right::Backups, Right::Diff, Right::Support];
 }
@@ -95,7 +95,7 @@ impl Role {
 }
 
 impl TokenSettings {
-    /// The token's rights, whether they are listed or come from its role.
+    /// Returns the token's permissions, whether they are listed or come from its role.
     pub fn rights(&self) -> &[Right] {
         match (&self.rights, self.role) {
             (Some(List(rights)), _) => rights,
@@ -158,7 +158,8 @@ impl Setting for SecretHash {
     }
 }
 
-/// A point in time by the wall clock. It is no [`Timestamp`], because those end before `9999-12-31`.
+/// The wall-clock time at which an API token expires. It isn't a [`Timestamp`], because that type can't represent all
+/// of `9999-12-31`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiry {
     local: DateTime,
@@ -166,7 +167,7 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Reads RFC 3339, which allows any character after the date, and fractions of any length.
+    /// Parses an RFC 3339 time, with any separator after the date and a fraction of any length.
     pub fn parse(text: &str) -> Option<Expiry> {
         let (date, time) = (text.get(..10)?, text.get(11..)?);
         let (time, offset) = time.split_at(time.find(['Z', 'z', '+', '-'])?);
@@ -184,7 +185,7 @@ impl Setting for Expiry {
     fn read(value: Value, path: &str, errors: &mut Vec<InvalidSetting>) -> Option<Self> {
         let text = match &value {
             Value::String(text) => text.clone(),
-            // TOML has date-times of its own, which are written alike.
+            // TOML's native date-times have the same syntax.
             Value::Datetime(instant) => instant.to_string(),
             _ => String::new(),
         };

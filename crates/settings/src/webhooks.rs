@@ -13,7 +13,7 @@ const SECOND_MS: u64 = 1_000;
 const HOUR_MS: u64 = 3_600 * SECOND_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Each adds three headers to every delivery.
+/// The most entries in `webhooks.header_prefixes`. Each adds three headers to every delivery.
 pub(super) const HEADER_PREFIXES_MAX: usize = 4;
 
 section! {

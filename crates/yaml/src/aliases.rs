@@ -1,5 +1,5 @@
-//! Aliases can multiply a short text of YAML. The reader has a budget for that, but it takes over 100 MiB to reach it.
-//! So the size is added up first, without expanding anything.
+//! Protection against YAML alias bombs. The parser has its own limit, but uses over 100 MiB before it reaches that. So
+//! the expanded size is computed first, without expanding anything.
 
 use std::collections::HashMap;
 
@@ -14,10 +14,10 @@ struct Size {
     bytes: usize,
 }
 
-/// Refuses a document that is beyond the budget once its aliases are expanded. Other mistakes are left to the reader.
+/// Rejects a document that would exceed `budget` with its aliases expanded. Other errors are left to the parser.
 pub fn check(text: &str, budget: &Budget) -> Result<(), String> {
     let (mut total, mut anchors) = (Size::default(), HashMap::new());
-    // Each list and mapping that is open has its anchor, and the total before it.
+    // A stack of the open lists and mappings, each with its anchor and the total size before it began.
     let mut open = Vec::new();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let added = match event {

@@ -1,4 +1,4 @@
-//! Turns YAML into JSON text. A tree of the whole document would take many times its size in memory.
+//! Converts YAML to JSON text without building a tree, which would take many times the document's size in memory.
 
 use std::fmt;
 
@@ -8,17 +8,18 @@ use serde::{
 };
 use serde_saphyr::Budget;
 
-/// Quotes and escapes make JSON longer than YAML, and aliases can multiply it. This is twice the largest document.
+/// The largest JSON output, which is twice the largest input. Quotes and escapes make JSON longer than YAML, and
+/// aliases can multiply it.
 const JSON_BYTES_MAX: usize = 16 << 20;
 
-/// The error says where the text is wrong.
+/// Converts a YAML document to JSON. The error includes the position of the mistake.
 pub fn to_json(yaml: &str) -> Result<String, String> {
     let options = crate::options_for(yaml, Budget::default().max_depth)?;
     let Json(json) = serde_saphyr::from_str_with_options(yaml, options).map_err(|error| error.to_string())?;
     Ok(String::from_utf8(json).expect("JSON is written in UTF-8"))
 }
 
-/// Returns JSON without spaces and needless escapes. Its members keep their order.
+/// Returns the JSON without whitespace and needless escapes, keeping the order of its keys.
 pub fn compact(json: &str) -> Option<String> {
     let Json(json) = serde_json::from_str(json).ok()?;
     String::from_utf8(json).ok()
@@ -43,7 +44,7 @@ impl Json {
         }
     }
 
-    /// Ends a list or an object, each of whose members was followed by a comma.
+    /// Closes an array or an object, removing the trailing comma.
     fn close(&mut self, bracket: u8) {
         self.0.pop_if(|last| *last == b',');
         self.0.push(bracket);

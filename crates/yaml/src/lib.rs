@@ -1,8 +1,8 @@
-//! Reads the YAML that people write. JSON is read in the same way.
+//! Parses hand-written YAML, and JSON as a subset of it.
 //!
-//! - [`Node`]: a document as a tree whose values know their lines, for configuration
-//! - [`to_json`]: a large document as JSON text
-//! - [`aliases`]: the limit on what aliases expand to
+//! - [`YamlNode`]: a document as a tree with line numbers, for configuration
+//! - [`to_json`]: converts a large document to JSON text
+//! - [`aliases`]: the limit on the expansion of aliases
 
 pub mod aliases;
 mod json;
@@ -14,10 +14,10 @@ use serde_saphyr::{Options, options::NonFiniteFloatPolicy};
 pub use slips::no_break_space;
 pub use tree::{Content, Node, Scalar, SyntaxError};
 
-/// Keys and values. Real documents have one for every 20 bytes or more.
+/// The most keys and values in a document. Real documents have at most one per 20 bytes.
 const NODES_MAX: usize = 1_000_000;
 
-/// Returns the options for reading a text, unless its aliases expand to too much.
+/// Returns the parser options for `text`, or an error if its aliases would expand beyond the limits.
 fn options_for(text: &str, depth_max: usize) -> Result<Options, String> {
     let options = serde_saphyr::options! {
         // In YAML 1.2, `NO` and `on` are strings.

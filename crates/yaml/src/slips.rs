@@ -1,4 +1,4 @@
-//! Finds valid YAML that doesn't say what its author means.
+//! Detects common mistakes that are valid YAML, but don't mean what their author intended.
 
 use serde_saphyr::granit_parser::{Event, Parser};
 
@@ -7,7 +7,7 @@ use crate::SyntaxError;
 const NO_BREAK: [char; 3] = ['\u{a0}', '\u{2007}', '\u{202f}'];
 const STANDARD_TAGS: [&str; 10] = ["binary", "bool", "float", "int", "map", "merge", "null", "seq", "str", "timestamp"];
 
-/// The reader would drop an unknown tag, so that `!env NAME` became the text `NAME`.
+/// Rejects unknown tags. The parser would drop them silently, so that `!env NAME` became the text `NAME`.
 pub(crate) fn check_tags(text: &str) -> Result<(), SyntaxError> {
     if !text.contains('!') {
         return Ok(());
@@ -27,7 +27,7 @@ pub(crate) fn check_tags(text: &str) -> Result<(), SyntaxError> {
     Ok(())
 }
 
-/// Names the first no-break space that stands where YAML needs a plain one. It may be why a file is refused.
+/// Returns an error for the first no-break space where YAML needs a plain one, as a hint at why a file was rejected.
 pub fn no_break_space(text: &str) -> Option<SyntaxError> {
     let has_one = |line: &str| {
         !line.trim_start_matches(' ').starts_with('#')

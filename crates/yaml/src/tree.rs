@@ -1,4 +1,4 @@
-//! A document as a tree. Members keep their order, and each value knows its line.
+//! A YAML document as a tree that keeps the order of keys and the line of each value.
 
 use std::{fmt, ops::Range};
 
@@ -10,19 +10,20 @@ use serde_saphyr::Spanned;
 
 use crate::slips;
 
-/// A JSON schema may have 128 levels, and stands a few levels deep in its file.
+/// The deepest nesting. A JSON Schema may have 128 levels, and is itself a few levels deep in its file.
 const DEPTH_MAX: usize = 136;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Node {
-    /// The line of a member is that of its name. A node that was not read from a text has 0.
+    /// The line number. For a value in a mapping, it is that of its key. It is 0 for a node that was not parsed from
+    /// text.
     pub line: u64,
     pub content: Content,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 pub enum Content {
-    /// A value that is no string, and how it was written.
+    /// A value that is not a string, with its source text.
     Scalar(Scalar, String),
     Text(String),
     List(Vec<Node>),
@@ -38,7 +39,7 @@ pub enum Scalar {
     Float(f64),
 }
 
-/// It never quotes a value, which may be a secret.
+/// An error in a YAML text. It never quotes a value, which may be a secret.
 #[derive(Debug)]
 pub struct SyntaxError {
     pub line: Option<u64>,
@@ -71,7 +72,7 @@ impl fmt::Display for SyntaxError {
 }
 
 impl Node {
-    /// Reads all documents of a text. Empty ones are left out.
+    /// Parses all documents in a text, and leaves out empty ones.
     pub fn read_all(text: &str) -> Result<Vec<Node>, SyntaxError> {
         Node::read_within(text, DEPTH_MAX)
     }
@@ -90,8 +91,8 @@ impl Node {
         Node::read_nested(text, DEPTH_MAX)
     }
 
-    /// Works like [`Node::read`] with a lower depth. Each level takes much stack, and only the main thread has enough
-    /// for all.
+    /// Like [`YamlNode::read`], with a lower depth limit. Each level uses much stack, and only the main thread has
+    /// enough for the default depth.
     pub fn read_nested(text: &str, depth_max: usize) -> Result<Node, SyntaxError> {
         let [node] = Node::read_within(text, depth_max)?.try_into().map_err(|all: Vec<Node>| SyntaxError {
             line: None,
@@ -131,12 +132,12 @@ impl Node {
         if let Content::Text(text) = &self.content { Some(text) } else { None }
     }
 
-    /// Anything but a mapping has no members.
+    /// Returns the entries of a mapping, or none for any other node.
     pub fn members(&self) -> &[(String, Node)] {
         if let Content::Map(members) = &self.content { members } else { &[] }
     }
 
-    /// Anything but a list has no elements.
+    /// Returns the elements of a list, or none for any other node.
     pub fn elements(&self) -> &[Node] {
         if let Content::List(elements) = &self.content { elements } else { &[] }
     }
@@ -150,7 +151,7 @@ impl Node {
         members.iter_mut().find(|(found, _)| found == name).map(|(_, node)| node)
     }
 
-    /// Keeps only these members of a mapping.
+    /// Keeps only the entries of a mapping for which `keeps` returns true.
     pub fn retain(&mut self, mut keeps: impl FnMut(&str, &Node) -> bool) {
         if let Content::Map(members) = &mut self.content {
             members.retain(|(name, node)| keeps(name, node));
@@ -174,7 +175,7 @@ impl Node {
         }
     }
 
-    /// Follows a path like `.routes[0].limits` or `["a b"].rate` as far as it exists.
+    /// Returns the deepest existing node along a path like `.routes[0].limits` or `["a b"].rate`.
     pub fn nearest(&self, path: &str) -> &Node {
         let elements = self.elements().iter().enumerate().map(|(at, node)| (format!("[{at}]"), node));
         let members = self.members().iter();
@@ -184,7 +185,8 @@ impl Node {
         rests.min_by_key(|(rest, _)| rest.len()).map_or(self, |(rest, node)| node.nearest(rest))
     }
 
-    /// YAML reads `key: {account}` as a mapping without a value. This turns each of those back into the text.
+    /// Restores unquoted key templates. YAML parses `key: {account}` as a mapping with a null value, and this turns it
+    /// back into a string.
     pub fn restore_templates(&mut self) {
         if let [(name, Node { content: Content::Scalar(Scalar::Null, written), .. })] = self.members()
             && written.is_empty()
@@ -192,7 +194,8 @@ impl Node {
         {
             self.content = Content::Text(format!("{{{name}}}"));
         }
-        // A null would switch these off or stand for all hosts, where their lines are only missing.
+        // A key without a value means that the lines below it are missing. As null, it would silently switch the
+        // feature off or match all hosts, so make it empty instead.
         for name in ["idempotency", "receive", "jwt", "identify", "hosts"] {
             if let Some(bare) =
                 self.get_mut(name).filter(|it| it.content == Content::Scalar(Scalar::Null, String::new()))
@@ -213,7 +216,8 @@ impl Node {
     }
 }
 
-/// No field of a gate has a dot or a filter in its name. `account` is a field, but never the only one.
+/// Returns whether a mapping's only key looks like a template placeholder. No field of a gate has a dot or a `|` in its
+/// name. `account` is a field, but never the only one.
 fn is_template_part(name: &str) -> bool {
     name.contains(['.', '|']) || ["account", "client", "method", "route"].contains(&name)
 }
@@ -229,7 +233,7 @@ impl Serialize for Node {
     }
 }
 
-/// A value as the parser hands it over.
+/// A value as the parser delivers it.
 enum Read {
     Scalar(Scalar),
     Text(String),
@@ -237,7 +241,7 @@ enum Read {
     Map(Box<[(String, Placed)]>),
 }
 
-/// It takes less than half the memory of a [`Spanned`].
+/// A parsed value with its position. It takes less than half the memory of a [`Spanned`].
 struct Placed {
     line: u64,
     bytes: Range<u32>,

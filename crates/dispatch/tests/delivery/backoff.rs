@@ -24,7 +24,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 type Rule = Box<dyn FnMut(f64, &[u8]) -> u16 + Send>;
 
-/// A receiver whose rule gets the seconds since the start and the body, and returns a status.
+/// A mock receiver. Its rule maps the seconds since the start and the request body to a status.
 struct Mock {
     rule: Mutex<Rule>,
     retry_after_s: Option<u64>,
@@ -91,7 +91,8 @@ struct Setup {
 }
 
 impl Setup {
-    /// Each node leads the given number of shards. All of them have the same endpoint, as with an operational one.
+    /// Starts one node per element of `shards_of_nodes`, leading that many shards. All shards have the same endpoint,
+    /// as with an operational endpoint.
     async fn new(shards_of_nodes: &[usize], rule: Rule, retry_after_s: Option<u64>, latency_ms: u64) -> Setup {
         let (rule, latency, began) = (Mutex::new(rule), Duration::from_millis(latency_ms), Instant::now());
         let mock = Arc::new(Mock { rule, retry_after_s, latency, began, requests: Mutex::default() });
@@ -113,7 +114,8 @@ impl Setup {
         }
     }
 
-    /// Publishes at an even rate, and returns the seconds after which each message that isn't `null` was accepted.
+    /// Publishes `count` messages at an even rate. Returns the delay in seconds until each was accepted, except for
+    /// those with the body `null`.
     async fn waits(&self, per_second: f64, count: usize, is_null: impl Fn(usize) -> bool) -> Vec<f64> {
         for number in 1..=count {
             sleep(Duration::from_secs_f64(1.0 / per_second)).await;

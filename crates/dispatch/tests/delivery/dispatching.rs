@@ -1,4 +1,4 @@
-//! Deliveries of a shard from their publication to the recorded outcome, with everything that can happen in between.
+//! Tests of a shard's deliveries from publication to the recorded outcome, including failures and leader changes.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -92,7 +92,7 @@ async fn a_failed_delivery_is_retried_by_the_schedule_with_the_same_id_sequence_
             assert_eq!(again.headers[header], received[0].headers[header]);
         }
     }
-    // The pauses are 100 ms and 200 ms, each at most a fifth shorter.
+    // The retry delays are 100 ms and 200 ms, and jitter shortens each by at most a fifth.
     assert!(received[1].at - received[0].at >= Duration::from_millis(80));
     assert!(received[2].at - received[1].at >= Duration::from_millis(160));
 }

@@ -1,4 +1,4 @@
-//! The events of an inbox through outages of its upstream, with the real schedule on a clock that skips all pauses.
+//! Tests of inbox events during outages of their upstream, with the real retry schedule in simulated time.
 
 use std::{
     collections::BTreeSet,
@@ -26,8 +26,8 @@ use crate::kit::{Shard, dispatch};
 
 const RATE: u32 = 500;
 
-/// It answers with `status`, except to events whose bodies begin with `poison`, `crash` or `hang`. With the status 0,
-/// it can't be reached.
+/// A mock upstream that responds with `status`, except to events whose bodies begin with `poison`, `crash` or `hang`.
+/// With the status 0, it is unreachable.
 #[derive(Debug, Default)]
 struct App {
     status: AtomicU16,
@@ -56,7 +56,8 @@ impl Upstreams for App {
             }
             self.calls.lock().push((Instant::now(), body.clone(), if body.starts_with(b"crash") { 0 } else { status }));
             if body.starts_with(b"crash") {
-                // The wall clock doesn't skip pauses, so only this text tells a probe from a repeated report.
+                // The wall clock doesn't advance in simulated time, so only this text distinguishes a new probe from a
+                // retried report.
                 return Err(lost(format!("crash {}", self.calls.lock().len())));
             }
             Ok(Response::builder().status(status).body(Bytes::new()).unwrap())
@@ -84,7 +85,7 @@ impl Site {
         }
     }
 
-    /// Lets time pass, in which jobs go on.
+    /// Advances simulated time, and runs the shard's background jobs meanwhile.
     async fn pass(&self, seconds: u64) {
         for _ in 0..seconds * 20 {
             sleep(Duration::from_millis(50)).await;
@@ -92,7 +93,7 @@ impl Site {
         }
     }
 
-    /// Returns when the app has accepted events, none of them twice.
+    /// Returns the times at which the upstream accepted events, and asserts that it accepted none twice.
     fn accepted(&self) -> Vec<Instant> {
         let calls = self.app.calls.lock();
         let accepted = calls.iter().filter(|(.., status)| *status == 200);

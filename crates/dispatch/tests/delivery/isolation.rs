@@ -1,4 +1,4 @@
-//! Endpoints that misbehave harm nobody else, and rate limits hold.
+//! Tests that misbehaving endpoints don't affect others, and that rate limits hold.
 
 use std::{sync::Arc, time::Duration};
 
@@ -41,7 +41,7 @@ async fn a_healthy_endpoint_does_not_feel_fifty_that_hang_drip_reset_and_fail() 
         .map(|one| one.at - published[one.headers["onceward-sequence"].parse::<usize>().unwrap() - 1])
         .collect();
     lags.sort_unstable();
-    // This leaves room for a busy machine. A delivery that waits for one of the bad endpoints would take 15 s.
+    // The bound allows for a busy machine. A delivery that waited for one of the bad endpoints would take 15 s.
     assert!(lags[297] < Duration::from_millis(250), "p99 {:?}", lags[297]);
     let stats = dispatch.stats();
     assert!(stats.in_flight >= 20, "those that hang did hang: {}", stats.in_flight);
@@ -71,8 +71,8 @@ async fn large_messages_to_many_that_hang_delay_no_other_application_also_on_ano
     assert!(dispatch.stats().in_flight <= 99, "{}", dispatch.stats().in_flight);
 }
 
-/// The endpoint has a circuit breaker: while it fails it gets an attempt now and then, and it is used fully as soon as
-/// it answers.
+/// A failing endpoint is limited to a few attempts, like a circuit breaker, and gets full concurrency again once it
+/// responds.
 #[tokio::test]
 async fn an_endpoint_that_hangs_has_few_attempts_in_flight_until_it_answers() {
     let receiver = Receiver::start(|number, _| if number < 8 { Answer::Hang } else { ok(200) }).await;
@@ -84,7 +84,8 @@ async fn an_endpoint_that_hangs_has_few_attempts_in_flight_until_it_answers() {
     }
     let mut most = 0;
     until("eight attempts have hung", || {
-        // Count the attempts before asking the receiver: as soon as the ninth is answered, more are let through.
+        // Read the attempts in flight before the receiver's count, because more start as soon as the ninth gets its
+        // response.
         let in_flight = dispatch.stats().in_flight;
         let all_hang = receiver.received().len() <= 8;
         most = most.max(if all_hang { in_flight } else { 0 });
@@ -95,8 +96,8 @@ async fn an_endpoint_that_hangs_has_few_attempts_in_flight_until_it_answers() {
     until("all is delivered", || shard.pending() == 0).await;
 }
 
-/// The time from the first to the last. Messages that were let through in different seconds arrive apart, however long
-/// each was on its way.
+/// Returns the time between the first and the last arrival. Messages that were admitted in different seconds arrive
+/// apart, whatever their latency.
 fn spread(received: &[Received]) -> Duration {
     let times = || received.iter().map(|one| one.at);
     times().max().unwrap() - times().min().unwrap()

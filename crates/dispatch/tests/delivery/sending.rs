@@ -1,4 +1,5 @@
-//! Single attempts: what is sent, what counts as an answer, and what a receiver cannot make the sender do.
+//! Tests of single HTTP attempts: what is sent, what counts as a response, and what a receiver cannot make the sender
+//! do.
 
 use std::{
     io,
@@ -98,7 +99,7 @@ async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothin
     assert_eq!(headers["traceparent"], trace.to_string());
 }
 
-/// The deadline must cover the whole answer, or a receiver that drips its body would hold a worker for minutes.
+/// The deadline must cover the whole response, or a receiver that trickles its body would hold a worker for minutes.
 #[tokio::test]
 async fn one_deadline_covers_a_handshake_a_head_and_a_body_that_drip_or_hang() {
     let every = Duration::from_millis(20);
@@ -138,7 +139,7 @@ async fn refusing_resetting_closing_and_talking_nonsense_are_failures_that_say_s
     }
 }
 
-/// Redirects must not lead into the inner network.
+/// Redirects must not lead into the private network.
 #[tokio::test]
 async fn a_redirect_is_an_answer_and_is_not_followed() {
     let inner = Receiver::always(ok(200)).await;
@@ -189,7 +190,7 @@ async fn a_long_answer_is_cut_between_characters_and_its_connection_closed() {
     assert!(answered.truncated && answered.body.len() <= ANSWER_BYTES_MAX && answered.body.starts_with('\u{fffd}'));
 }
 
-/// The sender reads 16 KiB of an endless body, and takes that as the answer.
+/// The sender reads 16 KiB of an endless body, and treats that as the response.
 #[tokio::test]
 async fn an_endless_answer_is_read_as_far_as_it_is_kept() {
     let body = vec![b'a'; ANSWER_BYTES_MAX + 1];
@@ -222,7 +223,7 @@ fn httpdate(from_now: Duration) -> String {
     httpdate::fmt_http_date(std::time::SystemTime::now() + from_now)
 }
 
-/// A private address must not be reachable by a DNS server that answers differently the second time.
+/// DNS rebinding must not make a private address reachable.
 #[tokio::test]
 async fn a_name_is_resolved_once_and_exactly_that_address_is_judged_and_dialled() {
     if rerun_in_namespace() {
@@ -287,7 +288,7 @@ async fn a_name_is_refused_when_made_only_if_it_leads_to_refused_addresses_and_n
     assert_eq!(unresolved.failure.unwrap().to_string(), "the name hooks.example does not resolve");
 }
 
-/// Never answers for names that hang, and takes a while for all others.
+/// A resolver that never responds for names that begin with `hangs`, and is slow for all others.
 struct Slow(Arc<AtomicUsize>);
 
 impl Resolve for Slow {
@@ -324,8 +325,7 @@ async fn a_name_that_hangs_is_asked_for_once_ends_at_the_deadline_and_holds_up_n
     assert_eq!(lookups.load(Relaxed), 2, "those that need a name at the same time share the lookup");
 }
 
-/// Lookups that hang must not take the place of all others, or make the creation of an endpoint take longer than its
-/// caller waits.
+/// Hanging DNS lookups must not use up all lookup permits, or make creating an endpoint outlast its caller's timeout.
 #[tokio::test]
 async fn an_application_whose_names_hang_holds_up_its_own_lookups_only() {
     let receiver = Receiver::always(ok(200)).await;

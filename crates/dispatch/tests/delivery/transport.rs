@@ -1,4 +1,4 @@
-//! How an attempt reaches its receiver: the spelling of its headers, certificates, HTTP/2, and proxies.
+//! Tests of how an attempt reaches its receiver: header case, certificates, HTTP/2 and proxies.
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -35,7 +35,7 @@ fn key(made: &CertifiedKey<KeyPair>) -> PrivateKeyDer<'static> {
     PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into())
 }
 
-/// The TLS of a receiver. With `clients`, it asks for a certificate that this one has signed.
+/// Returns a receiver's TLS configuration. With `clients`, it requires a client certificate signed by that one.
 fn tls(made: &CertifiedKey<KeyPair>, clients: Option<&CertifiedKey<KeyPair>>) -> ServerConfig {
     let provider = onceward_tls::provider();
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions().unwrap();
@@ -51,13 +51,13 @@ fn tls(made: &CertifiedKey<KeyPair>, clients: Option<&CertifiedKey<KeyPair>>) ->
     builder.with_single_cert(vec![made.cert.der().clone()], key(made)).unwrap()
 }
 
-/// A sender for which every name leads to this machine.
+/// Returns a sender that resolves every host name to 127.0.0.1.
 fn sender_over(transport: &Transport) -> Sender {
     let resolver = Box::new(Told::of(&[&["127.0.0.1"]]));
     Sender::new(guard(&["127.0.0.0/8"]), TIMEOUT, transport, resolver, Arc::new(SystemClock)).unwrap()
 }
 
-/// Some receivers compare the names of headers letter by letter.
+/// Some receivers compare header names case-sensitively.
 #[tokio::test]
 async fn own_headers_keep_their_capitals() {
     let receiver = Receiver::always(ok(200)).await;
@@ -184,7 +184,8 @@ async fn a_receiver_may_choose_http2_and_its_connection_is_used_again() {
     assert!(only_http1.failure.is_some(), "{only_http1:?}");
 }
 
-/// A proxy that connects to `receiver` whatever it is asked for, and notes who asked for what.
+/// Starts a proxy that always connects to `receiver`, and records the credentials and target of each request in
+/// `asked`.
 async fn proxy(receiver: SocketAddr, is_socks: bool, asked: Arc<Mutex<Vec<String>>>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -210,7 +211,7 @@ async fn connect(stream: &mut TcpStream) -> String {
     format!("{authorization} wants {}", head.split(' ').nth(1).unwrap())
 }
 
-/// RFC 1928 and RFC 1929.
+/// Performs the server side of a SOCKS5 handshake with a password (RFC 1928 and RFC 1929).
 async fn socks(stream: &mut TcpStream) -> String {
     let mut texts = Vec::new();
     let text = async |stream: &mut TcpStream| {
@@ -245,7 +246,7 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
     let plain = Receiver::always(ok(200)).await;
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, None)));
     let secured = Receiver::start_with(|_, _| ok(200), Some(acceptor)).await;
-    // "ann:secret" in Base64, in small letters.
+    // "ann:secret" in Base64, lower-cased.
     for (scheme, who) in [("http", "basic yw5uonnly3jlda=="), ("socks5", "ann:secret")] {
         for (receiver, url, wanted) in [
             (&plain, "http://hooks.example/hook", "hooks.example:80"),
@@ -256,7 +257,7 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
             let proxy = Proxy::parse(&format!("{scheme}://ann:secret@{address}"));
             assert!(proxy.is_some());
             let transport = Transport { authorities: vec![made.cert.der().clone()], proxy, ..Transport::default() };
-            // This resolver knows no name.
+            // This resolver fails for every name.
             let resolver = Box::new(Told::default());
             let sender = Sender::new(guard(&[]), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
             assert!(sender.check_url(url).await.is_ok());

@@ -1,4 +1,4 @@
-//! `/v1/envoy/domains`: the limits that Envoys ask about.
+//! `/v1/envoy/domains`: manages the configurations of Envoy's rate limit service, one per domain.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use utoipa::ToSchema;
 use super::node_numbers;
 use crate::envoy::{format2, rules::Domain};
 
-/// The largest configuration of a domain.
+/// The largest configuration text of a domain.
 pub const DOMAIN_BODY_BYTES_MAX: usize = SPEC_BYTES_MAX;
 
 #[derive(Serialize, ToSchema)]
@@ -53,7 +53,7 @@ pub fn stored(app: &App) -> Result<Arc<Gates>, Problem> {
     gates.ok_or_else(|| Problem::unavailable("this node doesn't know the domains yet"))
 }
 
-/// Reads and checks the text of a domain.
+/// Parses and validates the configuration text of a domain.
 pub fn read(app: &App, domain: &str, text: &str) -> Result<Domain, Problem> {
     let read = Domain::parse(text).map_err(|error| Problem::invalid(error.to_string()))?;
     if read.name != domain {

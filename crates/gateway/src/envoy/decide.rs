@@ -1,5 +1,5 @@
-//! Decides whether a request may pass: it finds the limit of each descriptor, counts them all at once, and adds up the
-//! answers.
+//! Decides an Envoy rate limit call: finds the limit of each descriptor, checks them all concurrently, and combines the
+//! results.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -27,9 +27,9 @@ use super::{
 };
 use crate::bounds::GIVE_BACK_DEADLINE;
 
-/// The descriptors of a request. Each is a check of its own, so a shard's queue has to hold them.
+/// The most descriptors in one call. Each is a separate check, and they must all fit into a shard's queue.
 const DESCRIPTORS_MAX: usize = 1_024;
-/// How often the rest of a bucket is asked for, while others take from it, too.
+/// How many times to try to take all remaining tokens of a bucket, while other calls are also taking from it.
 const REST_TRIES: usize = 4;
 
 pub(super) struct Limits {
@@ -38,7 +38,7 @@ pub(super) struct Limits {
     pub calendar_months: bool,
 }
 
-/// Why a request passes, or why it doesn't.
+/// The result of an Envoy rate limit call, for metrics.
 #[derive(Clone, Copy)]
 pub(super) enum Outcome {
     Ok,
@@ -47,9 +47,9 @@ pub(super) enum Outcome {
     Overloaded,
 }
 
-/// What a descriptor asks.
+/// The kind of limit that applies to a descriptor.
 enum Asked {
-    /// No limit holds.
+    /// No rule matches the descriptor.
     Nothing,
     Unlimited,
     Counted(Counted),
@@ -65,27 +65,27 @@ struct Counted {
     gives_back: bool,
 }
 
-/// The answer for a descriptor.
+/// The decision for one descriptor.
 struct Decided {
     status: answer::Status,
-    /// Whether it refuses the request.
+    /// Whether the descriptor is over a limit that is enforced.
     refuses: bool,
     is_quota: bool,
     is_overloaded: bool,
-    /// When the hits would be admitted. `None`: never.
+    /// How long until the hits would be admitted, or `None` for never.
     retry_after_us: Option<u64>,
 }
 
-/// The hits can't be counted, because the node or the bucket's shard has too much to do.
+/// The error when hits can't be counted, because the node or the bucket's shard is overloaded.
 struct Overloaded;
 
-/// Refuses a request that is too large to be counted.
+/// Returns the over-limit response for a call that is too large to be counted.
 pub(super) fn too_large() -> (RateLimitResponse, Outcome) {
     (RateLimitResponse { overall_code: Verdict::OverLimit.into(), ..Default::default() }, Outcome::TooLarge)
 }
 
 impl Limits {
-    /// If the node `is_overloaded`, every limit refuses without being counted.
+    /// Decides a call and builds its response. If `is_overloaded`, every limit denies without being counted.
     pub(super) async fn answer(
         &self,
         caller: &Caller,
@@ -124,7 +124,8 @@ impl Limits {
 
     /// Finds the limit of each descriptor.
     fn read(&self, caller: &Caller, request: &RateLimitRequest) -> Result<Vec<Asked>, Problem> {
-        // No client can cause this. An Envoy's settings must name a domain, and it doesn't ask without a descriptor.
+        // No client of Envoy can cause this: Envoy's configuration must name a domain, and it never calls without a
+        // descriptor.
         if request.domain.is_empty() || request.descriptors.is_empty() {
             return Err(Problem::invalid("a request must have a domain and at least one descriptor"));
         }
@@ -182,7 +183,7 @@ impl Limits {
         };
         let Counted { rate, is_shadow, is_quota, .. } = counted;
         let result = match rate.requests {
-            // A limit of nothing refuses everything, and needs no bucket.
+            // A limit of zero denies everything, and needs no bucket.
             0 => Ok(None),
             _ if is_overloaded => Err(Overloaded),
             _ => self.count(&counted, deadline).await.map(Some),
@@ -201,14 +202,15 @@ impl Limits {
                 name: counted.name,
             }),
             limit_remaining: remaining.try_into().unwrap_or(u32::MAX),
-            // Envoy drops the nanoseconds, so a client would come back too early.
+            // Round up to whole seconds. Envoy drops the nanoseconds, so a client would otherwise retry too early.
             duration_until_reset: wait_us.map(|us| answer::Duration { seconds: seconds(us) as i64, nanos: 0 }),
         };
         let retry_after_us = if allowed { Some(0) } else { wait_us };
         Decided { status, refuses: !allowed && !is_shadow, is_quota, is_overloaded: result.is_err(), retry_after_us }
     }
 
-    /// Before format 3, the cluster has no calendar, so a month stays 30 days.
+    /// Returns the name of the implicit policy for `rate`. Before format 3 the cluster has no calendar, so a month is
+    /// always 30 days.
     fn policy(&self, rate: PerUnit) -> String {
         match self.calendar_months && rate.unit == Unit::Month && self.app.service.format().has(Capability::Plans) {
             true => Policy::name_of_calendar_month(rate.rate().amount),
@@ -221,8 +223,8 @@ impl Limits {
         let check = async |mode, cost| {
             let items = [CheckItem::new(policy.clone(), counted.key.clone(), cost)];
             let request = CheckRequest { mode, items: &items, request_id: None, deadline };
-            // The policy always exists, the cost fits it, and it decides locally without a quorum. Only a full queue is
-            // left, or a calendar month whose shard doesn't know the date.
+            // The policy always exists, the cost fits it, and without a quorum the node decides locally. So the only
+            // possible errors are a full queue, or a calendar month on a shard that doesn't know the date.
             let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;
             self.app.note_check(
                 if counted.is_shadow && mode == Mode::Enforce { Mode::Shadow } else { mode },
@@ -237,15 +239,15 @@ impl Limits {
             timeout_at(deadline, given).await.ok().and_then(Result::ok).ok_or(Overloaded)?;
         }
         if counted.gives_back || hits == 0 {
-            // Somebody who counts afterwards asks first whether anything is left.
+            // A caller that reports its hits after the request first checks with zero hits whether any tokens are left.
             return check(Mode::Peek, 1).await;
         }
         let first = check(Mode::Enforce, hits.min(limit)).await?;
         if hits == 1 || (first.allowed && hits <= limit) {
             return Ok(first);
         }
-        // What is counted afterwards has happened already. So it takes all that is left, and the next request is
-        // refused.
+        // These hits may report usage that has already happened. So take all remaining tokens, so that the next request
+        // is denied.
         let mut last = first;
         for _ in 0..REST_TRIES {
             if last.allowed || last.remaining == 0 {
@@ -258,15 +260,15 @@ impl Limits {
     }
 }
 
-/// The limit that a descriptor brings along. It holds for domains that exist. Envoy takes it from the request's
-/// metadata, so a wrong unit is no error: the configured limit holds then.
+/// Returns the limit override that a descriptor carries, which applies only in a known domain. Envoy takes it from the
+/// request's metadata, so an invalid unit is not an error, and the configured limit applies instead.
 fn own_limit(descriptor: &Descriptor) -> Option<Limit> {
     let given = descriptor.limit.as_ref()?;
     let rate = Some(PerUnit { requests: given.requests_per_unit, unit: Unit::numbered(given.unit)? });
     Some(Limit { rate, name: String::new(), replaces: Vec::new(), is_shadow: false, is_quota: false })
 }
 
-/// How much a descriptor takes: what it says itself, or the request, or 1.
+/// Returns a descriptor's cost: its own `hits_addend`, or else the request's, or else 1.
 fn hits(request: &RateLimitRequest, descriptor: &Descriptor) -> u64 {
     descriptor.hits_addend.as_ref().map_or_else(|| u64::from(request.hits_addend.max(1)), |hits| hits.value)
 }

@@ -1,4 +1,4 @@
-//! Where the limits for Envoys come from: files on this node, and what the cluster has stored. A file goes first.
+//! The Envoy rate limit configurations, from files on this node and from the cluster's store. A file takes precedence.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -16,11 +16,11 @@ use tracing::{error, info, warn};
 
 use super::{files::Files, rules::Domain};
 
-/// How often files are read again. Not all file systems tell of changes, and this always works.
+/// The interval at which the files are polled. Change notifications don't work on all file systems.
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// How many unknown domains have a label of their own in the metric. Callers choose the names.
+/// The most unknown domains that get their own metric label. It is bounded because callers choose the names.
 const UNKNOWN_MAX: usize = 32;
-/// How often the log repeats that a domain is unknown.
+/// The shortest interval between warnings about the same unknown domain.
 const TELL_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) type ByName = BTreeMap<String, Arc<Domain>>;
@@ -28,14 +28,15 @@ pub(super) type ByName = BTreeMap<String, Arc<Domain>>;
 #[derive(Default)]
 pub struct Domains {
     of_files: ArcSwap<ByName>,
-    /// What the cluster has stored, with the revision.
+    /// The parsed domains from the cluster's store, and the revision at which they were parsed.
     stored: ArcSwap<(u64, ByName)>,
-    /// When the log last named each unknown domain. The empty name stands for those beyond [`UNKNOWN_MAX`].
+    /// When each unknown domain was last logged. The empty name stands for all beyond [`UNKNOWN_MAX`].
     unknown: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl Domains {
-    /// The domain as it is now. `gates` are what the cluster has stored.
+    /// Returns the current configuration of a domain, from the files or else from `gates`, this node's copy of the
+    /// cluster's store.
     pub fn named(&self, name: &str, gates: &Gates) -> Option<Arc<Domain>> {
         if let Some(domain) = self.of_files.load().get(name) {
             return Some(domain.clone());
@@ -48,7 +49,7 @@ impl Domains {
         stored.1.get(name).cloned()
     }
 
-    /// Counts and logs that an Envoy asked about a domain without limits. Usually its name is misspelled.
+    /// Counts and logs a call for a domain that has no configuration. Usually its name is misspelled.
     pub(super) fn report_unknown(&self, name: &str, metrics: &Metrics) {
         let domain: String = name.chars().take(DOMAIN_BYTES_MAX).collect();
         let mut unknown = self.unknown.lock();
@@ -60,8 +61,9 @@ impl Domains {
         }
     }
 
-    /// Reads a file, or the files below a directory, and goes on reading them as long as the process runs. Wrong ones
-    /// are an error now. Later they are logged, and the old limits stay. `merges` allows several files for one domain.
+    /// Loads a file, or all files below a directory, and spawns a task that reloads them when they change. An invalid
+    /// file fails this call. On a reload it is only logged, and the old limits stay. `merges` allows several files for
+    /// one domain.
     pub fn follow(self: &Arc<Domains>, path: PathBuf, merges: bool) -> Result<(), String> {
         let mut files = Files::new(path, merges);
         let first = files.load_if_changed().expect("nothing was loaded before");
@@ -94,7 +96,7 @@ impl Domains {
 fn parse_stored(stored: &system::Domain) -> Option<(String, Arc<Domain>)> {
     match Domain::parse(&stored.text) {
         Ok(domain) => Some((stored.name.clone(), Arc::new(domain))),
-        // It could be read when it was stored.
+        // Unexpected, because the text was validated when it was stored.
         Err(error) => {
             error!(domain = stored.name, %error, "the stored limits of a domain can't be read");
             None

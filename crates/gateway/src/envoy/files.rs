@@ -1,4 +1,4 @@
-//! The files of `envoy.config`. As with envoyproxy/ratelimit, they may have any name and lie in subdirectories.
+//! Loads the files of `envoy.config`. As with envoyproxy/ratelimit, they may have any name and be in subdirectories.
 //!
 //! A directory may also hold notes and backups. So a file that can't be loaded is skipped with a warning, unless it is
 //! *required*: the setting names it, it is a YAML file at the top of the directory, or its limits are in use.
@@ -14,7 +14,7 @@ use tracing::warn;
 
 use super::{domains::ByName, rules::Domain};
 
-/// A larger file is only read if it is required. All files are read every second.
+/// The size above which a file is skipped unless it is required, because all files are read every second.
 const OPTIONAL_BYTES_MAX: u64 = 16 << 20;
 
 /// The text of each file, or why it can't be read.
@@ -22,9 +22,9 @@ type Texts = BTreeMap<PathBuf, Result<String, String>>;
 
 pub(super) struct Files {
     root: PathBuf,
-    /// Several files may have the same domain.
+    /// Whether several files may configure the same domain.
     merges: bool,
-    /// What was read last.
+    /// The files' contents at the last read, for detecting changes.
     texts: Option<Texts>,
     /// The files whose limits are in use.
     in_use: BTreeSet<PathBuf>,
@@ -55,8 +55,8 @@ impl Files {
         texts.extend(read.map_err(|error| error.to_string()).transpose().map(|text| (path.to_owned(), text)));
     }
 
-    /// Hidden entries are left out, because Kubernetes keeps a second copy of each file in one. Links to directories
-    /// are not followed, so there are no cycles.
+    /// Reads all files below `directory`. Hidden entries are skipped, because Kubernetes keeps a second copy of each
+    /// file in a hidden directory. Symlinks to directories are not followed, so there are no cycles.
     fn read_directory(&self, directory: &Path, texts: &mut Texts) -> io::Result<()> {
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
@@ -84,7 +84,7 @@ impl Files {
     }
 
     fn is_required(&self, path: &Path) -> bool {
-        // A directory is required if a file in it is. The paths below one follow it in the set.
+        // A directory is required if a file in it is in use. Paths below a directory sort directly after it.
         let next_in_use = self.in_use.range(path.to_owned()..).next();
         self.is_primary(path) || next_in_use.is_some_and(|file| file.starts_with(path))
     }

@@ -1,5 +1,5 @@
-//! The texts of domains that the release of format 2 can read. Every node parses the stored texts, and one that can't
-//! read a text lets everything pass. So no other text may be stored before the cluster has format 3.
+//! Checks that the release with format 2 can parse a domain's text. Every node parses the stored texts, and one that
+//! can't parse a text allows all of its requests. So no other text may be stored until the cluster has format 3.
 //!
 //! These types pin what that release accepts, and never change.
 

@@ -1,4 +1,5 @@
-//! The gRPC side of the service: it identifies the caller, bounds what a call may take, and reports the node's health.
+//! The gRPC front end of Envoy's rate limit service. It authenticates callers, limits the size and number of calls, and
+//! serves health checks.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -37,14 +38,14 @@ use super::{
     },
 };
 
-/// The largest message of a call. gRPC servers have this limit by default, and so has envoyproxy/ratelimit.
+/// The largest gRPC message. It is the default of gRPC servers, and so of envoyproxy/ratelimit.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// In gRPC, a flag and the length stand before each message. These are the bytes of an empty one.
+/// An empty gRPC message, which consists only of the prefix: a compression flag and the length.
 const EMPTY_MESSAGE: [u8; 5] = [0; 5];
-/// The node decides by itself this long before Envoy's timeout. An Envoy that gets no answer lets everything pass.
+/// The node decides locally this long before Envoy's timeout, because Envoy fails open if it gets no response.
 const EARLIER: Duration = Duration::from_millis(5);
 
-/// Answers the requests of the listener for Envoys.
+/// The gRPC service on the listener for Envoy.
 #[derive(Clone)]
 pub struct RateLimiter {
     app: App,
@@ -53,19 +54,19 @@ pub struct RateLimiter {
     in_flight: Arc<Semaphore>,
 }
 
-/// What the front knows of a call before its message is decoded.
+/// The facts about a call that are known before its message is decoded.
 #[derive(Clone)]
 struct Arrival {
     caller: Caller,
     at: Instant,
-    /// The node has too many calls in flight to count this one.
+    /// Whether the node has too many calls in flight to count this one.
     is_overloaded: bool,
-    /// The message was dropped, and an empty one stands in its place.
+    /// Whether the message was too large, and has been replaced by an empty one.
     is_too_large: bool,
 }
 
 impl RateLimiter {
-    /// With `calendar_months`, the unit `month` is a calendar month of UTC.
+    /// Creates the service. With `calendar_months`, the unit `month` means a calendar month in UTC.
     pub fn new(app: App, domains: Arc<Domains>, calendar_months: bool) -> RateLimiter {
         let limits = Arc::new(Limits { app: app.clone(), domains, calendar_months });
         RateLimiter {
@@ -81,7 +82,7 @@ impl RateLimiter {
             return Ok(call(self.health.clone(), request.map(Body::new)).await);
         }
         let at = Instant::now();
-        // The names of hosts in these requests are made up by Envoys, and no web page can speak this protocol.
+        // The host is not checked: Envoy makes up the host name, and no web page can speak gRPC.
         let caller = self.app.frontend.authenticator.identify(request.headers(), peer).map_err(status_of)?;
         caller.check_right(Right::Limits).map_err(status_of)?;
         let slot = self.in_flight.try_acquire();
@@ -97,8 +98,8 @@ impl RateLimiter {
         Ok(call(self.limits.clone(), Request::from_parts(head, body)).await)
     }
 
-    /// Reads a body to its end. Returns `None` if it is too large, or if the budget for large bodies is used up.
-    /// `permits` gets what the body takes of that budget.
+    /// Reads a whole body. Returns `None` if it is too large, or if the node's budget for buffered bodies is used up.
+    /// `permits` receives the body's share of that budget.
     async fn read<'a>(
         &'a self,
         mut body: RequestBody,
@@ -159,7 +160,7 @@ impl Front for RateLimiter {
     }
 }
 
-/// The same error in gRPC.
+/// Converts an API error to the equivalent gRPC status.
 fn status_of(problem: Problem) -> Status {
     let code = match problem.code {
         Code::Unauthorized => tonic::Code::Unauthenticated,
@@ -178,7 +179,7 @@ impl Health for Limits {
         &self,
         _request: tonic::Request<HealthCheckRequest>,
     ) -> Result<tonic::Response<HealthCheckResponse>, Status> {
-        // Without a quorum, this node decides by itself. But it must know the limits.
+        // Readiness needs no quorum, because the node can decide locally. But it must have loaded the limits.
         let is_ready = !self.app.frontend.stopping.is_cancelled() && self.app.service.gates_here().is_some();
         let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
         Ok(tonic::Response::new(HealthCheckResponse { status: status.into() }))
@@ -209,8 +210,9 @@ impl RateLimitService for Limits {
     }
 }
 
-/// How long the caller waits, as `grpc-timeout` says: a whole number and a unit. <https://grpc.io/docs/guides/wire/> An
-/// Envoy that retries names the shorter timeout of this try in a header of its own.
+/// Returns how long the node may take to decide: slightly less than the caller's `grpc-timeout`
+/// (<https://grpc.io/docs/guides/wire/>). An Envoy that retries sends the shorter timeout of each try in a header of
+/// its own, which counts too.
 fn time_to_decide(metadata: &MetadataMap) -> Duration {
     let max = Duration::from_millis(DEADLINE_MS_MAX);
     let read = || {
@@ -232,6 +234,6 @@ fn time_to_decide(metadata: &MetadataMap) -> Duration {
         (ms > 0).then(|| Duration::from_millis(ms))
     };
     let waits = read().into_iter().chain(of_try()).fold(max, Duration::min);
-    // Someone in a hurry still gets half of the time.
+    // If the timeout is very short, still use half of it.
     waits.saturating_sub(EARLIER).max(waits / 2)
 }

@@ -1,15 +1,15 @@
-//! Envoy's rate limit service: Envoys ask over gRPC whether a request may pass. It takes the place of
+//! Envoy's rate limit service, which Envoy calls over gRPC to check whether a request may pass. It replaces
 //! envoyproxy/ratelimit.
 //!
-//! An Envoy that gets an error lets the request pass. So nothing that an Envoy's client can cause is answered with an
-//! error. A request that can't be counted is over the limit.
+//! Envoy fails open when it gets an error. So nothing that a client of Envoy can cause results in an error: a request
+//! that can't be counted is reported as over the limit.
 //!
-//! - `front`: reads the calls of the listener
+//! - `grpc`: reads and authenticates the calls on the listener
 //! - `decide`: counts the descriptors of a call
-//! - [`rules`]: the limits of a domain, and the one that holds for a descriptor
-//! - `yaml`, `format2`: the text of these limits, as this build and as the release of format 2 read it
-//! - [`domains`], `files`: where the limits come from
-//! - [`proto`]: the messages
+//! - [`rules`]: the limits of a domain, and which one applies to a descriptor
+//! - `yaml`, `format2`: parse these limits, as this build does and as the release with format 2 did
+//! - [`domains`], `files`: load the limits from the cluster and from files
+//! - [`proto`]: the protobuf messages
 
 mod decide;
 pub mod domains;

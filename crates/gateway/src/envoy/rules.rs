@@ -1,5 +1,6 @@
-//! The limits of a domain, as [envoyproxy/ratelimit](https://github.com/envoyproxy/ratelimit#configuration) is
-//! configured, and the one that holds for a descriptor.
+//! The limits of an Envoy domain, in the configuration model of
+//! [envoyproxy/ratelimit](https://github.com/envoyproxy/ratelimit#configuration), and the matching of descriptors
+//! against them.
 
 use std::collections::BTreeMap;
 
@@ -19,20 +20,20 @@ use super::yaml::{self, DescriptorIn, RateLimitIn, Warnings, at};
 #[derive(Debug)]
 pub struct Domain {
     pub name: String,
-    /// What its text contains that has no effect.
+    /// Warnings about parts of the configuration that have no effect.
     pub warnings: Vec<String>,
     rules: Rules,
 }
 
-/// The rules of one level.
+/// The rules at one nesting level, by descriptor key.
 #[derive(Debug, Default)]
 struct Rules(BTreeMap<String, RulesOfKey>);
 
-/// The rules for a descriptor's key, by the values that they are for.
+/// The rules for one descriptor key, by the values that they match.
 #[derive(Debug, Default)]
 struct RulesOfKey {
     exact: BTreeMap<String, Rule>,
-    /// In the order of the configuration.
+    /// The rules with wildcard values, in configuration order.
     patterns: Vec<(Pattern, Rule)>,
     any: Option<Box<Rule>>,
 }
@@ -40,26 +41,26 @@ struct RulesOfKey {
 #[derive(Debug)]
 struct Rule {
     limit: Option<Limit>,
-    /// All values that fit the pattern count together.
+    /// Whether all values that match the pattern share one bucket.
     is_shared: bool,
     inner: Rules,
 }
 
-/// A value in which each `*` stands for any text.
+/// A descriptor value in which each `*` matches any text.
 #[derive(Debug, PartialEq, Eq)]
 struct Pattern(String);
 
 /// A configured limit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limit {
-    /// `None`: unlimited.
+    /// The rate, or `None` if unlimited.
     pub rate: Option<PerUnit>,
     pub name: String,
-    /// Names of limits that don't count if this one does.
+    /// The names of limits that are ignored when this one applies.
     pub replaces: Vec<String>,
-    /// It counts, but never refuses.
+    /// Whether the limit only counts, and never denies.
     pub is_shadow: bool,
-    /// A request is refused only if all limits of this kind refuse it.
+    /// Whether the limit is in `quota_mode`. Such limits deny a request only if all of them are exceeded.
     pub is_quota: bool,
 }
 
@@ -69,7 +70,7 @@ pub struct PerUnit {
     pub unit: Unit,
 }
 
-/// With the numbers that Envoy gives them.
+/// The time unit of a rate limit. The discriminants are those of Envoy's protobuf enum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     Second = 1,
@@ -84,7 +85,7 @@ pub enum Unit {
 }
 
 impl Domain {
-    /// Reads YAML, or JSON.
+    /// Parses a domain's configuration from YAML or JSON.
     pub fn parse(text: &str) -> Result<Domain, ConfigError> {
         let mut warnings = Warnings::default();
         let read = yaml::read(text, &mut warnings)?;
@@ -96,7 +97,8 @@ impl Domain {
         Ok(Domain { name: read.domain.value, warnings: warnings.0, rules })
     }
 
-    /// Adds the descriptors of another text for this domain. If both have the same one at their top, nothing is added.
+    /// Adds the descriptors of another file for the same domain. Fails and adds nothing if both have the same top-level
+    /// descriptor.
     pub(super) fn merge(&mut self, other: Domain) -> Result<(), ConfigError> {
         for (key, of_key) in &other.rules.0 {
             let Some(own) = self.rules.0.get(key) else { continue };
@@ -113,10 +115,10 @@ impl Domain {
         Ok(())
     }
 
-    /// The limit for a descriptor, and the key of its bucket. The descriptor has as many entries as the limit has
-    /// levels. On each level a rule for exactly this value goes first, then the patterns, then the rule for all values.
+    /// Returns the limit for a descriptor, and the key of its bucket. Each entry of the descriptor matches one nesting
+    /// level. On each level an exact value takes precedence, then the patterns, then the rule for any value.
     ///
-    /// Clients choose the entries, so these are any bytes.
+    /// Clients choose the entries, so they may be arbitrary bytes.
     pub fn find(&self, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Option<(&Limit, String)> {
         let mut counted = Vec::new();
         let (mut rules, mut limit) = (&self.rules, None);
@@ -129,8 +131,8 @@ impl Domain {
     }
 }
 
-/// The key of a descriptor's bucket. It begins with the domain, so a token for one account can have a domain of its
-/// own.
+/// Returns the key of a descriptor's bucket. It begins with the domain, so that an API token that is bound to one
+/// account can have its own domain.
 pub fn bucket_key(domain: &str, descriptor: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> String {
     const SEPARATORS: AsciiSet = AsciiSet::EMPTY.add(b'%').add(b':').add(b',').add(b'=');
     let part = |bytes| percent_encode(bytes, &SEPARATORS);
@@ -183,7 +185,7 @@ impl Rules {
         Ok(())
     }
 
-    /// The rule for an entry, and the value under which it counts.
+    /// Returns the rule that matches a descriptor entry, and the value to use in its bucket key.
     fn find<'r: 'v, 'v>(&'r self, key: &[u8], value: &'v [u8]) -> Option<(&'r Rule, &'v [u8])> {
         let of_key = self.0.get(str::from_utf8(key).ok()?)?;
         if let Some(rule) = str::from_utf8(value).ok().and_then(|value| of_key.exact.get(value)) {
@@ -200,13 +202,13 @@ impl Rules {
 }
 
 impl RulesOfKey {
-    /// The values as they were written. The empty one stands for all values.
+    /// Returns the configured values. The empty string stands for the rule that matches any value.
     fn values(&self) -> impl Iterator<Item = &str> {
         let patterns = self.patterns.iter().map(|(pattern, _)| &pattern.0);
         self.exact.keys().chain(patterns).map(String::as_str).chain(self.any.as_ref().map(|_| ""))
     }
 
-    /// Whether a rule was written with this value.
+    /// Returns whether a rule is configured with exactly this value.
     fn has(&self, value: &str) -> bool {
         self.exact.contains_key(value)
             || self.patterns.iter().any(|(pattern, _)| pattern.0 == value)
@@ -237,7 +239,7 @@ impl Limit {
         read.note_misplaced(warnings)?;
         let wrong = |what: &str| Err(ConfigError(at(&of.key, what)));
         let rate = match (read.unlimited.unwrap_or_default(), read.unit.as_deref().and_then(Unit::parse)) {
-            // Generators write the unit `UNKNOWN` here.
+            // Configuration generators write the unit `UNKNOWN` for an unlimited rate.
             (true, None) => None,
             (true, Some(_)) => return wrong("an unlimited rate_limit must not have a unit, as in the descriptor"),
             (false, None) => return wrong(&format!("unit must be {UNITS}, in the rate_limit of the descriptor")),
@@ -278,7 +280,7 @@ impl Unit {
 }
 
 impl PerUnit {
-    /// The name of the policy with this rate. Nobody has to write it.
+    /// Returns the name of the implicit policy for this rate, which doesn't have to be created.
     pub fn policy(self) -> String {
         Policy::name_of_rate(self.rate())
     }
@@ -293,7 +295,7 @@ impl PerUnit {
             Unit::Month => (30, RateUnit::Day),
             Unit::Year => (365, RateUnit::Day),
         };
-        // More than the fastest rate, which is 10^9/s, is as good as that.
+        // Clamp to the fastest supported rate, 10^9/s.
         let mut rate = Rate { amount: 1, every, unit };
         rate.amount = u64::from(self.requests).clamp(1, TOKENS_PER_US_MAX * rate.window_us());
         rate
@@ -308,7 +310,7 @@ mod tests {
         domain.find(descriptor).map(|(limit, key)| (limit.name.as_str(), key))
     }
 
-    /// A domain whose limits are known by their names.
+    /// Builds a domain from shorthand YAML in which each limit has only a name.
     fn domain(descriptors: &str) -> Domain {
         let text =
             descriptors.replace("limit: ", "rate_limit: {unit: day, requests_per_unit: 1, name: ").replace(";", "}");

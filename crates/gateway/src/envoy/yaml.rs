@@ -1,7 +1,7 @@
 //! The YAML of a domain, as [envoyproxy/ratelimit](https://github.com/envoyproxy/ratelimit#configuration) reads it.
 //!
-//! That parser knows one list of field names for all levels, and skips a field that stands at the wrong one. It also
-//! skips all documents but the first, and all but the last of equal fields. The same texts are accepted here, with a
+//! That parser has one list of field names for all levels, and ignores a field at the wrong level. It also ignores all
+//! YAML documents but the first, and all but the last of duplicate keys. This parser accepts the same texts, with a
 //! warning.
 
 use std::fmt::Display;
@@ -11,21 +11,22 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use serde_saphyr::{Budget, DuplicateKeyPolicy, Error, NonFiniteFloatPolicy, Options, Spanned};
 
-/// How deeply YAML may be nested: two for each level of descriptors.
+/// The deepest YAML nesting. Each level of descriptors takes two.
 const DEPTH_MAX: usize = 64;
-/// How many warnings a text gets. A generated file may have the same mistake in every descriptor.
+/// The most warnings for one text. A generated file may have the same mistake in every descriptor.
 const WARNINGS_MAX: usize = 16;
 
-/// What is wrong with a configuration, and in which line.
+/// An error in a domain's configuration, with its line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub(super) String);
 
-/// What a text contains that has no effect.
+/// Warnings about parts of a configuration that have no effect.
 #[derive(Debug, Default)]
 pub(super) struct Warnings(pub Vec<String>);
 
-/// Declares a mapping with its own fields, and with those of the other levels.
+/// Declares a struct for one YAML level. The `misplaced` fields belong to other levels, and are accepted with a
+/// warning.
 macro_rules! mapping {
     ($name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty,)* } misplaced: $($other:ident)*) => {
         #[derive(Deserialize)]
@@ -48,7 +49,7 @@ mapping! {
     DomainIn {
         domain: Spanned<String>,
         descriptors: Option<Vec<DescriptorIn>>,
-        /// Envoy Gateway names its configurations.
+        /// Ignored. Envoy Gateway gives its configurations a name.
         #[serde(rename = "name")]
         _name: Option<IgnoredAny>,
         #[serde(rename = "metadata")]
@@ -67,7 +68,7 @@ mapping! {
         shadow_mode: Option<bool>,
         quota_mode: Option<bool>,
         share_threshold: Option<bool>,
-        /// Metrics by descriptor don't exist here, because callers choose descriptors.
+        /// Ignored. There are no per-descriptor metrics, because callers choose the descriptors.
         #[serde(rename = "detailed_metric")]
         _detailed_metric: Option<bool>,
         #[serde(rename = "value_to_metric")]
@@ -98,7 +99,7 @@ mapping! {
         value_to_metric metadata unit requests_per_unit unlimited replaces
 }
 
-/// The fields of all levels.
+/// The field names of all nesting levels.
 const FIELDS: [&str; 16] = [
     "domain",
     "descriptors",
@@ -118,9 +119,9 @@ const FIELDS: [&str; 16] = [
     "replaces",
 ];
 
-/// Reads YAML, or JSON.
+/// Parses a domain's configuration from YAML or JSON.
 pub(super) fn read(text: &str, warnings: &mut Warnings) -> Result<DomainIn, ConfigError> {
-    // Some editors begin a text with this mark.
+    // Some editors begin a file with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     aliases::check(text, &budget(text)).map_err(ConfigError)?;
     let strict = match serde_saphyr::from_str_with_options(text, options(text, DuplicateKeyPolicy::Error)) {
@@ -141,7 +142,8 @@ pub(super) fn read(text: &str, warnings: &mut Warnings) -> Result<DomainIn, Conf
     Ok(first)
 }
 
-/// The budget bounds what aliases expand to. What is written out in the text doesn't count.
+/// Returns the parser's limits, which bound the expansion of aliases. They grow with the text, so literal content
+/// doesn't count.
 fn budget(text: &str) -> Budget {
     let mut budget = Budget::default();
     budget.max_depth = DEPTH_MAX;
@@ -180,7 +182,7 @@ fn has_known_fields(value: &Value) -> bool {
     }
 }
 
-/// Adds the place of a value to a message.
+/// Appends a value's line and column to a message.
 pub(super) fn at<T>(place: &Spanned<T>, what: impl Display) -> String {
     let location = place.referenced;
     format!("{what} at line {}, column {}", location.line(), location.column())

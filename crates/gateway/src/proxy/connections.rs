@@ -1,6 +1,6 @@
-//! Connections to APIs. After an answer, they are kept for a moment for the next request.
+//! Pooled HTTP/1 connections to upstreams. After a response, a connection is kept briefly for the next request.
 //!
-//! The task that sends a request also drives its connection, so that an answer wakes no other task.
+//! The task that sends a request also drives its connection, so that a response doesn't have to wake another task.
 
 use std::{
     io::{self, ErrorKind, IoSlice},
@@ -28,33 +28,33 @@ use onceward_pool::{Driver, Pool, Reusable};
 
 use crate::bounds::RESPONSE_HEADERS_MAX;
 
-/// The server of an API.
+/// The scheme, host and port of an upstream server.
 pub type Server = (Scheme, Authority);
 
 pub struct Connection {
     requests: http1::SendRequest<Body>,
     driver: Driver,
-    /// The upstream may take all further requests on this connection for those of one user.
+    /// Whether the connection has been authenticated as one user, and so must not be reused for others.
     is_private: bool,
 }
 
 impl Connection {
     pub async fn over(stream: impl Read + Write + Unpin + Send + 'static) -> hyper::Result<Connection> {
         let mut http = http1::Builder::new();
-        // A proxy may mend these in a response (RFC 9112, 5.1 and 5.2).
+        // A proxy may accept and fix these flaws in a response (RFC 9112, 5.1 and 5.2).
         http.allow_obsolete_multiline_headers_in_responses(true).allow_spaces_after_header_name_in_responses(true);
         http.max_buf_size(HEAD_BYTES_HARD_MAX).max_headers(RESPONSE_HEADERS_MAX);
         let (requests, driver) = http.handshake(ReadToTheEnd(stream)).await?;
         Ok(Connection { requests, driver: Driver::new(driver.with_upgrades()), is_private: false })
     }
 
-    /// The error contains the request if no part of it was sent.
+    /// Sends a request. The error returns the request if no part of it was sent.
     pub async fn send(&mut self, request: Request<Body>) -> Result<Response<Incoming>, TrySendError<Request<Body>>> {
         self.is_private |= authenticates_connection(request.headers());
         self.driver.run(self.requests.try_send_request(request)).await
     }
 
-    /// Makes an answer whose connection goes to the pool once the body was read.
+    /// Attaches this connection to the response's body, which returns it to the pool once it has been read.
     pub fn lend(
         mut self,
         pool: &Arc<Pool<Connection>>,
@@ -62,7 +62,7 @@ impl Connection {
         answer: Response<Incoming>,
     ) -> UpstreamResponse {
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-            // The connection must first end as one of HTTP.
+            // The upgrade can complete only after hyper's HTTP connection future has finished.
             self.driver.detach();
         }
         answer.map(|body| AnswerBody { body, connection: Some((self, server, pool.clone())) })
@@ -78,7 +78,7 @@ impl Reusable for Connection {
     }
 }
 
-/// NTLM and Negotiate authenticate a connection instead of a request.
+/// Returns whether the request uses NTLM or Negotiate, which authenticate the connection instead of the request.
 fn authenticates_connection(headers: &HeaderMap) -> bool {
     let schemes = headers.get_all(AUTHORIZATION).iter();
     let mut schemes = schemes.filter_map(|value| value.as_bytes().split(|byte| *byte == b' ').next());
@@ -87,7 +87,7 @@ fn authenticates_connection(headers: &HeaderMap) -> bool {
 
 pub type UpstreamResponse = Response<AnswerBody>;
 
-/// The body of an API's answer. Reading it drives the connection.
+/// The body of an upstream's response. Reading it drives the connection.
 pub struct AnswerBody {
     body: Incoming,
     connection: Option<(Connection, Server, Arc<Pool<Connection>>)>,
@@ -130,8 +130,9 @@ impl Drop for AnswerBody {
     }
 }
 
-/// An API may refuse an upload and close the connection without reading the rest. hyper would stop at the failed write
-/// and lose the answer. So such a write counts as done, and the next read tells what happened.
+/// A stream that ignores write errors from a closed connection. An upstream may reject an upload and close without
+/// reading the rest, and hyper would then stop at the failed write and lose the response. The next read shows what
+/// happened.
 struct ReadToTheEnd<S>(S);
 
 fn unless_closed<T>(written: Poll<io::Result<T>>, done: T) -> Poll<io::Result<T>> {

@@ -1,7 +1,7 @@
-//! Cross-origin requests of browsers (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
+//! CORS handling for requests from browsers (<https://fetch.spec.whatwg.org/#http-cors-protocol>).
 //!
-//! A gate with `cors_origins` speaks for its upstream. Without them, the upstream decides, and the gate stays out of
-//! its way.
+//! A gate with `cors_origins` handles CORS on behalf of its upstream. Without them, the gate leaves CORS to the
+//! upstream.
 
 use axum::http::{
     HeaderMap, HeaderName, HeaderValue, Method,
@@ -19,12 +19,12 @@ use super::headers::list;
 const EXPOSED: &str = "Retry-After, RateLimit, RateLimit-Policy, RateLimit-Limit, RateLimit-Remaining, RateLimit-Reset, \
                        Idempotent-Replayed, X-Request-Id";
 
-/// What a gate's `cors_origins` say about a request.
+/// The result of matching a request's origin against a gate's `cors_origins`.
 #[derive(Default)]
 pub struct Cors {
     /// The value for `Access-Control-Allow-Origin`, if the origin is allowed.
     allowed: Option<HeaderValue>,
-    /// A request from another origin would get another response.
+    /// Whether the response depends on the origin, and so needs `Vary: Origin`.
     varies: bool,
 }
 
@@ -39,7 +39,7 @@ impl Cors {
         Cors { allowed, varies: named().next().is_some() }
     }
 
-    /// The headers of the gate's own response, if the request is a preflight from an allowed origin.
+    /// Returns the headers for the gate's own response if the request is a preflight from an allowed origin.
     pub fn preflight(&self, head: &Head) -> Option<HeaderMap> {
         if self.allowed.is_none() || asked_method(head).is_none() {
             return None;
@@ -57,7 +57,7 @@ impl Cors {
         Some(headers)
     }
 
-    /// Completes the headers of a response. An origin that the upstream allows stays.
+    /// Adds the CORS headers to a response. An `Access-Control-Allow-Origin` that the upstream has set is kept.
     pub fn add_to(self, headers: &mut HeaderMap) {
         if let Some(origin) = self.allowed {
             // Browsers refuse credentials together with `*`.
@@ -75,7 +75,7 @@ impl Cors {
     }
 }
 
-/// `https://*.example.com` stands for all names below that one.
+/// Returns whether `origin` matches an entry of `cors_origins`. `https://*.example.com` matches all subdomains.
 fn fits(allowed: &str, origin: &str) -> bool {
     match allowed.split_once("*.") {
         Some((scheme, domain)) => {
@@ -86,7 +86,7 @@ fn fits(allowed: &str, origin: &str) -> bool {
     }
 }
 
-/// Adds the names that a list lacks, and writes the list as one header.
+/// Adds the missing names from `ours` to a list-valued header, and writes it as a single header line.
 fn merge(headers: &mut HeaderMap, name: HeaderName, ours: &'static str) {
     let mut names: Vec<&str> = list(headers, &name).collect();
     for own in ours.split(", ") {
@@ -98,7 +98,7 @@ fn merge(headers: &mut HeaderMap, name: HeaderName, ours: &'static str) {
     headers.insert(name, merged);
 }
 
-/// If the request is a preflight, this is the method of the request that a web page wants to send.
+/// If the request is a CORS preflight, returns the method that the web page wants to use.
 pub fn asked_method(head: &Head) -> Option<&str> {
     let headers = &head.headers;
     let has_body =
@@ -109,7 +109,7 @@ pub fn asked_method(head: &Head) -> Option<&str> {
     headers.get(ACCESS_CONTROL_REQUEST_METHOD)?.to_str().ok()
 }
 
-/// Removes what a stored response says to web pages, if it was said to another origin than that of the retry.
+/// Removes the CORS headers from a stored response if they allow a different origin than that of the retry.
 pub fn keep_for(retry: &HeaderMap, stored: &mut HeaderMap) {
     let allowed = stored.get(ACCESS_CONTROL_ALLOW_ORIGIN);
     if allowed.is_some_and(|allowed| allowed != ANY_ORIGIN && Some(allowed) != retry.get(ORIGIN)) {

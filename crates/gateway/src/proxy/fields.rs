@@ -1,4 +1,5 @@
-//! Finds every value that some framework may take for a field, in the query and in the body.
+//! Finds every value that some web framework might read for a field, in the query and in the body, so that a client
+//! can't evade a limit through parser differences.
 
 use std::borrow::Cow;
 
@@ -14,7 +15,7 @@ const TWO_KINDS: &str = "send one Content-Type";
 const ODD_JSON: &str = "a body in JSON must be valid, in UTF-8 without a byte order mark";
 const ODD_PARTS: &str = "a multipart body must follow RFC 7578, with one plain boundary and no encoded names or values";
 const TOO_MANY: &str = "it must have at most 16 values";
-/// The names of the character sets that leave ASCII as it is begin with these.
+/// The name prefixes of ASCII-compatible character sets, separated by spaces.
 const LIKE_ASCII: &str =
     "utf-8 utf8 us-ascii ascii iso-8859- latin windows-125 cp125 shift_jis euc- gb big5 koi8 binary";
 pub const METHOD_FIELD: &str = "_method";
@@ -22,7 +23,8 @@ pub const METHOD_FIELD: &str = "_method";
 #[derive(Default, PartialEq)]
 pub struct Readings {
     pub values: Vec<String>,
-    /// A framework may find further values. The text says how to write a request that can be read.
+    /// Set if a framework might find values that this parser can't. The text tells the client how to write an
+    /// unambiguous request.
     pub doubt: Option<&'static str>,
     is_latin: bool,
 }
@@ -48,7 +50,8 @@ impl Readings {
         found
     }
 
-    /// Works like [`Readings::of`] for a field that most bodies have nothing to do with.
+    /// Like [`FieldValues::of`], for a field that is usually not in the body. The body is parsed only if it may mention
+    /// the field.
     pub fn of_parameter(head: &Head, body: &[u8], name: &str) -> Readings {
         let kind = kind_of(&head.headers);
         let mut found =
@@ -116,7 +119,7 @@ impl Readings {
     }
 
     fn read_json(&mut self, body: &[u8], name: &str) {
-        // Rails takes `email` for `user.email` if there is no `user`.
+        // With parameter wrapping, Rails reads `email` as `user.email` if there is no `user`.
         let wrapped = || json_values(body, name.split_once('.')?.1);
         match json_values(body, name).map(|it| if it.is_empty() { wrapped().unwrap_or(it) } else { it }) {
             None => self.doubt = self.doubt.or(Some(ODD_JSON)),
@@ -126,14 +129,14 @@ impl Readings {
     }
 }
 
-/// Returns whether frameworks look for fields in the body of such a request.
+/// Returns whether frameworks parse fields from a body with this `Content-Type`.
 pub fn may_be_in_body(headers: &HeaderMap) -> bool {
     let kind = kind_of(headers);
     essence_of(&kind).is_empty()
         || ["/json", "+json", "/x-json", "x-www-form-urlencoded", "multipart/"].iter().any(|it| kind.contains(it))
 }
 
-/// Returns false if no spelling of the name is in these bytes.
+/// Returns whether `bytes` may contain `name` in any case or encoding. It is a quick filter with false positives.
 pub fn may_mention(bytes: &[u8], name: &str) -> bool {
     let fold = |byte: u8| if b". +[".contains(&byte) { b'_' } else { byte.to_ascii_lowercase() };
     let word: Vec<u8> = name.rsplit('.').next().unwrap_or(name).bytes().map(fold).collect();
@@ -142,7 +145,7 @@ pub fn may_mention(bytes: &[u8], name: &str) -> bool {
         || memmem::find_iter(bytes, b"\\u00").any(|at| matches!(bytes.get(at + 4), Some(b'0'..=b'7')))
 }
 
-/// Returns false if no part of a multipart body has this name, wherever a parser takes the parts to begin and end.
+/// Returns whether a multipart body may have a part with this name, however a parser splits it into parts.
 pub fn may_name_part(body: &[u8], name: &str) -> bool {
     let text = String::from_utf8_lossy(body).to_lowercase();
     // PHP joins the lines of a folded header.
@@ -150,7 +153,7 @@ pub fn may_name_part(body: &[u8], name: &str) -> bool {
     readings.any(|text| multipart::has_encoded_name(&text) || multipart::names(&text).any(|it| may_mean(&it, name)))
 }
 
-/// PHP also ends a media type at a space.
+/// Returns a `Content-Type` without its parameters. Like PHP, it also ends the media type at a space.
 pub fn essence_of(kind: &str) -> &str {
     kind.split([';', ',', ' ']).next().unwrap_or_default()
 }
@@ -177,7 +180,7 @@ fn may_mean(field: &str, name: &str) -> bool {
     fn words(text: &str) -> impl Iterator<Item = &str> {
         text.split(['[', ']', '.']).filter(|word| !word.is_empty())
     }
-    // `email[]` and `email[0]` are lists, which a query of the database takes as well.
+    // `email[]` and `email[0]` count too, because a database query accepts a list as well.
     let is_same = |field: &str| {
         let mut given = words(field);
         words(name).all(|word| given.next().is_some_and(|given| given.eq_ignore_ascii_case(word)))
@@ -188,7 +191,7 @@ fn may_mean(field: &str, name: &str) -> bool {
         .next()
         .unwrap_or_default()
         .trim_matches(|it: char| it.is_whitespace() || it.is_control() || it == '\u{FEFF}');
-    // PHP writes `_` for what a variable can't have, and drops what follows the brackets.
+    // PHP replaces characters that are invalid in a variable name with `_`, and drops whatever follows the brackets.
     let end = field.match_indices(']').map(|(at, _)| at + 1).find(|end| !field[*end..].starts_with('['));
     let (start, nested) =
         field.find('[').zip(end).and_then(|(at, end)| Some((&field[..at], field.get(at..end)?))).unwrap_or((field, ""));

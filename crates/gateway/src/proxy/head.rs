@@ -1,4 +1,5 @@
-//! What a request says about itself, as the keys of limits use it.
+//! Extracts the parts of a request that key templates use: headers, query, cookies, body fields, JWT claims and the
+//! client's address.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -10,12 +11,12 @@ use serde_json::Value;
 
 use super::{fields::Readings, multipart};
 
-/// Who sent a request.
+/// The IP addresses from which a request came.
 #[derive(Debug, Clone, Copy)]
 pub struct Sender {
-    /// The other end of the connection.
+    /// The address of the TCP peer.
     pub peer: IpAddr,
-    /// The same, or who a trusted proxy says it is.
+    /// The client's address: the peer's, or the one that a trusted proxy has forwarded.
     pub client: IpAddr,
     pub is_trusted_proxy: bool,
 }
@@ -31,7 +32,7 @@ impl Sender {
     }
 }
 
-/// The parts of a request.
+/// The values of one request, from which key templates are filled in.
 pub struct RequestParts<'r> {
     head: &'r Head,
     body: &'r [u8],
@@ -42,7 +43,7 @@ pub struct RequestParts<'r> {
 }
 
 impl<'r> RequestParts<'r> {
-    /// `body` is empty if no key needs it.
+    /// Wraps a request. `body` may be empty if no key template reads it.
     pub fn new(head: &'r Head, sender: Sender, body: &'r [u8], claims: Option<&'r Value>) -> Self {
         RequestParts {
             head,
@@ -74,7 +75,8 @@ impl<'r> RequestParts<'r> {
         Ok(found.map(Cow::Owned))
     }
 
-    /// Frameworks differ in whether they believe the content type, so the body itself decides.
+    /// Returns a field of the body. The format is detected from the content, because frameworks differ in whether they
+    /// trust `Content-Type`.
     fn member(&self, name: &str) -> Result<Option<Cow<'_, str>>, Twice> {
         if let Some(value) = json_value(self.body, name)? {
             return Ok(Some(Cow::Owned(value)));
@@ -98,7 +100,8 @@ impl<'r> RequestParts<'r> {
     }
 }
 
-/// Finds a claim. Names may have dots themselves, like `https://example.com/org`, so every dot is tried.
+/// Looks up a claim by a dotted path. Claim names may contain dots themselves, like `https://example.com/org`, so every
+/// split is tried.
 fn nested<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     let member = |name: &str| match value {
         Value::Array(list) => list.get(name.parse::<usize>().ok()?),
@@ -122,7 +125,7 @@ impl Parts for RequestParts<'_> {
             Part::Claim(name) => self.claim(name),
             Part::Account | Part::Client | Part::Route | Part::Path(_) => None,
         };
-        // An empty value is none. Otherwise all who leave it out would share a bucket.
+        // Treat an empty value as missing. Otherwise all clients that leave it empty would share a bucket.
         Ok(value.filter(|value| !value.is_empty()))
     }
 

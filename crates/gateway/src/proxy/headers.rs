@@ -1,4 +1,5 @@
-//! Which headers go on to the API, and which come back. What a client could use to deceive the API is removed.
+//! Filters and adds the headers of requests to the upstream, and of its responses. Headers with which a client could
+//! deceive the upstream are removed.
 
 use axum::{
     body::{Body, HttpBody},
@@ -13,7 +14,7 @@ use onceward_http::{REQUEST_ID, problem::Problem};
 
 use super::head::Sender;
 
-/// They concern one connection (RFC 9110, 7.6.1).
+/// The hop-by-hop headers, which apply to only one connection (RFC 9110, 7.6.1).
 static OF_THE_CONNECTION: [HeaderName; 8] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -24,45 +25,45 @@ static OF_THE_CONNECTION: [HeaderName; 8] = [
     header::TRANSFER_ENCODING,
     header::UPGRADE,
 ];
-/// Some frameworks believe them more than the request itself, so that another path would get past a limit.
-/// Old CGI programs take `Proxy` for their own setting.
+/// Request headers that are unsafe to forward. Some frameworks trust them over the request line, which would let
+/// another path bypass a limit. Old CGI programs mistake `Proxy` for their own proxy setting.
 const DECEIVING: [&str; 4] = ["x-original-url", "x-rewrite-url", "http2-settings", "proxy"];
-/// They name the method that the client means. They are forwarded only once that method is checked.
+/// The headers that override the request's method. They are forwarded only after that method has been checked.
 const OVERRIDES: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
-/// The gate and the API must read the same in them.
+/// The headers for which the gate and the upstream must see the same value.
 const END_TO_END: [&str; 4] = ["host", "content-length", "authorization", "idempotency-key"];
-/// Proxies tell with them who the client is.
+/// The prefix of the headers in which proxies identify the client.
 const FORWARDING: &str = "x-forwarded-";
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-/// Ours.
+/// The prefix of Onceward's own headers.
 const OWN: &str = "onceward-";
 const WEBSOCKET: HeaderValue = HeaderValue::from_static("websocket");
 
-/// The elements of a header that is a list.
+/// Returns the elements of a comma-separated header, across all of its lines.
 pub fn list<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> + use<'h> {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim).filter(|element| !element.is_empty())
 }
 
-/// The headers that `Connection` declares to be for one connection, besides those that always are.
+/// Returns the additional hop-by-hop headers that the `Connection` header names.
 fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let named = list(headers, &header::CONNECTION).filter(|name| !name.eq_ignore_ascii_case("close"));
     let named = named.filter(|name| !OF_THE_CONNECTION.iter().any(|usual| name.eq_ignore_ascii_case(usual.as_str())));
     named.filter_map(|name| HeaderName::from_bytes(name.as_bytes()).ok()).collect()
 }
 
-/// Removes from a request what was only for its connection to the gate. That comes first, so that limits and the
-/// upstream read the same request.
+/// Removes the request headers that `Connection` names, and rejects unsupported transfer codings. This runs first, so
+/// that the limits and the upstream see the same request.
 pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
     if list(headers, &header::TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case("chunked")) {
         return Err(Problem::invalid("Transfer-Encoding must be chunked; name a compression in Content-Encoding")
             .with_status(StatusCode::NOT_IMPLEMENTED));
     }
     for name in named_by_connection(headers) {
-        // A client could remove what a proxy has added.
+        // Otherwise a client could strip a header that a proxy has added.
         if tells_the_client(name.as_str()) || END_TO_END.contains(&name.as_str()) {
             return Err(Problem::invalid(format!("the Connection header must not name {name}, which is for the API")));
         }
@@ -71,7 +72,7 @@ pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Returns the headers that name another method than the request's.
+/// Returns the method override headers that name a different method than the request's own.
 pub fn overrides(head: &Head) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
     let is_override = |name: &str| OVERRIDES.iter().any(|known| known.split('-').eq(name.split(['-', '_'])));
     let is_other = |value: &[u8]| !value.is_empty() && !value.eq_ignore_ascii_case(head.method.as_str().as_bytes());
@@ -80,7 +81,8 @@ pub fn overrides(head: &Head) -> impl Iterator<Item = (&HeaderName, &HeaderValue
     })
 }
 
-/// Counts a hop of OPTIONS or TRACE. Returns false if the request may go no further (RFC 9110, 7.6.2).
+/// Decrements `Max-Forwards` of an OPTIONS or TRACE request. Returns false if the request must not be forwarded (RFC
+/// 9110, 7.6.2).
 pub fn count_hop(head: &mut Head) -> bool {
     if !matches!(head.method, Method::OPTIONS | Method::TRACE) {
         return true;
@@ -92,8 +94,8 @@ pub fn count_hop(head: &mut Head) -> bool {
     hops != Some(0)
 }
 
-/// Whether the client wants to switch to a protocol that is passed on. With h2c, it could send requests that nobody
-/// checks.
+/// Returns whether the client requests a WebSocket, the only upgrade that is forwarded. With h2c, it could send
+/// requests that the gate doesn't check.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     let mut values = headers.get_all(header::UPGRADE).iter();
     values.next().is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()))
@@ -108,18 +110,18 @@ fn is_always_removed(name: &str) -> bool {
     OF_THE_CONNECTION.iter().any(|other| other == name)
         || DECEIVING.contains(&name) || OVERRIDES.contains(&name)
         || name.starts_with(OWN)
-        // The gate's own server tells the client to go on.
+        // The gate's own server sends `100 Continue`.
         || name == header::EXPECT
 }
 
-/// Whether the API gets this header as the client has sent it.
+/// Returns whether the upstream gets this header exactly as the client sent it.
 pub fn passes_unchanged(name: &HeaderName) -> bool {
     let is_written = [HOST, header::CONTENT_LENGTH, header::VIA, REQUEST_ID].contains(name);
     !(is_written || is_always_removed(name.as_str()) || tells_the_client(name.as_str()))
 }
 
-/// Many servers take `_` in a name for `-`. So they could mistake this header for one that the gate has read or
-/// removed.
+/// Returns whether a server could confuse this header with one that the gate has read or removed. Many servers treat
+/// `_` in a header name as `-`.
 fn is_double(name: &str, given: &HeaderMap, read: &[&str]) -> bool {
     let hyphen = |byte: u8| if byte == b'_' { b'-' } else { byte };
     if let Some(other) = read.iter().find(|other| other.bytes().map(hyphen).eq(name.bytes().map(hyphen))) {
@@ -141,7 +143,8 @@ pub fn account_header(account: &Account) -> Option<(HeaderName, HeaderValue)> {
     Some((HeaderName::from_static("onceward-account"), HeaderValue::from_bytes(account.as_str().as_bytes()).ok()?))
 }
 
-/// The headers of the request to the API. The gate has `read` some of them for its keys.
+/// Builds the headers of the request to the upstream. `read` names the headers that the gate has used for keys, whose
+/// look-alikes are dropped.
 pub fn to_api(head: &Head, read: &[&str], sender: Sender, scheme: &'static str, request_id: &HeaderValue) -> HeaderMap {
     let given = &head.headers;
     let mut headers = HeaderMap::with_capacity(given.len() + 8);
@@ -168,13 +171,13 @@ pub fn to_api(head: &Head, read: &[&str], sender: Sender, scheme: &'static str, 
     headers
 }
 
-/// Says where the body of a request to the API ends.
+/// Sets `Content-Length` or `Transfer-Encoding` for the body of a request to the upstream.
 pub fn frame(headers: &mut HeaderMap, method: &Method, body: &Body) {
     match body.size_hint().exact() {
-        // Some servers insist on a length for the other methods.
+        // An empty body needs no length, except with POST, PUT and PATCH, for which some servers require one.
         Some(0) if !matches!(*method, Method::POST | Method::PUT | Method::PATCH) => {}
         Some(length) => drop(headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length))),
-        // The gate has read the start of this body.
+        // The size hint is gone because the gate has read the start of this body, so keep the client's length.
         None if headers.contains_key(header::CONTENT_LENGTH) => {}
         // Otherwise hyper sends a GET without its body.
         None => drop(headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))),
@@ -208,7 +211,7 @@ fn value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).expect("addresses and checked hosts are visible ASCII")
 }
 
-/// Removes from an answer of the API what isn't for the client.
+/// Removes hop-by-hop headers and Onceward's own headers from an upstream's response.
 pub fn to_client(headers: &mut HeaderMap, status: StatusCode) {
     let mut removed = named_by_connection(headers);
     let upgrade = headers.get(header::UPGRADE).filter(|_| status == StatusCode::SWITCHING_PROTOCOLS).cloned();

@@ -1,10 +1,11 @@
-//! The upstream may have limits of its own. Its client must learn of the one that it will reach first.
+//! Merges the gate's `RateLimit` headers with those of an upstream that has its own limits, so that the client sees the
+//! limit that it will hit first.
 
 use axum::http::{HeaderMap, HeaderName};
 use onceward_http::REPLAYED;
 
 const REMAINING: HeaderName = HeaderName::from_static("ratelimit-remaining");
-/// These describe one limit together.
+/// The three headers that together describe a single limit, and so must all come from the same source.
 const OF_ONE: [HeaderName; 3] =
     [HeaderName::from_static("ratelimit-limit"), REMAINING, HeaderName::from_static("ratelimit-reset")];
 
@@ -12,7 +13,7 @@ const OF_ONE: [HeaderName; 3] =
 pub fn merge(response: &mut HeaderMap, ours: &HeaderMap) {
     let remaining = |headers: &HeaderMap| headers.get(REMAINING)?.to_str().ok()?.trim().parse::<u64>().ok();
     let Some(our_remaining) = remaining(ours) else { return };
-    // What a stored response says about limits is out of date.
+    // The rate limit headers in a replayed response are out of date.
     let is_stale = response.contains_key(REPLAYED);
     let upstream_is_nearer = !is_stale && remaining(response).is_some_and(|theirs| theirs <= our_remaining);
     if !upstream_is_nearer {
@@ -22,7 +23,7 @@ pub fn merge(response: &mut HeaderMap, ours: &HeaderMap) {
     for (name, value) in ours {
         match OF_ONE.contains(name) {
             true if upstream_is_nearer => {}
-            // The others are lists with an item for each policy.
+            // The other headers are lists with an item for each policy, so append to them.
             false if !is_stale => _ = response.append(name, value.clone()),
             _ => drop(response.insert(name, value.clone())),
         }

@@ -1,15 +1,54 @@
-//! Gates are reverse proxies. A gate checks a request's limits, then its idempotency key, and then calls the upstream.
+//! The reverse proxy that runs gates: it applies limits and idempotency keys to a request, and forwards it to the
+//! upstream.
 //!
-//! - [`request_context`] finds a request's route, caller and limits. [`head`], [`fields`] and [`multipart`] parse the
-//!   request, and [`long_bodies`] a body that is already on its way.
-//! - [`jwt`] identifies callers by JSON Web Tokens, and [`identify`] by asking a service.
-//! - [`keyed`] handles requests with an idempotency key.
-//! - [`leases`] holds slots and estimates during a request, and [`usage`] finds what a language model has used.
-//! - [`resets`] clears the limits of a login that has succeeded.
-//! - [`receiving`] stores webhooks, and forwards them later.
-//! - [`upstreams`] sends requests to [`servers`] over [`connections`], with the timeouts of [`silence`].
-//! - [`headers`], [`limit_headers`] and [`cors`] decide which headers pass. [`refusal`] writes the gate's own errors.
-//! - [`traffic`] counts the answers of each route.
+//! # Problem
+//!
+//! Users want rate limits and safe retries for an API without changing its code. The proxy doesn't know how the
+//! upstream's framework parses a request, and a client, the upstream or this node can fail at any point of a call.
+//!
+//! # Technique
+//!
+//! A request passes through a pipeline of checks (an API gateway), any of which can reject it:
+//!
+//! 1. **Route.** The `Host` header selects the gate, and the method and path select its route. Both come from the
+//!    node's own replica, so this needs no quorum. A route that receives webhooks leaves the pipeline here.
+//! 2. **Plan.** The gate identifies the caller's account, and fills in the key of each limit. If a framework might read
+//!    another path, method or field value, the checks for that *guess* are added too.
+//! 3. **Admit.** All limits are checked together, all or nothing. A denial returns 429. Concurrency slots and estimated
+//!    costs are taken under a lease, which a background task renews.
+//! 4. **Claim the idempotency key**, if the route uses keys and the request has one. A retry waits up to 5 s for the
+//!    first request, and gets its stored response.
+//! 5. **Forward.** Without a key, both bodies stream. With a key, the call runs in its own task, so it survives a
+//!    client that disconnects, and its response is stored.
+//! 6. **Settle.** Dropping the request's lease guard frees its slots and replaces estimates with the real cost. The end
+//!    of the response waits up to 2 s for that.
+//!
+//! # Invariants
+//!
+//! - The upstream is called only after the limits have admitted the request and its key is claimed. A field that comes
+//!   late in a long body is checked before the upstream gets the end of that body.
+//! - A response that completes a key is committed before the client sees its end, so no retry sees a different result.
+//! - A key is freed only if nothing was sent, or if the status says that the upstream did nothing. If the outcome is
+//!   unknown, the route's `on_lease_expiry` decides between a takeover and a hold.
+//!
+//! # Example
+//!
+//! A route has a limit of `100/min` per account, and idempotency keys. `POST /payments` takes one token and claims the
+//! key `k1` with a 9 s lease, which is renewed every 3 s. The upstream needs 4 s, but the client disconnects after 2 s
+//! and retries. The retry takes a second token, and waits. At 4 s the upstream's 201 is stored, and the retry gets it
+//! with `Idempotent-Replayed: true`. The upstream was called once. Had the node crashed instead, the lease would have
+//! expired within 9 s.
+//!
+//! # Files
+//!
+//! - [`request_context`]: steps 1 and 2, and the result of the check
+//! - [`request_parts`], [`fields`], [`multipart`], [`long_bodies`]: the values for keys
+//! - [`jwt`], [`identify`]: the caller's account
+//! - [`leases`], [`usage`], [`resets`]: steps 3 and 6, LLM token counts, and clearing limits after a login
+//! - [`idempotency`]: steps 4 and 5 for requests with a key
+//! - [`upstreams`], [`servers`], [`connections`], [`idle_timeout`]: the HTTP client
+//! - [`headers`], [`limit_headers`], [`cors`], [`error_response`]: headers, and the gate's own errors
+//! - [`receiving`]: incoming webhooks; [`traffic`]: response counts per route
 
 mod connections;
 pub(crate) mod cors;
@@ -91,15 +130,15 @@ use usage::UsageAsked;
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
-/// Answers requests to APIs.
+/// The reverse proxy that handles all requests on the listener for gates.
 #[derive(Clone)]
 pub struct Gatekeeper(Arc<Passage>);
 
 struct Passage {
     gateway: Arc<Gateway>,
-    /// `http` or `https`: how clients come here.
+    /// The scheme of the listener, `http` or `https`.
     scheme: &'static str,
-    /// Places for requests with keys.
+    /// Permits that limit the concurrent requests with idempotency keys.
     open_calls: Arc<Semaphore>,
     responses: Arc<keyed::ResponseBudget>,
     calls: TaskTracker,
@@ -111,18 +150,18 @@ struct Admitted<'a> {
     request_id: &'a HeaderValue,
     account: Option<Account>,
     body: Body,
-    /// The same body, if the limits have read it.
+    /// A copy of the body, if it was buffered to find the keys of limits.
     read: Option<Bytes>,
     tab: Option<Tab>,
 }
 
-/// What the gate adds to a response, also to a refusal.
+/// The data that is collected while a request is handled, and applied to its response or error.
 #[derive(Default)]
 struct Added {
     limits: HeaderMap,
     cors: Cors,
     refusal: Option<RefusalTemplate>,
-    /// The response is counted for this route.
+    /// The matched route, for the traffic counts.
     route: Option<RouteId>,
 }
 
@@ -136,7 +175,8 @@ impl Gatekeeper {
         Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, responses, calls, leases }))
     }
 
-    /// Waits for the calls that the node makes to APIs for requests with keys or leases. Nobody else could end them.
+    /// Waits at shutdown for the upstream calls that hold idempotency keys or leases, because no other node could
+    /// finish them. After `gates.stop_timeout_ms`, it settles the remaining leases.
     pub async fn finish_calls(&self) {
         let wait_max = Duration::from_millis(u64::from(self.0.gateway.settings.stop_timeout_ms));
         self.0.calls.close();
@@ -154,7 +194,7 @@ impl Gatekeeper {
         let traced = self.0.gateway.api.frontend.sampling.span(request.headers());
         let mut added = Added::default();
         let answer = {
-            // The parts around it hold only a pointer to this large future.
+            // Pin this large future here, so that its wrappers hold only a pointer to it.
             let passing = pin!(self.0.pass(peer, request, &request_id, &mut added));
             traced.around(passing.instrument(span)).await
         };
@@ -200,7 +240,8 @@ impl Front for Gatekeeper {
 }
 
 impl Gateway {
-    /// The servers that this node's settings allow, in the order in which this request tries them.
+    /// Returns the timeouts for a request, and the gate's upstream servers that this node's settings allow, in the
+    /// order in which to try them.
     fn target(&self, gate: &Gate, route: &RouteSpec) -> Result<Target, Problem> {
         let allowed = gate.spec.servers().filter_map(|upstream| {
             self.upstreams.server(upstream).map_err(|why| warn!(upstream, "a gate's upstream must be {why}")).ok()
@@ -300,7 +341,8 @@ impl Passage {
         }
     }
 
-    /// Returns the body, and its bytes or its later fields if the limits depend on them.
+    /// Buffers the body if limits depend on its fields. Returns the body to forward, the buffered bytes, and a scanner
+    /// for the fields of a body that is too large or too slow to buffer.
     async fn read_fields(
         &self,
         context: &RequestContext<'_>,
@@ -329,7 +371,7 @@ impl Passage {
             context.follow_method_field(found, read)?;
         }
         if found.reads_body() {
-            // Its parts can't be read, so it would get around their limits.
+            // The fields of an encoded body can't be read, so it would bypass the limits that use them.
             require_plain(headers).map_err(|problem| blame(found, problem))?;
         }
         if found.shadows_read_body() && require_plain(headers).is_ok() {
@@ -370,7 +412,7 @@ impl Passage {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);
             blame_guess(is_of_key && found.route.idempotency.is_none(), keyed::with_header_of(&gate.spec, problem))
         };
-        // Only a preflight has no account on such a route.
+        // On a route with idempotency, only a CORS preflight can have no account.
         if let (Some(spec), Some(account)) = (found.idempotency(), account)
             && let Some(key) = keyed::key_of(&gate.spec, &head.headers, found.requires_key()).map_err(blame)?
         {
@@ -408,7 +450,7 @@ impl Passage {
         self.pass_on(target, found.route, request_to(&head.method, &head.uri, headers, body), tab).await
     }
 
-    /// Runs a request with a key in a task of its own, which goes on if the client leaves.
+    /// Runs a request with an idempotency key in its own task, which continues if the client disconnects.
     async fn run_keyed(&self, request: KeyedRequest, tab: Option<Tab>) -> Result<Response, Problem> {
         let Ok(place) = self.open_calls.clone().try_acquire_owned() else {
             return Err(Problem::unavailable(
@@ -430,12 +472,12 @@ impl Passage {
             }
             .in_current_span(),
         );
-        // It is only dropped without an answer if it panicked.
+        // The sender is dropped without a response only if the task panicked.
         let response = answer.await.unwrap_or_else(|_| Err(CallError::Lost.into()))?;
         Ok(reservation.spend_on(response).await)
     }
 
-    /// Passes a request on that has no key. Both bodies stream.
+    /// Forwards a request that has no idempotency key, streaming both bodies.
     async fn pass_on(
         &self,
         target: Target,
@@ -452,7 +494,7 @@ impl Passage {
             None => call(&self.gateway.upstreams, &target, request, idle_timeout).await?,
         };
         let status = response.status();
-        // A proxy names its own version, whatever the upstream speaks (RFC 9110, 6.2).
+        // A proxy responds with its own HTTP version, whatever the upstream speaks (RFC 9110, 6.2).
         *response.version_mut() = Version::HTTP_11;
         headers::to_client(response.headers_mut(), status);
         Ok(response)
@@ -476,7 +518,8 @@ async fn call(
     }))
 }
 
-/// Returns an id for a lease or an attempt. Whoever knows it can end them, so it must be impossible to guess.
+/// Returns a random id for a lease or an attempt. It must be unguessable, because anyone who knows it can end that
+/// lease or attempt.
 fn secret_id() -> String {
     format!("{:032x}", OsEntropy.nonce())
 }

@@ -1,10 +1,10 @@
-//! Multipart bodies (RFC 2046, 5.1), as far as fingerprints and the keys of limits need them.
+//! Parses multipart bodies (RFC 2046, 5.1), as far as request fingerprints and the keys of limits need.
 
 use axum::http::{HeaderMap, header::CONTENT_TYPE};
 use memchr::memmem;
 use onceward_core::gates::{Twice, is_field};
 
-/// Returns what lies before, between and behind the boundaries. `None` if the body isn't multipart.
+/// Splits a body at its boundaries, including the preamble and the epilogue. Returns `None` if it isn't multipart.
 pub fn split<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<impl Iterator<Item = &'b [u8]> + use<'b>> {
     let kind = headers.get(CONTENT_TYPE)?.to_str().ok()?;
     kind.get(..10).filter(|start| start.eq_ignore_ascii_case("multipart/"))?;
@@ -23,7 +23,7 @@ pub fn split<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<impl Iterator<It
     })))
 }
 
-/// The content of the part that is the form's field with this name.
+/// Returns the content of the form field `name`, or an error if it occurs twice.
 pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Option<&'b [u8]>, Twice> {
     let mut contents = parts.skip(1).filter_map(|part| {
         let end = memmem::find(part, b"\r\n\r\n")?;
@@ -38,7 +38,7 @@ pub fn field<'b>(parts: impl Iterator<Item = &'b [u8]>, name: &str) -> Result<Op
     }
 }
 
-/// Returns the boundary, if all parsers find the same.
+/// Returns the multipart boundary, unless parsers could disagree about it.
 pub fn plain_boundary(headers: &HeaderMap) -> Option<&str> {
     let kind = headers.get(CONTENT_TYPE)?.to_str().ok()?;
     let boundary = parameter(kind, "boundary")?;
@@ -47,7 +47,7 @@ pub fn plain_boundary(headers: &HeaderMap) -> Option<&str> {
         .then_some(boundary)
 }
 
-/// Returns the head of each part in lower case, and its content. `None` unless all parsers find the same parts.
+/// Returns each part's lower-cased head and its content, or `None` if parsers could disagree about the parts.
 pub fn plain_parts<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<Vec<(String, &'b [u8])>> {
     let (boundary, pieces) = (plain_boundary(headers)?, Vec::from_iter(split(headers, body)?));
     let [before, parts @ .., behind] = &pieces[..] else { return None };
@@ -69,7 +69,7 @@ pub fn has_encoded_name(head: &str) -> bool {
     head.replace("filename*", "").contains("name*")
 }
 
-/// Returns all that some parser may take for the name of a part.
+/// Returns every string in a part's head that some parser might read as the part's name.
 pub fn names(head: &str) -> impl Iterator<Item = String> {
     let pairs = head.split([';', ':', '\r']).filter_map(|pair| pair.split_once('='));
     let named =

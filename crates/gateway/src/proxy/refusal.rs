@@ -1,4 +1,4 @@
-//! The gate's own errors, written so that the clients of somebody else's API can read them.
+//! The gate's own error responses, in a form that the upstream's existing clients and SDKs understand.
 
 use axum::{
     http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header::CONTENT_TYPE},
@@ -8,9 +8,10 @@ use onceward_core::gates::{RefusalTemplate, RefusalValues};
 use onceward_http::problem::{Code, Problem, ProblemMembers, retry_after_seconds};
 use serde::Serialize;
 
-/// The SDKs of Stripe and OpenAI obey these headers, whatever the status is.
+/// The headers that tell the SDKs of Stripe and OpenAI whether to retry, regardless of the status.
 const SHOULD_RETRY: [&str; 2] = ["stripe-should-retry", "x-should-retry"];
-/// With a longer `Retry-After`, an SDK would retry too early or block its caller.
+/// The longest `Retry-After` with which an SDK is told to retry. With a longer one, it would retry too early or block
+/// its caller.
 const SDK_WAIT_MS_MAX: u64 = 60_000;
 
 const NO_GRPC: &str = "a gate does not pass gRPC on; put Envoy before the service and let it ask Onceward for limits";
@@ -20,7 +21,7 @@ const GRPC_UNIMPLEMENTED: u16 = 12;
 struct Refusal<'p> {
     #[serde(flatten)]
     problem: ProblemMembers<'p>,
-    /// Those SDKs, and many that follow them, read only this member.
+    /// The only field that the SDKs of Stripe and OpenAI, and many like them, read.
     error: SdkError<'p>,
 }
 
@@ -32,7 +33,7 @@ struct SdkError<'p> {
     code: &'static str,
 }
 
-/// Responds like [`respond`], but a 429 has the body of the gate's template, if there is one.
+/// Like [`respond`], but renders the body of a 429 from the gate's template, if it has one.
 pub fn respond_as(template: Option<&RefusalTemplate>, problem: Problem) -> Response {
     let body = template.filter(|_| problem.code == Code::RateLimited).map(|template| {
         template.render(RefusalValues {
@@ -63,7 +64,7 @@ pub fn respond(problem: Problem) -> Response {
     let error = SdkError { message: &problem.detail, kind, code: problem.code.as_str() };
     let mut response = problem.respond_with(&Refusal { problem: problem.members(), error });
     let should_retry = match problem.code {
-        // By themselves, they retry every 409.
+        // By default, these SDKs retry every 409.
         Code::Indeterminate | Code::AnswerNotKept => Some(false),
         Code::RateLimited => Some(problem.retry_after_ms.is_some_and(|wait_ms| wait_ms <= SDK_WAIT_MS_MAX)),
         _ => None,
@@ -77,7 +78,8 @@ pub fn respond(problem: Problem) -> Response {
     response
 }
 
-/// The response to a request in a protocol that gates don't pass on: gRPC, and anything else over HTTP/2.
+/// Returns an error response if the request uses a protocol that gates don't forward: gRPC, or anything else over
+/// HTTP/2.
 pub fn of_protocol<B>(request: &Request<B>) -> Option<Response> {
     let is_http2 = request.version() == Version::HTTP_2;
     if !is_grpc(request.headers()) {
@@ -86,7 +88,7 @@ pub fn of_protocol<B>(request: &Request<B>) -> Option<Response> {
     }
     let problem = Problem::invalid(NO_GRPC).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE);
     let mut response = if is_http2 {
-        // gRPC has its errors in a 200 without a body.
+        // gRPC reports errors in the headers of a 200 response without a body.
         let mut response = Response::default();
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         response.extensions_mut().insert(problem);
@@ -99,7 +101,7 @@ pub fn of_protocol<B>(request: &Request<B>) -> Option<Response> {
     Some(response)
 }
 
-/// gRPC-Web is ordinary HTTP.
+/// Returns whether the request is gRPC. gRPC-Web doesn't count, because it is ordinary HTTP.
 fn is_grpc(headers: &HeaderMap) -> bool {
     let rest = headers.get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
     matches!(rest, Some([] | [b'+' | b';', ..]))

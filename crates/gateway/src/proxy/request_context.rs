@@ -1,4 +1,5 @@
-//! A request at its gate: which route fits, who calls, and what its limits say. Nothing here passes anything on.
+//! Matches a request to a route of its gate, identifies the caller, and plans and evaluates its limits. Nothing here
+//! forwards a request.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -30,7 +31,8 @@ use crate::{Gateway, bounds::PREFLIGHTS_RATE};
 const GUESSED: &str = "the gate guessed that the API may read another path, method or value in this request, which \
                        \"guesses\": false in the gate turns off";
 
-/// Says so in a refusal that comes from a guess.
+/// If `is_guessed`, appends a hint to the error that it comes from the gate's guess at how the upstream might parse the
+/// request.
 pub fn blame_guess(is_guessed: bool, problem: Problem) -> Problem {
     if is_guessed { Problem { detail: format!("{}; {GUESSED}", problem.detail), ..problem } } else { problem }
 }
@@ -65,7 +67,8 @@ impl<'v> RequestContext<'v> {
             ))
         })?;
         found.shadows = Some(&**self.gateway);
-        // Some APIs obey such a header, and others don't. Servers also differ in whether they read `_` as `-`.
+        // Some upstreams obey a method override header and others don't, so both methods are checked. Servers also
+        // differ in whether they read `_` as `-`.
         for (name, value) in overrides(self.head) {
             let method = Method::from_bytes(&value.as_bytes().to_ascii_uppercase()).ok();
             let method = method.filter(|_| !name.as_str().contains('_'));
@@ -82,7 +85,7 @@ impl<'v> RequestContext<'v> {
         self.head.method == Method::POST && found.depends_on_method()
     }
 
-    /// Adds the routes of the methods that the field `_method` names.
+    /// Adds the routes of the methods that the request names in its `_method` field.
     pub fn follow_method_field(&self, found: &mut Found<'_, '_>, body: &[u8]) -> Result<(), Problem> {
         let body = match self.reads_method_field(found) {
             true => body,
@@ -103,12 +106,13 @@ impl<'v> RequestContext<'v> {
         &self.gates.head.as_ref().expect("there is a gate").secret
     }
 
-    /// `body` is empty if the route doesn't read it.
+    /// Identifies the caller, and builds the limit checks for the matched route. `body` is empty if the route doesn't
+    /// read it.
     pub async fn plan(&self, found: &Found<'v, '_>, body: &[u8]) -> Result<Plan<'v>, Problem> {
         self.plan_with(found, body, false).await
     }
 
-    /// Returns the account alone, whatever the route is. `None` if the credentials are missing or wrong.
+    /// Returns the caller's account, regardless of the route, or `None` if the credentials are missing or invalid.
     pub async fn account(&self) -> Result<Option<Account>, Problem> {
         let (spec, secret) = (&self.gate.spec, self.secret());
         let claims = match spec.jwt.as_ref().filter(|_| matches!(spec.credential_part(), Some(Part::Claim(_)))) {
@@ -122,7 +126,7 @@ impl<'v> RequestContext<'v> {
         Ok(spec.account(&parts, secret).ok())
     }
 
-    /// Counts the shadows that the plan has left out.
+    /// Records the shadow limits that the plan left out because their keys couldn't be read.
     pub fn note_unread_shadows(&self, plan: &Plan<'_>) {
         for limit in &plan.unread_shadows {
             self.gateway.api.frontend.metrics.shadowed(limit.policy.as_str(), "failed");
@@ -130,7 +134,8 @@ impl<'v> RequestContext<'v> {
         }
     }
 
-    /// Lists this request among the refusals of a shadow. It has no key, so the template and the client stand for one.
+    /// Lists this request among those that a shadow limit would have denied. Its key couldn't be read, so the key
+    /// template and the client's address are shown instead.
     pub fn list_unreadable(&self, shadow: &LimitSpec) {
         let key = format!("{} from {}", shadow.key, network(self.sender.client));
         self.gateway
@@ -138,8 +143,8 @@ impl<'v> RequestContext<'v> {
             .note_unchecked_shadow(&CheckItem::new(shadow.policy.as_str(), key, shadow.cost), Reason::Unreadable);
     }
 
-    /// A customer whom a quota refuses may have just upgraded, so `identify` is asked again. Returns the plan if it is
-    /// another one then.
+    /// Plans again with a fresh `identify` call after a denial by a quota or for lack of a plan, because the customer
+    /// may have just upgraded. Returns the new plan if its checks differ.
     pub async fn plan_after(
         &self,
         refusal: &Problem,
@@ -195,11 +200,11 @@ impl<'v> RequestContext<'v> {
         self.gateway.api.service.policy_here(&check.policy).is_none_or(|policy| policy.spec.kind.calendar().is_some())
     }
 
-    /// Refuses the request if the key of a check that the plan has left out is blocked.
+    /// Rejects the request if the key of any check that the plan doesn't charge is blocked.
     async fn unless_blocked(&self, plan: Plan<'v>) -> Result<Plan<'v>, Problem> {
         for check in &plan.unbilled {
             if self.is_blocked(check).await {
-                // A result without a limit stands for a blocked key.
+                // A default result, which has no limit, represents a blocked key.
                 let answer = Decision { allowed: false, results: vec![ItemResult::default()] }.into();
                 return Err(blame_guess(true, refused(slice::from_ref(check), &answer, false)));
             }
@@ -207,7 +212,8 @@ impl<'v> RequestContext<'v> {
         Ok(plan)
     }
 
-    /// A key is blocked by an override or by its plan, which only its shard knows. One without a plan is not.
+    /// Returns whether the key is denied by an override or by its assigned plan, which only its shard knows. A key
+    /// without a plan doesn't count as blocked.
     async fn is_blocked(&self, check: &CheckItem) -> bool {
         let Some(policy) = self.gateway.api.service.policy_here(&check.policy) else { return false };
         let denies = |given: &Override| *given == Override::Deny;
@@ -222,15 +228,16 @@ impl<'v> RequestContext<'v> {
         }
     }
 
-    /// A browser sends no credentials with a preflight, so it counts against a limit of its own.
+    /// Returns the plan for a CORS preflight. Browsers send no credentials with one, so it has its own limit per client
+    /// address.
     pub fn plan_preflight(&self) -> Plan<'v> {
         let policy = Policy::name_of_rate(PREFLIGHTS_RATE.parse().expect("a rate"));
         let key = format!("preflight:{}:{}", self.gate.name, network(self.sender.client));
         Plan { checks: vec![CheckItem::new(policy, key, 1)], ..Plan::default() }
     }
 
-    /// Asks the limits for a proxy, which never reports the end of a request. Their headers go to `told`, whatever they
-    /// say.
+    /// Checks limits without leases, for callers like a forward-auth proxy that never report the end of a request. The
+    /// rate limit headers are written to `limit_headers`, whether or not the request is allowed.
     pub async fn check_for_proxy(&self, plan: &Plan<'_>, told: &mut HeaderMap) -> Result<(), Problem> {
         if plan.checks.is_empty() {
             return Ok(());
@@ -243,7 +250,8 @@ impl<'v> RequestContext<'v> {
         }
     }
 
-    /// Returns whether the request may pass. The headers of the limits go to `told`, whatever they say.
+    /// Converts the result of a check to `Ok` or to the error for the client. The rate limit headers are written to
+    /// `limit_headers` in both cases.
     pub fn judge(&self, mode: Mode, plan: &Plan<'_>, checked: Checked, told: &mut HeaderMap) -> Result<(), Problem> {
         let items = &plan.checks;
         let (answer, unavailable) = match checked {
@@ -276,7 +284,7 @@ pub async fn ask(gateway: &Gateway, mode: Mode, items: &[CheckItem], request_id:
     gateway.api.check(CheckRequest { mode, items, request_id, deadline }).await
 }
 
-/// The host that a request is for. Hosts have no case, and their port doesn't count.
+/// Returns the request's host name in lower case, without a port or a trailing dot.
 pub fn host_of(head: &Head) -> String {
     let host = head.headers.get(axum::http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.rsplit_once(':') {

@@ -1,4 +1,4 @@
-//! Clears the keys of limits whose `resets` name the status of an answer.
+//! Resets the counters of limits whose `resets` list has the response's status, as after a successful login.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use tracing::warn;
 
 use crate::Gateway;
 
-/// The answer waits this long at most. A key that is not cleared only keeps its count.
+/// The longest that the response is delayed for a reset. If the reset fails, the key only keeps its count.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A key in which the client's address stands in for the user is never cleared.
+/// Returns the resets that a response with this status triggers. A key in which the client's address replaces a missing
+/// part is never reset.
 pub fn due(plan: &Plan<'_>, status: StatusCode) -> Vec<ResetCommand> {
     let is_whole = |at: usize| plan.missing.iter().all(|(lacking, _)| *lacking != at);
     let limits = plan.limits.iter().zip(&plan.checks).take(plan.may_reset).enumerate();

@@ -1,4 +1,5 @@
-//! The servers of an upstream: whose turn it is, and which have failed lately. Each node knows this by itself.
+//! Round-robin load balancing over a gate's upstream servers, which avoids those that were recently unreachable. Each
+//! node keeps its own state.
 
 use std::{collections::BTreeMap, error::Error, iter, sync::Arc};
 
@@ -10,11 +11,11 @@ use tracing::{debug, warn};
 use super::connections::Server;
 use crate::bounds::{SERVER_AVOIDED_FOR, SERVER_LOGGED_EVERY};
 
-/// A server that gates may call.
+/// An upstream server that the settings allow, with its recent failures.
 pub struct KnownServer {
     pub server: Server,
     unreachable_at: Mutex<Option<Instant>>,
-    /// The cause of the last failure in the log, and its time.
+    /// The cause and the time of the last failure that was logged as a warning.
     logged: Mutex<Option<(String, Instant)>>,
 }
 
@@ -48,7 +49,7 @@ impl KnownServer {
     }
 }
 
-/// Counts the requests of each gate that has several servers.
+/// The round-robin position of each gate that has several upstream servers.
 #[derive(Default)]
 pub struct Turns(Mutex<BTreeMap<GateName, usize>>);
 
@@ -66,7 +67,8 @@ impl Turns {
     }
 }
 
-/// An error with all its sources. The outermost one of a connection often says no more than that it failed.
+/// Formats an error with its whole chain of sources. The outermost error of a connection often says only that it
+/// failed.
 pub fn causes(error: &(dyn Error + 'static)) -> String {
     let all = iter::successors(Some(error), |error| (*error).source());
     all.map(ToString::to_string).collect::<Vec<_>>().join(": ")

@@ -1,4 +1,4 @@
-//! How long an API may be silent. A large upload takes its time, so only the time in which nothing moves counts.
+//! Idle timeouts for upstream calls. A large upload may take long, so only the time without progress counts.
 
 use std::{
     pin::Pin,
@@ -13,19 +13,19 @@ use hyper::body::{Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-/// When something of a request was last sent.
+/// The time at which a chunk of the request body was last sent.
 #[derive(Clone)]
 pub struct Moved(Arc<Mutex<Instant>>);
 
 impl Moved {
-    /// The body notes whenever a part of it is taken.
+    /// Wraps `body` so that the returned tracker records when each chunk is read.
     pub fn watch(body: Body) -> (Moved, Body) {
         let moved = Moved(Arc::new(Mutex::new(Instant::now())));
         let body = if body.is_end_stream() { body } else { Body::new(Watched { body, moved: moved.clone() }) };
         (moved, body)
     }
 
-    /// Ends when nothing has moved for `timeout`, counted from this call at the earliest.
+    /// Completes once no chunk has been sent for `timeout`, counted from this call at the earliest.
     pub async fn silence(&self, timeout: Duration) {
         let begun = Instant::now();
         loop {
@@ -65,11 +65,11 @@ impl HttpBody for Watched {
     }
 }
 
-/// The body of a response. It fails if the upstream keeps its reader waiting for too long.
+/// A response body that fails if the upstream sends nothing for `timeout`.
 pub struct Idling {
     body: Body,
     timeout: Duration,
-    /// Runs only while the reader waits, so a slow client doesn't count.
+    /// The timer, which runs only while the reader waits for the upstream, so that a slow client doesn't trigger it.
     waiting: Option<Pin<Box<Sleep>>>,
 }
 
@@ -123,7 +123,7 @@ mod tests {
         });
         let (moved, body) = Moved::watch(Body::from_stream(slow));
         let sending = tokio::spawn(body.collect());
-        // It is sent for two and a half times as long, and then silent.
+        // The upload lasts two and a half times the timeout, and then stalls.
         assert!(timeout(MINUTE * 3, moved.silence(MINUTE)).await.is_err());
         assert!(timeout(MINUTE * 2, moved.silence(MINUTE)).await.is_ok());
         assert_eq!(sending.await.expect("no panic").expect("no error").to_bytes().len(), 5);

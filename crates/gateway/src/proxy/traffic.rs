@@ -1,4 +1,4 @@
-//! Counts the answers of each route in the last hour, for the console.
+//! Counts the responses of each route in the last hour, for the console.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 const SLOT_MS: u64 = 300_000;
 const SLOTS: u64 = 12;
 
-/// Names a route on all nodes of one build, also after an edit that keeps its path and its methods.
+/// A hash that identifies a route on all nodes of the same build. It survives edits that keep the route's path and
+/// methods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RouteId(u64);
 
@@ -45,7 +46,7 @@ impl AddAssign for Answers {
 
 pub type ByRoute = BTreeMap<RouteId, Answers>;
 
-/// The keys are the numbers of slots, counted from 1970.
+/// Response counts per route in five-minute windows, keyed by the number of the window since the Unix epoch.
 #[derive(Default)]
 pub struct Traffic(Mutex<BTreeMap<u64, ByRoute>>);
 

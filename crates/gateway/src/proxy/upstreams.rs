@@ -1,5 +1,5 @@
-//! Calls to the upstreams of gates. A request goes to another server only if nothing of it was sent, or if it is safe
-//! to repeat.
+//! The HTTP client for the upstreams of gates. A request fails over to another server only if nothing of it was sent,
+//! or if it is safe to retry.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -43,37 +43,37 @@ use super::{
 };
 use crate::bounds::{API_IDLE_TIMEOUT, API_KEEPALIVE};
 
-/// Sends requests to APIs.
+/// The HTTP client for upstreams, with its allow list and its connection pool.
 pub struct Upstreams {
     upstreams: Vec<Upstream>,
-    /// The servers of gates that may be called. The settings say which, so there are few.
+    /// A cache of the servers that have passed the allow list in the settings, which keeps it small.
     allowed: RwLock<HashMap<String, Arc<KnownServer>>>,
     own_ports: BTreeSet<u16>,
     tls: Arc<ClientConfig>,
     pool: Arc<Pool<Connection>>,
 }
 
-/// Where a request goes, and how long that may take.
+/// The servers and timeouts for one upstream request.
 #[derive(Clone)]
 pub(super) struct Target {
-    /// They are tried in this order.
+    /// The servers, in the order in which they are tried.
     pub servers: Vec<Arc<KnownServer>>,
-    /// For each server, with the TLS handshake.
+    /// The connect timeout for each server, including the TLS handshake.
     pub connect_timeout: Duration,
-    /// How long a server may be silent before the head of its response.
+    /// How long a server may be idle before its response head arrives.
     pub timeout: Duration,
 }
 
-/// Why a call has no answer.
+/// The reason why an upstream call has no usable response.
 #[derive(Debug)]
 pub enum CallError {
-    /// Nothing was sent, so the API did nothing.
+    /// Nothing was sent, so the upstream did nothing.
     NotSent,
-    /// The API may have done something.
+    /// The request was sent but no response arrived, so the upstream may have acted.
     Lost,
-    /// The client's body broke off or was malformed, while it was passed on.
+    /// The client's body was cut off or malformed while it was being forwarded.
     BrokenRequest,
-    /// The API has begun a stream, and the gate could not ask for its usage.
+    /// The upstream began a streamed response, but the gate couldn't add the option that requests its token usage.
     Unmetered,
 }
 
@@ -97,7 +97,7 @@ impl From<CallError> for Problem {
 }
 
 impl Upstreams {
-    /// The error says why `gates.ca` can't be read.
+    /// Creates the client. Fails if the file in `gates.ca` can't be read.
     pub fn new(settings: &Settings) -> Result<Upstreams, String> {
         Ok(Upstreams {
             upstreams: settings.gates.upstreams.0.clone(),
@@ -108,7 +108,7 @@ impl Upstreams {
         })
     }
 
-    /// Reads the URL of an API's server. The error completes "… must be …".
+    /// Parses an upstream's URL, and checks that the settings allow it. The error completes "… must be …".
     pub fn read(&self, text: &str) -> Result<Url, String> {
         let url = origin(text).ok_or("the URL of a server without a path, like \"http://127.0.0.1:8080\"")?;
         let own = url.port_or_known_default().is_none_or(|port| self.own_ports.contains(&port));
@@ -123,7 +123,8 @@ impl Upstreams {
         Ok(url)
     }
 
-    /// The server of a gate, as [`Self::read`] has read it.
+    /// Returns the shared state of the server at the URL `upstream`, which is checked with [`Self::check_url`] on first
+    /// use.
     pub(super) fn server(&self, upstream: &str) -> Result<Arc<KnownServer>, String> {
         let allowed = self.allowed.read().get(upstream).cloned();
         if let Some(server) = allowed {
@@ -137,12 +138,13 @@ impl Upstreams {
         Ok(allowed.entry(upstream.to_owned()).or_insert_with(|| Arc::new(KnownServer::new(server))).clone())
     }
 
-    /// Sends a request, on a connection that is idle if there is one. Without a `Host`, each server gets its own name.
+    /// Sends a request, reusing an idle connection if there is one. A request without `Host` gets the name of each
+    /// server that is tried.
     pub(super) async fn pass(&self, target: &Target, request: Request<Body>) -> Result<UpstreamResponse, CallError> {
         self.send(target, request, true).await
     }
 
-    /// Sends a request once, on a new connection. So it is known whether anything was sent.
+    /// Sends a request at most once, on a new connection, so that it is certain whether anything was sent.
     pub(super) async fn call(&self, target: &Target, request: Request<Body>) -> Result<UpstreamResponse, CallError> {
         self.send(target, request, false).await
     }
@@ -177,7 +179,7 @@ impl Upstreams {
                         }
                     },
                 };
-                // The server may be closing an idle connection just now.
+                // The server may be closing this idle connection right now, so keep a copy for a retry.
                 let copy = if is_new { None } else { copy_if_safe(&request) };
                 let sent = tokio::select! {
                     biased;
@@ -216,9 +218,9 @@ impl Upstreams {
         let mut tcp = HttpConnector::new_with_resolver(Resolver(GaiResolver::new()));
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        // The addresses of a name share this time.
+        // This timeout is divided among the addresses of a host name.
         tcp.set_connect_timeout(Some(limit));
-        // A host that is gone ends the calls to it.
+        // TCP keepalive fails the calls to a host that has disappeared.
         tcp.set_keepalive(Some(API_KEEPALIVE));
         let address =
             Uri::builder().scheme(server.0.clone()).authority(server.1.clone()).path_and_query("/").build()?;
@@ -232,14 +234,15 @@ fn timed_out(after: Duration) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {} ms", after.as_millis()))
 }
 
-/// Returns a copy of a request that changes nothing if it arrives twice (RFC 9110, 9.2.1).
+/// Returns a copy of the request if it has a safe method and no body, so that sending it twice is harmless (RFC 9110,
+/// 9.2.1).
 fn copy_if_safe(request: &Request<Body>) -> Option<Request<Body>> {
     let is_safe = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     (is_safe && request.body().is_end_stream())
         .then(|| request_to(request.method(), request.uri(), request.headers().clone(), Body::empty()))
 }
 
-/// A request for the path and query of `uri`.
+/// Builds a request for the path and query of `uri`.
 pub(super) fn request_to(method: &Method, uri: &Uri, headers: HeaderMap, body: Body) -> Request<Body> {
     let mut request = Request::new(body);
     *request.method_mut() = method.clone();
@@ -248,7 +251,7 @@ pub(super) fn request_to(method: &Method, uri: &Uri, headers: HeaderMap, body: B
     request
 }
 
-/// A part of the span that runs now. The API gets it as its parent.
+/// Starts a client span under the current one, and passes it to the upstream in `traceparent`.
 fn span_of(request: &mut Request<Body>) -> Span {
     let span = Span::part("call", SpanKind::Client);
     if let Some(trace) = span.context() {
@@ -258,7 +261,7 @@ fn span_of(request: &mut Request<Body>) -> Span {
     span
 }
 
-/// The resolver of the system, without link-local addresses.
+/// The system's DNS resolver, with link-local addresses filtered out.
 #[derive(Clone)]
 struct Resolver(GaiResolver);
 

@@ -9,7 +9,7 @@ const JSON: Content<'_> = Content { public_url: "", target: "/", body: r#"{"id":
 const FORM: Content<'_> =
     Content { public_url: "https://example.com", target: "/sms?a=1", body: b"To=%2B1&Body=hi+%C3%A9" };
 
-/// The official SDKs have made these signatures.
+/// Test vectors, with signatures that the providers' official SDKs have made.
 const VECTORS: [(&str, &str); 8] = [
     ("stripe", "stripe-signature: t=1800000000,v1=6fff2455abf3daa5ab5b24bd21366a688399a4f44a7762a7852a4692ca8029d9"),
     ("github", "x-hub-signature-256: sha256=5d227c05b66f1f8546f26e9e36a8c3370ae00c2053bbbe8c5ef5d540b35490ce"),

@@ -1,4 +1,4 @@
-//! The parts of the tests: receivers that behave and misbehave, a scripted resolver, a clock.
+//! Test fixtures: well-behaved and misbehaving receivers, a scripted DNS resolver, and a clock.
 
 mod receiver;
 mod shard;
@@ -34,7 +34,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// Answers each lookup with its next answer, and repeats the last one.
+/// A DNS resolver that returns its scripted results in order, and then repeats the last one.
 #[derive(Clone, Default)]
 pub struct Told {
     answers: Arc<Mutex<VecDeque<Vec<IpAddr>>>>,
@@ -72,7 +72,7 @@ pub fn sender_with(allow: &[&str], timeout: Duration, resolver: Told) -> Sender 
     Sender::new(guard(allow), timeout, &Transport::default(), Box::new(resolver), Arc::new(SystemClock)).unwrap()
 }
 
-/// Numbers that differ. A test may make it panic once.
+/// A deterministic source of distinct nonces. It panics on the next `panics` calls.
 #[derive(Default)]
 pub struct Counting {
     count: AtomicUsize,
@@ -87,7 +87,7 @@ impl Entropy for Counting {
     }
 }
 
-/// Short pauses for tests. The guard allows loopback.
+/// Returns a configuration with short retry delays, whose SSRF guard allows loopback addresses.
 pub fn config() -> DispatchConfig {
     DispatchConfig {
         schedule: vec![Duration::from_millis(100), Duration::from_millis(200)],

@@ -1,4 +1,4 @@
-//! A receiver of webhooks on a loopback port, which answers as a test tells it to.
+//! A mock webhook receiver on a loopback port, whose responses a test scripts.
 
 use std::{
     collections::HashMap,
@@ -20,14 +20,14 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-/// What a receiver does with a request.
+/// How the mock receiver responds to a request.
 #[derive(Debug, Clone)]
 pub enum Answer {
     /// Sends these bytes, and keeps the connection open.
     Bytes(Vec<u8>),
     /// Sends these bytes, and closes the connection.
     Last(Vec<u8>),
-    /// Sends these bytes, and then one more each time, for ever.
+    /// Sends these bytes, and then one more byte at each interval, forever.
     Drip(Vec<u8>, Duration),
     /// Sends these bytes after a pause.
     Late(Vec<u8>, Duration),
@@ -39,7 +39,7 @@ pub enum Answer {
     Reset,
 }
 
-/// An answer without a body.
+/// Returns a response with this status and no body.
 pub fn ok(status: u16) -> Answer {
     Answer::Bytes(format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n").into_bytes())
 }
@@ -48,7 +48,7 @@ pub fn ok(status: u16) -> Answer {
 pub struct Received {
     pub at: Instant,
     pub request_line: String,
-    /// The head as it came.
+    /// The raw request head.
     pub head: String,
     /// Names are in lower case. If a header is repeated, its values are joined by commas.
     pub headers: HashMap<String, String>,
@@ -71,7 +71,7 @@ pub struct Receiver {
 type Behaviour = dyn Fn(usize, &Received) -> Answer + Send + Sync;
 
 impl Receiver {
-    /// Answers the n-th request (from 0) as `behaviour` says.
+    /// Starts a receiver that calls `behaviour` with each request and its number, counted from 0.
     pub async fn start(behaviour: impl Fn(usize, &Received) -> Answer + Send + Sync + 'static) -> Receiver {
         Receiver::start_with(behaviour, None).await
     }
@@ -122,7 +122,7 @@ async fn accept(listener: TcpListener, log: Arc<Log>, behaviour: Arc<Behaviour>,
         log.open.fetch_add(1, Relaxed);
         let (log, behaviour, tls) = (log.clone(), behaviour.clone(), tls.clone());
         tokio::spawn(async move {
-            // How a connection ends is part of the behaviour.
+            // Ignore I/O errors, because tests break connections on purpose.
             let _ = match tls {
                 None => serve(stream, &log, &*behaviour).await,
                 Some(tls) => match tls.accept(stream).await {
@@ -136,7 +136,7 @@ async fn accept(listener: TcpListener, log: Arc<Log>, behaviour: Arc<Behaviour>,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {
-    /// Makes closing the stream a reset.
+    /// Makes closing the stream send a TCP reset.
     fn reset_on_close(&self) {}
 }
 
@@ -183,7 +183,7 @@ async fn serve(mut stream: impl Stream, log: &Log, behaviour: &Behaviour) -> io:
                 return stream.flush().await;
             }
             Answer::Hang => {
-                // Wait until the other side gives up.
+                // Wait until the sender closes the connection.
                 while stream.read(&mut [0; 64]).await? > 0 {}
                 return Ok(());
             }

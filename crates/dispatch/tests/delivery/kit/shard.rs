@@ -1,4 +1,5 @@
-//! A shard without replication. Commands are applied at once, and a test decides who leads and what happens to reports.
+//! An in-memory shard without replication. Commands are applied at once, and a test controls leadership and injects
+//! failures into the writing of outcomes.
 
 use std::{
     collections::{BTreeMap, HashSet, VecDeque},
@@ -37,25 +38,25 @@ const DAY_US: u64 = 86_400_000_000;
 pub struct Shard {
     state: Mutex<(Machine, MemoryRows)>,
     began: Instant,
-    /// How far its clock was set forward.
+    /// How far a test has advanced the shard clock, in microseconds.
     ahead_us: AtomicU64,
     pub term: watch::Sender<Option<u64>>,
     /// Whether a majority has confirmed the leadership within the lease.
     pub leads: AtomicBool,
     touched: Mutex<HashSet<EndpointKey>>,
     came: Notify,
-    /// What happens to the next reports. Later ones are applied.
+    /// The faults to inject into the next reports, one each. Later reports are applied normally.
     pub meets: Mutex<VecDeque<Fault>>,
     pub reports: AtomicUsize,
-    /// How often its rows were read.
+    /// The number of reads of the shard's rows.
     pub reads: AtomicUsize,
 }
 
-/// What can happen to a report.
+/// A failure to inject when a batch of outcomes is written.
 #[derive(Debug, Clone, Copy)]
 pub enum Fault {
     Refused,
-    /// It is applied, but nobody is told.
+    /// The batch is applied, but the dispatcher gets an unknown result.
     AppliedUnknown,
 }
 

@@ -1,4 +1,4 @@
-//! `POST /v1/gates/{gate}/account`: the account under which a gate counts the requests with a credential.
+//! `POST /v1/gates/{gate}/account`: looks up the account to which a gate attributes requests with a given credential.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -77,7 +77,7 @@ pub async fn name_account(
     Ok(Json(AccountAnswerBody { account: account_of(&gateway, &gate, &validator.finish(credential)?).await? }))
 }
 
-/// Works like [`name_account`].
+/// Returns the account to which `gate` attributes `credential`. It implements [`name_account`].
 pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) -> Result<String, Problem> {
     let is_wrong = || Problem::invalid(format!("credential must be {CREDENTIAL}"));
     if !(1..=CREDENTIAL_BYTES_MAX).contains(&credential.len()) {
@@ -88,7 +88,7 @@ pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) ->
     let no_accounts = || Problem::new(Code::Conflict, "this gate has neither account nor identify");
     let part = gate.spec.credential_part().ok_or_else(no_accounts)?;
     let head = request_with(part, credential).ok_or_else(is_wrong)?;
-    // Unknown credentials count against this address, which no client has.
+    // Unknown credentials are rate-limited by client address, so use one that no real client has.
     let client = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
     let sender = Sender { peer: client, client, is_trusted_proxy: true };
     let account = RequestContext { gateway, gates: &gates, gate, head: &head, sender }.account().await?;
@@ -96,7 +96,7 @@ pub async fn account_of(gateway: &Arc<Gateway>, gate: &str, credential: &str) ->
     Ok(account.as_str().to_owned())
 }
 
-/// Returns a request that has the credential in this part, so that the gate reads it as it reads a client's.
+/// Builds a request head with the credential in `part`, so that the gate can read it as it would a client's.
 fn request_with(part: &Part, credential: &str) -> Option<Head> {
     // HTTP drops the blanks around the value of a header.
     let value = credential.trim_matches([' ', '\t']);

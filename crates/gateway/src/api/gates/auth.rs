@@ -1,5 +1,5 @@
-//! `GET /v1/gates/{gate}/auth/{proxy}`: a proxy asks whether a request may pass. It has the request already, so only
-//! limits are possible.
+//! `GET /v1/gates/{gate}/auth/{proxy}`: forward auth, in which another reverse proxy checks whether a request may pass.
+//! That proxy forwards the request itself, so only limits can be applied.
 
 use std::sync::Arc;
 
@@ -26,13 +26,13 @@ use crate::{
     },
 };
 
-/// What a proxy says about the request. Only headers that it always writes itself are read: a client may have sent the
-/// others.
+/// The forward-auth conventions of one reverse proxy. Only headers that the proxy always sets itself are read, because
+/// a client could forge the others.
 struct Proxy {
     name: &'static str,
     method: HeaderName,
     uri: HeaderName,
-    /// nginx passes nothing on but 401 and 403.
+    /// The status for a rate-limited request. nginx passes on only 401 and 403.
     denied: StatusCode,
 }
 
@@ -118,7 +118,7 @@ async fn decide(
     added: &mut HeaderMap,
 ) -> Result<(), Problem> {
     if let Some(headers) = cors.preflight(context.head) {
-        // The proxy may still pass it on to the API.
+        // The proxy may still forward the preflight to the upstream, so it is rate-limited.
         context.check_for_proxy(&context.plan_preflight(), added).await?;
         added.extend(headers);
         return Ok(());
@@ -143,7 +143,8 @@ async fn decide(
     }
     let mut plan = context.plan(&found, &[]).await?;
     context.note_unread_shadows(&plan);
-    // The limit of preflights is the gate's own, whatever keys the proxy's token is bound to.
+    // A preflight has no entry in `plan.limits`. Its limit is the gate's own, so it doesn't matter which keys the
+    // proxy's API token is bound to.
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
         let needs_answer = limit.options.field_for_answer();
         if needs_answer.is_some() && found.is_shadow(limit) {
@@ -172,14 +173,14 @@ async fn decide(
     Ok(())
 }
 
-/// The head of the client's request.
+/// Reconstructs the head of the client's original request from the proxy's headers.
 fn original(mut head: Head, proxy: &Proxy) -> Result<Head, Problem> {
     let one = |name: &HeaderName| {
         let mut values = head.headers.get_all(name).iter();
         values.next().filter(|_| values.next().is_none()).and_then(|value| value.to_str().ok())
     };
     let missing = |name: &HeaderName| Problem::invalid(format!("{} must send {name} once", proxy.name));
-    // Parsing would drop what follows it, while the proxy may pass that on.
+    // Parsing would drop everything after `#`, but the proxy may forward it.
     if one(&proxy.uri).is_some_and(|uri| uri.contains('#')) {
         return Err(Problem::invalid("the path and the query must not contain #; write it as %23"));
     }

@@ -1,4 +1,4 @@
-//! Reads a gate from the JSON that its owner wrote.
+//! Parses and validates the JSON body that defines a gate.
 
 use std::{collections::BTreeSet, fmt::Display};
 
@@ -32,9 +32,9 @@ use super::{
 };
 use crate::proxy::{headers::passes_unchanged, jwt::keys::KeySet, upstreams::Upstreams};
 
-/// Web pages of more origins are rather a case for the API itself.
+/// The most entries in `cors_origins`. An upstream that needs more should handle CORS itself.
 const ORIGINS_MAX: usize = 100;
-/// Statuses that can say that the API did nothing.
+/// The most entries in `frees`, the statuses that mean the upstream did nothing.
 const FREES_MAX: usize = 32;
 const SOURCES: &str = r#""header", "openai", "anthropic" or "gemini""#;
 pub(super) const MILLISECONDS: &str = "a whole number of milliseconds";
@@ -275,7 +275,7 @@ object!(LimitBody { policy, key, cost, plan, settle, counts, resets, estimate, i
 object!(EstimateBody { from, min, max });
 object!(KeyedBody { required, on_lease_expiry, events, frees, timeout_ms, ttl_ms });
 
-/// Reads and checks the body of a write to the gate `name`.
+/// Parses and validates the body of a write to the gate `name`.
 pub fn parse(upstreams: &Upstreams, secrets: Secrets<'_>, name: &GateName, body: &[u8]) -> Result<GateSpec, Problem> {
     let mut reader = Reader { validator: Validator::default(), secrets };
     let body: GateBody = read_object(body, &mut reader.validator)?;
@@ -353,7 +353,7 @@ impl Reader<'_> {
         self.validator.optional(field, || at.to_owned(), allowed)
     }
 
-    /// The result of parsing a field.
+    /// Returns the parsed value, or records the error for the field at `at`.
     pub(super) fn read<T, E: Display>(&mut self, at: &str, parsed: Result<T, E>) -> Option<T> {
         parsed.map_err(|error| self.validator.refuse(at, error.to_string())).ok()
     }
@@ -379,7 +379,7 @@ impl Reader<'_> {
         list.into_iter().filter_map(|(at, text)| self.required(text, &at, "a string")).collect()
     }
 
-    /// The members of each object in a list, with their paths.
+    /// Returns each object in a list, together with its path in the request.
     pub(super) fn objects<T, const MAX: usize>(
         &mut self,
         list: Option<Elements<Object<T>, MAX>>,
@@ -397,7 +397,7 @@ impl Reader<'_> {
         objects.collect()
     }
 
-    /// Reads a field that is one of several words. The first is the default.
+    /// Reads a string field that must be one of `choices`. The first choice is the default.
     fn one_of<T: Copy>(&mut self, field: Field<String>, at: &str, choices: &[(&str, T)]) -> T {
         let allowed = Vec::from_iter(choices.iter().map(|(word, _)| format!("{word:?}"))).join(" or ");
         let Some(given) = self.optional(field, at, &allowed) else { return choices[0].1 };
@@ -406,7 +406,8 @@ impl Reader<'_> {
             .unwrap_or(choices[0].1)
     }
 
-    /// The origins of all servers. The answer of a `GET` has both fields.
+    /// Returns the origins of the gate's upstream servers from the fields `upstream` and `upstreams`. Both may be
+    /// given, because a `GET` response has both.
     fn servers(
         &mut self,
         upstreams: &Upstreams,

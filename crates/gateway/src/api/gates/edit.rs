@@ -1,6 +1,7 @@
-//! What a write of a gate means for the events that wait: which secrets it rotates, and which it splits off.
+//! Works out how an edit of a gate affects waiting webhook events: which secrets it rotates, and which it moves away to
+//! another route or handler.
 //!
-//! Only a write sees the routes before and after it. So it decides, and each route stores the result.
+//! Only the write sees the routes both before and after the edit. So it decides, and each route stores the result.
 
 mod change;
 
@@ -17,7 +18,7 @@ use super::{body::Reader, receive::Secrets};
 use crate::proxy::receiving::{Fingerprints, inboxes::inbox_of};
 
 impl Reader<'_> {
-    /// Gives each route what it remembers of the secrets of the stored routes that it comes from.
+    /// Fills in each written route's history of removed secrets, from the stored routes whose events it inherits.
     pub(super) fn remember_secrets(&self, routes: &mut [RouteSpec]) {
         let Some(stored) = self.secrets.stored else { return };
         let (stored, written) = (self.secrets.receiving(&stored.routes), self.secrets.receiving(routes));
@@ -32,7 +33,7 @@ impl Reader<'_> {
     }
 }
 
-/// Warns of routes whose secrets a write has added or removed without saying which subscriber they belong to.
+/// Returns warnings about routes that gain or lose a secret without an entry in `successors` that links it to another.
 pub(super) fn unlinked_secrets(secrets: Secrets<'_>, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (stored, written) = (secrets.receiving(&before.routes), secrets.receiving(&after.routes));
     let warn = |to: &Route| {
@@ -52,7 +53,8 @@ pub(super) fn unlinked_secrets(secrets: Secrets<'_>, before: &GateSpec, after: &
 }
 
 impl Secrets<'_> {
-    /// Returns the routes that receive. It is empty while the cluster's format has no successors.
+    /// Returns the routes that receive webhooks. The list is empty while the cluster's format doesn't support
+    /// successors.
     fn receiving(self, routes: &[RouteSpec]) -> Vec<Route> {
         let key = self.masks.0.filter(|_| self.format.has(Capability::SubscriberSecrets));
         let read = |(number, route): (usize, &RouteSpec)| {
@@ -64,9 +66,9 @@ impl Secrets<'_> {
     }
 }
 
-/// A route that receives.
+/// A route that receives webhooks, with the fingerprints of its secrets.
 struct Route {
-    /// Its index in its gate.
+    /// The route's index in its gate.
     number: usize,
     path: Pattern,
     spec: ReceiveSpec,
@@ -78,7 +80,7 @@ impl Route {
         self.secrets.present.contains(&secret)
     }
 
-    /// Returns a hash of its path and its inbox.
+    /// Returns a hash of the route's path and inbox.
     fn place(&self) -> u64 {
         let hash = Sha256::of([self.spec.inbox.as_str(), self.path.as_str()].map(str::as_bytes));
         u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
@@ -89,32 +91,34 @@ impl Route {
     }
 }
 
-/// A stored route, and a written one that gets some or all of its events.
+/// A stored route, and a newly written route that inherits some or all of its events.
 #[derive(Clone, Copy)]
 struct Link<'r> {
     from: &'r Route,
     to: &'r Route,
-    /// Whether `to` has the inbox and all handlers of `from`, so that a secret which it lacks was rotated.
+    /// Whether `to` keeps the inbox and all handlers of `from`. If so, a secret that `to` lacks was rotated rather than
+    /// moved away.
     is_whole: bool,
 }
 
-/// A written route, with the links that lead to it.
+/// A route as newly written, with its links to the stored routes whose events it inherits.
 struct Written<'r> {
     route: &'r Route,
-    /// By the numbers of the stored routes.
+    /// The links, by the index of the stored route.
     links: BTreeMap<usize, Link<'r>>,
-    /// Its new secrets that are not successors of old ones.
+    /// The fingerprints of the route's new secrets that are not successors of old ones.
     added: Vec<u32>,
 }
 
-/// Returns the route of `others` that has this path. Another spelling counts unless a gate has both.
+/// Returns the route in `others` that has this path. A different spelling of the path also matches, unless either list
+/// has several spellings of it.
 fn counterpart<'r>(path: &Pattern, siblings: &[Route], others: &'r [Route]) -> Option<&'r Route> {
     let is_spelling = |route: &&Route| route.path.is_spelling_of(path);
     let is_unique = [siblings, others].iter().all(|routes| routes.iter().filter(is_spelling).count() == 1);
     others.iter().find(|other| other.path == *path || is_unique && is_spelling(other))
 }
 
-/// Finds the stored routes whose events each written one gets.
+/// Finds, for each written route, the stored routes whose events it inherits.
 fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
     let covers = |wide: &Route, narrow: &Route| match wide.path.is_spelling_of(&narrow.path) {
         true => wide.path.covers(&narrow.path),
@@ -131,15 +135,16 @@ fn link<'r>(stored: &'r [Route], written: &'r [Route]) -> Vec<Written<'r>> {
             if !(has_path || has_inbox || is_merged || is_new && covers(from, to)) {
                 continue;
             }
-            // One of several secrets that goes without a replacement may be that of a handler which stays behind,
-            // or which gets a new route.
+            // If one of several secrets is removed without a replacement, it may belong to a handler that stays at the
+            // old path or gets a new route.
             let keeps_all = from.secrets.subscribers() <= to.secrets.subscribers();
             let adds_route = new.iter().filter(|is_new| **is_new).count() > usize::from(is_new);
             let serves_all = match has_path || is_new && is_merged {
                 true => from.path == to.path || keeps_all || !adds_route,
                 false => with_path.is_none() && keeps_all && from.path.may_move_to(&to.path),
             };
-            // A wildcard's name is a part of the default inbox's.
+            // The default inbox name contains the names of the path's wildcards, so renaming a wildcard renames the
+            // inbox.
             let is_renamed = has_path && with_inbox.is_none() && from.has_default_inbox() && to.has_default_inbox();
             links.push(Link { from, to, is_whole: serves_all && (has_inbox || is_renamed) });
         }
@@ -157,7 +162,8 @@ impl<'r> Written<'r> {
         Written { route, links, added: present().filter(|secret| !with_successors.contains(secret)).collect() }
     }
 
-    /// Returns the removed secrets whose successors only follow from a replacement of the route's only secret.
+    /// Returns the removed secrets whose successor is not named but implied, because the route's only secret was
+    /// replaced.
     fn implied(&self, all: &[Written<'r>]) -> Vec<(u32, usize)> {
         match Vec::from_iter(self.links.values().copied())[..] {
             [link @ Link { from, .. }] if (Change { link, own: self, all }).replaces_only_secret() => {
@@ -169,8 +175,8 @@ impl<'r> Written<'r> {
         }
     }
 
-    /// Returns the secrets that a route lacks, and that led to one of its own by these `pairs` of a stored route. A
-    /// secret that had different successors has none.
+    /// Returns the removed secrets that lead to one of this route's secrets through the stored routes' successor
+    /// `pairs`, each with that secret's index. A secret with conflicting successors is left out.
     fn retired(&self, pairs: fn(&Route) -> &[(u32, u32)]) -> Vec<(u32, usize)> {
         let (own, mut found) = (&self.route.secrets, Vec::<(u32, usize)>::new());
         for from in self.links.values().map(|link| link.from) {
@@ -183,7 +189,8 @@ impl<'r> Written<'r> {
         found.iter().copied().filter(is_certain).take(RETIRED_MAX).collect()
     }
 
-    /// Returns a route's [`Succession::candidates`](onceward_core::gates::Succession::candidates).
+    /// Computes the route's [`Succession::candidates`](onceward_core::gates::Succession::candidates): the secrets that
+    /// may sign in place of one that is removed without a successor.
     fn candidates(&self, all: &[Written<'r>], retired: &[(u32, usize)]) -> Vec<(u32, Candidates)> {
         let changes = Vec::from_iter(self.links.values().map(|link| Change { link: *link, own: self, all }));
         let present = &self.route.secrets.present;
@@ -192,7 +199,7 @@ impl<'r> Written<'r> {
             (list != Candidates::Open(present.iter().copied().collect())).then_some((*secret, list))
         });
 
-        // Those that were removed last come first.
+        // The removed secrets, to be sorted with the most recently removed first.
         let mut lost = BTreeMap::<u32, (usize, Candidates)>::new();
         let is_lost = |secret: u32| !self.route.has(secret) && retired.iter().all(|(other, _)| *other != secret);
         for change in &changes {

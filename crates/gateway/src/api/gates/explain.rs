@@ -1,4 +1,5 @@
-//! `POST /v1/gates/{gate}/explain`: what would happen to a request. It takes nothing and calls nobody.
+//! `POST /v1/gates/{gate}/explain`: a dry run that reports what a gate would do with a request. It charges no limit and
+//! doesn't forward the request.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -140,7 +141,7 @@ pub async fn explain(
     explanation(&gateway, &gate, &body, deadline).await.map(Json)
 }
 
-/// What would happen to the request that `body` describes.
+/// Returns what the gate would do with the request that `body` describes.
 pub async fn explanation(
     gateway: &Arc<Gateway>,
     gate: &str,
@@ -213,7 +214,8 @@ struct Explaining<'e> {
 }
 
 impl Explaining<'_> {
-    /// Notes each step. The error is the gate's own answer.
+    /// Simulates the gate's steps and records each in `said`. Returns a summary, or the error with which the gate
+    /// itself would respond.
     async fn follow(
         &self,
         head: &Head,

@@ -1,4 +1,4 @@
-//! Reads and writes the member `identify` of a gate.
+//! Parses and serializes a gate's `identify` field, which names the URL that maps API keys to accounts.
 
 use onceward_core::gates::{
     IdentifySpec, KeyTemplate,
@@ -54,7 +54,7 @@ impl From<IdentifySpec> for IdentifyOut {
     }
 }
 
-/// Returns the URL in its usual spelling, if the node may call it.
+/// Returns the normalized URL, if this node's settings allow calling it.
 fn allowed_url(upstreams: &Upstreams, text: &str) -> Result<String, String> {
     let is_plain = |url: &Url| url.username().is_empty() && url.password().is_none() && url.fragment().is_none();
     let url = Url::parse(text).ok().filter(is_plain);

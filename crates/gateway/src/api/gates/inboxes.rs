@@ -1,4 +1,4 @@
-//! `GET /v1/gates/{gate}/inboxes`: where the events of a gate are kept.
+//! `GET /v1/gates/{gate}/inboxes`: lists the inboxes in which a gate stores the webhooks that it receives.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,4 +1,4 @@
-//! `/v1/gates`: what happens to requests to your API, before it gets them.
+//! `/v1/gates`: creates, reads and deletes gates, the reverse proxies in front of users' APIs.
 
 pub mod account;
 pub mod auth;
@@ -71,7 +71,7 @@ fn masks(gates: Option<&Gates>) -> Masks<'_> {
     Masks(gates.and_then(|gates| Some(&gates.head.as_ref()?.secret)))
 }
 
-/// Reads and checks a gate as JSON. It may name the secrets of the `stored` one by their masks.
+/// Parses and validates a gate from JSON. The JSON may refer to secrets of the `stored` gate by their masks.
 pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json: &[u8]) -> Result<GateSpec, Problem> {
     let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
     let secrets = Secrets { vault: &gateway.api.vault, stored, masks: masks(here.as_deref()), format };
@@ -82,14 +82,14 @@ pub fn read(gateway: &Gateway, name: &GateName, stored: Option<&GateSpec>, json:
     }
 }
 
-/// Warns of what a write means for the events that a gate has received.
+/// Returns warnings about how an edit of a gate affects the webhook events that it has already received.
 pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let (here, format) = (gateway.api.service.gates_here(), gateway.api.service.format());
     let secrets = Secrets { vault: &gateway.api.vault, stored: Some(before), masks: masks(here.as_deref()), format };
     [receive::left_inboxes(before, after), edit::unlinked_secrets(secrets, before, after)].concat()
 }
 
-/// Warns if a gate receives webhooks, and no node that answers has a port for them.
+/// Returns a warning if the gate receives webhooks, but no reachable node has a listener for gates.
 pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
     spec.receiving().next().filter(|_| !gateway.has_port())?;
     let answers = gateway.api.service.ask_all(crate::HAS_GATE_PORT.into()).await;
@@ -97,7 +97,7 @@ pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> 
     answers.values().all(|answer| answer[..] == [0]).then(|| warning.to_owned())
 }
 
-/// Warns of secrets that read like variables.
+/// Returns warnings about secrets that look like unexpanded variables, such as `${NAME}`.
 fn unexpanded_secrets(gateway: &Gateway, spec: &GateSpec) -> Vec<String> {
     let is_name = |name: &[u8]| name.iter().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_' | b'{' | b'}'));
     let is_variable =

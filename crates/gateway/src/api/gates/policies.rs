@@ -1,4 +1,4 @@
-//! Compares a gate with its policies and this node's settings, when it is written or explained.
+//! Validates a gate against its policies and this node's settings, when the gate is written or explained.
 
 use std::sync::Arc;
 
@@ -8,13 +8,15 @@ use onceward_http::problem::Problem;
 
 use crate::Gateway;
 
-/// Refuses limits that can't work. Returns warnings about those that probably don't work as meant.
+/// Fails if a limit of the gate can't work with its policy. Otherwise returns warnings about limits that probably don't
+/// work as intended.
 pub fn check(spec: &GateSpec, policies: &[Policy]) -> Result<Vec<String>, Problem> {
     let found = spec.mismatches(policies, |_| true);
     if found.errors.is_empty() { Ok(found.warnings) } else { Err(Problem::invalid_fields(found.errors)) }
 }
 
-/// Names the exemptions and overrides of a gate's policies that hold for no request, once this gate is stored.
+/// Returns warnings about exemptions and overrides in the gate's policies that no request could match once this gate is
+/// stored.
 pub fn unmet_keys(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<String> {
     let here = gateway.api.service.gates_here();
     let others = here.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).filter(|other| other.name != gate.name);
@@ -23,7 +25,7 @@ pub fn unmet_keys(gateway: &Gateway, gate: &Gate, policies: &[Policy]) -> Vec<St
     used.flat_map(|policy| policy_warnings::unmet_keys(&gates, policy)).collect()
 }
 
-/// Warns if a plan comes from a header, and this node trusts no proxy to write it.
+/// Returns a warning if a limit takes its plan from a header, but this node trusts no proxy to set that header.
 pub fn untrusted_plan(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
     let mut plans = spec.routes.iter().flat_map(|route| &route.limits).filter_map(|limit| limit.options.plan.as_ref());
     let plan = plans.find(|plan| plan.headers().next().is_some())?;

@@ -1,6 +1,6 @@
-//! The member `receive` of a route, as its owner writes and reads it.
+//! Parses and serializes a route's `receive` field, which configures incoming webhooks.
 //!
-//! An answer has a mask instead of each secret. A write with such a mask keeps the secret that it stands for.
+//! A response shows a mask in place of each secret. A write that contains such a mask keeps the stored secret.
 
 use onceward_core::{
     format::Format,
@@ -115,17 +115,18 @@ pub struct ReceiveOut {
     ordering_key: Option<String>,
 }
 
-/// What a write needs in order to store secrets.
+/// The context that a gate write needs to encrypt new secrets and to resolve masks of stored ones.
 #[derive(Clone, Copy)]
 pub struct Secrets<'s> {
     pub vault: &'s Vault,
-    /// The write may name the secrets of this gate by their masks.
+    /// The gate as currently stored, whose secrets the write may refer to by their masks.
     pub stored: Option<&'s GateSpec>,
     pub masks: Masks<'s>,
     pub format: Format,
 }
 
-/// Makes the masks of secrets. Only the gates' own secret keeps people from guessing a weak secret by its mask.
+/// Computes the masks that responses show in place of secrets. They are keyed with the cluster's hash secret, so that a
+/// weak secret can't be guessed from its mask.
 #[derive(Clone, Copy)]
 pub struct Masks<'m>(pub Option<&'m HashSecret>);
 
@@ -162,7 +163,7 @@ impl ReceiveOut {
     }
 }
 
-/// Says which inboxes a write has left without a route, or without a part of their paths.
+/// Returns warnings about inboxes that an edit leaves without a route, or from which it splits off some paths.
 pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let left =
         before.receiving().map(|(_, spec)| &spec.inbox).filter(|name| after.route_of_inbox(name.as_str()).is_none());
@@ -184,7 +185,7 @@ pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
     left.map(tell).chain(split_off).collect()
 }
 
-/// Returns whether a gate sends this secret to its upstream.
+/// Returns whether the gate uses this secret as a plain token, which it already sends to its upstream.
 fn is_token(gate: Option<&GateSpec>, secret: &Sealed) -> bool {
     let mut routes = gate.into_iter().flat_map(GateSpec::receiving).filter(|(_, spec)| spec.secrets.contains(secret));
     routes.any(|(_, spec)| Scheme::of(&spec.signed_by).is_ok_and(|scheme| scheme.token.is_some()))
@@ -202,7 +203,8 @@ impl Reader<'_> {
         let provider = self.optional(body.provider, &path("provider"), "a name like \"stripe\"");
         let (field, signed_by) = match (provider, self.optional(body.scheme, &path("scheme"), "an object")) {
             (Some(name), None) => ("provider", SignedBy::provider(&name)),
-            // The answer of a GET has the members in this order, and sending it back must change nothing.
+            // Normalize the JSON to the key order of a `GET` response, so that writing that response back changes
+            // nothing.
             (None, Some(json)) => {
                 let json = self.read(&path("scheme"), serde_json::from_str::<serde_json::Value>(json.text()))?;
                 ("scheme", SignedBy::Scheme(json.to_string()))
@@ -257,7 +259,7 @@ impl Reader<'_> {
         Some(spec)
     }
 
-    /// Reads a field that some providers need, and that the others can't have.
+    /// Reads a field that is required if the provider needs it, and forbidden otherwise.
     fn only_if(&mut self, is_needed: bool, field: Field<String>, at: &str, what: &str) -> Option<String> {
         if is_needed {
             return self.required(field, at, what);
@@ -268,7 +270,7 @@ impl Reader<'_> {
         None
     }
 
-    /// Encrypts a secret, or finds the one behind a mask. No error repeats the text.
+    /// Encrypts a new secret, or looks up the stored one for a mask. Error messages never contain the secret.
     pub(super) fn secret(&mut self, at: &str, text: &str, key_of: Option<&Scheme>) -> Option<Sealed> {
         // A secret that was read from a file may have a byte order mark and a line end.
         let text = text.trim_start_matches('\u{feff}').trim();
@@ -294,13 +296,14 @@ impl Reader<'_> {
     }
 }
 
-/// Returns the text that stands before a request's path. It stays as it is written, because the provider signs it so.
+/// Validates `public_url`, and returns the prefix that precedes a request's path. It is not normalized, because the
+/// provider signs the URL as written.
 fn url_before(text: &str, pattern: Option<&Pattern>) -> Result<String, &'static str> {
     let text = text.trim().trim_end_matches('/');
     let is_allowed = |url: Url| matches!(url.scheme(), "http" | "https") && url.password().is_none();
     if !Url::parse(text).is_ok_and(is_allowed) || text.contains(['?', '#']) {
         return Err("must be a URL like https://api.example.com, without a password or a query");
     }
-    // People paste the whole URL that they have given the provider.
+    // Users often paste the whole URL that they gave the provider, so strip the route's path.
     Ok(pattern.and_then(|path| text.strip_suffix(path.as_str().trim_end_matches('/'))).unwrap_or(text).to_owned())
 }

@@ -1,4 +1,4 @@
-//! A stored gate as JSON, with what its owner should know about it.
+//! Serializes a stored gate for API responses, with warnings for its owner.
 
 use onceward_core::{
     gates::{CostSource, Estimate, GateSpec, HostHeader, JwtKeys, JwtSpec, LimitSpec, RouteSpec, Spelling},
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::proxy::jwt::keys::KeySet;
 
-/// Says what a gate does that is probably not meant. Each warning is a sentence.
+/// Returns warnings about gate behaviour that is probably unintended, one sentence each.
 pub fn warnings(spec: &GateSpec) -> Vec<String> {
     let mut warnings = spec.warnings();
     if let Some(JwtSpec { keys: JwtKeys::Given(json), .. }) = &spec.jwt {
@@ -27,7 +27,8 @@ pub fn warnings(spec: &GateSpec) -> Vec<String> {
     warnings
 }
 
-/// One server may have several names, so a port that is named decides alone.
+/// Returns a warning if clients can reach the `identify` URL through the gate. A server may have several host names, so
+/// an explicit port that matches is enough to count as the same server.
 fn exposed_identify(spec: &GateSpec) -> Option<String> {
     let url = Url::parse(&spec.options.identify.as_ref()?.url).ok()?;
     let is_same = |server: Url| server.port() == url.port() && (url.port().is_some() || server.host() == url.host());

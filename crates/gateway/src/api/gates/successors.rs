@@ -1,4 +1,4 @@
-//! The member `successors` of a route's `receive`.
+//! Parses `receive.successors`, which says which webhook secret replaces which during a rotation.
 
 use onceward_core::gates::{ReceiveSpec, bounds::SECRETS_MAX};
 use onceward_http::json::{Elements, Field, Object, object};
@@ -45,7 +45,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Returns the index of a secret among those of the route.
+    /// Reads a secret or its mask, and returns its index among the route's secrets.
     fn one_of_secrets(&mut self, at: &str, field: Field<String>, spec: &ReceiveSpec) -> Option<usize> {
         let (text, vault) = (self.required(field, at, "one of secrets, or its mask")?, self.secrets.vault);
         let clear = reveal(vault, &self.secret(at, &text, None)?);

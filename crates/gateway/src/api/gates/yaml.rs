@@ -1,4 +1,4 @@
-//! A gate may be written in YAML.
+//! An extractor that accepts a gate in YAML as well as in JSON.
 
 use axum::{
     extract::{FromRequest, Request},
@@ -13,16 +13,16 @@ use onceward_http::{
 use onceward_yaml::{Node, no_break_space};
 use tokio::{sync::Semaphore, task::spawn_blocking};
 
-/// RFC 9512 names the first, and lists the others as older names.
+/// The media types of YAML. RFC 9512 registers the first, and lists the others as deprecated aliases.
 const MEDIA_TYPES: [&str; 4] = ["application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"];
 
-/// The deepest values of a gate are at the eighth level.
+/// The deepest nesting that is parsed. A valid gate has at most eight levels.
 const DEPTH_MAX: usize = 16;
 
-/// A tree takes many times the memory of its text, so a node builds one at a time.
+/// Lets a node parse only one YAML body at a time, because the tree takes many times the memory of its text.
 static READING: Semaphore = Semaphore::const_new(1);
 
-/// A body as JSON, whichever of the two it was.
+/// A request body as JSON, converted from YAML if necessary.
 pub struct JsonOrYaml(pub Bytes);
 
 impl<S: Send + Sync> FromRequest<S> for JsonOrYaml {

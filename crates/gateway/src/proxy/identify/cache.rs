@@ -1,8 +1,8 @@
-//! A map of bounded size. When it is full, it forgets the half that was not used for longest.
+//! A bounded map with two generations, which approximates LRU. When it is full, it drops the less recently used half.
 
 use std::collections::HashMap;
 
-/// The keyed hash of a credential. No credential is kept.
+/// The keyed hash of a credential, which is cached instead of the credential itself.
 pub type Digest = u128;
 
 pub struct Cache<T> {

@@ -1,4 +1,4 @@
-//! One call that asks the API whose credential this is.
+//! The HTTP call to a gate's `identify` URL, which returns the account of a credential.
 
 use axum::{
     body::Body,
@@ -17,11 +17,12 @@ use crate::{
 pub enum Said {
     Known(Identity),
     Unknown,
-    /// The API can't read the credential. That may be its own mistake, so the key is not refused as unknown.
+    /// The upstream can't parse the credential. That may be the upstream's own bug, so the key is not treated as
+    /// invalid.
     Unreadable(StatusCode),
 }
 
-/// The error says why the API has given no answer that counts.
+/// Calls the `identify` URL with a credential. The error says why there is no valid response.
 pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Said, String> {
     let origin = Url::parse(url).map_err(|error| error.to_string())?.origin().ascii_serialization();
     let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
@@ -32,7 +33,7 @@ pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<S
     let headers =
         [(header::CONTENT_TYPE, json.clone()), (header::ACCEPT, json), (header::CONTENT_LENGTH, body.len().into())];
     let request = || request_to(&Method::POST, &uri, HeaderMap::from_iter(headers.clone()), Body::from(body.clone()));
-    // The server may have closed an idle connection, and the question is safe to repeat.
+    // Retry once on a new connection. The server may have closed an idle one, and the lookup is idempotent.
     let answer = match upstreams.pass(&target, request()).await {
         Ok(answer) => answer,
         Err(_) => upstreams.call(&target, request()).await.map_err(|_| "it can't be reached, or didn't answer")?,
@@ -53,7 +54,7 @@ pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<S
     }
 }
 
-/// The errors quote nothing, because the answer may have the credential in it.
+/// Parses an `identify` response. Errors don't quote it, because it may contain the credential.
 fn read(body: &[u8]) -> Result<Identity, String> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     let answer: Value = serde_json::from_slice(body).map_err(|_| "its answer is not JSON")?;

@@ -1,5 +1,6 @@
-//! Limits the unknown credentials of a client. Each new one is reserved until the API has answered, and counts only if the
-//! API refuses it. Further ones wait for that, so one client may use any number of real keys at once.
+//! Rate-limits the unknown credentials of each client, against guessing. A credential that isn't cached reserves a
+//! token until the upstream responds, and is charged only if it is invalid. If only reservations exhaust the limit,
+//! further lookups wait, so a client may use any number of valid keys at once.
 
 use std::{slice, sync::Arc, time::Duration};
 
@@ -52,7 +53,7 @@ impl Guess {
         Ok(())
     }
 
-    /// It looks first, so a flood of guesses costs no entries.
+    /// Reserves a token, or returns the denial. It peeks first, so that a flood of guesses writes no log entries.
     async fn refusal(&self, gateway: &Gateway) -> Result<Option<ItemResult>, Problem> {
         for mode in [Mode::Peek, Mode::Enforce] {
             let answer = ask(gateway, mode, slice::from_ref(&self.item), Some(&self.request_id)).await;
@@ -67,7 +68,7 @@ impl Guess {
         let action = LeaseAction::Settle { cost: (!is_unknown).then_some(0) };
         let items = vec![LeaseItem { policy: self.item.policy, key: self.item.key, action }];
         let command = LeaseCommand { request_id: self.request_id, items, by_tenant: false };
-        // If this fails, it counts as a guess.
+        // If this fails, the reservation expires and is charged as an unknown credential.
         let _ = gateway.api.service.lease(command, Instant::now() + IDENTIFY_TIMEOUT).await;
     }
 }

@@ -1,6 +1,7 @@
-//! Gates that ask their API who calls. Each node remembers the answers, and has one call at a time for a credential.
+//! Maps API keys to accounts by calling a gate's `identify` URL. Each node caches the results, and makes one call at a
+//! time per credential.
 //!
-//! Credentials that the API has refused are remembered apart, so made-up ones push no customer out of the memory.
+//! Invalid credentials have a separate cache, so that made-up ones can't evict real customers.
 
 mod cache;
 mod call;
@@ -34,11 +35,11 @@ use crate::{
 
 type Outcome = Result<Option<Identity>, Problem>;
 
-/// What this node knows of the callers of each gate.
+/// This node's cached `identify` results, for each gate.
 #[derive(Default)]
 pub struct Identities(Mutex<HashMap<GateName, Arc<Directory>>>);
 
-/// What one URL has said.
+/// The cache and the concurrency limit for one gate's `identify` URL.
 struct Directory {
     url: String,
     calls: Semaphore,
@@ -47,9 +48,9 @@ struct Directory {
 
 struct Memory {
     known: Cache<Known>,
-    /// When the API was asked about each.
+    /// The credentials that the upstream rejected, each with the time of the call.
     unknown: Cache<Instant>,
-    /// When the API could not read each.
+    /// The credentials that the upstream couldn't parse, each with the time of the call.
     unreadable: Cache<Instant>,
     asking: HashMap<Digest, Shared<BoxFuture<'static, Outcome>>>,
     logged_at: Option<Instant>,
@@ -59,19 +60,20 @@ struct Memory {
 struct Known {
     identity: Identity,
     asked_at: Instant,
-    /// When the last of the calls since then has failed.
+    /// When the latest refresh failed, if none has succeeded since.
     failed_at: Option<Instant>,
-    /// When it was last asked about because of a refusal.
+    /// When a quota denial last forced a refresh.
     doubted_at: Option<Instant>,
 }
 
-/// A question that runs in a task of its own, so that no client's hang-up ends it for the others.
+/// A call to `identify` for one credential. It runs in its own task, so that one client's disconnect doesn't cancel it
+/// for the others.
 struct Question {
     gateway: Arc<Gateway>,
     directory: Arc<Directory>,
     digest: Digest,
     credential: String,
-    /// What a credential takes from its client's limit, unless the API has known it before.
+    /// The charge against the client's limit on unknown credentials, or `None` if this one is cached as valid.
     guess: Option<Guess>,
 }
 
@@ -95,8 +97,9 @@ impl Identities {
         directory
     }
 
-    /// Returns `None` for a credential that the API doesn't know. The error says that nobody can tell now.
-    /// If the request `is_refused`, what is remembered may be too old.
+    /// Returns the identity behind a credential, or `None` if the upstream doesn't know it. Fails if it can't be
+    /// checked right now. `is_refused` means that a quota has denied the request, so the cached plan may be stale and
+    /// is refreshed.
     pub async fn of(
         &self,
         context: &RequestContext<'_>,
@@ -134,7 +137,7 @@ impl Identities {
             (memory.asking.entry(digest).or_insert_with(|| question.spawn()).clone(), last)
         };
         match last {
-            // Only the first failure keeps a customer waiting.
+            // Once a refresh has failed, serve the stale identity without waiting for the next one.
             Some(Known { identity, failed_at: Some(_), .. }) => Ok(Some(identity)),
             Some(Known { identity, .. }) => answer.await.or(Ok(Some(identity))),
             None => answer.await,
@@ -196,7 +199,8 @@ impl Question {
         task.map(|ended| ended.unwrap_or_else(|_| Err(unavailable()))).boxed().shared()
     }
 
-    /// Returns the outcome, its name in the metrics, and whether it counts as a guess.
+    /// Calls `identify`. Returns the result, its metric label, and whether it counts against the client's
+    /// `unknown_rate`.
     async fn call(&self) -> (Outcome, &'static str, bool) {
         let asked = timeout(IDENTIFY_TIMEOUT, async {
             let _turn = self.directory.calls.acquire().await;
@@ -207,7 +211,8 @@ impl Question {
             Ok(call::Said::Unknown) => (Ok(None), "unknown", true),
             Ok(call::Said::Unreadable(status)) => {
                 self.directory.log(&format!("it answers {status}, and must answer 200 or 401"));
-                // Each counts once, so an API that can't read any locks out no client that has a few keys.
+                // Count each unparsable credential only once, so that an upstream that can't parse any doesn't lock out
+                // a client with a few keys.
                 let mut memory = self.directory.memory();
                 let is_new = memory.unreadable.get(self.digest).is_none();
                 memory.unreadable.insert(self.digest, Instant::now());

@@ -1,5 +1,5 @@
-//! The JWK Sets that gates name by URL. A fetch runs in a task of its own, and only tokens with unknown keys wait for
-//! it.
+//! Fetches and caches the JWK Sets that gates refer to by URL. A fetch runs in its own task, and only tokens with an
+//! unknown key wait for it.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -26,12 +26,13 @@ use crate::proxy::{
 
 /// Keys are fetched again after this time, so that a key that was withdrawn stops working.
 const FETCH_EVERY: Duration = Duration::from_secs(600);
-/// A token with an unknown key may be signed with a new one. But anybody can send such tokens.
+/// The shortest interval between fetches that a token with an unknown key causes. The key may be new, but anyone can
+/// send such tokens.
 const UNKNOWN_KEY_BACKOFF: Duration = Duration::from_secs(10);
-/// Clients that got 503 come back after this time.
+/// The backoff after a failed fetch. It is the time after which clients that got a 503 retry.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a request waits for a fetch, which then goes on without it.
+/// How long a request waits for a fetch, which then continues in the background.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(3);
 const REDIRECTS_MAX: usize = 5;
 const KEYS_BYTES_MAX: usize = 256 * 1024;
@@ -45,13 +46,13 @@ pub struct FetchedKeys {
 #[derive(Default)]
 struct Source {
     state: Mutex<LastFetch>,
-    /// The task that fetches holds this.
+    /// Held by the task that is fetching, so that only one fetch runs at a time.
     fetching: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Default)]
 struct LastFetch {
-    /// The keys stay if a later fetch fails.
+    /// The keys of the last successful fetch.
     keys: Arc<KeySet>,
     /// When the last fetch ended.
     at: Option<Instant>,
@@ -75,7 +76,8 @@ impl FetchedKeys {
         FetchedKeys { upstreams, by_url: Mutex::default() }
     }
 
-    /// The keys for a token with this header. `None` if its key isn't known, and the set can't be fetched.
+    /// Returns the key set for a token with this header, fetching it if necessary. Returns `None` if the token's key is
+    /// unknown and the set can't be fetched.
     pub async fn get(&self, url: &str, header: &Header) -> Option<Arc<KeySet>> {
         let source = self.by_url.lock().entry(url.to_owned()).or_default().clone();
         let has_key = |state: &LastFetch| state.keys.fitting(header).next().is_some();

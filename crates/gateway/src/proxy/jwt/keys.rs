@@ -1,4 +1,5 @@
-//! JWK Sets (RFC 7517). Each key is read by itself, so that one of an unknown kind doesn't spoil the others.
+//! Parses JWK Sets (RFC 7517). Each key is parsed separately, so that one of an unknown type doesn't invalidate the
+//! others.
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
 use onceward_http::json::shown;
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use super::signatures;
 
-/// A token without a key id is tried with this many keys. Providers publish two or three at a time.
+/// The most keys that are tried for a token without a key id. Providers publish two or three at a time.
 const TRIED_MAX: usize = 8;
 /// The length in Base64 of an RSA modulus of 1 024 to 8 192 bits, which may begin with a zero byte.
 const MODULUS_CHARS: std::ops::RangeInclusive<usize> = 171..=1_367;
@@ -17,7 +18,7 @@ pub struct KeySet {
     keys: Vec<Key>,
     /// The indexes of the keys that aren't for signatures.
     pub for_others: Vec<usize>,
-    /// The other keys that we can't use. Each text begins with `keys[N]`.
+    /// The reason why each unusable signing key was skipped. Each text begins with `keys[N]`.
     pub unusable: Vec<String>,
 }
 
@@ -33,7 +34,7 @@ struct Document {
 }
 
 impl KeySet {
-    /// The error completes "must be …".
+    /// Parses a JWK Set. The error completes "must be …".
     pub fn parse(json: &[u8]) -> Result<KeySet, String> {
         let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
         let document: Document =
@@ -58,7 +59,7 @@ impl KeySet {
         Err(format!("a JWK Set with a public key (RSA, EC or OKP) for signatures{why}"))
     }
 
-    /// The keys that may have signed a token with this header.
+    /// Returns the keys that may have signed a token with this header.
     pub fn fitting<'s>(&'s self, header: &'s Header) -> impl Iterator<Item = &'s DecodingKey> {
         let has_id = |key: &Key| header.kid.is_none() || key.id.is_none() || header.kid == key.id;
         let fits = move |key: &&Key| has_id(key) && key.algorithms.contains(&header.alg);
@@ -75,7 +76,7 @@ fn is_for_signatures(jwk: &Value) -> bool {
 }
 
 impl Key {
-    /// The error completes "keys[N] …".
+    /// Parses one JWK. The error completes "keys[N] …".
     fn read(jwk: &Value) -> Result<Key, String> {
         let text = |name: &str| jwk[name].as_str().unwrap_or_default();
         // Some providers pad their numbers, or use the other alphabet of Base64.
@@ -92,7 +93,7 @@ impl Key {
             ("EC", "P-256") => (&[Algorithm::ES256][..], point()),
             ("EC", "P-384") => (&[Algorithm::ES384][..], point()),
             ("OKP", "Ed25519") => (&[Algorithm::EdDSA][..], DecodingKey::from_ed_components(&number("x")).ok()),
-            // The gate's specification is no place for secrets, so `oct` is among these.
+            // This includes symmetric `oct` keys, because a gate's JWK Set is not stored as a secret.
             _ => return Err("must be a public key of RSA, P-256, P-384 or Ed25519".to_owned()),
         };
         let key = key.filter(|key| signatures::is_key_for(key, possible[0]));

@@ -1,4 +1,4 @@
-//! JSON Web Tokens (RFC 7519) that say who calls. Only tokens that are signed with a key of the gate's set count.
+//! Verifies the JSON Web Tokens (RFC 7519) that identify callers, against the gate's key set.
 
 mod fetched;
 pub mod keys;
@@ -25,7 +25,8 @@ impl JwtVerifier {
         JwtVerifier(FetchedKeys::new(upstreams))
     }
 
-    /// The claims of the request's token. `None` if it has none that counts. The error says that nobody can tell now.
+    /// Returns the claims of the request's bearer token, or `None` if it has no valid one. Fails if the keys can't be
+    /// fetched.
     pub async fn claims(&self, spec: &JwtSpec, headers: &HeaderMap) -> Result<Option<Value>, Problem> {
         let Some(token) = bearer(headers) else { return Ok(None) };
         let Ok(header) = decode_header(token) else { return Ok(None) };

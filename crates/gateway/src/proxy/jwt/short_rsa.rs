@@ -24,7 +24,8 @@ pub(super) fn verifies(algorithm: Algorithm, (n, e): (&BigUint, &BigUint), messa
     }
 }
 
-/// Returns the only valid encoding of the message (section 9.2). `id` is the last part of the hash's object identifier.
+/// Returns the PKCS #1 v1.5 encoding of the message (RFC 8017, section 9.2). `id` is the last arc of the hash's object
+/// identifier.
 fn pkcs1(hash: &'static digest::Algorithm, id: u8, message: &[u8], bytes: usize) -> Option<BigUint> {
     let length = hash.output_len() as u8;
     let info = [0x30, length + 17, 0x30, 13, 6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2, id, 5, 0, 4, length];
@@ -32,7 +33,7 @@ fn pkcs1(hash: &'static digest::Algorithm, id: u8, message: &[u8], bytes: usize)
     Some(BigUint::from_bytes_be(&[&[1][..], &padding, &[0], &info, digest(hash, message).as_ref()].concat()))
 }
 
-/// Checks an encoding of this many bits (section 9.1.2). In a token, the salt is as long as the hash.
+/// Checks an EMSA-PSS encoding of `bits` bits (RFC 8017, section 9.1.2). In a JWT, the salt is as long as the hash.
 fn is_pss(hash: &'static digest::Algorithm, message: &[u8], encoded: &BigUint, bits: u64) -> bool {
     let (bytes, length) = (bits.div_ceil(8) as usize, hash.output_len());
     if encoded.bits() > bits || bytes < 2 * length + 2 {

@@ -1,4 +1,4 @@
-//! Checks the signatures of tokens with ring, which the node needs for TLS anyway. jsonwebtoken does all the rest.
+//! A crypto provider for jsonwebtoken that verifies signatures with ring, which the node already needs for TLS.
 
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind,
@@ -15,9 +15,9 @@ use ring::{
 
 use super::short_rsa;
 
-/// ring accepts no shorter modulus for most algorithms.
+/// The shortest RSA modulus that ring accepts for most algorithms.
 const RING_MODULUS_BITS_MIN: u64 = 2_048;
-/// ring accepts no longer exponent. It bounds the work that one token can cause.
+/// The longest RSA exponent that ring accepts. It also bounds the work that one token can cause.
 const EXPONENT_BITS_MAX: u64 = 33;
 
 static RING: CryptoProvider = CryptoProvider {
@@ -26,9 +26,9 @@ static RING: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// Call this before a token is decoded.
+/// Installs this provider as jsonwebtoken's default. Call it before decoding any token.
 pub(super) fn install() {
-    // The error says only that it is installed already.
+    // The only possible error is that a provider is already installed.
     let _ = RING.install_default();
 }
 
@@ -84,7 +84,8 @@ fn with_curve(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm
     })
 }
 
-/// Returns whether the numbers of `key` are a public key for this algorithm. With others, every token would be refused.
+/// Returns whether `key` is a mathematically valid public key for this algorithm. An invalid one would reject every
+/// token.
 pub(super) fn is_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
     match (key.kind(), algorithm) {
         (DecodingKeyKind::RsaModulusExponent { n, e }, _) => {
@@ -98,20 +99,22 @@ pub(super) fn is_key_for(key: &DecodingKey, algorithm: Algorithm) -> bool {
     }
 }
 
-/// ring has no function that only checks a point, but a key agreement fails unless the point is on the curve.
+/// Returns whether `point` is on the curve. ring has no function for that, so this tries a key agreement, which fails
+/// otherwise.
 fn is_on(curve: &'static agreement::Algorithm, point: &[u8]) -> bool {
     let agree = |own| agreement::agree_ephemeral(own, &agreement::UnparsedPublicKey::new(curve, point), |_| ());
     EphemeralPrivateKey::generate(curve, &SystemRandom::new()).and_then(agree).is_ok()
 }
 
-/// The bytes are a coordinate y. It belongs to a point if (y² − 1) / (d y² + 1) is a square modulo p, with
-/// d = −121665 / 121666 (RFC 8032, section 5.1.3).
+/// Returns whether the bytes encode a point on Ed25519. They are its coordinate y, which is valid if (y² − 1) / (d y² +
+/// 1) is a square modulo p, with d = −121665 / 121666 (RFC 8032, section 5.1.3).
 fn is_on_ed25519(point: &[u8]) -> bool {
     let p = (BigUint::from(1_u8) << 255_u8) - 19_u8;
     let mut y = BigUint::from_bytes_le(point);
     y.set_bit(255, false);
     let y2 = &y * &y % &p;
-    // A quotient is a square exactly if the product is one. Both of its parts are multiplied by 121666 here.
+    // A quotient is a square exactly if the product of its numerator and denominator is. Both are multiplied by 121666
+    // here.
     let product = (&y2 + &p - 1_u8) * 121_666_u32 * ((&p - &y2) * 121_665_u32 + 121_666_u32);
     point.len() == signature::ED25519_PUBLIC_KEY_LEN && product.modpow(&(&p >> 1_u8), &p).bits() <= 1
 }

@@ -1,4 +1,4 @@
-//! Answers of an API to requests with idempotency keys: as they arrive, as they are kept, and as they are replayed.
+//! Reads, stores and replays the upstream's responses to requests with idempotency keys.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::{
     proxy::{cors, headers, upstreams::CallError},
 };
 
-/// Clients read these types piece by piece.
+/// The media types that clients read incrementally, as streams.
 const STREAMS: [&str; 6] = [
     "text/event-stream",
     "application/x-ndjson",
@@ -34,9 +34,10 @@ const STREAMS: [&str; 6] = [
     "application/json-seq",
     "application/stream+json",
 ];
-/// A stored answer has it if only the fact that there was one is kept. No API can send it, as such names are ours.
+/// A marker header in a stored response whose real body and headers were too large to store. An upstream can't forge
+/// it, because `onceward-` headers are stripped.
 const NOT_KEPT: &str = "onceward-answer-not-kept";
-/// They are for one client or one moment.
+/// The response headers that are not stored for replay, because they apply to only one client or one moment.
 const FOR_NOW: [HeaderName; 7] = [
     header::SET_COOKIE,
     header::DATE,
@@ -47,18 +48,19 @@ const FOR_NOW: [HeaderName; 7] = [
     HeaderName::from_static("tracestate"),
 ];
 
-/// What an API has answered so far.
+/// An upstream's response, with as much of its body as has been read so far.
 pub struct ApiAnswer {
     pub status: StatusCode,
     pub headers: HeaderMap,
-    /// The body, or its beginning.
+    /// The part of the body that has been read.
     read: BytesMut,
-    /// `None` at the end of the body.
+    /// The unread rest of the body, or `None` once it has ended.
     rest: Option<Body>,
 }
 
 impl ApiAnswer {
-    /// Reads the body, unless it turns out to be a stream or too large to keep. That may take `timeout`.
+    /// Buffers the body, unless it turns out to be a stream or too large to store. A body of known length must arrive
+    /// within `timeout`.
     pub async fn read(response: Response, timeout: Duration) -> Result<ApiAnswer, CallError> {
         let (head, body) = response.into_parts();
         let length = body.size_hint().exact();
@@ -79,7 +81,7 @@ impl ApiAnswer {
         Ok(answer)
     }
 
-    /// Reads until the body ends or is too large to keep.
+    /// Reads until the body ends or is too large to store, and copies each chunk to `relay`.
     async fn read_on(&mut self, relay: Option<&Relay>) -> Result<(), CallError> {
         while self.read.len() <= BODY_BYTES_MAX
             && let Some(rest) = &mut self.rest
@@ -88,7 +90,7 @@ impl ApiAnswer {
                 self.rest = None;
                 break;
             };
-            // Trailers are not kept, so the first client doesn't get them either.
+            // Trailers are not stored, so the first client doesn't get them either.
             let Ok(chunk) = frame.map_err(|_| CallError::Lost)?.into_data() else { continue };
             self.read.extend_from_slice(&chunk);
             if let Some(relay) = relay {
@@ -98,35 +100,36 @@ impl ApiAnswer {
         Ok(())
     }
 
-    /// Whether more is to come that can be kept.
+    /// Returns whether the body is unfinished and still small enough to store.
     pub fn is_stream(&self) -> bool {
         self.rest.is_some() && self.read.len() <= BODY_BYTES_MAX
     }
 
-    /// Returns the response for the client, and the relay through which its body goes on.
+    /// Returns the response for the client, and the relay through which the rest of its body is sent.
     pub fn begin_response(&self) -> (Relay, Response) {
         let (relay, body) = Relay::open();
         relay.send(Bytes::copy_from_slice(&self.read));
         (relay, response(self.status, self.headers.clone(), body))
     }
 
-    /// Passes a stream on until it ends, or is too large or too long to keep.
+    /// Relays a stream to the client until it ends, or becomes too large or too long-running to store.
     pub async fn follow(&mut self, relay: &Relay) -> Result<(), CallError> {
         let until = Instant::now() + Duration::from_millis(CALL_MS_MAX);
         timeout_at(until, self.read_on(Some(relay))).await.unwrap_or(Ok(()))
     }
 
-    /// What has not been read.
+    /// Returns the unread rest of the body.
     pub fn into_rest(self) -> Body {
         self.rest.unwrap_or_default()
     }
 
-    /// The body, if all of it has been read.
+    /// Returns the body if all of it has been read.
     pub fn whole(&self) -> Option<&[u8]> {
         self.rest.is_none().then_some(&self.read)
     }
 
-    /// What is kept of it.
+    /// Returns the form in which the response is stored. If it is incomplete or too large, that is only its status and
+    /// a marker.
     pub fn stored(&self) -> Stored {
         let status = self.status.as_u16();
         let stored = self.whole().zip(kept_headers(&self.headers)).map(|(body, headers)| {
@@ -143,7 +146,7 @@ impl ApiAnswer {
     }
 }
 
-/// `None` if they are too large.
+/// Returns the headers to store for replay, or `None` if they are too large.
 fn kept_headers(headers: &HeaderMap) -> Option<Vec<(String, HeaderValues)>> {
     let mut cleaned = headers.clone();
     headers::to_client(&mut cleaned, StatusCode::OK);
@@ -183,7 +186,7 @@ impl From<ApiAnswer> for Response {
     }
 }
 
-/// The answer that a retry with these headers gets.
+/// Rebuilds a stored response for a retry with the request headers `retry`.
 pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
     if stored.headers.iter().any(|(name, _)| name == NOT_KEPT) {
         let detail = format!(
@@ -200,7 +203,7 @@ pub fn replay(stored: Stored, retry: &HeaderMap) -> Result<Response, Problem> {
     *response.status_mut() = StatusCode::from_u16(stored.status).unwrap_or_default();
     let headers = response.headers_mut();
     for (name, values) in &stored.headers {
-        // A person may have settled the key with headers that HTTP doesn't know.
+        // An operator may have settled the key with a response whose headers are not valid HTTP.
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else { continue };
         for value in values.all().iter().filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok()) {
             headers.append(name.clone(), value);

@@ -1,7 +1,7 @@
-//! Bounds the memory of responses that the gate has read whole, and that their clients have not.
+//! Limits the memory of responses that the gate has buffered, but that their clients have not read yet.
 //!
-//! Once the upstream has acted, its response can't be refused. So a request reserves the size of the largest one that
-//! is stored, and gives back what its response doesn't need.
+//! Once the upstream has acted, its response can't be rejected. So each request first reserves the size of the largest
+//! storable response, and later releases what it doesn't need.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -17,13 +17,14 @@ use onceward_core::{fair::Shares, idempotency::bounds::BODY_BYTES_MAX};
 use onceward_http::{bounds::BODY_BYTES_UNCOUNTED, call::counted};
 use parking_lot::{Mutex, MutexGuard};
 
-/// One account gets at most half of it, so that its slow clients don't stop the others.
+/// A node's memory budget for buffered responses. One account gets at most half of it, so that its slow clients can't
+/// block the others.
 pub struct ResponseBudget {
     shares: Mutex<Shares<u64>>,
     hasher: RandomState,
 }
 
-/// Dropping it gives its bytes back.
+/// A reserved part of the [`ResponseBudget`], which is released on drop.
 pub struct Reservation {
     budget: Arc<ResponseBudget>,
     account_hash: u64,
@@ -55,7 +56,8 @@ impl Drop for Reservation {
 }
 
 impl Reservation {
-    /// Ties the reservation to the bytes of the response. hyper drops a body long before it has written those.
+    /// Shrinks the reservation to the response's size, and ties it to the body's bytes. Tying it to the body wouldn't
+    /// work, because hyper drops that long before it has written the bytes.
     pub async fn spend_on(mut self, response: Response) -> Response {
         let (head, body) = response.into_parts();
         let body = match body.size_hint().exact().map(|bytes| bytes as usize) {
@@ -75,7 +77,8 @@ impl Reservation {
         self.bytes = self.bytes.min(bytes);
     }
 
-    /// The gate reads ahead only what it can store. The rest comes as fast as the client reads it.
+    /// Holds the reservation for the part of a stream that the gate may buffer. The rest is read only as fast as the
+    /// client reads it.
     fn spend_on_stream(self, body: Body) -> Body {
         let (mut reserved, mut passed) = (Some(Arc::new(self)), 0);
         Body::new(body.map_frame(move |frame| {

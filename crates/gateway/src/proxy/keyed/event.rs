@@ -1,4 +1,5 @@
-//! The event that an answer announces. It is published by the command that stores the answer.
+//! Builds the webhook event that an upstream requests in its response headers. The command that stores the response
+//! also publishes the event.
 
 use axum::http::HeaderName;
 use onceward_api::webhooks::message;
@@ -7,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use super::{KeyedRequest, answer::ApiAnswer, hex};
 
-/// The API announces an event with them. The body of its answer is the payload.
+/// The response headers in which the upstream names an event's type and id. The response body is the payload.
 const EVENT: HeaderName = HeaderName::from_static("onceward-event");
 const EVENT_ID: HeaderName = HeaderName::from_static("onceward-event-id");
 

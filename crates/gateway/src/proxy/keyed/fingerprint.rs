@@ -1,4 +1,4 @@
-//! What makes a retry the same request as the first one with its key.
+//! Request fingerprints, which distinguish a retry from a different request with the same idempotency key.
 
 use std::borrow::Cow;
 
@@ -11,27 +11,27 @@ use onceward_core::{
 use super::{ApiRequest, hex};
 use crate::proxy::multipart;
 
-/// Nodes of format 2 know only the fingerprint of method, target and body. A record keeps its fingerprint when the
-/// cluster rises, so a request has both, and the other one is tried after a mismatch.
+/// A request's fingerprint in both versions. Format 2 hashes only the method, target and body, and later formats add
+/// the gate. A record keeps its fingerprint across a format upgrade, so the other version is tried after a mismatch.
 pub struct Fingerprints {
-    /// A new record gets this one.
+    /// The version for the cluster's current format, which a new record gets.
     pub current: String,
     pub other: String,
 }
 
 impl Fingerprints {
-    /// `overrides` are the other methods that its headers name.
+    /// Computes both fingerprints. `overrides` are the methods named in the request's method override headers.
     pub fn of(gate: &Gate, host: &str, request: &ApiRequest, overrides: &[String], format: Format) -> Fingerprints {
         let ApiRequest { method, uri, headers, body } = request;
         let methods = overrides.iter().fold(Cow::Borrowed(method.as_str()), |all, it| format!("{all} {it}").into());
         let (method, target) = (methods.as_bytes(), uri.path_and_query().map_or("/", |target| target.as_str()));
         let of_format_2 = hash([method, target.as_bytes(), body]);
-        // The names below a wildcard may be different tenants. Other hosts may be names of nodes, which differ between
-        // retries.
+        // Include the host only if it matches a wildcard, whose subdomains may be different tenants. Other hosts may be
+        // node names, which differ between retries.
         let is_below = |name: &String| name.strip_prefix('*').is_some_and(|end| !end.is_empty() && host.ends_with(end));
         let host = if gate.spec.hosts.iter().any(is_below) { host } else { "" };
         let head = [gate.name.as_str().as_bytes(), host.as_bytes(), method, target.as_bytes()].into_iter();
-        // Clients draw a new boundary for each attempt.
+        // Leave out multipart boundaries, because clients generate a new one for each attempt.
         let with_gate = match multipart::split(headers, body) {
             Some(parts) => hash(head.chain(parts)),
             None => hash(head.chain([body.as_ref()])),

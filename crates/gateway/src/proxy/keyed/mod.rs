@@ -1,5 +1,5 @@
-//! Requests with an idempotency key. The API is called once, by this node. The call goes on if the client leaves, and
-//! retries get its answer.
+//! Handles requests with an idempotency key. This node calls the upstream once and stores the response, which retries
+//! then get. The call continues if the client disconnects.
 
 mod answer;
 mod budget;
@@ -46,15 +46,17 @@ use crate::{
     bounds::{CALL_LEASE_MS, REPEAT_FOR, RETRY_WAIT_MS},
 };
 
-/// The API can store it with what it does: a smaller one comes from an earlier call.
+/// The header with the attempt's fencing token. The upstream can store it with its writes, and recognise an earlier
+/// attempt by its smaller token.
 const TOKEN: HeaderName = HeaderName::from_static("onceward-token");
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
-/// A record has this much of its path. It never has the query, which may hold secrets.
+/// How much of the request's path is stored in the key's record. The query is never stored, because it may hold
+/// secrets.
 const PATH_CHARS_KEPT: usize = 200;
 const REPEAT_PAUSE: Duration = Duration::from_millis(100);
 
-/// A request to the API.
+/// A request to the upstream, with its body buffered.
 pub struct ApiRequest {
     pub method: Method,
     pub uri: Uri,
@@ -62,25 +64,25 @@ pub struct ApiRequest {
     pub body: Bytes,
 }
 
-/// A request with its key.
+/// A request with an idempotency key, and everything that is needed to run it in its own task.
 pub struct KeyedRequest {
     pub gateway: Arc<Gateway>,
     pub gate: GateName,
     pub spec: KeyedSpec,
     pub account: Account,
     pub key: Key,
-    /// Identifies this attempt, so that a lost answer to `begin` costs nothing.
+    /// A random id of this attempt, which makes it safe to retry `begin` if its reply is lost.
     pub attempt: String,
     pub fingerprints: Fingerprints,
     pub(super) target: Target,
-    /// How long the API may be silent within the body of its answer.
+    /// The idle timeout within the upstream's response body.
     pub idle_timeout: Duration,
     pub request: ApiRequest,
 }
 
 type Client = oneshot::Sender<Result<Response, Problem>>;
 
-/// The key of a request. The errors have the titles of the IETF draft
+/// Returns the request's idempotency key. The errors use the titles of the IETF draft
 /// (<https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>).
 pub fn key_of(gate: &GateSpec, headers: &HeaderMap, required: bool) -> Result<Option<Key>, Problem> {
     let mut values = headers.get_all(gate.key_header()).iter();
@@ -97,12 +99,12 @@ pub fn key_of(gate: &GateSpec, headers: &HeaderMap, required: bool) -> Result<Op
     Key::parse(value).map(Some).map_err(|error| Problem::invalid(format!("Idempotency-Key {error}")))
 }
 
-/// The errors about keys are written for the usual header. This puts the gate's own in its place.
+/// Replaces `Idempotency-Key` in an error message with the header name that this gate uses.
 pub fn with_header_of(gate: &GateSpec, problem: Problem) -> Problem {
     Problem { detail: problem.detail.replace(DEFAULT_KEY_HEADER, gate.key_header()), ..problem }
 }
 
-/// A tunnel has no answer that could be stored.
+/// Rejects an idempotency key on a WebSocket upgrade, which has no response that could be stored.
 pub fn check_kind(request: &HeaderMap) -> Result<(), Problem> {
     match headers::is_upgrade(request) {
         true => Err(Problem::invalid("an Idempotency-Key can't be used with upgrades to WebSocket")),
@@ -111,7 +113,8 @@ pub fn check_kind(request: &HeaderMap) -> Result<(), Problem> {
 }
 
 impl KeyedRequest {
-    /// Does everything that the request needs, also after the client has its answer or has left.
+    /// Claims the key, and then calls the upstream or replays the stored response. The result goes to `client`. It runs
+    /// to the end even after the client has its response or has disconnected.
     pub async fn run(mut self, tab: Option<Tab>, client: Client) {
         if faults::active(Fault::CallBeforeBegin) {
             let _ = self.call(0, None).await;
@@ -121,12 +124,13 @@ impl KeyedRequest {
             mem::swap(&mut self.fingerprints.current, &mut self.fingerprints.other);
             begun = self.begin().await;
         }
-        // Unless the API is called, the leases cost nothing. They end before the client has its answer.
+        // If the upstream won't be called, drop the lease guard now, so that the leases are settled at no cost before
+        // the client gets its response.
         let tab = tab.filter(|_| matches!(begun, Ok(BeginAnswer::Started { .. })));
         let answer = match begun {
             Ok(BeginAnswer::Started { token, .. }) => return self.work(token, tab, client).await,
             Ok(BeginAnswer::Completed(done)) => replay(done.response, &self.request.headers),
-            // An attempt is only retired after its last `begin`.
+            // `Retired` can't be meant for this call, because an attempt is retired only after its last `begin`.
             Ok(BeginAnswer::InProgress { .. } | BeginAnswer::Retired) => Err(outstanding()),
             Ok(BeginAnswer::Indeterminate) => Err(Problem::new(
                 Code::Indeterminate,
@@ -145,12 +149,12 @@ impl KeyedRequest {
                 return self.free_unclear().await;
             }
         };
-        // If the receiver is gone, so is the client.
+        // Sending fails only if the client has disconnected.
         let _ = client.send(answer);
     }
 
-    /// Repeats a `begin` whose answer is lost. The result is unknown if one of them may have got the key, or may still
-    /// get it.
+    /// Claims the key, retrying if a reply is lost. Returns `ServiceError::Unknown` if at the deadline one of the tries
+    /// may have claimed the key, or may still do so.
     async fn begin(&self) -> Result<BeginAnswer, ServiceError> {
         let until = Instant::now() + DEADLINE;
         let mut is_unclear = false;
@@ -182,7 +186,8 @@ impl KeyedRequest {
         }
     }
 
-    /// The API was not called, but the key may be held for it. Otherwise retries would wait for nothing.
+    /// Frees the key in case a `begin` with an unknown outcome has claimed it. The upstream was not called, so retries
+    /// would otherwise wait for nothing.
     async fn free_unclear(&self) {
         let until = Instant::now() + REPEAT_FOR;
         while Instant::now() < until {
@@ -204,7 +209,7 @@ impl KeyedRequest {
             Ok(answer) if answer.is_stream() => return self.stream(token, answer, client).await,
             Ok(answer) => {
                 let command = self.completion(token, &answer);
-                // The client gets the answer afterwards, so that no retry gets another one.
+                // Respond only after the response is stored, so that no retry can get a different one.
                 let tell = |stored: Result<(), Problem>| drop(client.send(stored.map(|()| answer.into())));
                 return self.holding(token, self.complete(command, tell)).await;
             }
@@ -221,7 +226,7 @@ impl KeyedRequest {
         let _ = client.send(result);
     }
 
-    /// Passes an answer on as it comes. The client sees its end only if it is stored.
+    /// Streams the response to the client while it is read. The client sees its end only after it has been stored.
     async fn stream(&self, token: u64, mut answer: ApiAnswer, client: Client) {
         let (relay, response) = answer.begin_response();
         let _ = client.send(Ok(response));
@@ -245,7 +250,7 @@ impl KeyedRequest {
             tab.as_ref().and_then(|tab| tab.usage_asked.as_ref()).map_or(body.clone(), |it| it.in_whole(body.clone()));
         headers.insert(TOKEN, HeaderValue::from(token));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
-        // A retry may come from a client that reads no compressed answers.
+        // A retry may come from a client that doesn't accept compressed responses.
         headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let request = request_to(method, uri, headers, Body::from(body));
         let (upstreams, target, idle_timeout) =
@@ -261,7 +266,7 @@ impl KeyedRequest {
         ApiAnswer::read(response?, self.target.timeout).await
     }
 
-    /// Renews the lease while the work runs.
+    /// Runs `work`, and renews the key's lease meanwhile.
     async fn holding<T>(&self, token: u64, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
@@ -276,7 +281,8 @@ impl KeyedRequest {
         }
     }
 
-    /// If it fails, the next one may succeed. If another attempt took over, nothing can be done about this call.
+    /// Sets the key's lease to `lease_ms` from now. A failure is only logged, because the next renewal may succeed. A
+    /// takeover is ignored, because the running call can't be undone.
     async fn extend(&self, token: u64, lease_ms: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
         let extend = ExtendCommand { account, key, token, lease_us: lease_ms * 1_000, wall_ms: 0 };
@@ -285,13 +291,14 @@ impl KeyedRequest {
         }
     }
 
-    /// Nobody knows whether the API did something. The lease ends now, and what is set for that case happens.
+    /// Ends the lease at once because it is unknown whether the upstream acted, so that the route's `on_lease_expiry`
+    /// applies. Returns the error for the client.
     async fn lose(&self, token: u64) -> Problem {
         self.extend(token, 0).await;
         CallError::Lost.into()
     }
 
-    /// The API did nothing, so the next request with the key is the first one again.
+    /// Frees the key because the upstream did nothing, so that the next request with it counts as the first.
     async fn free(&self, token: u64) {
         let (account, key) = (self.account.clone(), self.key.clone());
         let retires = self.gateway.api.service.format().has(Capability::RetiredAttempts);
@@ -314,8 +321,8 @@ impl KeyedRequest {
         CompleteCommand { account, key, token, response: response.into(), wall_ms: 0, publishing, trace: None }
     }
 
-    /// Stores the answer, and repeats that until it is certain. `tell` learns the outcome, or after a while that it is
-    /// unknown.
+    /// Stores the response, retrying while the outcome is unknown. `notify` is called once: with the result, or with an
+    /// error if that is still unknown at the deadline.
     async fn complete(&self, command: CompleteCommand, tell: impl FnOnce(Result<(), Problem>)) {
         let (begun, mut waiting) = (Instant::now(), Some(tell));
         while begun.elapsed() < REPEAT_FOR {
@@ -324,7 +331,7 @@ impl KeyedRequest {
                 let Some(tell) = waiting else { return };
                 return tell(match reply {
                     CompleteReply::Completed { .. } => Ok(()),
-                    // Another attempt took over, or a person settled the key. Its answer counts.
+                    // Another attempt took over, or an operator settled the key, so that response is the valid one.
                     _ => Err(outstanding()),
                 });
             }

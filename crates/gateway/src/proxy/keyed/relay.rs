@@ -1,4 +1,4 @@
-//! The body of a response that a client reads while the call that stores it goes on.
+//! A channel that streams a response body to the client while the task that stores it is still reading it.
 
 use std::{
     pin::Pin,
@@ -10,8 +10,8 @@ use bytes::Bytes;
 use hyper::body::Frame;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// The writing side. It never waits for the client, so its user must bound what it sends. If it is dropped before
-/// [`Relay::end`], the client's response breaks off.
+/// The sending half of a streamed response body. The channel is unbounded, so the caller must limit what it sends. If
+/// it is dropped before [`BodyRelay::end`], the client's response is aborted.
 pub struct Relay(UnboundedSender<Relayed>);
 
 enum Relayed {
@@ -31,11 +31,11 @@ impl Relay {
     }
 
     pub fn send(&self, chunk: Bytes) {
-        // The client may have left.
+        // Sending fails only if the client has disconnected.
         let _ = self.0.send(Relayed::Chunk(chunk));
     }
 
-    /// The client reads `rest` by itself.
+    /// Ends the relayed part. The client then reads `rest` directly.
     pub fn end(self, rest: Body) {
         let _ = self.0.send(Relayed::Rest(rest));
     }

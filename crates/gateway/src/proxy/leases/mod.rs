@@ -1,11 +1,13 @@
-//! Calls that hold leases: slots, and estimates whose real cost is known only from the answer.
+//! Upstream calls that hold leases: concurrency slots, and estimated costs whose real value is known only from the
+//! response.
 //!
-//! One task makes the check, renews the leases and settles them, whatever becomes of the client. The request only has a
-//! [`Tab`], and the task settles when that is dropped. So no way out of a call can forget it.
+//! One task makes the check, renews the leases and settles them, whatever happens to the client. The request only holds
+//! a [`LeaseGuard`], and the task settles when that is dropped. So no code path can forget to settle.
 //!
-//! - [`task`]: the check, the renewals and the settlement; [`report`]: what the call has cost
-//! - [`tab`]: the side of the request, which watches the answer; [`read_on`]: the same after its client has left
-//! - [`quotas`]: what a request has taken without a lease
+//! - [`task`]: the check, the renewals and the settlement; [`cost`]: what the call has cost
+//! - [`guard`]: the request's side, which observes the response; [`background_read`]: the same after the client has
+//!   disconnected
+//! - [`quotas`]: refunds of quota units that were taken without a lease
 
 mod quotas;
 mod read_on;
@@ -47,17 +49,18 @@ use crate::{
 };
 
 pub struct Leases {
-    /// The policies that count slots. Their shards say so by refusing a check without a lease.
+    /// The policies that are known to count concurrency slots. The node learns this when a shard rejects a check
+    /// without a lease.
     slots: ArcSwap<BTreeSet<String>>,
     tasks: TaskTracker,
     stopping: CancellationToken,
-    /// The places for calls whose clients have left.
+    /// Permits that limit the calls which continue after their client has disconnected.
     reading_on: Arc<Semaphore>,
-    /// The places for calls whose checks have had no answer.
+    /// Permits that limit the calls which keep retrying their settlement after a check with an unknown outcome.
     unsure: Arc<Semaphore>,
 }
 
-/// What an admitted request has taken.
+/// The leases and quota units that an admitted request has taken.
 #[derive(Default)]
 pub struct Taken {
     pub leased: Option<(Tab, Settlement)>,
@@ -70,7 +73,8 @@ impl Leases {
         Leases { slots: ArcSwap::default(), tasks, stopping: CancellationToken::new(), reading_on, unsure }
     }
 
-    /// Checks the limits of a request, with a lease for each one that needs it. Their headers go to `told`.
+    /// Checks a request's limits, with a lease for each one that needs it. The rate limit headers are written to
+    /// `told`.
     pub async fn admit(
         &self,
         context: &RequestContext<'_>,
@@ -103,19 +107,21 @@ impl Leases {
         }
     }
 
-    /// Gives back what a request has taken that never reached the API. That goes on if the client stops waiting.
+    /// Refunds the quota units of a request that never reached the upstream. The refund continues if the client stops
+    /// waiting.
     pub async fn give_back(&self, gateway: &Arc<Gateway>, quotas: TakenQuotas) {
         let _ = timeout(SETTLE_WAIT, self.tasks.spawn(quotas.give_back(gateway.clone()))).await;
     }
 
-    /// Settles the leases of the calls that are still running, because the node ends now.
+    /// Settles the leases of the calls that are still running, because the node is shutting down.
     pub async fn abandon(&self) {
         self.stopping.cancel();
-        // What is not settled by then expires.
+        // Leases that aren't settled within this time expire.
         let _ = timeout(SETTLE_WAIT, self.tasks.wait()).await;
     }
 
-    /// A quota that is billed has a lease too, so that it charges only calls that may have reached the API.
+    /// Returns whether a limit needs a lease: it depends on the response, counts slots, or is billed. A billed quota
+    /// has one so that it charges only calls that may have reached the upstream.
     fn is_leased(&self, gateway: &Gateway, limit: &LimitSpec) -> bool {
         let policy = limit.policy.as_str();
         limit.options.awaits_answer()
@@ -149,12 +155,12 @@ impl Leases {
         let ended = self.stopping.child_token();
         let mut tab = Tab::new(report.clone(), ended.clone(), read_on);
         let ((tell, told), (settling, settled)) = (oneshot::channel(), oneshot::channel());
-        // A client could repeat the id of its request, so this one is the node's own.
+        // Use a fresh id rather than the client's request id, which a client could reuse.
         let (request_id, asked) = (secret_id(), items.clone());
         let task = Task::new(context, request_id.clone(), report, ended.clone());
         let (span, unsure) = (Span::part("lease", SpanKind::Internal), self.unsure.clone());
         self.tasks.spawn(async move { span.around(task.run(asked, tell, settling, &unsure)).await }.in_current_span());
-        // It is only dropped without an answer if it panicked.
+        // The sender is dropped without a result only if the task panicked.
         let checked: Checked = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
         if let Ok(answer @ CheckAnswer { decision, .. }) = &checked
             && decision.allowed

@@ -1,5 +1,5 @@
-//! What a request has taken from quotas for good. It comes back if the gate itself answers 503, because quotas are
-//! billed. Rates keep their tokens, so that they still bound the retries.
+//! The quota units that a request has taken without a lease. They are refunded if the gate itself responds with 503,
+//! because quotas are billed. Rate limits are not refunded, so that they still bound the retries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 
 #[derive(Default)]
 pub struct TakenQuotas {
-    /// Each counter occurs once.
+    /// One item for each quota counter, with the total cost.
     items: Vec<CheckItem>,
     request_id: Option<String>,
 }
@@ -43,7 +43,7 @@ impl TakenQuotas {
         .await;
     }
 
-    /// Returns false if it is safe and worth repeating.
+    /// Tries the refund once. Returns false if it should be retried, which is then safe.
     async fn try_once(&self, gateway: &Gateway, item: &CheckItem) -> bool {
         let (CheckItem { policy, key, cost, .. }, service) = (item.clone(), &gateway.api.service);
         match self.request_id.clone() {

@@ -1,5 +1,5 @@
-//! A call with leases goes on for a while after its client has left. The API works on, and its answer has yet to tell
-//! the cost.
+//! Keeps reading a response with leases for a while after its client has disconnected. The upstream continues its work,
+//! and the response has yet to report the cost.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -12,12 +12,12 @@ use crate::bounds::READ_ON_BYTES_MAX;
 
 pub struct ReadOn {
     pub(super) time: Duration,
-    /// No client's connection bounds these calls any more.
+    /// Permits that limit these reads, which the limit on client connections doesn't cover.
     pub(super) places: Arc<Semaphore>,
 }
 
 impl ReadOn {
-    /// Reads a body to its end once it is there. It is dropped at once if the node has no place for it.
+    /// Spawns a task that awaits `body` and reads it to its end. If no permit is free, the call is dropped at once.
     pub(super) fn spawn(self, report: Arc<Report>, body: impl Future<Output = Option<Body>> + Send + 'static) {
         let place = self.places.try_acquire_owned().ok().filter(|_| !self.time.is_zero());
         report.seen().is_cut_off = place.is_none();

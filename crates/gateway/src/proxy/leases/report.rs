@@ -1,4 +1,4 @@
-//! What is known about a call, and what it therefore costs under each of its limits.
+//! Tracks the progress of an upstream call, and computes from it what the call costs under each of its limits.
 
 use std::borrow::Borrow;
 
@@ -15,18 +15,18 @@ use crate::proxy::usage::reader::{Reading, UsageReader};
 const COST: HeaderName = HeaderName::from_static("onceward-cost");
 
 pub struct Report {
-    /// These are the items whose policy and key have a lease.
+    /// The checks whose counter has a lease, each with its limit.
     lines: Vec<(CheckItem, LimitSpec)>,
     seen: Mutex<Seen>,
 }
 
 #[derive(Default)]
 pub struct Seen {
-    /// The API may have got the request.
+    /// Whether the upstream may have received the request.
     pub is_sent: bool,
-    /// The answer was read to its end.
+    /// Whether the response was read to its end.
     pub is_whole: bool,
-    /// The client has left, and the gate has not read on to the end.
+    /// Whether the client disconnected and the gate did not read the rest of the response.
     pub is_cut_off: bool,
     status: Option<StatusCode>,
     header: Reading,
@@ -51,8 +51,8 @@ impl Report {
         self.lines.iter().any(|(_, limit)| limit.options.reads_usage())
     }
 
-    /// Returns each lease once. Its action depends on what the call costs if it ends now, and on whether the lease has
-    /// named a cost for its expiry.
+    /// Returns one item for each leased counter. `action` gets the call's cost so far, and whether the lease has a
+    /// separate cost for its expiry.
     fn leases(&self, note: impl Fn(&'static str), action: impl Fn(u64, bool) -> LeaseAction) -> Vec<LeaseItem> {
         let seen = self.seen();
         let is_first = |at: usize, item| !self.lines[..at].iter().any(|(other, _)| other.is_on_counter_of(item));
@@ -65,7 +65,8 @@ impl Report {
         self.lines.iter().enumerate().filter(|(at, (item, _))| is_first(*at, item)).map(|(_, it)| lease(it)).collect()
     }
 
-    /// If the node dies, the call costs what it has come to at its last renewal.
+    /// Returns the items that renew the leases. Where a lease has a cost for its expiry, that is set to the cost so
+    /// far, which is charged if the node dies.
     pub fn renewal(&self, lease_us: u64) -> Vec<LeaseItem> {
         self.leases(drop, |expiry_cost, is_priced| match is_priced {
             true => LeaseAction::Reprice { lease_us, expiry_cost },
@@ -91,7 +92,7 @@ impl Seen {
 
     fn cost(&self, estimate: u64, limit: &LimitSpec, note: impl Fn(&'static str)) -> u64 {
         let options = &limit.options;
-        // Without a status, the call counts. Otherwise a guess would be free for whoever hangs up.
+        // A call without a status is charged. Otherwise a client could guess passwords for free by disconnecting early.
         let is_free = |status: StatusCode| !options.counts.is_empty() && !options.counts.contains(&status.as_u16());
         if !self.is_sent || self.status.is_some_and(is_free) {
             return 0;
@@ -99,13 +100,14 @@ impl Seen {
         let (reading, text, is_final) = match options.settle {
             None => return estimate,
             Some(CostSource::Header) => (self.header, 0, self.status.is_some()),
-            // The text of an error is no output, and may repeat the prompt.
+            // The text of an error response is not model output, and may echo the prompt, so it isn't counted.
             Some(source) if self.status.is_some_and(|status| !status.is_success()) => {
                 (self.body.total(source), 0, self.is_whole)
             }
             Some(source) => (self.body.total(source), self.body.unreported(), self.is_whole),
         };
-        // A prompt and a model's reasoning show only in the usage, which a client must not be able to avoid.
+        // Prompt and reasoning tokens appear only in the reported usage. So a call that was cut off costs at least its
+        // estimate, or a client could avoid them by disconnecting.
         let least = if self.is_cut_off { estimate } else { limit.cost.min(estimate) };
         let (cost, outcome) = match (reading, is_final) {
             (Reading::Cost(cost), true) if text == 0 || self.body.has_last_event() => (cost, "reported"),

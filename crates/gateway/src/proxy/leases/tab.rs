@@ -1,5 +1,5 @@
-//! The request's side of its leases. The [`Tab`] goes with the call to the API, and the [`Settlement`] stays with the
-//! client.
+//! The request's side of its leases. The [`LeaseGuard`] travels with the upstream call, and the [`SettlementWait`]
+//! stays with the client's response.
 
 use std::{
     pin::Pin,
@@ -28,11 +28,11 @@ use crate::{
 
 type Polled = Option<Result<Frame<Bytes>, axum::Error>>;
 
-/// Notes what becomes of a call. The leases are settled when it is dropped.
+/// A guard for the leases of an upstream call. It records the call's progress, and dropping it settles the leases.
 pub struct Tab {
     report: Arc<Report>,
     pub(super) has_slot: bool,
-    /// `None` once the client has left.
+    /// The settings for reading on after a disconnect, or `None` once the client has disconnected.
     read_on: Option<ReadOn>,
     pub usage_asked: Option<UsageAsked>,
     _ends: DropGuard,
@@ -45,12 +45,12 @@ impl Tab {
         Tab { report, has_slot: false, read_on: Some(read_on), usage_asked: None, _ends: ended.drop_guard() }
     }
 
-    /// Returns whether the cost is in the body of the answer.
+    /// Returns whether the call's cost has to be read from the response body.
     pub fn reads_body(&self) -> bool {
         self.report.reads_body()
     }
 
-    /// Makes the call. The answer keeps the tab for as long as the call needs its leases.
+    /// Runs the upstream call. The guard moves into the response for as long as the call needs its leases.
     pub async fn watch(self, call: impl Future<Output = Called> + Send + 'static) -> Called {
         self.report.seen().is_sent = true;
         let mut waiting = Waiting(Some((self, call.boxed())));
@@ -78,7 +78,8 @@ impl Tab {
     }
 }
 
-/// A call whose answer has not begun.
+/// An upstream call that has no response yet. If it is dropped because the client disconnected, the call continues in
+/// the background.
 struct Waiting(Option<(Tab, BoxFuture<'static, Called>)>);
 
 impl Drop for Waiting {
@@ -91,7 +92,8 @@ impl Drop for Waiting {
     }
 }
 
-/// The body of the API's answer. It drops the tab before it yields its last frame.
+/// An upstream's response body that holds the lease guard and scans for usage. It drops the guard before it yields its
+/// last frame.
 struct Watched {
     body: Body,
     tab: Option<Tab>,
@@ -138,8 +140,8 @@ impl HttpBody for Watched {
     }
 }
 
-/// Keeps the end of a call from its client until the leases are settled. So the client's next call is not refused
-/// because of this one.
+/// Holds back the end of a response until its leases are settled, so that the client's next call isn't denied because
+/// of this one.
 pub struct Settlement {
     ended: CancellationToken,
     settled: BoxFuture<'static, ()>,
@@ -157,7 +159,8 @@ impl Settlement {
         }
         let (head, body) = answer?.into_parts();
         let mut body = Delayed { body, settlement: Some(self), held: None };
-        // A client may go on as soon as it has the status. A short body comes in one frame, so the head waits for that.
+        // A client may send its next request as soon as it has the status. A short body comes in one frame, so hold the
+        // head back until that frame is ready.
         if body.size_hint().exact().is_some_and(|length| length > 0)
             && let Ok(polled) = timeout(STREAM_AFTER, body.frame()).await
         {
@@ -167,7 +170,7 @@ impl Settlement {
     }
 }
 
-/// The body of the client's response.
+/// A response body whose last frame waits until the leases are settled.
 struct Delayed {
     body: Body,
     settlement: Option<Settlement>,

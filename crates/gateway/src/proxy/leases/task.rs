@@ -1,4 +1,4 @@
-//! The life of a call's leases: the check that takes them, their renewals, and their settlement.
+//! The background task that manages a call's leases: it makes the check that takes them, renews them, and settles them.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ use crate::{
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
 const LEASE: Duration = Duration::from_millis(CALL_LEASE_MS);
-/// The first pause before a settlement is repeated. Each is twice as long as the last, up to [`DEADLINE`].
+/// The first backoff before a settlement is retried. It doubles each time, up to [`DEADLINE`].
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 pub struct Task {
@@ -45,8 +45,9 @@ impl Task {
         Task { gateway: context.gateway.clone(), gate: context.gate.name.clone(), request_id, report, ended }
     }
 
-    /// `settling` is dropped once the client has no reason to wait any longer. A call that may have no leases is
-    /// settled beyond their length only while it has one of the `unsure` places.
+    /// Makes the check and sends its result to `result_sender`, renews the leases until the call ends, and settles
+    /// them. `settling` is dropped once the client needn't wait any longer. If the check's outcome is uncertain, the
+    /// settlement is retried beyond the length of a lease only with a permit from `uncertain_calls`.
     pub async fn run(
         self,
         items: Vec<CheckItem>,
@@ -55,17 +56,17 @@ impl Task {
         unsure: &Semaphore,
     ) {
         let checked = ask(&self.gateway, Mode::Enforce, &items, Some(&self.request_id)).await;
-        // A shard that didn't answer may have taken the leases all the same.
+        // A shard that didn't reply may still have granted the leases.
         let (is_admitted, is_unsure) = match &checked {
             Ok(answer) => (answer.decision.allowed, answer.degraded.iter().any(Option::is_some)),
             Err(error) => (false, *error == CheckError::Service(ServiceError::Unknown)),
         };
-        // If the receiver is gone, so is the tab.
+        // If the receiver has been dropped, so has the lease guard.
         let _ = tell.send(checked);
         if !is_admitted && !is_unsure {
             return;
         }
-        // Nobody waits for a shard that has just failed to answer.
+        // Don't make the client wait for a shard that has just failed to reply.
         let _settling = (!is_unsure).then_some(settling);
         tokio::select! {
             () = self.ended.cancelled() => {}
@@ -75,15 +76,15 @@ impl Task {
         let goes_on = place.as_ref().is_none_or(Result::is_ok);
         let items = self.report.settlement(&self.gateway.api.frontend.metrics);
         let outcomes = self.settle(&items, goes_on).await;
-        // The check may still be on its way.
+        // The check may still be in flight and take the leases later, so settle again after its deadline.
         if !is_admitted && outcomes.contains(&LeaseOutcome::NoLease) {
             sleep(DEADLINE).await;
             self.settle(&items, goes_on).await;
         }
     }
 
-    /// The call goes on if a renewal fails. The next one may succeed, and a lease that has expired can still be
-    /// settled.
+    /// Renews the leases forever. A failure doesn't stop the call: the next renewal may succeed, and an expired lease
+    /// can still be settled.
     async fn renew(&self) -> Infallible {
         let mut pause = LEASE / 3;
         loop {
@@ -111,7 +112,7 @@ impl Task {
         }
     }
 
-    /// Returns `None` if it is worth repeating.
+    /// Sends a lease command. Returns `None` if it should be retried.
     async fn submit(&self, items: &[LeaseItem]) -> Option<Vec<LeaseOutcome>> {
         let command = LeaseCommand { request_id: self.request_id.clone(), items: items.to_vec(), by_tenant: false };
         let is_open = |outcome: &LeaseOutcome| {

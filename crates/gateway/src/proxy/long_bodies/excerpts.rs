@@ -1,4 +1,4 @@
-//! Cuts a form or a JSON object into its fields while it passes, and keeps only the start of one at a time.
+//! Splits a streaming form or JSON object into its fields, and buffers only the start of one field at a time.
 
 use std::mem::take;
 
@@ -12,23 +12,23 @@ use crate::proxy::{
 
 pub const FIELD_BYTES_MAX: usize = 8 << 10;
 
-/// One field as a body of its own.
+/// One field of a streamed body, wrapped as a complete body so that the usual parsers can read it.
 #[derive(Debug, PartialEq)]
 pub enum Excerpt {
     Whole(Vec<u8>),
-    /// Only its name is right.
+    /// The field was too long, so its value is replaced by a placeholder.
     Cut(Vec<u8>),
-    /// Not even its name is known.
+    /// Not even the field's name could be read.
     Unreadable,
 }
 
 pub struct Cutter {
-    /// What stands between the fields of a form. It is empty for JSON.
+    /// The separator between the fields of a form. It is empty for JSON.
     delimiter: Vec<u8>,
-    /// These bytes may be the start of a delimiter.
+    /// The last bytes read, which may be the start of a delimiter.
     tail: Vec<u8>,
     json: Place,
-    /// A part has begun with CRLF, so a parser may take a bare LF for a byte of its head.
+    /// Whether a multipart part has begun with CRLF. If so, a parser may treat a bare LF as part of a header.
     has_crlf: bool,
     field: Vec<u8>,
     names: Vec<String>,
@@ -44,7 +44,7 @@ struct Place {
 }
 
 impl Place {
-    /// Returns the bytes from the first one that may end a member of the outermost object.
+    /// Skips ahead to the first byte that may end a top-level member, and returns the rest from there.
     fn skip<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
         let mut at = usize::from(!bytes.is_empty() && take(&mut self.is_escaped));
         while let Some(byte) = bytes.get(at) {
@@ -70,7 +70,8 @@ impl Place {
 }
 
 impl Cutter {
-    /// It leaves out most fields that have none of these names. `None` if parsers would cut the body differently.
+    /// Creates a splitter that skips most fields with none of these `names`. Returns `None` if parsers could split the
+    /// body differently.
     pub fn new(headers: &HeaderMap, names: Vec<String>) -> Option<Cutter> {
         let whole = kind_of(headers);
         let delimiter = match essence_of(&whole) {
@@ -90,7 +91,7 @@ impl Cutter {
         })
     }
 
-    /// Returns the fields that end with these bytes.
+    /// Consumes the next chunk, and returns the fields that it completes.
     pub fn read(&mut self, bytes: &[u8], is_last: bool) -> Vec<Excerpt> {
         if self.delimiter.is_empty() {
             self.read_json(bytes);
@@ -108,7 +109,8 @@ impl Cutter {
         take(&mut self.found)
     }
 
-    /// Returns how many of the last bytes may be a wanted field that has not ended. Django reads a form that breaks off.
+    /// Returns how many trailing bytes must be held back because they may be an unfinished wanted field. Django parses
+    /// a form even if it is cut off.
     pub fn undecided(&self) -> usize {
         if self.delimiter.is_empty() || self.field.len() == FIELD_BYTES_MAX {
             return 0;
@@ -136,7 +138,7 @@ impl Cutter {
             b'"' => at.is_in_string = !at.is_in_string,
             _ if at.is_in_string => {}
             _ if byte.is_ascii_whitespace() => return,
-            // Ruby reads comments.
+            // Ruby's JSON parser accepts comments, which this one can't follow.
             b'/' => {
                 at.is_over = true;
                 self.found.push(Excerpt::Unreadable);
@@ -194,7 +196,8 @@ impl Cutter {
                 Some(Excerpt::Unreadable)
             }
             Some(head) => is_wanted.then(|| Excerpt::Cut([start, head, some_value, end].concat())),
-            // curl calls any file a form, so only what pads a name counts there.
+            // curl labels any uploaded file as a form. So a long run without `=` is suspect only if it looks like a
+            // padded field name.
             None if delimiter == b"&" => {
                 let is_padding = |bytes: &[u8]| bytes.iter().all(|byte| b" +[]%205BbDd".contains(byte));
                 let is_named = self.names.iter().any(|name| may_mention(&field[..64], name));

@@ -1,5 +1,6 @@
-//! A body that is too large or too slow to be read first is searched for fields on its way to the API. Where one adds
-//! limits, the body waits for them. If they refuse, the API never gets its end.
+//! Scans a request body for fields while it streams to the upstream, if it is too large or too slow to buffer. When a
+//! field adds limits, the body pauses until they are checked. If they deny, the upstream never gets the end of the
+//! body.
 
 mod excerpts;
 
@@ -31,14 +32,15 @@ const TOO_LATE: &str = "comes too late for its route; put it into the query";
 pub struct LateFields {
     names: Vec<String>,
     honours_key: bool,
-    /// The fields with these names so far.
+    /// The fields with one of `names` that have been found so far.
     seen: Vec<Vec<u8>>,
-    /// The body goes on once it is told to.
+    /// The newly found fields, each batch with a sender that lets the paused body continue.
     found: mpsc::UnboundedReceiver<(Vec<Excerpt>, oneshot::Sender<()>)>,
 }
 
 impl LateFields {
-    /// A method that is named in the `start` of the body counts as in a short one.
+    /// Wraps `body` so that it is scanned as it is read. A `_method` field in the buffered `start` is applied at once,
+    /// as for a short body.
     pub fn watch(
         context: &RequestContext<'_>,
         found: &mut Found<'_, '_>,
@@ -85,7 +87,8 @@ impl LateFields {
         Ok((Body::new(StreamBody::new(frames)), LateFields { names, honours_key, seen: Vec::new(), found }))
     }
 
-    /// Never ends unless the request is refused. `plan` has what it was charged so far.
+    /// Checks the limits of each field that is found, and returns the first denial. It never completes otherwise.
+    /// `plan` has the checks that are already charged.
     pub async fn refusal<'v>(
         mut self,
         context: &RequestContext<'v>,
@@ -145,7 +148,8 @@ impl LateFields {
     }
 }
 
-/// Returns what a plan costs beyond what is charged. `None` if a call that has begun can't follow it.
+/// Adds the part of `plan`'s checks that isn't charged yet to `charged`, and returns it. Returns `None` if the plan
+/// can't be applied to a call that has already begun.
 fn add_uncharged(context: &RequestContext<'_>, plan: Plan<'_>, charged: &mut Plan<'_>) -> Option<Vec<CheckItem>> {
     let before = charged.checks.len();
     charged.may_reset = charged.may_reset.min(plan.may_reset);

@@ -1,4 +1,5 @@
-//! Where a stored event goes and which secrets sign it, however its gate was edited since it came.
+//! Decides to which route and path a stored event is forwarded, and which secrets sign it, taking into account any
+//! edits of its gate since it arrived.
 
 use onceward_core::gates::{GateSpec, ReceiveSpec, RouteSpec};
 use onceward_dispatch::{InboxEvent, Vault};
@@ -16,15 +17,15 @@ pub(super) struct Destination<'g> {
     pub route: &'g RouteSpec,
     pub spec: &'g ReceiveSpec,
     pub signer: Signer<'g>,
-    /// The numbers of the secrets that sign.
+    /// The indexes of the route's secrets that sign the event.
     pub secrets: Vec<usize>,
     pub target: String,
-    /// Where to try it if the upstream doesn't know the path of `target`.
+    /// A fallback path and query, to try if the upstream doesn't know the path of `target`.
     pub other_target: Option<String>,
 }
 
 impl<'g> Destination<'g> {
-    /// The error says why the event can't be sent.
+    /// Resolves the destination of `event`. The error says why it can't be sent.
     pub(super) fn of(
         event: &InboxEvent,
         (gate, inbox): (&'g GateSpec, &str),
@@ -41,12 +42,12 @@ impl<'g> Destination<'g> {
         };
         let respell = |route: &RouteSpec| route.path.respell(path, then.map(|then| &then.path));
         let of_inbox = gate.route_of_inbox(inbox);
-        // The path may have gone to a route for something else, while the inbox has moved with its own.
+        // The event's path may now belong to an unrelated route, while its own route has moved and kept the inbox.
         let has_moved = || of_inbox.is_some_and(|(route, spec)| can_sign(spec) && respell(route).is_some());
         let is_secret_in_use = || gate.receiving().any(|(_, spec)| has_secret(spec));
         let is_heir = |(route, spec): &(&RouteSpec, &'g ReceiveSpec)| {
             let Some(then) = then.filter(|_| spec.inbox.as_str() != inbox) else { return true };
-            // A wider route may have stood behind the event's own, with the same secret.
+            // A wider route with the same secret may have been shadowed by the event's own route.
             let is_within = then.path.covers_a_spelling_of(&route.path);
             match has_secret(spec) {
                 true => is_within || !has_moved(),
@@ -88,7 +89,7 @@ impl<'g> Destination<'g> {
             return Err(NO_SECRET.to_owned());
         }
         let respelled = respelled.map(|path| path + query);
-        // After an edit of the path, the event follows. Otherwise the provider's spelling is first.
+        // If the route's path was edited, use the new path. Otherwise try the provider's spelling first.
         let (target, other_target) = match respelled.filter(|target| *target != event.request.target) {
             Some(respelled) if before_edit.is_some() => (respelled, None),
             respelled => (event.request.target.clone(), respelled),

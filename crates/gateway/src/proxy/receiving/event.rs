@@ -1,4 +1,4 @@
-//! Makes the event that is stored of a verified request.
+//! Builds the stored event from a verified webhook request.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::proxy::{head::RequestParts, request_context::RequestContext};
 
-/// The type of an event whose provider names none.
+/// The event type that is used if the provider sends none.
 const UNTYPED: &str = "event";
 
 impl Reception<'_> {
@@ -75,7 +75,8 @@ impl Reception<'_> {
             .then(|| self.digest_of_format5(scheme, (&event_id, &named_type), &request, fill).into());
         let has_secrets = gateway.api.service.format().has(Capability::SubscriberSecrets);
         let subscriber = request.route.as_ref().filter(|_| has_secrets).map(|route| {
-            // The shown id has the URL as it was spelled, and a signature may fit several spellings.
+            // The displayed id hashes the URL as it was spelled, but one signature may be valid for several spellings.
+            // So duplicates are detected by the body alone.
             let id =
                 if named_id.is_none() && self.spec.public_url.is_some() { hashed(body()) } else { event_id.clone() };
             Box::new(self.subscriber(signer, (&id, &named_type), &request, &route.verified_by, fill))
@@ -97,7 +98,8 @@ impl Reception<'_> {
     }
 }
 
-/// Returns the parts of a JSON text around the numbers of all members with this name.
+/// Splits a JSON text around the numeric values of all fields named `member`, so that a hash of the parts ignores those
+/// values.
 fn without_numbers_of<'b>(member: Option<&str>, mut body: &'b [u8]) -> Vec<&'b [u8]> {
     let (name, mut parts) = (member.map(|member| format!("\"{member}\":")), Vec::new());
     while let Some(end) = name.as_ref().and_then(|name| Some(memmem::find(body, name.as_bytes())? + name.len())) {
@@ -114,7 +116,7 @@ fn hashed<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> Name {
         .expect("it has only letters, digits and a hyphen")
 }
 
-/// Writes a type such as `orders/create` or `Push Hook` with the characters that event types may have.
+/// Converts a provider's type, such as `orders/create` or `Push Hook`, to the characters that event types allow.
 fn event_type(text: &str) -> Name {
     let allowed = |it: char| match it {
         '/' | ':' | '.' => '.',

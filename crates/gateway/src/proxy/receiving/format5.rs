@@ -1,4 +1,5 @@
-//! How formats up to 5 know an event and its subscriber, and what their edits of a route are taken to mean.
+//! Compatibility with formats up to 5: how they identify an event and its subscriber, and how route edits that they
+//! didn't record are interpreted.
 
 use onceward_core::{
     gates::{KeyTemplate, RouteSpec, SignedBy},
@@ -10,7 +11,8 @@ use super::inboxes::inbox_of;
 use super::{Reception, signer::Fingerprints, subscriber::hash};
 
 impl Reception<'_> {
-    /// Nodes of format 5 compute the same, and the ids that they have stored have it.
+    /// Returns the digest by which format 5 detects duplicates. It must stay identical to what format 5 nodes compute
+    /// and have stored.
     pub(super) fn digest_of_format5(
         &self,
         scheme: &Scheme,
@@ -25,20 +27,22 @@ impl Reception<'_> {
     }
 }
 
-/// The routes around an event, if no write has recorded what replaced its secret. Formats up to 5 keep no such record,
-/// and later ones lose it with a deleted route or after many rotations.
+/// The routes that are relevant to a stored event, for guessing its signing secrets when no edit has recorded what
+/// replaced its own. Formats up to 5 keep no such record, and later ones lose it when a route is deleted or after many
+/// rotations.
 pub(super) struct UnrecordedEdit<'g> {
-    /// The route that the event follows.
+    /// The route that has inherited the event.
     pub heir: &'g RouteSpec,
-    /// The route for the path that it came to.
+    /// The route that now matches the event's original path.
     pub at_path: Option<&'g RouteSpec>,
-    /// The route for the path that the heir gives it, if it gives it one.
+    /// The route that matches the event's path as rewritten for `heir`, if it can be rewritten.
     pub at_target: Option<&'g RouteSpec>,
     pub is_secret_elsewhere: bool,
 }
 
 impl UnrecordedEdit<'_> {
-    /// Returns the numbers of the secrets that sign. There are none if the edit looks like a split.
+    /// Returns the indexes of the secrets to sign with. There are none if the edit looks like a split of the route
+    /// rather than a rotation.
     pub(super) fn guess(&self, request: &ReceivedRequest, inbox: &str, secrets: &Fingerprints) -> Vec<usize> {
         let (path, then) = (&self.heir.path, request.route.as_ref());
         let is_rotation = match then {
@@ -50,7 +54,7 @@ impl UnrecordedEdit<'_> {
                 (then.path == *path || has_moved)
                     && self.at_path.iter().chain(&self.at_target).all(|it| it.path == *path)
             }
-            // Format 4 has not stored the route. It had no wildcard if the inbox is named after the event's path.
+            // Format 4 didn't store the route. If the inbox is named after the event's path, the route had no wildcard.
             None => self.at_path.is_some() || self.at_target.is_none() || inbox_of(request.path_and_query().0) == inbox,
         };
         let candidates = if is_rotation { &secrets.present[..] } else { &[] };

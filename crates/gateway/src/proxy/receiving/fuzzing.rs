@@ -1,4 +1,4 @@
-//! What the fuzzer asks of a scheme and a request.
+//! The fuzzing entry point for verifying and signing webhook requests.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use onceward_core::gates::SignedBy;
@@ -6,12 +6,12 @@ use onceward_schemes::{scheme::Scheme, signature::Content};
 
 use super::handshake;
 
-/// It is text, base64 and hexadecimal.
+/// A secret that is valid as text, as base64 and as hexadecimal, so every scheme accepts it.
 const SECRET: &[u8] = b"abcd0123";
 const NOW_S: u64 = 1_800_000_000;
 
-/// Reads a request as a route does, and signs it again. The scheme must verify its own signature. Returns whether it
-/// could sign.
+/// Parses a request as a route does, signs it again, and asserts that the scheme verifies its own signature. Returns
+/// whether it could sign.
 pub fn receive(signed_by: &SignedBy, target: &str, headers: &[(&str, &str)], body: &[u8]) -> bool {
     let scheme = Scheme::of(signed_by).expect("a gate that was accepted has a scheme");
     let header = |(name, value): &(&str, &str)| {

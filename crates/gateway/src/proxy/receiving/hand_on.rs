@@ -1,4 +1,4 @@
-//! Hands a stored event to the upstream of its gate, with a new signature. The dispatchers say when.
+//! Forwards a stored event to its gate's upstream, with a fresh signature. The dispatchers decide when.
 
 use std::sync::{Arc, Weak};
 
@@ -30,7 +30,8 @@ use crate::{
     },
 };
 
-/// The dispatchers keep this, and the gateway keeps the dispatchers. So it must not keep the gateway.
+/// The gateway's implementation of event forwarding for the dispatchers. It holds a weak reference, because the gateway
+/// in turn owns the dispatchers.
 #[derive(Debug)]
 pub struct GateUpstreams(Weak<Gateway>);
 
@@ -44,7 +45,7 @@ impl Upstreams for GateUpstreams {
     fn limits(&self, inbox: &Inbox) -> Option<InboxLimits> {
         let (gates, (gate, name)) = (self.0.upgrade()?.api.service.gates_here()?, inbox.names());
         let gate = gates.named(gate)?;
-        // The events of an inbox without a route may go to any route, so they keep to the limits of all.
+        // The events of an inbox without a route may go to any route, so the strictest limits of all routes apply.
         let own = gate.spec.route_of_inbox(name).is_some();
         let specs = || gate.spec.receiving().map(|(_, spec)| spec).filter(|spec| !own || spec.inbox.as_str() == name);
         let rate = specs().filter_map(|spec| spec.rate_limit).min();
@@ -115,7 +116,7 @@ fn headers_of(event: &InboxEvent, gate: &Gate) -> HeaderMap {
     headers
 }
 
-/// Returns the upstream's answer with the beginning of its body.
+/// Sends the request, and returns the upstream's response with the start of its body.
 async fn call(
     gateway: &Gateway,
     gate: &Gate,
@@ -132,7 +133,7 @@ async fn call(
         }
     })?;
     let ((head, mut body), mut kept) = (answer.into_parts(), BytesMut::new());
-    // The status decides, so a body that breaks off is no failure.
+    // Only the status decides about success, so a truncated body is not a failure.
     let reading = async {
         while kept.len() <= ANSWER_BYTES_MAX
             && let Some(Ok(frame)) = body.frame().await

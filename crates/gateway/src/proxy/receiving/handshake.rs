@@ -1,23 +1,23 @@
-//! Before they send events to a URL, Slack and Meta ask it to repeat a challenge. The gate does that, and stores
-//! nothing.
+//! URL verification for Slack and Meta, which require a URL to echo a challenge before they send events to it. The gate
+//! responds itself, and stores nothing.
 
 use onceward_core::gates::{form_value, json_value};
 use onceward_schemes::signature::Wrong;
 use subtle::ConstantTimeEq;
 
-/// Returns the challenge, if this verified body has one.
+/// Returns the challenge to echo if this verified body is a Slack handshake.
 pub(super) fn of_slack(body: &[u8]) -> Option<String> {
     let member = |name| json_value(body, name).ok().flatten();
     let challenge = member("type").filter(|it| it == "url_verification").and_then(|_| member("challenge"));
     challenge.or_else(|| is_ssl_check(body).then(String::new))
 }
 
-/// Returns whether Slack only tries the certificate. Such a request may lack a signature.
+/// Returns whether this is Slack's certificate check, which may come without a signature.
 pub(super) fn is_ssl_check(body: &[u8]) -> bool {
     !body.trim_ascii_start().starts_with(b"{") && body.split(|byte| *byte == b'&').any(|pair| pair == b"ssl_check=1")
 }
 
-/// Returns the challenge in the query of a GET, which must have this token.
+/// Returns the challenge in the query of Meta's GET request, if its `hub.verify_token` equals `token`.
 pub(super) fn of_meta(query: &str, token: &[u8]) -> Result<String, Wrong> {
     let [mode, given, challenge] =
         ["hub.mode", "hub.verify_token", "hub.challenge"].map(|name| form_value(query, name).ok().flatten());

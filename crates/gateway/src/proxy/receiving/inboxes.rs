@@ -1,4 +1,4 @@
-//! What this node keeps in memory for each inbox: its share of the node, and the requests that it has refused.
+//! This node's in-memory state for each inbox: its share of memory and CPU, and statistics of rejected requests.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -18,14 +18,14 @@ use tokio::sync::Semaphore;
 
 use crate::bounds::INBOX_SHARES;
 
-/// Why a request was not stored.
+/// The reason why an incoming webhook was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
     Header,
     Secret,
     Time,
     TooLarge,
-    /// The request broke off, or the cluster could not take it.
+    /// The request was cut off, or the cluster couldn't store it.
     Failed,
 }
 
@@ -41,7 +41,7 @@ impl Cause {
     }
 }
 
-/// The requests that were refused for one cause since a node has started.
+/// The count and the latest example of the webhooks that a node has rejected for one cause since it started.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Refused {
     pub count: u64,
@@ -51,17 +51,17 @@ pub struct Refused {
 
 pub type Refusals = BTreeMap<Cause, Refused>;
 
-/// How the verifications for an inbox have ended on one node.
+/// One node's statistics of verifying webhooks for an inbox.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Verifications {
     pub inbox: Inbox,
-    /// It is 0 if none has succeeded.
+    /// The wall-clock time of the last successful verification, or 0 if there was none.
     pub last_verified_wall_ms: u64,
     pub refusals: Refusals,
 }
 
 pub(super) struct LocalInbox {
-    /// The bytes of large bodies that it may have in memory.
+    /// The inbox's memory budget for large request bodies, with one permit per byte.
     pub buffered: Arc<Semaphore>,
     /// Large bodies are verified one at a time, so that a flood of them takes one core at most.
     pub verifying: Semaphore,
@@ -81,14 +81,16 @@ impl LocalInbox {
     }
 }
 
-/// Only the owners of gates can add to it.
+/// The in-memory state of all inboxes on this node. It needs no bound, because only the owners of gates can create
+/// inboxes.
 pub struct LocalInboxes {
     buffered_bytes_max: usize,
     known: Mutex<HashMap<Inbox, Arc<LocalInbox>>>,
 }
 
 impl LocalInboxes {
-    /// The whole node may buffer `node_bytes_max`.
+    /// Creates the registry. `node_bytes_max` is the whole node's budget for buffered bodies, of which each inbox gets
+    /// a share.
     pub fn new(node_bytes_max: usize) -> LocalInboxes {
         LocalInboxes {
             buffered_bytes_max: (node_bytes_max / INBOX_SHARES).max(RECEIVED_BYTES_MAX),

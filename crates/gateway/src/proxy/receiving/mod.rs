@@ -1,12 +1,13 @@
-//! Routes that receive webhooks. A request is verified, stored in the route's inbox, and only then answered with 200.
+//! Routes that receive webhooks. A request is verified, stored in the route's inbox, and only then acknowledged with
+//! 200.
 //!
 //! - [`signer`]: the secrets of a route
-//! - [`event`]: what is stored of a request
-//! - [`subscriber`]: what makes it a duplicate
-//! - [`handshake`]: the requests with which providers try a URL
-//! - [`inboxes`]: what a node keeps in memory for each inbox
-//! - [`destination`], [`hand_on`]: the attempts to deliver stored events to the upstream
-//! - [`format5`]: duplicates and edits in former formats
+//! - [`event`]: the stored form of a request
+//! - [`subscriber`]: detection of duplicates
+//! - [`handshake`]: the requests with which providers verify a URL
+//! - [`inboxes`]: a node's in-memory state for each inbox
+//! - [`destination`], [`forward`]: delivery of stored events to the upstream
+//! - [`format5`]: duplicates and edits under earlier formats
 
 mod destination;
 mod event;
@@ -53,13 +54,13 @@ use tracing::warn;
 use super::{refusal, request_context::RequestContext};
 use crate::bounds::{STORE_AGAIN_AFTER, STORE_WAIT};
 
-/// Both the provider and the upstream get it.
+/// The header with a stored event's message id, which both the provider and the upstream get.
 pub(super) const MESSAGE_ID: HeaderName = HeaderName::from_static("onceward-message-id");
 const DUPLICATE: HeaderName = HeaderName::from_static("onceward-duplicate");
-/// Twilio reads an answer as instructions, and logs an error for one without a type.
+/// The response body for Twilio, which reads a response as instructions and logs an error if it has no content type.
 const EMPTY_TWIML: &str = r#"<?xml version="1.0" encoding="UTF-8"?><Response/>"#;
 
-/// A request on a route that receives.
+/// An incoming request on a route that receives webhooks.
 pub(super) struct Reception<'r> {
     pub context: &'r RequestContext<'r>,
     pub found: &'r Found<'r, 'r>,
@@ -68,13 +69,13 @@ pub(super) struct Reception<'r> {
 
 pub(super) enum Received {
     Answered(Response),
-    /// The request is verified, and needs the upstream's own answer. This is its body.
+    /// The request is verified, but needs the upstream's own response instead of being stored. The value is its body.
     ForUpstream(Bytes),
 }
 
-/// What the head of a request says about its sender.
+/// The credentials in a webhook's headers.
 enum Proof<'h> {
-    /// It has the secret with this number.
+    /// A plain token that matches the route's secret with this index.
     Token(usize),
     Signature(Claimed<'h>),
 }
@@ -84,7 +85,7 @@ enum Taken {
         message: MessageId,
         is_duplicate: bool,
     },
-    /// The answer to a handshake.
+    /// The response body for a provider's handshake.
     Challenge(String),
     ForUpstream(Bytes),
 }
@@ -114,7 +115,8 @@ fn unusable(inbox: &Inbox, why: &str) -> Problem {
 }
 
 impl Reception<'_> {
-    /// The upstream will get these `headers`.
+    /// Verifies and stores the webhook, and returns the response for the provider. `headers` are those that the
+    /// upstream will get.
     pub(super) async fn answer(&self, headers: HeaderMap, body: Body) -> Received {
         let (gateway, inbox) = (self.context.gateway, Inbox::new(&self.context.gate.name, &self.spec.inbox));
         let (local, signer) =
@@ -148,7 +150,7 @@ impl Reception<'_> {
                     gateway.api.frontend.metrics.received_too_large.inc();
                 }
                 local.note(cause, &problem.detail, gateway.api.clock.wall_ms());
-                // Some providers send their credentials only when they are asked for them.
+                // Some providers send their credentials only after a `WWW-Authenticate` challenge.
                 let asks = cause == Cause::Header && scheme_has(|scheme| scheme.token == Some(Token::Basic));
                 let challenge = asks.then_some([(header::WWW_AUTHENTICATE, "Basic realm=\"webhooks\"")]);
                 (challenge, refusal::respond(problem)).into_response()
@@ -204,7 +206,8 @@ impl Reception<'_> {
         if let Some(challenge) = is_of_slack.then(|| handshake::of_slack(&body)).flatten() {
             return Ok(Taken::Challenge(challenge));
         }
-        // Slack's events are JSON. Its commands, its users' input and its menus are forms.
+        // Slack's events are JSON. Its slash commands, interactions and menus are forms, which need the upstream's own
+        // response.
         if is_of_slack && !body.trim_ascii_start().starts_with(b"{") {
             return Ok(Taken::ForUpstream(body));
         }
@@ -214,7 +217,8 @@ impl Reception<'_> {
         Ok(self.store(event).await?)
     }
 
-    /// Tries again during an election, because some providers never do. The event's id makes that safe.
+    /// Stores the event. It retries through a leader election, because some providers never retry. The event's id makes
+    /// that safe.
     async fn store(&self, event: Receive) -> Result<Taken, Problem> {
         let (api, action) = (&self.context.gateway.api, Action::Receive(event));
         if faults::active(Fault::AnswerUnstored) {

@@ -1,4 +1,5 @@
-//! The scheme and the secrets of a route, and which of the secrets an event is handed on with.
+//! A route's signing scheme and secrets, and the choice of secrets with which a stored event is signed for the
+//! upstream.
 
 use std::{borrow::Cow, iter};
 
@@ -13,7 +14,8 @@ use onceward_shard::Gates;
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
-/// The lists have an entry for each secret.
+/// A route's scheme and decrypted secrets, for verifying and signing webhooks. `secrets` and `keys` have the same
+/// order.
 pub(super) struct Signer<'s> {
     pub scheme: Cow<'static, Scheme>,
     pub secrets: Vec<Bytes>,
@@ -21,13 +23,14 @@ pub(super) struct Signer<'s> {
     pub fingerprints: Fingerprints<'s>,
 }
 
-/// The secrets of a route, by names that stay the same when a secret is encrypted anew.
+/// A route's secrets and their rotation history. Each secret is identified by a fingerprint, which stays the same when
+/// it is re-encrypted.
 pub struct Fingerprints<'s> {
     pub present: Vec<u32>,
-    /// Pairs of a secret and its successor. The route may have lost the first, but not the second.
+    /// Pairs of a secret and its successor. The first may have been removed from the route, but the second is present.
     pub successors: Vec<(u32, u32)>,
-    /// Like `successors`, for the only secret of a route and its replacement. Nobody has named these pairs, and they may
-    /// be mistakes. So they share duplicates and order, but the candidates say which secret signs.
+    /// Like `successors`, but inferred when a route's only secret was replaced. The owner didn't name these pairs, so
+    /// they may be wrong. They count for deduplication and ordering, but `candidates` decides which secret signs.
     pub implied: Vec<(u32, u32)>,
     candidates: Cow<'s, [(u32, Candidates)]>,
 }
@@ -41,7 +44,7 @@ pub(super) fn hash_secret(gates: &Gates) -> &HashSecret {
 }
 
 impl<'s> Signer<'s> {
-    /// The error says why this node can't use the route.
+    /// Decrypts the route's secrets and loads its scheme. The error says why this node can't use the route.
     pub(super) fn of(spec: &'s ReceiveSpec, vault: &Vault, gates: &Gates) -> Result<Signer<'s>, String> {
         let scheme = Scheme::of(&spec.signed_by).map_err(|why| format!("the route's provider or scheme {why}"))?;
         let secrets = reveal_all(spec, vault)?;
@@ -50,7 +53,7 @@ impl<'s> Signer<'s> {
         Ok(Signer { scheme, keys, fingerprints: Fingerprints::new(spec, &secrets, hash_secret(gates)), secrets })
     }
 
-    /// Returns the number of the secret that is this token.
+    /// Returns the index of the secret that equals `token`.
     pub(super) fn find_token(&self, token: &[u8]) -> Result<usize, Wrong> {
         let found = self.secrets.iter().position(|secret| secret.ct_eq(token).into());
         found.ok_or_else(|| Wrong::Secret("the token is none of the route's secrets".to_owned()))
@@ -62,7 +65,7 @@ fn reveal_all(spec: &ReceiveSpec, vault: &Vault) -> Result<Vec<Bytes>, String> {
 }
 
 impl<'s> Fingerprints<'s> {
-    /// Returns `None` if this node can't decrypt the route's secrets.
+    /// Computes the fingerprints of a route's secrets, or returns `None` if this node can't decrypt them.
     pub fn of(spec: &ReceiveSpec, vault: &Vault, key: &HashSecret) -> Option<Fingerprints<'static>> {
         let Fingerprints { present, successors, implied, candidates } =
             Fingerprints::new(spec, &reveal_all(spec, vault).ok()?, key);
@@ -91,12 +94,12 @@ impl<'s> Fingerprints<'s> {
         self.present.iter().position(|present| *present == secret)
     }
 
-    /// Returns the last successor of a secret, whether that is named or implied.
+    /// Returns the last successor of a secret, named or implied, which identifies its subscriber.
     pub fn subscriber_of(&self, secret: u32) -> Option<u32> {
         self.line(self.implied.iter().find(|(known, _)| *known == secret).map_or(secret, |(_, next)| *next)).last()
     }
 
-    /// Returns the other secrets that lead to the same successor as one of these.
+    /// Returns the other secrets that have the same last successor as one of `secrets`.
     pub(super) fn related_to(&self, secrets: &[u32]) -> Vec<u32> {
         let is_related = |other: &u32| {
             !secrets.contains(other) && secrets.iter().any(|own| self.subscriber_of(*own) == self.subscriber_of(*other))
@@ -106,31 +109,34 @@ impl<'s> Fingerprints<'s> {
         )
     }
 
-    /// Returns the numbers of the secrets that sign for these: their last successors, or else they themselves.
+    /// Returns the indexes of the route's secrets that sign in place of `secrets`: the last successor of each, or the
+    /// secret itself if it has none.
     pub(super) fn signing_for(&self, secrets: &[u32]) -> Vec<usize> {
         unique(secrets.iter().filter_map(|secret| self.number_of(self.line(*secret).last()?)))
     }
 
-    /// Counts the secrets that have no successor.
+    /// Returns the number of subscribers, which is the number of secrets without a successor.
     pub fn subscribers(&self) -> usize {
         self.signing_for(&self.present).len()
     }
 
-    /// Returns the present secrets, and then those whose successors or candidates it knows. Some come twice.
+    /// Returns the route's current secrets, and then those with a recorded successor or candidates. There may be
+    /// duplicates.
     pub fn known(&self) -> impl Iterator<Item = u32> {
         let present = self.present.iter().copied();
         present.chain(self.successors.iter().map(|it| it.0)).chain(self.candidates.iter().map(|it| it.0))
     }
 
-    /// Returns the secrets that may replace one, or `None` if the route doesn't know it.
+    /// Returns the secrets that may replace `secret`, or `None` if the route doesn't know it.
     pub fn candidates(&self, secret: u32) -> Option<Candidates> {
         let entry = self.candidates.iter().find(|(known, _)| *known == secret).map(|(_, it)| it.clone());
         entry.or_else(|| self.number_of(secret).map(|_| Candidates::Open(self.present.iter().copied().collect())))
     }
 
-    /// Returns the numbers of the secrets that sign an event whose own secrets were removed without a successor.
+    /// Returns the indexes of the secrets that sign an event whose own secrets were removed without a successor.
     ///
-    /// It is empty if they are all on other routes, and `None` if the route doesn't know the event's secrets.
+    /// The list is empty if those have all moved to other routes. `None` means that the route doesn't know the event's
+    /// secrets.
     pub(super) fn substitutes(&self, then: &RouteAtArrival) -> Option<Vec<usize>> {
         let mut found = Vec::from_iter(then.verified_by.iter().copied().filter(|it| self.candidates(*it).is_some()));
         if found.iter().any(|secret| self.candidates(*secret).is_some_and(|it| it.is_empty())) {
@@ -147,7 +153,7 @@ impl<'s> Fingerprints<'s> {
         (!found.is_empty()).then(|| self.signing_for(&found))
     }
 
-    /// Returns the candidates that were added since the route had the `former` secrets, or else all.
+    /// Returns the candidates that were added since the route had the `previous` secrets, or all of them if none was.
     pub(super) fn likeliest(&self, candidates: &[u32], former: &[u32]) -> Vec<u32> {
         let is_added = |secret: &u32| former.iter().all(|it| self.line(*it).last() != self.line(*secret).last());
         let (added, others): (Vec<_>, Vec<_>) = candidates.iter().copied().partition(is_added);
@@ -155,7 +161,8 @@ impl<'s> Fingerprints<'s> {
     }
 }
 
-/// Lets substitutes take turns in the first place, because some SDKs read only one signature.
+/// Rotates the substitute secrets by the attempt number, so that each comes first in turn. Some SDKs read only the
+/// first signature.
 pub(super) fn in_turn(mut substitutes: Vec<usize>, tries: u16) -> Vec<usize> {
     let turn = usize::from(tries) % substitutes.len().max(1);
     substitutes.sort_unstable();
@@ -163,7 +170,7 @@ pub(super) fn in_turn(mut substitutes: Vec<usize>, tries: u16) -> Vec<usize> {
     substitutes
 }
 
-/// Returns the first of each kind, in their order.
+/// Removes duplicates, and keeps the order.
 fn unique<T: PartialEq>(all: impl Iterator<Item = T>) -> Vec<T> {
     all.fold(Vec::new(), |mut kept, item| {
         if !kept.contains(&item) {

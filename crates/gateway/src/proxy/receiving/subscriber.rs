@@ -1,7 +1,8 @@
-//! Says which subscriber a request is for, and which of that subscriber's events it is.
+//! Identifies the subscription that an incoming webhook belongs to, and its event within that subscription, for
+//! deduplication and ordering.
 //!
-//! Anybody who has recorded a request can change what is not signed. Such a part therefore counts only where two
-//! deliveries of a provider may differ in nothing else.
+//! Anyone who has captured a request can replay it with its unsigned parts changed. So an unsigned part counts only
+//! where two real deliveries of a provider may differ in nothing else.
 
 use std::net::IpAddr;
 
@@ -32,10 +33,10 @@ impl Reception<'_> {
         let (path, query) = request.path_and_query();
         let host = self.host().filter(|_| !is_known);
         let query = scheme.as_signed(if is_known && !scheme.signs(&Signed::Url) { "" } else { query }.to_owned());
-        // A signed id is enough, and the type may come from a header.
+        // A signed id identifies the event by itself, and the type may come from an unsigned header.
         let event_type = event_type.as_ref().filter(|_| !is_known || scheme.id_header.is_empty());
 
-        // A parameter that differs from event to event must not give each its own queue.
+        // Leave out query parameters that differ per event, or each event would get its own queue.
         let is_of_event = |pair: &&str| {
             let name = pair.split('=').next().unwrap_or_default();
             let mut templates = scheme.event_id.iter().chain(&scheme.event_type);
@@ -43,7 +44,8 @@ impl Reception<'_> {
         };
         let parameters = Vec::from_iter(query.trim_start_matches('?').split('&').filter(|pair| !is_of_event(pair)));
         let parts = (host, parameters, Vec::from_iter(scheme.subscriber.iter().map(fill)));
-        // The open segments stay the same if the route moves, and the whole path if the route is split or widened.
+        // Two names: the wildcard segments stay the same if the route moves, and the whole path stays the same if the
+        // route is split or widened.
         let open = ("open", decoded(self.found.open_segments()));
         let whole = ("whole", decoded(path.split('/').filter(|segment| !segment.is_empty())));
 
@@ -58,7 +60,8 @@ impl Reception<'_> {
         }
     }
 
-    /// Returns `None` for an address, because a balancer may call each node by its own.
+    /// Returns the request's host name, or `None` for an IP address, because a load balancer may call each node by its
+    /// own address.
     pub(super) fn host(&self) -> Option<String> {
         Some(host_of(self.context.head)).filter(|host| host.trim_matches(['[', ']']).parse::<IpAddr>().is_err())
     }

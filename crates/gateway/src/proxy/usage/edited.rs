@@ -1,4 +1,4 @@
-//! A body that is edited while it passes.
+//! An HTTP body that is rewritten while it streams.
 
 use std::{
     pin::Pin,
@@ -11,16 +11,16 @@ use hyper::body::{Frame, SizeHint};
 
 pub trait Edit: Unpin {
     fn edit(&mut self, piece: &[u8], out: &mut Vec<u8>);
-    /// Returns what it has held back, because the body ends.
+    /// Returns the bytes that the editor has held back. It is called at the end of the body.
     fn rest(&mut self) -> Vec<u8>;
 }
 
-/// Trailers are dropped.
+/// A body whose chunks pass through a [`BodyEditor`]. Trailers are dropped.
 pub struct Edited<E> {
-    /// `None` at the end.
+    /// The source, or `None` once it has ended.
     body: Option<Body>,
     editor: E,
-    /// The bytes that it has promised and not yet sent. Blanks make up for those that are missing at the end.
+    /// The declared bytes that are still to be sent. Any shortfall at the end is padded with spaces.
     length: Option<u64>,
 }
 

@@ -1,5 +1,5 @@
-//! Drops the server-sent event that has the usage and no choices. It holds each short event back until that is
-//! complete.
+//! Removes the server-sent event that has only the usage and no choices. To do so, it buffers each short event until it
+//! is complete.
 
 use serde_json::Value;
 
@@ -9,7 +9,7 @@ use crate::bounds::USAGE_TEXT_BYTES_MAX;
 #[derive(Default)]
 pub struct UsageFilter {
     event: Vec<u8>,
-    /// The event is too long to be the usage.
+    /// Whether the current event is passed through unbuffered, because it is too long to be the usage event.
     is_passing: bool,
     is_in_line: bool,
     is_after_cr: bool,
@@ -21,7 +21,8 @@ impl Edit for UsageFilter {
         for &byte in piece {
             let ends_crlf = std::mem::replace(&mut self.is_after_cr, byte == b'\r') && byte == b'\n';
             if ends_crlf && self.event.is_empty() && !self.is_passing {
-                // It belongs to the event that has just ended.
+                // This LF completes the CRLF of the event that has just ended, so it is kept or dropped with that
+                // event.
                 out.extend((!self.has_dropped).then_some(byte));
                 continue;
             }

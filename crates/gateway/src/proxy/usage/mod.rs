@@ -1,8 +1,8 @@
-//! Finds out how many tokens a call to a language model has used.
+//! Measures how many LLM tokens a call to a language model has used.
 //!
-//! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response has the usage
-//! only if the request asks for it. So the gate adds `stream_options.include_usage` to the [`request`], and removes the
-//! extra one of the [`events`] if the client didn't ask for it. Both changes are made by an [`edited`] body.
+//! The [`reader`] finds the usage in a response, and the [`scanner`] parses its JSON. A streamed response reports usage
+//! only if the request asks for it. So [`request`] adds `stream_options.include_usage`, and [`events`] removes the
+//! extra usage event if the client didn't ask for it. Both edits are applied by an [`edited_body`].
 
 mod edited;
 mod events;
@@ -25,26 +25,28 @@ use request::{GROWTH_BYTES_MAX, RequestEditor};
 
 use super::upstreams::CallError;
 
-/// Says whether the gate has added the option to one request. It says nothing if it could not read that request.
+/// Adds `include_usage` to one request, and remembers whether it had to, so that the response can be filtered to match.
+/// The flag stays unset if the request couldn't be parsed.
 #[derive(Clone, Default)]
 pub struct UsageAsked(Arc<OnceLock<bool>>);
 
 impl UsageAsked {
-    /// Edits a body that has been read. One that needs no option stays as it is.
+    /// Adds the option to a buffered body. A body that doesn't need it is returned unchanged.
     pub fn in_whole(&self, body: Bytes) -> Bytes {
         let mut edited = Vec::with_capacity(body.len() + GROWTH_BYTES_MAX);
         RequestEditor::new(self.0.clone()).edit(&body, &mut edited);
         if self.0.get() == Some(&true) { edited.into() } else { body }
     }
 
-    /// Edits a body while it is passed on. Its length is sent before it is known, so blanks fill up what it doesn't
-    /// grow.
+    /// Adds the option to a streaming body. The length has to be sent first, so the largest possible one is declared
+    /// and the body is padded with spaces.
     pub fn in_passing(&self, body: Body) -> Body {
         let length = body.size_hint().exact().map(|length| length + GROWTH_BYTES_MAX as u64);
         Body::new(Edited::new(body, RequestEditor::new(self.0.clone()), length))
     }
 
-    /// Returns the answer as its client has asked for it.
+    /// Removes the usage event from the response if the client didn't ask for it. Fails if the response is a stream but
+    /// the request couldn't be parsed.
     pub fn answer(&self, mut answer: Response) -> Result<Response, CallError> {
         let kind = answer.headers().get(header::CONTENT_TYPE).map(|kind| kind.as_bytes().to_ascii_lowercase());
         match self.0.get() {
@@ -75,7 +77,8 @@ mod tests {
         String::from_utf8(body.collect().await.expect("no error").to_bytes().into()).expect("UTF-8")
     }
 
-    /// Returns what the API reads, and whether the option was added. Both must be the same however the body comes.
+    /// Returns the JSON that the upstream gets, and whether the option was added. Asserts that both are the same for
+    /// any chunking.
     async fn edit(text: &str) -> (Value, Option<bool>) {
         let asked = UsageAsked::default();
         let read = |text: &[u8]| serde_json::from_slice(text).unwrap_or(Value::Null);

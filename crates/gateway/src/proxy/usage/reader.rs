@@ -1,5 +1,5 @@
-//! Reads the usage in the answers of OpenAI, Anthropic and Gemini, as JSON or as server-sent events, in whatever pieces
-//! they come.
+//! Extracts the token usage from responses of OpenAI, Anthropic and Gemini, as JSON or as server-sent events, in any
+//! chunking.
 //!
 //! For each field, the last value that is not null counts. A later one may be smaller, because some servers lower
 //! `input_tokens` when they report their cache. Anthropic lists steps like a compaction only in `iterations`, so their
@@ -10,7 +10,7 @@ use onceward_core::{gates::CostSource, limits::bounds::BURST_MAX};
 use super::scanner::{Found, Scanner, Value};
 use crate::bounds::TOKEN_BYTES;
 
-/// The cost is the sum of a source's fields.
+/// The usage fields of each provider. A call's cost is the sum of its provider's fields.
 const FIELDS: [(CostSource, &[u8]); 6] = [
     (CostSource::OpenAi, b"total_tokens"),
     (CostSource::Anthropic, b"input_tokens"),
@@ -21,7 +21,7 @@ const FIELDS: [(CostSource, &[u8]); 6] = [
 ];
 /// A stream ends with an event of one of these types, or with `[DONE]`.
 const LAST_EVENTS: [&[u8]; 4] = [b"message_stop", b"response.completed", b"response.incomplete", b"response.failed"];
-/// The text in an object of these types is no output, and may repeat the prompt.
+/// The types of objects whose text is not model output, and may echo the prompt.
 const ERRORS: [&[u8]; 2] = [b"error", b"response.failed"];
 const DATA: &[u8] = b"data:";
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -31,7 +31,7 @@ pub enum Reading {
     #[default]
     Missing,
     Cost(u64),
-    /// It is not a whole number from 0 to the greatest cost.
+    /// The value is not an integer from 0 to the largest allowed cost.
     Invalid,
 }
 
@@ -60,11 +60,11 @@ pub struct UsageReader {
     place: ReaderState,
     is_after_cr: bool,
     scanner: Scanner,
-    /// What the complete objects have said.
+    /// The usage from the JSON objects that are complete.
     complete: Said,
-    /// The same, with the object that is being read.
+    /// Like `complete`, but including the object that is being read.
     latest: Said,
-    /// What the scanner had counted before that object.
+    /// The scanner's counts of output bytes before the current object.
     written_before: [u64; 2],
 }
 
@@ -73,25 +73,26 @@ struct Said {
     fields: [Reading; FIELDS.len()],
     iterations: Reading,
     is_last_event: bool,
-    /// It has a usage, which includes all text so far.
+    /// Whether a usage was just read, which covers all text so far.
     has_usage: bool,
     is_error: bool,
 }
 
-/// The first byte tells JSON from events, because not every server names the right type.
+/// The parser's position in the response. The first byte distinguishes JSON from server-sent events, because not every
+/// server sends the right `Content-Type`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum ReaderState {
     #[default]
     Start,
     Json,
-    /// A line has begun with so many bytes of [`DATA`].
+    /// At the start of a line, with this many bytes of [`DATA`] matched.
     Name(usize),
     Data,
     OtherLine,
 }
 
 impl UsageReader {
-    /// Reads the next piece. Returns whether the last event of a stream has come.
+    /// Consumes the next chunk. Returns whether the last event of a stream has arrived.
     pub fn read(&mut self, piece: &[u8]) -> bool {
         piece.iter().for_each(|byte| self.read_byte(*byte));
         self.complete.is_last_event && self.place != ReaderState::Json
@@ -107,8 +108,8 @@ impl UsageReader {
         }
     }
 
-    /// Returns about how many tokens the text has that no usage includes. A stream of responses repeats its deltas in
-    /// other members.
+    /// Estimates the tokens of the output text that no reported usage covers. It counts only deltas if there are any,
+    /// because a Responses API stream repeats them in other fields.
     pub fn unreported(&self) -> u64 {
         let written = if self.latest.is_error { self.written_before } else { self.scanner.written };
         written.into_iter().find(|bytes| *bytes > 0).unwrap_or(0).div_ceil(TOKEN_BYTES)
@@ -128,7 +129,7 @@ impl UsageReader {
             }
             (ReaderState::Json, _) => self.scan(byte),
             (_, b'\n') if is_after_cr => {}
-            // An empty line ends an event, so a broken one spoils no other.
+            // An empty line ends an event. Reset the scanner, so that a malformed event doesn't affect the next.
             (ReaderState::Name(0), b'\r' | b'\n') => {
                 self.end_object();
                 self.scanner.reset();
@@ -206,7 +207,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the total and whether the stream has ended. Both must be the same wherever the text is split.
+    /// Returns the total cost and whether the stream has ended. Asserts that both are the same for any chunking.
     fn read(source: CostSource, text: &str) -> (Reading, bool) {
         let in_pieces = |size: usize| {
             let mut reader = UsageReader::default();

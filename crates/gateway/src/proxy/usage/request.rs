@@ -1,7 +1,7 @@
-//! Adds `stream_options.include_usage` to a JSON object of any size that arrives in pieces.
+//! Adds `stream_options.include_usage` to a JSON request of any size while it streams.
 //!
-//! `stream` may come anywhere, so `stream_options` is held back and written as the last member. Names count in any case
-//! and with any escapes, because some servers read them so.
+//! `stream` may appear anywhere, so `stream_options` is held back and written as the last field. Field names match in
+//! any case and with any escapes, because some servers read them that way.
 
 use std::{
     collections::BTreeMap,
@@ -13,23 +13,23 @@ use serde_json::value::RawValue;
 use super::edited::Edit;
 use crate::bounds::USAGE_TEXT_BYTES_MAX;
 
-/// An edited request is at most this much longer.
+/// The most bytes by which editing can lengthen a request.
 pub const GROWTH_BYTES_MAX: usize = 64;
-/// A longer name is none of ours, even if each letter is an escape.
+/// The longest field name that is buffered. No name of interest is longer, even with every letter escaped.
 const NAME_BYTES_MAX: usize = 128;
-/// Servers take all other values of a flag for true, or refuse them.
+/// The JSON values that count as false. Servers read any other value of a flag as true, or reject it.
 const FALSE: [&[u8]; 4] = [b"false", b"null", b"0", b"\"false\""];
-/// The `background` of an image has these values.
+/// The values of the unrelated `background` field of image requests.
 const OF_IMAGES: [&[u8]; 3] = [b"\"auto\"", b"\"opaque\"", b"\"transparent\""];
 
 pub struct RequestEditor {
     is_added: Arc<OnceLock<bool>>,
     place: JsonPosition,
-    /// The open objects and lists within the present member.
+    /// The nesting depth within the current top-level field.
     depth: usize,
     is_in_text: bool,
     is_escaped: bool,
-    /// The beginning of the present name, or of a value that matters.
+    /// The buffered start of the current field name, or of a value of interest.
     held: Vec<u8>,
     has_member: bool,
     is_stream: bool,
@@ -46,16 +46,17 @@ enum JsonPosition {
     Background,
     Options,
     OtherMember,
-    /// The object has ended, or the body is none.
+    /// The object has ended, or the body is not a JSON object.
     Behind,
 }
 
-/// Go's decoder also takes `ſ` for `s`, and the sign of Kelvin for `k`.
+/// Compares field names ignoring case as Go's decoder does, which also reads `ſ` as `s` and the Kelvin sign as `k`.
 fn is_named(name: &str, ours: &str) -> bool {
     name.to_uppercase().to_lowercase() == ours
 }
 
-/// Returns whether a server may read `"background": true` in a body. Some read JSON in UTF-16, which the gate doesn't.
+/// Returns whether a server might read `"background": true` in this body. JSON in UTF-16 always counts, because some
+/// servers parse it and the gate doesn't.
 pub fn may_ask_for_background(body: &[u8]) -> bool {
     let mut editor = RequestEditor::new(Arc::default());
     body.chunks(USAGE_TEXT_BYTES_MAX).for_each(|piece| editor.edit(piece, &mut Vec::new()));
@@ -89,7 +90,7 @@ impl RequestEditor {
             (JsonPosition::Start, _) if byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(&byte) => {
                 out.push(byte)
             }
-            // JSON in UTF-16 has such bytes.
+            // A NUL byte indicates JSON in UTF-16, which is passed through unedited.
             (JsonPosition::Start | JsonPosition::Behind, _) | (_, 0) => self.pass(JsonPosition::Behind, byte, out),
             (_, b',' | b'}') if is_structure && self.depth == 0 => self.end_member(byte == b'}', out),
             (JsonPosition::BeforeName, _) if byte.is_ascii_whitespace() => {}
@@ -159,7 +160,7 @@ impl RequestEditor {
     }
 }
 
-/// Returns the options with the usage, and whether the client had not asked for that.
+/// Returns `stream_options` with `include_usage` set, and whether the client had not set it itself.
 fn with_usage(given: Option<&[u8]>) -> (Option<Vec<u8>>, bool) {
     let mut options: BTreeMap<String, &RawValue> =
         given.and_then(|it| serde_json::from_slice(it).ok()).unwrap_or_default();
@@ -174,7 +175,7 @@ impl Edit for RequestEditor {
         piece.iter().for_each(|byte| self.read(*byte, out));
     }
 
-    /// What it holds at the end is part of a broken object.
+    /// Drops any bytes that are still held back, because they belong to a malformed object.
     fn rest(&mut self) -> Vec<u8> {
         Vec::new()
     }

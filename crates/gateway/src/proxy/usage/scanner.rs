@@ -1,30 +1,30 @@
-//! Finds the members near the top of JSON objects that arrive in pieces. It keeps a few bytes, however large they are.
+//! A streaming JSON scanner that reports the fields in the outer levels of objects, in constant memory.
 //!
-//! The objects may follow each other, or stand in a list. It checks no grammar, so nothing that a model writes into an
-//! answer can hide the usage.
+//! The objects may be concatenated or in an array. The scanner doesn't validate the grammar, so nothing that a model
+//! writes into a response can hide the usage.
 
-/// No member that matters lies deeper.
+/// The deepest level at which fields are reported. No usage field is deeper.
 const DEPTH_MAX: usize = 5;
-/// No name or value that matters is longer.
+/// The longest name or value that is buffered. None of interest is longer.
 const TOKEN_BYTES_MAX: usize = 32;
-/// A model's output is in strings of these names, at any depth.
+/// The names of the string fields that hold a model's output, at any depth.
 const TEXTS: [&[u8]; 8] =
     [b"content", b"text", b"arguments", b"partial_json", b"thinking", b"reasoning", b"reasoning_content", b"refusal"];
-/// These outermost members describe an error, which may repeat the prompt.
+/// The top-level fields that describe an error, whose text may echo the prompt and isn't counted.
 const ERRORS: [&[u8]; 3] = [b"error", b"errors", b"detail"];
 
 #[derive(Default)]
 pub struct Scanner {
     state: ScannerState,
-    /// The open objects and lists, without a list around everything.
+    /// The number of open objects and arrays, not counting an outermost array.
     depth: usize,
-    /// The name of the present member at each depth. It is empty in a list.
+    /// The name of the current field at each depth. It is empty inside an array.
     names: [Token; DEPTH_MAX],
     token: Token,
     is_after_colon: bool,
-    /// Where the present member counts in `written`.
+    /// The index in `written` to which the current field's text is added, if any.
     counts_in: Option<usize>,
-    /// The bytes that the model has written: in `delta`, and in [`TEXTS`].
+    /// The bytes of model output so far: in `delta` fields, and in the fields of [`OUTPUT_FIELDS`].
     pub written: [u64; 2],
 }
 
@@ -37,14 +37,14 @@ enum ScannerState {
     Escape,
 }
 
-/// A string as it is written, or a word. One that is too long keeps one byte more than any that fits.
+/// The raw bytes of a string or a bare word. It holds at most one byte more than the limit, which marks it as too long.
 #[derive(Clone, Default)]
 struct Token(Vec<u8>);
 
 pub enum Found<'s> {
-    /// The names that lead to a value, and the value.
+    /// A field: the path of names that leads to it, and its value.
     Member(&'s [&'s [u8]], Value<'s>),
-    /// A word outside of all objects.
+    /// A bare word outside of any object, such as `DONE`.
     Word(&'s [u8]),
     /// An outermost object is complete.
     End,
@@ -71,7 +71,7 @@ impl Token {
 }
 
 impl Scanner {
-    /// Forgets what is incomplete.
+    /// Discards the incomplete object.
     pub fn reset(&mut self) {
         (self.state, self.depth, self.is_after_colon) = (ScannerState::Between, 0, false);
     }

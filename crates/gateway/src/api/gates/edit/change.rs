@@ -1,4 +1,5 @@
-//! What happens to the secrets between a stored route and one that gets its events.
+//! Classifies what a gate edit does to each webhook secret, between a stored route and a written route that inherits
+//! its events.
 
 use std::collections::BTreeSet;
 
@@ -17,18 +18,19 @@ impl Change<'_> {
         self.all.iter().filter(|other| other.route.number != self.link.to.number)
     }
 
-    /// Returns the other routes that get some of the stored route's events.
+    /// Returns the other written routes that inherit some of the stored route's events.
     fn parts(&self) -> impl Iterator<Item = &Written<'_>> {
         self.others().filter(|other| other.links.contains_key(&self.link.from.number))
     }
 
-    /// Returns the other routes that the write gives this secret to.
+    /// Returns the other written routes that newly get this secret in the edit.
     fn takers(&self, secret: u32) -> impl Iterator<Item = &Route> {
         let had_it = move |link: &Link| link.from.number != self.link.from.number && link.from.has(secret);
         self.others().filter(move |it| it.route.has(secret) && !it.links.values().any(had_it)).map(|it| it.route)
     }
 
-    /// Returns whether the write removes a secret of the stored route, and it may be another handler's.
+    /// Returns whether the edit removes a secret of the stored route in a way that is not a rotation, because the
+    /// secret may belong to another handler.
     fn splits_off(&self, secret: u32) -> bool {
         let Link { from, to, is_whole } = self.link;
         let has_no_candidate =
@@ -37,7 +39,8 @@ impl Change<'_> {
             && (!is_whole || has_no_candidate || self.takers(secret).next().is_some())
     }
 
-    /// Returns whether the write gives a route with one secret another one, and leaves it its events.
+    /// Returns whether the edit only replaces a route's single secret, and the route keeps its path, inbox, provider
+    /// and all its events.
     pub(super) fn replaces_only_secret(&self) -> bool {
         let Link { from, to, .. } = self.link;
         let ([old], [new]) = (&from.secrets.present[..], &to.secrets.present[..]) else { return false };
@@ -46,23 +49,25 @@ impl Change<'_> {
         is_same && old != new && self.parts().next().is_none() && !self.splits_off(*old)
     }
 
-    /// Returns these candidates, the added secrets, and the successors of both.
+    /// Returns `candidates` together with the route's added secrets, and the successors of both.
     fn with_added(&self, candidates: impl Iterator<Item = u32>) -> BTreeSet<u32> {
         candidates.chain(self.own.added.iter().copied()).flat_map(|secret| self.link.to.secrets.line(secret)).collect()
     }
 
-    /// Returns `None` if the stored route has neither the secret nor a predecessor of it.
+    /// Returns the secrets that may later replace one that the route still has. Returns `None` if the stored route has
+    /// neither that secret nor a predecessor of it.
     pub(super) fn candidates_of_kept(&self, secret: u32) -> Option<Candidates> {
         let Link { from, to, is_whole } = self.link;
         let leads_to_it = |it: &u32| to.secrets.line(*it).any(|next| next == secret);
         let known = if from.has(secret) { secret } else { from.secrets.present.iter().copied().find(leads_to_it)? };
-        // A route that is given the secret shows which others are of the same subscriber.
+        // If another route is given the secret, only those that it gets too belong to the same subscriber.
         let goes_with_it = |other| !is_whole || self.takers(known).all(|taker| other != known && taker.has(other));
         let before = from.secrets.candidates(known)?;
         Some(Candidates::Open(self.with_added(before.secrets().filter(|it| to.has(*it) && goes_with_it(*it)))))
     }
 
-    /// Returns `None` if the stored route doesn't know the secret.
+    /// Returns the secrets that may sign in place of one that the route no longer has. Returns `None` if the stored
+    /// route doesn't know that secret.
     pub(super) fn candidates_of_lost(&self, secret: u32) -> Option<Candidates> {
         let Link { from, to, is_whole } = self.link;
         let last = from.secrets.line(secret).last()?;
@@ -84,10 +89,10 @@ impl Change<'_> {
                 Candidates::InDoubt(from.place())
             });
         }
-        // A candidate that has left stays in the list, so that an older secret doesn't take its place.
+        // A candidate that has moved away stays in the list, so that an older secret isn't used in its place.
         let has_left = |it: &u32| !to.has(*it) && (!from.has(*it) || self.splits_off(*it));
         let divides = !is_whole || self.parts().next().is_some();
-        // The added secrets are then for the candidate that is rotated, which has an entry of its own.
+        // If a candidate is being rotated, the added secrets replace that candidate, which has its own entry.
         let rotates_one = before.iter().any(|it| !to.has(*it) && !has_left(it));
         if (divides || rotates_one) && !is_removed_now && before.iter().any(has_left) {
             return Some(Candidates::Closed(before));
@@ -96,7 +101,7 @@ impl Change<'_> {
         if is_removed_now || before.iter().any(|it| !to.has(*it)) {
             after.extend(self.parts().flat_map(|part| &part.added));
         }
-        // Merged routes may go on with the secret of one of them.
+        // After routes are merged, the secret of one of them may serve all.
         if after.is_empty() {
             after.extend(&to.secrets.present);
         }
