@@ -84,7 +84,8 @@ fn line(Entry { number, section, event }: &Entry) -> String {
         request_id: &event.request_id,
     };
     let mut line = String::new();
-    // JSON allows characters that end a line for some readers, or give commands to a terminal.
+    // Escape all but printable ASCII. JSON allows characters that some readers treat as line breaks, or that control a
+    // terminal.
     for unit in serde_json::to_string(&body).expect("strings and numbers are JSON").encode_utf16() {
         match u8::try_from(unit) {
             Ok(byte @ b' '..=b'~') => line.push(byte.into()),

@@ -1,4 +1,4 @@
-//! `/v1/cluster/backup`: the calls with which `onceward backup` reads the shards, and reports a good backup.
+//! `/v1/cluster/backup`: the calls with which `onceward backup` reads the shards and reports a successful backup.
 
 use std::io;
 
@@ -152,7 +152,7 @@ pub async fn note_backup(
             "the body must have id (1 to {ID_BYTES_MAX} letters, digits and hyphens), and the whole numbers began_ms and bytes"
         ))
     })?;
-    // A time in the future would silence the alert.
+    // A time in the future would silence the alert about an overdue backup.
     let backup = GoodBackup { id, began_ms: began_ms.min(now_ms()), bytes };
     let note = SystemCommand::Backup(BackupCommand::Note { backup, scheduled_by: None });
     app.service.submit(ShardId::SYSTEM, Command::System(note), deadline).await?;

@@ -1,12 +1,12 @@
-//! Names the part of a request that needs a format which the cluster doesn't have yet. The router can only refuse the
-//! whole command, and never sees what is checked without being stored.
+//! Rejects requests that need a newer format than the cluster has, with an error that names the feature. The router
+//! can't do that: it only rejects whole commands, and never sees fields that are validated but not stored.
 
 use onceward_core::format::{Capability, Format};
 use onceward_http::problem::Problem;
 
 use crate::App;
 
-/// Refuses what older nodes in the cluster would not understand.
+/// Returns an error if the cluster's format is older than `needed`. `what` names the feature in the message.
 pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), Problem> {
     if needed <= Format::TWO {
         return Ok(());
@@ -15,7 +15,7 @@ pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), 
     if format >= needed {
         return Ok(());
     }
-    // A node that has not caught up may not know yet that the cluster has risen.
+    // A node that has not caught up may not know yet that the format has been upgraded.
     let readiness = app.service.readiness();
     Err(match readiness.ready {
         true => Problem::needs_upgrade(what, needed, format),
@@ -23,7 +23,7 @@ pub(crate) fn check_format(app: &App, what: &str, needed: Format) -> Result<(), 
     })
 }
 
-/// Refuses plans, quotas, slots and leases while the cluster has not finished its upgrade.
+/// Returns an error if the cluster's format is too old for plans, quotas, slots and leases.
 pub(crate) fn expect_plans(app: &App, what: &str) -> Result<(), Problem> {
     check_format(app, what, Capability::Plans.format())
 }

@@ -1,5 +1,4 @@
-//! `/v1/cluster`: the state of nodes and shards, the replacement of a node that lost its disk, and the end of an
-//! upgrade.
+//! `/v1/cluster`: shows the state of nodes and shards, replaces a node that lost its disk, and finishes an upgrade.
 
 use axum::{
     Json,
@@ -192,7 +191,7 @@ fn replica_body(replica: &Replica) -> ReplicaBody {
     ReplicaBody { node: replica.node.0, serial: replica.serial, role }
 }
 
-/// Reads the id of a node from a path.
+/// Parses a node id from a path segment.
 pub(crate) fn node_id(text: &str) -> Result<NodeId, Problem> {
     let id = text.parse::<u16>().ok().filter(|id| *id > 0 && !text.starts_with('+'));
     id.map(NodeId).ok_or_else(|| Problem::invalid("the node id must be a whole number from 1 to 65535"))

@@ -1,4 +1,4 @@
-//! `/v1/cluster/date`: an operator sets the date of quotas right.
+//! `/v1/cluster/date`: lets an operator correct the date that calendar quotas use.
 
 use axum::{Json, extract::State};
 use onceward_http::{

@@ -1,15 +1,16 @@
-//! Instants as the API writes them: RFC 3339 in UTC with milliseconds (<https://www.rfc-editor.org/rfc/rfc3339>). They
-//! are for people to read. No decision depends on them.
+//! Timestamps in API responses: RFC 3339 in UTC with milliseconds (<https://www.rfc-editor.org/rfc/rfc3339>). They are
+//! only for display, and no decision depends on them.
 
 use std::fmt;
 
 use onceward_core::time::utc;
 use serde::{Serialize, Serializer};
 
-/// The last millisecond that RFC 3339, with its four digits of a year, can write.
+/// The last millisecond that RFC 3339 can represent with its four-digit year.
 const WALL_MS_MAX: u64 = 253_402_300_799_999;
 
-/// Milliseconds since 1970 by some node's wall clock, which may be wrong by any amount.
+/// A timestamp for display, in milliseconds since 1970. It comes from some node's wall clock, which may be wrong by any
+/// amount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Instant(u64);
 

@@ -1,4 +1,4 @@
-//! `/v1/cluster`: nodes that join, nodes that are drained, and the number of replicas.
+//! `/v1/cluster`: adds nodes, drains nodes, and sets the number of replicas.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 
 use crate::{App, cluster::node_id};
 
-/// The longest name in the DNS, a colon and a port.
+/// The length of the longest DNS name, plus a colon and a port.
 const ADDRESS_BYTES_MAX: usize = 259;
 
 #[derive(ToSchema)]

@@ -1,7 +1,7 @@
-//! The HTTP API for limits, idempotency keys, policies and the cluster, and Svix's API for webhooks.
+//! The HTTP API for rate limits, idempotency keys, policies and the cluster, and the Svix-compatible API for webhooks.
 //!
-//! Handlers check and translate a request, and call the [`Service`]. No decision about limits, keys or messages is made
-//! here. [`routes()`] lists all operations. The other doors call the plain functions behind the handlers.
+//! Handlers validate and translate a request, and call the [`Service`]. They make no decisions about limits, keys or
+//! messages. [`routes()`] lists all operations. The other front ends call the plain functions behind the handlers.
 
 pub mod audit;
 mod backups;
@@ -47,34 +47,34 @@ pub use routes::routes;
 use tokio::sync::Semaphore;
 use webhooks::{UrlGuard, schemas::Schemas};
 
-/// A handle to the state of this door.
+/// A cheaply cloned handle to the state that all API handlers share.
 #[derive(Clone)]
 pub struct App(Arc<ApiState>);
 
 pub struct ApiState {
     pub frontend: Arc<Frontend>,
     pub service: Arc<dyn Service>,
-    /// What checks did lately.
+    /// Statistics of the recent rate-limit checks on this node.
     pub traffic: Traffic,
-    /// The traffic has nothing from before this time.
+    /// When this node began to collect `traffic`, in milliseconds since 1970.
     started_ms: u64,
     check_permits: BatchPermits,
-    /// Keys wait for the log, so they have permits of their own.
+    /// Batches of idempotency keys wait for the log, so they don't share permits with batches of checks.
     key_permits: BatchPermits,
     shadow_tasks: Arc<Semaphore>,
     exemption_log: ExemptionLog,
     pub webhooks: WebhookSettings,
-    /// The schemas that messages of some types must match.
+    /// The JSON schemas against which the messages of some event types are validated.
     pub schemas: Schemas,
-    /// The deliveries of this node. It is set once they have begun.
+    /// This node's webhook dispatcher. It is set once the dispatcher has started.
     pub dispatch: Arc<OnceLock<Dispatch>>,
     /// Encrypts and decrypts the confidential parts of endpoints, and the secrets of gates.
     pub vault: Vault,
-    /// The pace of backups through this node.
+    /// The rate limit for backups that are streamed through this node.
     backup_bytes_per_s: u64,
     /// Decides which URLs endpoints may have.
     url_guard: Arc<dyn UrlGuard>,
-    /// The time in the signatures of polled messages and of received ones.
+    /// The source of the timestamps for signing polled messages and verifying received ones.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -105,7 +105,8 @@ impl App {
         }))
     }
 
-    /// Counts the answer to a check of these items. Those of shadows are counted apart.
+    /// Records the result of a check in the metrics and, unless it is a peek, in the traffic statistics. Items of
+    /// shadow policies are recorded separately, by `record_shadow_check`.
     pub fn note_check(&self, mode: Mode, items: &[CheckItem], answer: &CheckAnswer) {
         self.frontend.metrics.checked(answer);
         if mode == Mode::Peek {
@@ -119,7 +120,7 @@ impl App {
         self.traffic.note(own.map(|((item, result), degraded)| checked(item, result, *degraded, mode)), now_ms());
     }
 
-    /// Counts what the shard of a shadow has answered, or that it has not.
+    /// Records the result of a shadow policy's check. `answer` is `None` if its shard did not reply.
     fn note_shadow(&self, item: &CheckItem, answer: Option<&CheckAnswer>) {
         let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
         self.frontend.metrics.shadowed(&item.policy, outcome);
@@ -128,10 +129,10 @@ impl App {
         }
     }
 
-    /// Lists a request among a shadow's refusals, although it could not be checked. Once the policy is enforced, such a
-    /// request gets an error.
+    /// Records a request that could not be checked as a denial by the shadow policy. Once the policy is enforced, such
+    /// a request gets an error.
     pub fn note_unchecked_shadow(&self, item: &CheckItem, reason: Reason) {
-        // Older nodes can't read these reasons, so until then it is listed like an outage.
+        // Older nodes can't read these reasons, so until the upgrade is finished the denial is recorded like an outage.
         let outcome =
             CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().has(Capability::UncheckedShadows)));
         let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
@@ -140,7 +141,7 @@ impl App {
         self.traffic.note_apart(checked, now_ms());
     }
 
-    /// All numbers are zero before the deliveries begin.
+    /// Returns the dispatcher's statistics. All numbers are zero until it has started.
     pub fn dispatch_stats(&self) -> DispatchStats {
         self.dispatch.get().map(Dispatch::stats).unwrap_or_default()
     }
@@ -164,7 +165,7 @@ impl Deref for App {
     }
 }
 
-/// The time by which [`ApiState::traffic`] counts.
+/// Returns the wall-clock time in milliseconds since 1970, which [`ApiState::traffic`] uses for its timestamps.
 pub fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }

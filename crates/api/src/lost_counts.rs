@@ -1,8 +1,9 @@
-//! Says what an edit or a deletion of a policy loses, so that a person can be asked first.
+//! Describes the counts that editing or deleting a policy would discard, so that the user can be asked to confirm
+//! first.
 
 use onceward_core::limits::{PolicyKind, PolicySpec};
 
-/// Returns the field whose edit loses counts, and what is lost.
+/// Returns the name of the field whose change discards counts, and a description of those counts.
 pub fn of_edit(before: &PolicySpec, after: &PolicySpec) -> Option<(&'static str, String)> {
     let counter = |spec: &PolicySpec| (spec.kind.calendar().is_some(), spec.kind == PolicyKind::Slots);
     match after.keep_periods() {

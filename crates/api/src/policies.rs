@@ -1,4 +1,4 @@
-//! `/v1/policies`: writing and reading the policies of rate limits.
+//! `/v1/policies`: writes and reads rate-limit policies.
 
 use std::collections::BTreeMap;
 
@@ -126,7 +126,7 @@ struct LimitBody {
     overage: Field<Overage>,
 }
 
-/// A number of units, or [`UNLIMITED`].
+/// The overage that a key may use: a number of units, or [`UNLIMITED`].
 #[derive(Clone, Copy)]
 struct Overage(u64);
 
@@ -194,12 +194,12 @@ impl<'de> FromJson<'de> for OverrideBody {
     }
 }
 
-/// Programs that list policies expect a rate in each, so one that has none says this.
+/// The placeholder `rate` of a policy that has none. Programs that list policies expect the field in every policy.
 pub const NO_RATE: &str = "none";
 const ALGORITHMS: &str = "\"token_bucket\", \"sliding_window\", \"calendar\" or \"concurrency\"";
 const AMOUNT: &str = "a whole number from 1 to 1000000000000";
 
-/// Reads and checks the body of a write to the policy `name`.
+/// Parses and validates the body of a request that writes the policy `name`.
 pub fn parse(name: &PolicyName, body: &[u8]) -> Result<PolicySpec, Problem> {
     let mut validator = Validator::default();
     let body: PolicyBody = read_object(body, &mut validator)?;
@@ -278,7 +278,7 @@ fn notify_at(validator: &mut Validator, field: Field<Elements<u64, THRESHOLDS_MA
     list.into_iter().enumerate().filter_map(percent).collect()
 }
 
-/// Reads the overrides or the plans.
+/// Parses the field `name`, which is either `overrides` or `plans`.
 fn limits(validator: &mut Validator, name: &str, field: Field<OverridesIn>) -> BTreeMap<String, OverrideDraft> {
     let (by, max) = if name == "plans" { ("name", PLANS_MAX) } else { ("key", OVERRIDES_MAX) };
     let given =
@@ -404,7 +404,7 @@ pub struct PoliciesAnswerBody {
     policies: Vec<PolicyAnswerBody>,
 }
 
-/// A policy as the API shows it.
+/// Converts a policy to its API representation.
 pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
     let Policy { name, revision, spec, .. } = policy;
     let billing = spec.billing().cloned().unwrap_or_default();
@@ -511,7 +511,8 @@ pub async fn put_policy(
     Ok((status, etag(&app, stored.revision), Json(stored)).into_response())
 }
 
-/// Refuses a policy that needs a finished upgrade. Its ranges are only keys until then.
+/// Returns an error if the policy uses a feature that the cluster's format lacks. Exempt IP ranges are no error: until
+/// the format supports them, they are treated as literal keys.
 pub fn fit_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
     if app.service.format().has(Capability::ExemptRanges) {
         spec.exempt.read_ranges();
@@ -534,7 +535,7 @@ pub fn fit_to_format(app: &App, spec: &mut PolicySpec) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Stores a policy. The status says whether it is new, and whether all shards have it.
+/// Stores a policy. The returned status code tells whether it is new, and whether all shards have it yet.
 pub async fn put(
     app: &App,
     name: PolicyName,
@@ -595,12 +596,12 @@ pub async fn get_policy(
     Ok((etag(&app, found.revision), Json(found)).into_response())
 }
 
-/// The policy with this name, as the API shows it.
+/// Returns the named policy in its API representation, or a 404 error.
 pub async fn get(app: &App, policy: &str, deadline: Instant) -> Result<PolicyAnswerBody, Problem> {
     Ok(answer_body(stored(app, policy, deadline).await?, &[]))
 }
 
-/// The policy with this name.
+/// Returns the named policy, or a 404 error.
 pub async fn stored(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
     app.service.policy(name(policy)?, deadline).await?.ok_or_else(|| policy_not_found(policy))
 }

@@ -1,5 +1,5 @@
-//! What a policy allows, but its owner has probably not meant: by itself, at the gates that use it, and in the checks
-//! that it gets.
+//! Warnings about policy settings that are valid but probably mistakes. They come from the policy itself, from the
+//! gates that use it, and from its recent checks.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +20,8 @@ use crate::{
     webhooks::call::ask,
 };
 
-/// The policy is stored by then, so its response waits no longer for a warning.
+/// The timeout for reading the operational endpoints. The policy is already stored by then, so a warning is not worth
+/// delaying the response any longer.
 const ENDPOINTS_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns all warnings about a stored policy.
@@ -36,8 +37,8 @@ pub async fn all(app: &App, policy: &Policy) -> Vec<String> {
     warnings
 }
 
-/// Names the keys that look like patterns but stand only for themselves, the overrides that never count, and an overage
-/// that nobody could bill.
+/// Warns about keys that look like patterns but are matched literally, overrides that have no effect, and an overage
+/// that is forgotten before it can be billed.
 pub fn of_spec(spec: &PolicySpec) -> Vec<String> {
     let is_range = |key: &str| {
         let address = key.split_once('/').and_then(|(address, _)| read_range(address));
@@ -95,19 +96,19 @@ pub fn policies_of(app: &App, gate: &Gate) -> Vec<Policy> {
     names.into_iter().filter_map(|name| app.service.policy_here(name)).map(Arc::unwrap_or_clone).collect()
 }
 
-/// Names what doesn't fit between a policy and the limits that a gate has with it.
+/// Warns about mismatches between a policy and the limits of a gate that use it.
 fn of_gate(app: &App, gate: &Gate, policy: &Policy) -> Vec<String> {
     if !gate.spec.uses(policy.name.as_str()) {
         return Vec::new();
     }
-    // The first of a name counts, and this node's copy may be older.
+    // The first policy of each name is used. Put the new version first, because this node's copy may be older.
     let policies = [vec![policy.clone()], policies_of(app, gate)].concat();
     let found = gate.spec.mismatches(&policies, |name| name == policy.name.as_str());
     let errors = found.errors.into_iter().map(|error| format!("{} {}", error.field, error.message));
     errors.chain(found.warnings).map(|why| format!("in the gate {:?}, {why}", gate.name.as_str())).collect()
 }
 
-/// Names the exemptions and overrides that hold for no request at these gates.
+/// Warns about exemptions and overrides whose keys no request at these gates can have.
 pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
     let (name, spec) = (policy.name.as_str(), &policy.spec);
     let exempt = spec.exempt.patterns().iter().map(|key| ("exemption", key, Named::Exemption(key)));
@@ -118,7 +119,8 @@ pub fn unmet_keys(gates: &[&Gate], policy: &Policy) -> Vec<String> {
     warnings.take(FIELD_ERRORS_MAX).collect()
 }
 
-/// Warns if the policy has refused an exempt address. Only its checks show that middleware adds a scope to their keys.
+/// Warns if the policy has recently denied an exempt address. That happens when middleware adds a scope to its keys,
+/// which only shows in actual checks.
 pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
     policy.spec.exempt.patterns().iter().find(|pattern| read_range(pattern).is_some())?;
     let selection = Selection { policy: Some(policy.name.to_string()), ..Selection::default() };
@@ -126,8 +128,8 @@ pub async fn of_refusals(app: &App, policy: &Policy) -> Option<String> {
     refusals.iter().find_map(|row| named_keys::missed_exemption(policy, &row.key))
 }
 
-/// Warns if no operational endpoint gets the events that a quota asks for. `planned` stands for the stored endpoints, if
-/// the same change writes those too.
+/// Warns if no operational endpoint subscribes to the events that a quota is set to send. If the same change also
+/// writes the endpoints, `planned` is used instead of the stored ones.
 pub async fn unheard_events(app: &App, spec: &PolicySpec, planned: Option<&[EndpointSpec]>) -> Vec<String> {
     let has_thresholds = spec.kind.calendar().is_some_and(|calendar| !calendar.notify_at.is_empty());
     let asked = [

@@ -19,7 +19,7 @@ use crate::{App, capabilities::check_format};
 
 const TAGS_MAX: usize = 16;
 
-/// What `If-Match` or `If-None-Match` asks for.
+/// An extractor for the condition in the `If-Match` or `If-None-Match` header.
 pub struct Precondition(pub Option<Condition>);
 
 impl FromRequestParts<App> for Precondition {
@@ -54,7 +54,7 @@ fn parse(if_match: Option<&str>, if_none_match: Option<&str>) -> Result<Option<C
     }
 }
 
-/// Returns the `ETag`. There is none while the cluster's format has no conditional writes.
+/// Returns the `ETag` header, or no header if the cluster's format doesn't support conditional writes.
 pub(crate) fn etag(app: &App, revision: u64) -> AppendHeaders<Option<(HeaderName, HeaderValue)>> {
     let tag = HeaderValue::try_from(format!("\"{revision}\"")).ok();
     AppendHeaders(tag.filter(|_| app.service.format().has(Capability::ConditionalPolicies)).map(|tag| (ETAG, tag)))

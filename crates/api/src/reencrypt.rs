@@ -1,5 +1,5 @@
-//! `/v1/cluster/reencrypt`: encrypts the confidential values of endpoints with the newest key, so that others can be
-//! retired.
+//! `/v1/cluster/reencrypt`: re-encrypts the confidential values of endpoints with the newest key, so that older keys
+//! can be retired.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

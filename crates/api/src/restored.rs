@@ -1,4 +1,5 @@
-//! `/v1/cluster/restored`: what a restored cluster may have lost, and what it holds back.
+//! `/v1/cluster/restored`: shows what a restored cluster may have lost, and resumes the webhook deliveries and unknown
+//! idempotency keys that it blocks after a restore.
 
 use axum::{Json, extract::State};
 use futures::future::try_join_all;
@@ -122,13 +123,15 @@ pub async fn trust_unknown_keys(
 
 async fn read(app: &App, deadline: tokio::time::Instant) -> Result<Option<Restored>, ServiceError> {
     if !app.service.format().has(Capability::Backups) {
-        // A node that doesn't serve yet knows no format. It must answer 503, as it does to this query.
+        // A node that isn't serving yet doesn't know the cluster's format. Send it a query anyway, so that it responds
+        // with 503.
         return app.service.query(ShardId::SYSTEM, Query::Clock, deadline).await.map(|_| None);
     }
     app.service.query(ShardId::SYSTEM, Query::Restored, deadline).await?.try_into().map_err(|_| ServiceError::Unknown)
 }
 
-/// The system shard comes last, so it shows something as held back for as long as any shard may hold it back.
+/// Resumes `what` on all shards. The system shard comes last, so it reports `what` as blocked for as long as any shard
+/// may still block it.
 async fn resume(app: &App, what: Resume, deadline: tokio::time::Instant) -> Result<Json<RestoredBody>, Problem> {
     if read(app, deadline).await?.is_none() {
         return Err(Problem::new(Code::Conflict, "this cluster was never restored, so it holds nothing back"));
@@ -139,6 +142,6 @@ async fn resume(app: &App, what: Resume, deadline: tokio::time::Instant) -> Resu
         try_join_all(data_shards.map(send)).await.ok()?;
         Resume::reply(send(ShardId::SYSTEM).await.ok()?).ok()?
     };
-    // After any failure, some shards may have applied it.
+    // After any failure the outcome is unknown, because some shards may have applied the command.
     Ok(Json(sent.await.ok_or(ServiceError::Unknown)?.into()))
 }

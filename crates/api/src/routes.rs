@@ -1,4 +1,4 @@
-//! The operations of this door, what each requires of its caller, and how it is audited.
+//! The API's route table: each operation, the permission that it requires, and how it is audited.
 
 use onceward_http::{
     Routes,
@@ -18,7 +18,8 @@ use crate::{
 };
 
 pub fn routes(app: &App) -> Routes {
-    // A check comes before every request of a caller's API, and the router would take a sixth of its time.
+    // A check precedes every request to the caller's own API, so it bypasses the router, which would take a sixth of
+    // its time.
     let check =
         routes! { app; limits::check::check => Right::Limits, Unaudited, LIMITS_BODY_BYTES_MAX; }.with_shortcut();
     let others = routes! { app;

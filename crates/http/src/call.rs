@@ -1,5 +1,5 @@
-//! Extractors that every handler uses: the deadline, the body within its size limit, the decoded path. Each answers
-//! with a problem if it cannot read its part of the request.
+//! Extractors that all handlers use: the deadline, the size-limited body, and the decoded path. Each rejects the
+//! request with a [`Problem`] if it cannot read its part.
 
 use std::{
     convert::Infallible,
@@ -35,19 +35,19 @@ use crate::{
 
 const BROKEN: &str = "the connection broke before the end of the body";
 
-/// What the edge knows about a request before it is routed. It is stored in the request's extensions.
+/// Per-request state. It is created before routing, and stored in the request's extensions.
 pub struct Context {
     pub frontend: Arc<Frontend>,
-    /// The other end of the connection.
+    /// The IP address of the other end of the connection, which may be a proxy.
     pub peer: IpAddr,
     pub client: IpAddr,
-    /// The request's id is made of this, unless the caller brings one.
+    /// The counter value from which the request's id is generated, unless the caller supplies an id.
     pub(crate) serial: u64,
-    /// The operation that it was routed to. Empty before that.
+    /// The operation that the request was routed to. It is unset before routing.
     pub operation: OnceLock<Operation>,
-    /// Who makes the request. Set before the handler runs, except for operations that are open to everybody.
+    /// The authenticated caller. It is set before the handler runs, except for operations that need no token.
     pub caller: OnceLock<Caller>,
-    /// When the caller stops waiting. Set once the handler has asked for it.
+    /// The time at which the caller stops waiting. It is set when the handler first extracts it.
     pub deadline: OnceLock<Instant>,
 }
 
@@ -55,7 +55,8 @@ impl Context {
     fn body_bytes_max(&self) -> usize {
         let operation = self.operation.get().expect("set when the request was routed");
         let settings = &self.frontend.settings;
-        // The default of `http.max_body_bytes` is too small for documents, so it limits them only if it was lowered.
+        // The default of `http.max_body_bytes` is too small for documents, so it applies to them only if it was
+        // lowered.
         let is_exempt = operation.body_bytes_max >= DOCUMENT_BYTES_MAX
             && settings.max_body_bytes >= HttpSettings::default().max_body_bytes;
         let configured = if is_exempt { settings.max_buffered_bytes } else { settings.max_body_bytes };
@@ -72,7 +73,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Caller {
     }
 }
 
-/// When the caller stops waiting.
+/// An extractor for the time at which the caller stops waiting.
 #[derive(Debug, Clone, Copy)]
 pub struct Deadline(pub Instant);
 
@@ -95,7 +96,7 @@ pub fn context(extensions: &axum::http::Extensions) -> Arc<Context> {
     extensions.get::<Arc<Context>>().expect("the edge puts it there before it routes").clone()
 }
 
-/// How long the caller waits: `Onceward-Timeout-Ms`, or the default, which is also the maximum.
+/// Returns the caller's timeout: `Onceward-Timeout-Ms`, or the default, which is also the maximum.
 pub(crate) fn requested_timeout(headers: &HeaderMap) -> Result<Duration, Problem> {
     let mut values = headers.get_all(const { header::HeaderName::from_static("onceward-timeout-ms") }).iter();
     let Some(value) = values.next() else { return Ok(Duration::from_millis(DEADLINE_MS_MAX)) };
@@ -111,8 +112,8 @@ pub(crate) fn requested_timeout(headers: &HeaderMap) -> Result<Duration, Problem
     Ok(Duration::from_millis(ms))
 }
 
-/// A JSON body, not yet parsed. A large one counts against the node's budget for large bodies until its bytes are
-/// dropped.
+/// An extractor for an unparsed JSON body. A large one counts against the node's memory budget for large bodies until
+/// its bytes are dropped.
 pub struct JsonBody(pub Bytes);
 
 impl<S: Send + Sync> FromRequest<S> for JsonBody {
@@ -123,10 +124,11 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
     }
 }
 
-/// Like [`JsonBody`], for a handler that drops the bytes while the values parsed from them still take as much memory.
+/// Like [`JsonBody`], but with a separate budget permit, for a handler that drops the bytes and keeps the equally large
+/// parsed values.
 pub struct CountedBody {
     pub bytes: Bytes,
-    /// Hold this as long as anything of the body is in memory.
+    /// The permit from the budget for large bodies. Hold it as long as any part of the body is in memory.
     pub room: Option<OwnedSemaphorePermit>,
 }
 
@@ -145,7 +147,7 @@ impl<S: Send + Sync> FromRequest<S> for CountedBody {
     async fn from_request(request: Request, _: &S) -> Result<CountedBody, Problem> {
         let context = context(request.extensions());
         if context.body_bytes_max() == 0 {
-            // The operation has no body. SDKs differ in what they send then.
+            // The operation takes no body. Ignore whatever was sent, because SDKs differ in that.
             return Ok(CountedBody { bytes: Bytes::new(), room: None });
         }
         require_json(request.headers())?;
@@ -153,10 +155,11 @@ impl<S: Send + Sync> FromRequest<S> for CountedBody {
     }
 }
 
-/// Like [`CountedBody`], but with the type `application/octet-stream`, only the first line is JSON.
+/// Like [`CountedBody`], but if the content type is `application/octet-stream`, only the first line is JSON and the
+/// rest is raw bytes.
 pub struct JsonAndRaw {
     pub json: CountedBody,
-    /// The bytes after that line.
+    /// The raw bytes after the line of JSON.
     pub raw: Option<Bytes>,
 }
 
@@ -182,7 +185,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonAndRaw {
     }
 }
 
-/// Reads a body that begins with JSON. `json_bytes` says how long that is.
+/// Reads a body that begins with JSON. `json_bytes` returns the length of the JSON part.
 async fn read_json(
     request: Request,
     context: &Context,
@@ -200,7 +203,7 @@ async fn read_json(
     Ok(body)
 }
 
-/// A text in UTF-8, of any media type.
+/// An extractor for a UTF-8 text body of any media type.
 pub struct TextBody(pub String);
 
 impl<S: Send + Sync> FromRequest<S> for TextBody {
@@ -218,7 +221,7 @@ impl<S: Send + Sync> FromRequest<S> for TextBody {
 
 fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
     let value = headers.get(header::CONTENT_TYPE).map_or("", |value| value.to_str().unwrap_or_default());
-    // Nearly all clients send exactly this, so there is nothing to parse.
+    // Fast path: nearly all clients send exactly this value.
     if value == "application/json" {
         return Ok(());
     }
@@ -238,7 +241,7 @@ fn require_json(headers: &HeaderMap) -> Result<(), Problem> {
         .with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE))
 }
 
-/// Compressed bodies are refused: a body that grows while it is read would get around every limit.
+/// Rejects compressed bodies, because decompressing them would bypass all size limits.
 pub fn require_plain(headers: &HeaderMap) -> Result<(), Problem> {
     let mut encodings = headers.get_all(header::CONTENT_ENCODING).iter();
     match encodings.find(|encoding| !encoding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity")) {
@@ -251,7 +254,7 @@ pub fn require_plain(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
-/// Some editors and libraries begin a text with U+FEFF, which JSON doesn't allow.
+/// Rejects a body that begins with a byte-order mark. Some editors and libraries add one, but JSON doesn't allow it.
 fn refuse_mark(body: &[u8]) -> Result<(), Problem> {
     match body {
         [0xef, 0xbb, 0xbf, ..] => Err(Problem::invalid("the body begins with a byte-order mark; send it without one")),
@@ -262,13 +265,13 @@ fn refuse_mark(body: &[u8]) -> Result<(), Problem> {
     }
 }
 
-/// Reads a body of at most `max` bytes, of any type. A large one counts against the node's budget until it is dropped.
+/// Reads a body of any type, up to `max` bytes. A large one counts against the node's budget until it is dropped.
 pub async fn read_whole(body: Body, max: usize, frontend: &Frontend) -> Result<Bytes, Problem> {
     Ok(read(body, max, frontend).await?.into_bytes())
 }
 
-/// Works like [`read_whole`], and also counts a large body in `share`, so that its sender can't use up the node's whole
-/// budget.
+/// Like [`read_whole`], but also charges a large body to the semaphore `share`, so that its sender can't use up the
+/// node's whole budget.
 pub async fn read_within(
     body: Body,
     max: usize,
@@ -284,13 +287,14 @@ pub async fn read_within(
 }
 
 pub struct Peeked {
-    /// It still has all its bytes.
+    /// The complete body, including the bytes that were read into `start`.
     pub body: Body,
     pub start: Bytes,
     pub is_whole: bool,
 }
 
-/// Reads a body, or only its start if it has more than `max` bytes or takes too long.
+/// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes or arrives too
+/// slowly.
 pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Peeked, Problem> {
     let (mut start, mut room, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
@@ -304,7 +308,7 @@ pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Pee
         }
         Ok::<_, Problem>(false)
     };
-    // A stream may wait for its answer.
+    // Wait only briefly for a body of unknown length, because a streaming client may be waiting for the response.
     let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
     let is_whole = timeout(wait, reading).await.unwrap_or(Ok(false))?;
     let start = CountedBody { bytes: start.freeze(), room }.into_bytes();
@@ -320,7 +324,7 @@ async fn read(body: Body, max: usize, frontend: &Frontend) -> Result<CountedBody
     read_counting(body, max, frontend, |_| true).await
 }
 
-/// `fits` is told each size that the body grows to.
+/// Reads a body with a timeout. `fits` is called with each size that the body grows to, and can reject it.
 async fn read_counting(
     body: Body,
     max: usize,
@@ -367,7 +371,8 @@ async fn read_untimed(
             first = data;
         } else {
             if rest.is_empty() {
-                // Reserve everything at once: growing would take twice the memory that is counted.
+                // Reserve the whole size at once, because growing the buffer would take twice the memory that is
+                // counted.
                 rest.reserve(expected as usize);
                 rest.extend_from_slice(&first);
                 first = Bytes::new();
@@ -383,7 +388,7 @@ fn too_large(max: usize) -> Problem {
     Problem::new(Code::TooLarge, format!("the body is over {max} bytes; nothing was done"))
 }
 
-/// These bytes, counted in the budget for large bodies until they are dropped.
+/// Attaches a budget permit to the bytes, so that it is released when they are dropped.
 pub fn counted(bytes: Bytes, room: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Counted { bytes, _room: room })
 }
@@ -399,7 +404,7 @@ impl<R> AsRef<[u8]> for Counted<R> {
     }
 }
 
-/// Counts a body that has grown to `bytes`. Returns false if the budget has no room for it.
+/// Grows `budget_permit` to cover a body of `bytes`. Returns false if the budget is exhausted.
 fn count(budget: &Arc<Semaphore>, room: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
     if bytes <= BODY_BYTES_UNCOUNTED {
         return true;

@@ -1,5 +1,5 @@
-//! Finds the client of a request: the other end of its connection or, behind a trusted proxy, the address that the
-//! proxy names.
+//! Finds the client address of a request: the other end of its connection or, behind a trusted proxy, the address that
+//! the proxy reports.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -13,11 +13,12 @@ pub fn is_trusted(trusted: &[Cidr], address: IpAddr) -> bool {
     trusted.iter().any(|range| range.contains(&address))
 }
 
-/// The client of a request that `peer` sent. Each proxy adds the address of its caller on the right. So the headers are
-/// read from the right, and only as far as trusted proxies wrote them. The client may have made up the rest.
+/// Returns the client address of a request that `peer` sent. Each proxy appends its caller's address on the right. So
+/// the forwarding headers are read from the right, and only as far as trusted proxies wrote them. The client may have
+/// forged the rest.
 ///
-/// Common proxies write one of the two headers and pass the other one on unchanged. If they disagree, either may be
-/// made up, so the proxy itself counts as the client.
+/// Common proxies write either `Forwarded` or `X-Forwarded-For`, and pass the other one on unchanged. If the two
+/// disagree, either may be forged, so the proxy itself counts as the client.
 pub fn of_request(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let peer = peer.to_canonical();
     if !is_trusted(trusted, peer) {
@@ -38,8 +39,8 @@ pub fn of_request(trusted: &[Cidr], peer: IpAddr, headers: &HeaderMap) -> IpAddr
     }
 }
 
-/// `callers` go from the nearest to the farthest. Each was named by the one before. `None` is one that cannot be
-/// parsed.
+/// Returns the nearest address that is not a trusted proxy. `callers` are ordered from the nearest to the farthest, and
+/// each was reported by the one before. `None` is an entry that could not be parsed.
 fn last_untrusted(trusted: &[Cidr], peer: IpAddr, callers: impl Iterator<Item = Option<IpAddr>>) -> IpAddr {
     let mut client = peer;
     for caller in callers {
@@ -51,8 +52,8 @@ fn last_untrusted(trusted: &[Cidr], peer: IpAddr, callers: impl Iterator<Item = 
     client
 }
 
-/// The address in an element of `Forwarded` (RFC 7239): `for="[2001:db8::1]:4711";proto=https`. If any part of the
-/// element is malformed, it has no address, because a client may influence the parts beside `for`.
+/// Parses the address in an element of `Forwarded` (RFC 7239), like `for="[2001:db8::1]:4711";proto=https`. Returns
+/// `None` if any part of the element is malformed, because a client may influence the parts other than `for`.
 fn forwarded_for(element: &str) -> Option<IpAddr> {
     let mut client = None;
     for pair in element.split(';') {
@@ -71,7 +72,7 @@ fn forwarded_for(element: &str) -> Option<IpAddr> {
     address(client?)
 }
 
-/// An address, with or without a port: `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]:80`.
+/// Parses an address, with or without a port: `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]:80`.
 fn address(text: &str) -> Option<IpAddr> {
     let host = match (text.strip_prefix('['), text.split_once(':')) {
         (Some(bracketed), _) => bracketed.split_once(']')?.0,
@@ -81,7 +82,8 @@ fn address(text: &str) -> Option<IpAddr> {
     host.parse().ok()
 }
 
-/// What counts as one client: an IPv4 address, or the /64 of an IPv6 address, because one customer has all of it.
+/// Returns the network that counts as one client: an IPv4 address, or the /64 of an IPv6 address, because one customer
+/// has a whole /64.
 pub fn network(client: IpAddr) -> IpAddr {
     match client.to_canonical() {
         IpAddr::V6(address) => {
@@ -101,7 +103,8 @@ mod tests {
 
     const PROXY: &str = "10.0.0.1";
 
-    /// The client according to headers, each written like `XFF 192.0.2.1`. Proxies in 10.0.0.0/8 are trusted.
+    /// Returns the client address for the given headers, each written like `XFF 192.0.2.1`. Proxies in 10.0.0.0/8 are
+    /// trusted.
     fn client(peer: &str, lines: &[&str]) -> String {
         let mut headers = HeaderMap::new();
         for line in lines {
@@ -133,9 +136,9 @@ mod tests {
             (PROXY, &["Forwarded for=6.6.6.6, for=192.0.2.1;proto=https;by=10.0.0.1"], "192.0.2.1"),
             (PROXY, &["Forwarded proto=http; For=\"[2001:db8::1]:4711\""], "2001:db8::1"),
             (PROXY, &["Forwarded for=\"_hidden\", for=\"10.0.0.2\""], "10.0.0.2"),
-            // A quote that the client left open does not swallow what the proxy adds.
+            // An unclosed quote from the client does not swallow the element that the proxy appends.
             (PROXY, &["Forwarded for=\"6.6.6.6, for=192.0.2.1"], "192.0.2.1"),
-            // The proxy repeats the client's Host, which tries to look like an element.
+            // The proxy copies the client's Host, which is crafted to look like another element.
             (PROXY, &["Forwarded for=192.0.2.1;host=\"a,for=6.6.6.6;b=\""], PROXY),
             (PROXY, &["Forwarded for=192.0.2.1;host=\"a;for=6.6.6.6\""], PROXY),
             (PROXY, &["Forwarded for=192.0.2.1;host=a;for=6.6.6.6"], PROXY),

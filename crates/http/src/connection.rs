@@ -1,4 +1,4 @@
-//! One connection: its TLS handshake, its requests one after the other, and its end.
+//! Serves a single connection: its TLS handshake, its requests, and closing it.
 
 use std::{
     convert::Infallible,
@@ -50,54 +50,56 @@ use crate::{
     stall::WriteTimeout,
 };
 
-/// What the clients of a listener speak.
+/// The HTTP version that a listener serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
     Http1,
-    /// A client that begins with HTTP/2 is served for a moment, so that the [`Front`] can tell it why it is refused.
+    /// HTTP/1, but a client that starts with HTTP/2 is served briefly, so that the [`RequestHandler`] can explain why
+    /// it is rejected.
     Http1RefusingHttp2,
-    /// From the first byte on, without an upgrade.
+    /// HTTP/2 with prior knowledge, without an upgrade from HTTP/1.
     Http2,
 }
 
-/// Answers the requests of a listener. Every error becomes an answer.
+/// Handles the requests of a listener. It never fails: every error is turned into a response.
 pub trait Front: Clone + Send + Sync + 'static {
-    /// Answers one request that `peer` sent.
+    /// Handles one request that `peer` sent.
     fn answer(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response>;
 
-    /// Answers a request on a connection beyond the limit. It is refused, unless it is for the node's health.
+    /// Handles a request on an overflow connection, that is, one beyond the connection limit. All but health checks are
+    /// rejected with `refusal`.
     fn answer_spare(&self, refusal: Problem, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response>;
 
     fn metrics(&self) -> &Metrics;
 }
 
-/// What the task of a connection needs.
+/// The handler and the settings with which a listener serves each of its connections.
 #[derive(Clone)]
 pub struct Connections<F> {
     pub front: F,
     pub tls: Option<TlsAcceptor>,
     pub idle_timeout: Duration,
-    /// How many headers of a request are read.
+    /// The maximum number of headers that are parsed in a request.
     pub headers_max: usize,
     pub protocol: Protocol,
     pub stop: CancellationToken,
 }
 
-/// One connection's share of the listener.
+/// A connection's slot in the listener, or the reason why it has none, and its idle tracking.
 struct Admission {
     slot: Result<ConnectionSlot, Full>,
-    /// A request, its answer and a write that waits each hold a clone. Without any, the connection is idle.
+    /// A reference count for idle detection. A request, its response and a blocked write each hold a clone.
     in_use: Arc<()>,
 }
 
 impl<F: Front> Connections<F> {
-    /// Answers requests until the client or `stop` ends the connection, or another one needs its slot.
+    /// Serves requests until the client or `stop` ends the connection, or another connection takes over its slot.
     pub async fn serve(self, stream: TcpStream, client: SocketAddr, slot: ConnectionSlot) {
         self.begin(stream, client, Ok(slot)).await;
     }
 
-    /// Answers one request on a connection beyond the limit: a request for the node's health is answered, any other is
-    /// refused.
+    /// Serves one request on a connection beyond the limit. A health check gets its response, and any other request is
+    /// rejected.
     pub async fn serve_spare(self, stream: TcpStream, client: SocketAddr, full: Full) {
         if timeout(SPARE_TIMEOUT, self.begin(stream, client, Err(full))).await.is_err() {
             debug!(%client, "a spare connection took too long");
@@ -125,12 +127,13 @@ impl<F: Front> Connections<F> {
         match (self.protocol, &admission.slot) {
             (Protocol::Http1 | Protocol::Http1RefusingHttp2, _) => self.requests(stream, client, admission).await,
             (Protocol::Http2, Ok(_)) => self.streams(stream, client).await,
-            // Closing it tells enough: such clients have many requests on few connections.
+            // Just close the connection. That is enough of a signal, because HTTP/2 clients send many requests over few
+            // connections.
             (Protocol::Http2, Err(_)) => {}
         }
     }
 
-    /// Answers requests that come at the same time.
+    /// Serves the concurrent requests of an HTTP/2 connection.
     async fn streams<S>(&self, stream: S, client: SocketAddr)
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -144,8 +147,8 @@ impl<F: Front> Connections<F> {
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
             .max_concurrent_streams(STREAMS_MAX)
-            // Envoy lets a request pass if it gets an error. It passes its client's trace headers on, and cancels a
-            // call whose client has left.
+            // Keep these limits high, because Envoy fails open on an error. It forwards its client's trace headers, and
+            // cancels a call whose client has disconnected.
             .max_header_list_size(HEAD_BYTES_HARD_MAX as u32)
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .keep_alive_interval(self.idle_timeout)
@@ -182,7 +185,7 @@ impl<F: Front> Connections<F> {
             answering.map(move |mut response| {
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     let other_side = hyper::upgrade::on(&mut response);
-                    // What the front has put into the extensions lives as long as the tunnel.
+                    // Keep the handler's response extensions alive for as long as the tunnel is open.
                     let kept = response.extensions().clone();
                     *upgraded.lock() = Some((other_side, kept));
                 }
@@ -190,7 +193,7 @@ impl<F: Front> Connections<F> {
             })
         };
         let mut serving = self.http(slot.is_ok()).serve_connection(TokioIo::new(&mut stream), service_fn(answer));
-        // Each poll locks the token, so every connection has its own.
+        // Polling a cancellation token takes its lock, so each connection gets its own child token.
         let mut stopping = pin!(self.stop.child_token().cancelled_owned().fuse());
         let ended = poll_fn(|context| {
             if slot.as_ref().is_ok_and(|slot| !slot.reclaim()) {
@@ -215,11 +218,12 @@ impl<F: Front> Connections<F> {
         {
             let (reading, writing) = split(stream);
             let from_the_start = join(read_already.as_ref().chain(reading), writing);
-            // The connection is closed in any case.
+            // Ignore the timeout: the connection is closed either way.
             let _ = timeout(REFUSED_HTTP2_TIMEOUT, Box::pin(self.streams(from_the_start, client))).await;
             return;
         }
-        // Clients that break off, or don't speak HTTP, are not errors of this node.
+        // A client that disconnects early, or doesn't speak HTTP, is not an error of this node, so log it only at debug
+        // level.
         if let Err(error) = &ended {
             debug!(%client, %error, "the connection ended early");
         } else if let Some((other_side, _kept)) = upgraded {
@@ -245,7 +249,7 @@ impl<F: Front> Connections<F> {
     }
 }
 
-/// Returns the same body, which keeps `in_use` until it is dropped.
+/// Wraps a body so that it holds `in_use` until it is dropped.
 fn holding(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = axum::Error> + Unpin {
     body.map_err(move |error| {
         let _held = &in_use;
@@ -253,19 +257,20 @@ fn holding(body: Body, in_use: Arc<()>) -> impl HttpBody<Data = Bytes, Error = a
     })
 }
 
-/// Passes bytes on in both directions, after client and API have agreed on another protocol. `first` came from the
-/// client already.
+/// Copies bytes in both directions after the client and the upstream have switched protocols. `first` holds the bytes
+/// that were already read from the client.
 async fn tunnel(client: &mut (impl AsyncRead + AsyncWrite + Unpin), first: Bytes, api: OnUpgrade) {
     let passing = async {
         let mut api = TokioIo::new(api.await.ok()?);
         api.write_all(&first).await.ok()?;
         copy_bidirectional(client, &mut api).await.ok()
     };
-    // Either side may end it at any time, in any way.
+    // Ignore the result: either side may end the tunnel at any time, in any way.
     let _ = passing.await;
 }
 
-/// Keeps reading after the last answer, within limits, so that a client that is still sending sees the answer.
+/// Reads and discards input after the last response, within limits, so that a client that is still sending sees the
+/// response instead of a reset.
 async fn linger(mut stream: impl AsyncRead + Unpin) {
     let reading = async {
         let mut buffer = vec![0; 16 << 10];
@@ -276,11 +281,11 @@ async fn linger(mut stream: impl AsyncRead + Unpin) {
             left -= count;
         }
     };
-    // The connection is closed in any case.
+    // Ignore the timeout: the connection is closed either way.
     let _ = timeout(LINGER_TIMEOUT, reading).await;
 }
 
-/// A request body that records whether it was dropped before its end.
+/// A request body that records whether it was dropped before it was fully read.
 pub struct RequestBody {
     body: Incoming,
     ended: bool,
@@ -290,7 +295,7 @@ pub struct RequestBody {
 
 impl RequestBody {
     fn new(body: Incoming, unread: Arc<AtomicBool>, in_use: Option<Arc<()>>) -> RequestBody {
-        // hyper has read the rest of an earlier request, otherwise it could not have read this one.
+        // hyper must have read the rest of any earlier request, or it could not have read this one.
         unread.store(false, Ordering::Relaxed);
         RequestBody { body, ended: false, unread, _in_use: in_use }
     }

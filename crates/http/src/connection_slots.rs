@@ -1,8 +1,8 @@
-//! Who may have a connection. The settings limit all connections together, and each client may have half of that. So
-//! one client that takes its whole share leaves as much for everybody else.
+//! Limits the number of connections. The settings give the total, and each client may use half of it. So a client that
+//! takes its whole share leaves as much for everybody else.
 //!
-//! Before a connection is refused, an idle one is closed for it: one of the same client, or of a client that has more.
-//! So clients that hoard connections can't take those of a modest one.
+//! Before a new connection is rejected, an idle one is evicted for it: one of the same client, or of a client that has
+//! more. So clients that hoard connections can't evict those of a client with few.
 
 use std::{
     collections::HashMap,
@@ -24,21 +24,21 @@ use crate::{
     problem::Problem,
 };
 
-/// The search for an idle connection looks at no more clients and connections than this.
+/// The maximum number of clients, and of connections, that the search for an idle connection examines.
 const SEARCHED_MAX: usize = 8_192;
 
 pub struct ConnectionSlots {
     max: usize,
     each_max: u32,
     held: Arc<Mutex<Held>>,
-    /// Proxies speak for many clients, so they may use all connections.
+    /// These proxies may use all connections, because each represents many clients.
     trusted_proxies: Vec<Cidr>,
     epoch: Instant,
 }
 
 #[derive(Default)]
 struct Held {
-    /// The connections of each client that has any, by their numbers.
+    /// The open connections of each client, by connection number.
     clients: HashMap<Client, HashMap<u64, Arc<Activity>>>,
     count: usize,
     last_number: u64,
@@ -51,21 +51,21 @@ enum Client {
 }
 
 struct Activity {
-    /// [`BUSY`], [`TAKEN`], or the microseconds from the epoch until the connection became idle.
+    /// [`BUSY`], [`EVICTED`], or the time at which the connection became idle, in microseconds since `epoch`.
     state: AtomicU64,
     task: AtomicWaker,
 }
 
 const BUSY: u64 = u64::MAX - 1;
-/// Another connection has got the slot.
+/// The state of a connection whose slot was given to another one.
 const TAKEN: u64 = u64::MAX;
 
-/// Why a client gets no slot.
+/// The reason why a connection gets no slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Full {
     /// All slots are taken.
     Node,
-    /// This client has its share already.
+    /// This client already has its share of `max` connections.
     Client { max: u32 },
 }
 
@@ -81,7 +81,7 @@ impl From<Full> for Problem {
     }
 }
 
-/// A connection's slot, given back when dropped.
+/// A connection's slot, which is released on drop.
 pub struct ConnectionSlot {
     held: Arc<Mutex<Held>>,
     client: Client,
@@ -115,7 +115,8 @@ impl ConnectionSlots {
 }
 
 impl Held {
-    /// `yields` gets a client and the number of its connections.
+    /// Evicts the connection that has been idle longest. `may_evict` selects the eligible clients, given each client
+    /// and its number of connections.
     fn free_longest_idle(&mut self, yields: impl Fn(Client, usize) -> bool) -> Option<()> {
         let owners = self.clients.iter().take(SEARCHED_MAX).filter(|(client, all)| yields(**client, all.len()));
         let connections = owners.flat_map(|(client, all)| all.iter().map(move |one| (*client, one)));
@@ -137,13 +138,14 @@ impl Held {
 }
 
 impl ConnectionSlot {
-    /// Offers the slot to new connections. `task` is woken if one takes it.
+    /// Marks the connection as idle, so that a new connection may take its slot. `task` is woken if that happens.
     pub fn offer(&self, task: &Waker) {
         self.activity.task.register(task);
         self.activity.state.store(self.epoch.elapsed().as_micros() as u64, SeqCst);
     }
 
-    /// Withdraws the offer. Returns false if the slot is taken, and the connection must end without another request.
+    /// Marks the connection as busy again. Returns false if it has been evicted, and must close without serving another
+    /// request.
     pub fn reclaim(&self) -> bool {
         self.activity.state.fetch_max(BUSY, SeqCst) != TAKEN
     }

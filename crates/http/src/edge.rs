@@ -1,5 +1,5 @@
-//! The common part of all requests and answers. A request gets an id, a check of its head, and a slot among those in
-//! flight. An answer gets the id and the trace context, and is counted in the metrics.
+//! The processing that all requests and responses share. A request gets an id, has its head validated, and takes a slot
+//! among the requests in flight. A response gets the id and the trace context, and is counted in the metrics.
 
 use std::{
     future::ready,
@@ -45,18 +45,20 @@ use crate::{
     svix,
 };
 
-/// Marks an answer that repeats a stored response.
+/// The header that marks a response as the replay of a stored one.
 pub const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
-/// The number of the node that answers.
+/// The header with the id of the responding node.
 const NODE: HeaderName = HeaderName::from_static("onceward-node");
-/// The number of the node that this one had to ask. Clients can ask it directly next time.
+/// The header with the id of the leader to which this node forwarded the call. Clients can call that node directly next
+/// time.
 const LEADER: HeaderName = HeaderName::from_static("onceward-leader");
 
-/// Answers requests from all connections.
+/// The entry point for requests on the node's HTTP port. It applies the common limits, and routes each request to its
+/// handler.
 #[derive(Clone)]
 pub struct Edge {
     frontend: Arc<Frontend>,
-    /// The number of this node.
+    /// This node's id, as a header value.
     node: HeaderValue,
     router: Router,
     shortcut: Option<Route>,
@@ -72,7 +74,7 @@ impl Edge {
         Edge { frontend, node, router, shortcut, in_flight: Arc::default(), large }
     }
 
-    /// Answers one request that `peer` sent. It never fails: every error becomes an answer.
+    /// Handles one request that `peer` sent. It never fails: every error is turned into a response.
     pub fn answer<B>(&self, peer: IpAddr, request: Request<B>) -> impl Future<Output = Response>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
@@ -81,7 +83,8 @@ impl Edge {
         self.answer_unless(None, peer, request)
     }
 
-    /// Routes the request before it makes the future. That keeps the future small, which each request has to allocate.
+    /// Handles a request, or rejects it with `refusal` unless it is a health check. Routing happens before the future
+    /// is created, which keeps this per-request allocation small.
     fn answer_unless<B>(
         &self,
         refusal: Option<Problem>,
@@ -96,8 +99,8 @@ impl Edge {
         let serial = request_id::next_serial();
         let request_id = request_id::with_serial(request.headers(), serial);
         let traceparent = request_id::traceparent(request.headers());
-        // With this span, log lines name the request. It costs a check more than its decision, and nothing is logged
-        // about a single check unless the level is `debug`.
+        // The span adds the request id to log lines. For a rate-limit check it costs more than the decision, so it is
+        // skipped unless the level is `debug`, the only one that logs single checks.
         let shortcut = self.shortcut.as_ref().filter(|route| route.fits(&request));
         let span = match shortcut.is_none() || enabled!(Level::DEBUG) {
             true => error_span!("request", request_id = request_id.to_str().unwrap_or_default(), token = Empty),
@@ -191,11 +194,11 @@ impl Edge {
         }
     }
 
-    /// Counts a large answer against the budget for large bodies.
+    /// Charges a large response to the budget for large bodies.
     async fn count(&self, response: Response, context: &Context) -> Response {
         let reads = context.operation.get().is_some_and(|operation| operation.method == "GET");
         if !reads && !response.headers().contains_key(REPLAYED) {
-            // The request has changed something, so its answer must be sent.
+            // The request has changed something, so its response must be sent even if the budget is exhausted.
             return self.large.count_if_room(response).await;
         }
         let default = || tokio::time::Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
@@ -219,7 +222,7 @@ impl Edge {
         }
         let headers = request.headers();
         let (count, count_max) = (headers.len(), self.frontend.settings.max_headers as usize);
-        // As on the wire: name, colon, space, value, line end.
+        // Count each header as on the wire: name, colon, space, value, line end.
         let bytes =
             headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum::<usize>() + target.len();
         let bytes_max = self.frontend.settings.max_header_bytes as usize;
@@ -256,7 +259,7 @@ impl Front for Edge {
     }
 }
 
-/// Says in a span what was asked and how it was answered.
+/// Records the request's route and the response's status in the trace span.
 fn describe(span: &Span, operation: Option<&Operation>, status: StatusCode) {
     if let Some(Operation { method, path, .. }) = operation {
         span.rename(format!("{method} {path}"));
@@ -269,14 +272,15 @@ fn describe(span: &Span, operation: Option<&Operation>, status: StatusCode) {
     }
 }
 
-/// Whether an orchestrator asks for the node's health. It must not take an overloaded node for a dead one.
+/// Returns whether the request is a health check or a metrics scrape. These are served under overload, so that an
+/// orchestrator doesn't take the node for dead.
 fn is_health<B>(request: &Request<B>) -> bool {
     matches!(*request.method(), Method::GET | Method::HEAD)
         && matches!(request.uri().path(), "/livez" | "/readyz" | "/metrics")
 }
 
-/// [RFC 9112, 3.2](https://www.rfc-editor.org/rfc/rfc9112#section-3.2): exactly one Host header. Only HTTP/1.0 may
-/// leave it out.
+/// Checks that the request has exactly one valid Host header ([RFC 9112,
+/// 3.2](https://www.rfc-editor.org/rfc/rfc9112#section-3.2)). Only HTTP/1.0 may omit it.
 pub fn check_host<B>(request: &Request<B>) -> Result<(), Problem> {
     let mut hosts = request.headers().get_all(HOST).iter();
     let is_host = |byte: &u8| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte);
@@ -290,7 +294,7 @@ pub fn check_host<B>(request: &Request<B>) -> Result<(), Problem> {
     }
 }
 
-/// A target like `http://host/path` overrides the Host header.
+/// Replaces the Host header with the host of an absolute target like `http://host/path`.
 pub fn take_host(parts: &mut Parts) {
     let host = parts.uri.authority().map(|authority| authority.as_str().rsplit('@').next().unwrap_or_default());
     if let Some(host) = host.and_then(|host| HeaderValue::from_str(host).ok()) {
@@ -304,7 +308,7 @@ fn is_percent_encoded(path: &[u8]) -> bool {
     parts.all(|part| part.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)))
 }
 
-/// A slot among the requests in flight, given back when dropped.
+/// A slot among the requests in flight, which is released on drop.
 struct InFlightSlot<'a>(&'a AtomicU32);
 
 impl<'a> InFlightSlot<'a> {

@@ -1,4 +1,4 @@
-//! What all listeners of a node have in common, whichever door a request comes through.
+//! The state that all listeners and front ends of a node share.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,23 +9,23 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{audit::Recorder, auth::Authenticator, metrics::Metrics, sampling::Sampling};
 
-/// The method, the path and the first line of an operation's reference.
+/// An operation's method, its path, and the first line of its OpenAPI description.
 pub type Summary = (&'static str, &'static str, &'static str);
 
 pub struct Frontend {
-    /// The number of this node.
+    /// The id of this node.
     pub node: u16,
     pub settings: HttpSettings,
     pub authenticator: Authenticator,
     pub metrics: Metrics,
     /// Decides which requests are traced.
     pub sampling: Sampling,
-    /// The free bytes in the budget for large bodies.
+    /// The memory budget for large bodies, with one permit per free byte.
     pub buffered: Arc<Semaphore>,
-    /// It is cancelled when the node begins to stop. Then `/readyz` answers 503.
+    /// Cancelled when the node begins to shut down. From then on, `/readyz` responds with 503.
     pub stopping: CancellationToken,
     pub(crate) recorder: Recorder,
-    /// The shards know the tokens of customers.
+    /// Used to look up customers' portal tokens, which the shards store.
     pub(crate) service: Arc<dyn Service>,
     pub(crate) audited_operations: OnceLock<Vec<Summary>>,
 }

@@ -2,13 +2,12 @@
 //! is named by its path, with what is allowed.
 //!
 //! serde alone would stop at the first wrong type without naming the field, and would accept an array for an object. So
-//! a member is read as a [`Field`], which remembers a wrong value, and an object as an [`Object`], which remembers
-//! members that it should not have. Both are checked afterwards. Only malformed JSON ends the parsing, with its
-//! position. Bodies of webhooks are read tolerantly, because SDKs of other versions send other fields: unknown names
-//! are ignored.
+//! a member is parsed as a [`Field`], which records a value of the wrong type, and an object as an [`Object`], which
+//! records unexpected members. Both are validated afterwards. Only malformed JSON aborts the parsing, with its
+//! position. Webhook bodies may have unknown members, because other SDK versions send other fields.
 //!
-//! Lists and objects are cut while they are read ([`Elements`], [`ByName`]), so that memory stays proportional to the
-//! size of the body.
+//! Lists and objects are truncated while they are parsed ([`BoundedList`], [`BoundedMap`]), so that memory stays
+//! proportional to the size of the body.
 
 use std::{borrow::Cow, fmt, iter, marker::PhantomData, ops::RangeInclusive};
 
@@ -29,19 +28,19 @@ use crate::{
     problem::{Problem, RequestPart},
 };
 
-/// A member of a JSON object.
+/// A parsed but not yet validated member of a JSON object.
 #[derive(Debug, Default)]
 pub enum Field<T> {
     #[default]
     Absent,
     Null,
     Given(T),
-    /// A value of the wrong type, described in words.
+    /// A value of the wrong type, with a description of it for the error message.
     Wrong(Cow<'static, str>),
 }
 
 impl Field<String> {
-    /// Takes a whole number for its digits.
+    /// Also accepts an integer, and converts it to a string.
     pub fn or_digits(self) -> Field<String> {
         match self {
             Field::Wrong(found) if found.parse::<i128>().is_ok() => Field::Given(found.into_owned()),
@@ -50,10 +49,10 @@ impl Field<String> {
     }
 }
 
-/// A type that a [`Field`] can hold. It accepts the kinds of JSON values for which it has a function, and refuses the
-/// others.
+/// A type that a [`Field`] can hold. It accepts the kinds of JSON values whose `from_…` method it overrides, and
+/// rejects the others.
 pub trait FromJson<'de>: Sized {
-    /// Completes "must be …".
+    /// A description of the expected value, which follows "must be" in error messages.
     const WHAT: &'static str;
 
     fn read<D: Deserializer<'de>>(deserializer: D) -> Result<Field<Self>, D::Error> {
@@ -72,7 +71,8 @@ pub trait FromJson<'de>: Sized {
         None
     }
 
-    /// PHP writes an empty object as `[]`.
+    /// Parses a JSON list. By default, only an empty list is accepted, and read as an empty object, because PHP
+    /// serializes one as `[]`.
     fn from_list<A: SeqAccess<'de>>(mut list: A) -> Result<Option<Self>, A::Error> {
         if list.next_element::<IgnoredAny>()?.is_none() {
             return Self::from_object(MapDeserializer::new(iter::empty::<((), ())>()));
@@ -111,7 +111,7 @@ impl<'de> FromJson<'de> for bool {
     }
 }
 
-/// An object that is kept byte for byte.
+/// A JSON object that is kept byte for byte.
 #[derive(Debug)]
 pub struct RawObject(Box<RawValue>);
 
@@ -124,7 +124,7 @@ impl RawObject {
         Bytes::from(String::from(Box::<str>::from(self.0)))
     }
 
-    /// How deeply objects and lists are nested in it.
+    /// Returns the nesting depth of objects and lists.
     pub fn depth(&self) -> usize {
         let (mut depth, mut deepest, mut in_string, mut escaped) = (0_usize, 0, false, false);
         for byte in self.text().bytes() {
@@ -174,11 +174,11 @@ impl<'de> FromJson<'de> for Box<RawValue> {
     }
 }
 
-/// A list that keeps at most `MAX` elements. In memory, an element takes many times its bytes in the body.
+/// A JSON list that keeps at most `MAX` elements, because a parsed element takes many times its encoded size in memory.
 #[derive(Debug)]
 pub struct Elements<T, const MAX: usize> {
     kept: Vec<Field<T>>,
-    /// How many elements the body has.
+    /// The number of elements in the body, including those that were dropped.
     pub count: usize,
 }
 
@@ -189,7 +189,7 @@ impl<T, const MAX: usize> Default for Elements<T, MAX> {
 }
 
 impl<T, const MAX: usize> Elements<T, MAX> {
-    /// All elements. `None` if there are more than `MAX`.
+    /// Returns all elements, or `None` if there were more than `MAX`.
     pub fn all(self) -> Option<Vec<Field<T>>> {
         (self.count <= MAX).then_some(self.kept)
     }
@@ -213,11 +213,11 @@ impl<'de, T: FromJson<'de>, const MAX: usize> FromJson<'de> for Elements<T, MAX>
     }
 }
 
-/// An object with free names and one type of values, in their original order. It keeps at most `MAX` members.
+/// A JSON object with arbitrary names and values of one type, in their original order. It keeps at most `MAX` members.
 #[derive(Debug)]
 pub struct ByName<T, const MAX: usize> {
     kept: Vec<(String, Field<T>)>,
-    /// How many members the body has.
+    /// The number of members in the body, including those that were dropped.
     pub count: usize,
 }
 
@@ -228,7 +228,7 @@ impl<T, const MAX: usize> Default for ByName<T, MAX> {
 }
 
 impl<T, const MAX: usize> ByName<T, MAX> {
-    /// All members. `None` if there are more than `MAX`.
+    /// Returns all members, or `None` if there were more than `MAX`.
     pub fn all(self) -> Option<Vec<(String, Field<T>)>> {
         (self.count <= MAX).then_some(self.kept)
     }
@@ -252,13 +252,13 @@ impl<'de, T: FromJson<'de>, const MAX: usize> FromJson<'de> for ByName<T, MAX> {
     }
 }
 
-/// The members of an object, each a [`Field`]. See [`object!`].
+/// A struct of [`Field`]s that can be parsed from a JSON object. Implement it with [`object!`].
 pub trait Members<'de>: Sized {
     /// Reads all members. Names that are unknown or repeated are added to `extra`.
     fn read<A: MapAccess<'de>>(object: A, extra: &mut Vec<ExtraMember>) -> Result<Self, A::Error>;
 }
 
-/// A member that an object should not have. Its error message is written only if it is needed.
+/// An unknown or duplicate member of an object. Its error message is formatted only when it is needed.
 #[derive(Debug)]
 pub struct ExtraMember {
     name: String,
@@ -266,7 +266,7 @@ pub struct ExtraMember {
 }
 
 impl ExtraMember {
-    /// Whether the name is known, so that the member is a repeated one.
+    /// Returns whether the member is a duplicate of a known one, as opposed to an unknown one.
     fn is_twice(&self) -> bool {
         self.known.contains(&self.name.as_str())
     }
@@ -279,8 +279,8 @@ impl ExtraMember {
     }
 }
 
-/// An object before it is checked. Only [`Validator::object`] gives access to its members, so that no extra member is
-/// overlooked.
+/// A parsed but not yet validated JSON object. Only [`Validator::object`] gives access to its members, so that no extra
+/// member is overlooked.
 #[derive(Debug)]
 pub struct Object<T> {
     members: T,
@@ -334,16 +334,17 @@ pub use object;
 
 pub fn note_extra(extra: &mut Vec<ExtraMember>, name: &str, known: &'static [&'static str]) {
     let twice = known.contains(&name);
-    // Each kind has its own limit: unknown names may be ignored later, and must not crowd out repeated ones.
+    // Limit unknown and duplicate names separately: unknown ones may be ignored later, and must not crowd out
+    // duplicates.
     if extra.iter().filter(|extra| extra.is_twice() == twice).count() < FIELD_ERRORS_MAX {
         extra.push(ExtraMember { name: shown(name), known });
     }
 }
 
-/// The error for a member that an object has twice.
+/// The error message for a duplicate member.
 pub const DUPLICATE: &str = "appears twice";
 
-/// The beginning of a text of the caller, to quote in a message.
+/// Truncates text from the caller, so that it can be quoted in an error message.
 pub fn shown(text: &str) -> String {
     text.chars().take(QUOTED_CHARS_MAX).collect()
 }
@@ -436,7 +437,7 @@ pub fn read_tolerantly<T: for<'de> Members<'de>>(body: &[u8], validator: &mut Va
     Ok(validator.tolerant_object(object, ""))
 }
 
-/// Works like [`read_tolerantly`], but refuses the unknown members whose names are `refused`.
+/// Like [`read_tolerantly`], but rejects the unknown members for whose names `refused` returns true.
 pub fn read_refusing<T: for<'de> Members<'de>>(
     body: &[u8],
     validator: &mut Validator,
@@ -456,13 +457,13 @@ fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
         Ok(Field::Wrong(found)) => found,
         Ok(Field::Null) => Cow::Borrowed("null"),
         Ok(Field::Absent) => unreachable!("a value was read"),
-        // Fields remember wrong types, so this is a syntax error. serde's message has its position.
+        // Wrong types are recorded in fields, so this is a syntax error. serde's message includes its position.
         Err(error) => return Err(invalid(format!("the body is not valid JSON: {error}"))),
     };
     Err(invalid(format!("the body must be a JSON object, not {found}")))
 }
 
-/// Runs work that takes a core for milliseconds. The other tasks of this thread continue on another one meanwhile.
+/// Runs CPU-bound work that takes milliseconds. Meanwhile, the other tasks of this worker thread move to another one.
 fn beside_others<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(work),
@@ -477,7 +478,7 @@ fn text(body: &[u8]) -> Result<&str, String> {
     std::str::from_utf8(body).map_err(|error| format!("the body is not UTF-8: byte {} is wrong", error.valid_up_to()))
 }
 
-/// Checks fields one after the other and collects the errors.
+/// Validates fields one by one, and collects the errors.
 #[derive(Debug, Default)]
 pub struct Validator {
     place: RequestPart,
@@ -487,29 +488,29 @@ pub struct Validator {
 }
 
 impl Validator {
-    /// For fields that are not in the body.
+    /// Creates a validator for a part of the request other than the body.
     pub fn of(place: RequestPart) -> Validator {
         Validator { place, ..Validator::default() }
     }
 
     /// Adds an error about a field.
     pub fn refuse(&mut self, path: impl Into<String>, message: impl Into<String>) {
-        // A large body can be wrong in thousands of places, and an answer lists only this many.
+        // A large body can have thousands of errors, but a response lists only this many.
         if self.errors.len() < FIELD_ERRORS_MAX {
             self.errors.push(FieldError { field: path.into(), message: message.into() });
         }
     }
 
-    /// Adds an error about a field that is well-formed, but too large. If there are no other errors, the answer is
-    /// `too_large`.
+    /// Adds an error about a field that is well-formed, but too large. If there are no other errors, the response has
+    /// the code `too_large`.
     pub fn refuse_size(&mut self, path: impl Into<String>, message: impl Into<String>) {
         if self.too_large.len() < FIELD_ERRORS_MAX {
             self.too_large.push(FieldError { field: path.into(), message: message.into() });
         }
     }
 
-    /// The members of an object. ExtraMember ones are errors. `at` is the path of the object: empty, or ending in a
-    /// dot.
+    /// Returns the members of an object, and reports unknown and duplicate ones as errors. `at` is the object's JSON
+    /// path: empty, or ending in a dot.
     pub fn object<T>(&mut self, object: Object<T>, at: impl std::fmt::Display) -> T {
         for extra in object.extra {
             self.refuse(format!("{at}{}", extra.name), extra.message());
@@ -517,13 +518,13 @@ impl Validator {
         object.members
     }
 
-    /// The members of an object. Unknown ones are ignored, and repeated ones are errors.
+    /// Returns the members of an object. Unknown ones are ignored, and duplicates are errors.
     pub fn tolerant_object<T>(&mut self, mut object: Object<T>, at: &str) -> T {
         object.extra.retain(ExtraMember::is_twice);
         self.object(object, at)
     }
 
-    /// The value of a required field. `allowed` completes "must be …".
+    /// Returns the value of a required field. `allowed` describes valid values in the error message, after "must be".
     pub fn required<'de, T: FromJson<'de>>(
         &mut self,
         field: Field<T>,
@@ -547,7 +548,7 @@ impl Validator {
         }
     }
 
-    /// The value of a field that may be left out. `null` means the same.
+    /// Returns the value of an optional field. `null` counts as absent.
     pub fn optional<'de, T: FromJson<'de>>(
         &mut self,
         field: Field<T>,
@@ -560,7 +561,7 @@ impl Validator {
         }
     }
 
-    /// A string of 1 to `bytes_max` bytes. `allowed` says that in words.
+    /// Validates a string of 1 to `bytes_max` bytes. `allowed` describes that for the error message.
     pub fn text(
         &mut self,
         field: Field<String>,
@@ -576,7 +577,7 @@ impl Validator {
         fits.then_some(text)
     }
 
-    /// A list of 1 to `MAX` elements. `allowed` says that in words.
+    /// Validates a list of 1 to `MAX` elements. `allowed` describes that for the error message.
     pub fn list<'de, T: FromJson<'de>, const MAX: usize>(
         &mut self,
         field: Field<Elements<T, MAX>>,
@@ -592,7 +593,7 @@ impl Validator {
         elements
     }
 
-    /// A whole number within `range`. `allowed` says that in words.
+    /// Validates an integer within `range`. `allowed` describes that for the error message.
     pub fn number(
         &mut self,
         field: Field<u64>,
@@ -608,7 +609,8 @@ impl Validator {
         fits.then_some(number)
     }
 
-    /// Returns `read` if there are no errors. `read` may be `None` only if there is one.
+    /// Returns `read` if there are no errors, or else a [`Problem`] with all of them. `read` may be `None` only if
+    /// there is an error.
     pub fn finish<T>(mut self, read: Option<T>) -> Result<T, Problem> {
         match read {
             Some(read) if self.errors.is_empty() && self.too_large.is_empty() => Ok(read),
@@ -630,7 +632,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes as long as the channel is silent.
+    /// A body type whose parsing blocks until the channel `CONTINUE` gets a message.
     struct Slow;
 
     static CONTINUE: Mutex<Option<mpsc::Receiver<()>>> = Mutex::new(None);
@@ -649,7 +651,7 @@ mod tests {
         *CONTINUE.lock().unwrap() = Some(told);
         let body = format!("{{\"text\":\"{}\"}}", "x".repeat(BODY_BYTES_UNCOUNTED));
         let reading = tokio::spawn(async move {
-            // It waits behind this task, for the only thread.
+            // This task is queued behind the current one, on the only worker thread.
             tokio::spawn(async move { tell.send(()) });
             read_object::<Slow>(body.as_bytes(), &mut Validator::default()).is_ok()
         });

@@ -1,6 +1,5 @@
-//! Large answers count against the node's budget for large bodies, from when they are built until their bytes are
-//! written or their connection is closed. So clients that read slowly cannot make a node hold more of them than it has
-//! room for.
+//! Charges large responses to the node's memory budget for large bodies, from when they are built until they are
+//! written or their connection is closed. So slow readers cannot make a node hold more of them than the budget allows.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ pub fn is_large(response: &Response) -> bool {
 pub struct LargeAnswers {
     budget: Arc<Semaphore>,
     bytes_max: u32,
-    /// Limits the answers that wait for room in the budget, because these are in memory, too.
+    /// Limits the total size of the responses that wait for the budget, because they are in memory too.
     waiting: Arc<Semaphore>,
 }
 
@@ -35,7 +34,7 @@ impl LargeAnswers {
         LargeAnswers { budget: frontend.buffered.clone(), bytes_max, waiting }
     }
 
-    /// Counts the answer as soon as there is room, and waits for room until `until`. `None` if there is none.
+    /// Charges the response to the budget, and waits for free capacity until `until`. Returns `None` if there is none.
     pub async fn count_until(&self, response: Response, until: Instant) -> Option<Response> {
         let bytes = self.bytes(&response);
         if let Ok(room) = self.budget.clone().try_acquire_many_owned(bytes) {
@@ -46,7 +45,7 @@ impl LargeAnswers {
         Some(hold(response, room).await)
     }
 
-    /// Counts the answer if there is room. Otherwise it is sent without being counted.
+    /// Charges the response to the budget if there is free capacity. Otherwise it is sent uncharged.
     pub async fn count_if_room(&self, response: Response) -> Response {
         match self.budget.clone().try_acquire_many_owned(self.bytes(&response)) {
             Ok(room) => hold(response, room).await,
@@ -54,14 +53,14 @@ impl LargeAnswers {
         }
     }
 
-    /// What the answer takes of the budget. An answer that is larger than the budget takes all of it.
+    /// Returns the number of bytes to charge. A response that is larger than the budget takes all of it.
     fn bytes(&self, response: &Response) -> u32 {
         u32::try_from(response.body().size_hint().lower()).unwrap_or(u32::MAX).min(self.bytes_max)
     }
 }
 
-/// Ties the room in the budget to the bytes. hyper drops a body as soon as it has the last frame, long before that
-/// frame is written.
+/// Attaches the permit to the body's bytes, not to the body. hyper drops a body as soon as it has the last frame, long
+/// before that frame is written.
 async fn hold(response: Response, room: OwnedSemaphorePermit) -> Response {
     let (parts, body) = response.into_parts();
     // The whole body is in memory, so this neither waits nor fails nor copies.

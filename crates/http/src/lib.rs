@@ -1,15 +1,16 @@
-//! What all front doors of a node share: listeners, TLS, authentication, errors, JSON and metrics.
+//! The HTTP layer that all front ends of a node share: listeners, TLS, authentication, errors, JSON and metrics.
 //!
-//! This crate knows no operation. A door states its own with [`routes!`], and the [`Edge`] serves them.
+//! This crate defines no operations. Each front end declares its own with [`routes!`], and the [`HttpEdge`] serves
+//! them.
 //!
-//! - [`Listener`], [`Front`], [`tls`]: connections within limits, and a stop that answers the requests in flight
-//! - [`Edge`], [`Routes`], [`Pages`], [`call`]: the way of a request to its handler, and what the handler reads of it
-//! - [`Frontend`]: the state that all listeners have in common
-//! - [`auth`], [`client`]: who calls, and from where
-//! - [`audit`]: the record of calls that change the configuration or read a secret
-//! - [`json`]: reading and checking bodies
+//! - [`Listener`], [`RequestHandler`], [`tls`]: accepting connections within limits, and graceful shutdown
+//! - [`HttpEdge`], [`Routes`], [`Pages`], [`call`]: routing a request to its handler, and the handler's extractors
+//! - [`FrontendState`]: the state that all listeners share
+//! - [`auth`], [`client`]: the caller's identity and address
+//! - [`audit`]: the log of calls that change the configuration or read a secret
+//! - [`json`]: parsing and validating bodies
 //! - [`problem`], [`svix`]: errors, in our format and in Svix's
-//! - [`openapi`], [`metrics`]: what a node tells about its operations
+//! - [`openapi`], [`metrics`]: the API description and the Prometheus metrics
 
 pub mod audit;
 pub mod auth;

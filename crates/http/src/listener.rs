@@ -20,13 +20,14 @@ use crate::{
 };
 
 const SPARE_CONNECTIONS_MIN: u32 = 16;
-/// Without file descriptors, accepting again at once would only spin.
+/// The backoff after a failed `accept`. If the process is out of file descriptors, retrying at once would only spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A client that keeps trying must not fill the log.
+/// The minimum interval between warnings about the connection limit, so that a client that keeps retrying can't flood
+/// the log.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
-/// Why a listener cannot serve.
+/// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     #[error("cannot listen on {address}: {error}")]
@@ -35,7 +36,7 @@ pub enum ServeError {
     Tls(String),
 }
 
-/// The bound socket, not yet accepting.
+/// A bound socket that is not accepting connections yet.
 pub struct Listener {
     socket: TcpListener,
     pairs: Vec<Arc<KeyPair>>,
@@ -47,19 +48,19 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// For the API of the node.
+    /// Binds the listener for the node's own API.
     pub async fn bind(settings: &HttpSettings) -> Result<Listener, ServeError> {
         Listener::bind_to(settings.listen, [("http.tls".to_owned(), &settings.tls)], Protocol::Http1, settings).await
     }
 
-    /// For the rate limit service of Envoys. `None` if the node has none.
+    /// Binds the listener for Envoy's rate limit service. Returns `None` if it is not configured.
     pub async fn bind_envoy(settings: &Settings) -> Result<Option<Listener>, ServeError> {
         let Some(address) = settings.envoy.listen else { return Ok(None) };
         let tls = [("envoy.tls".to_owned(), &settings.envoy.tls)];
         Listener::bind_to(address, tls, Protocol::Http2, &settings.http).await.map(Some)
     }
 
-    /// For the APIs behind gates. `None` if the node has none.
+    /// Binds the listener for gates, which proxy to upstreams. Returns `None` if it is not configured.
     pub async fn bind_gates(settings: &Settings) -> Result<Option<Listener>, ServeError> {
         let Some(address) = settings.gates.listen else { return Ok(None) };
         let tls = settings.gates.tls.iter().enumerate().map(|(at, tls)| (format!("gates.tls[{at}]"), tls));
@@ -68,7 +69,7 @@ impl Listener {
             .map(Some)
     }
 
-    /// Each certificate comes with the name of its section.
+    /// Binds `address`. Each TLS configuration comes with the name of its settings section, for error messages.
     async fn bind_to(
         address: SocketAddr,
         tls: impl IntoIterator<Item = (String, &TlsSettings)>,
@@ -99,7 +100,8 @@ impl Listener {
         self.socket.local_addr()
     }
 
-    /// Serves until `stop`. Then it answers the requests in flight, but waits no longer than [`SHUTDOWN_TIMEOUT`].
+    /// Serves connections until `stop` is cancelled. Then it finishes the requests in flight, for at most
+    /// [`SHUTDOWN_TIMEOUT`].
     pub async fn serve(self, front: impl Front, stop: CancellationToken) {
         let Listener { socket, pairs, spare_max, slots, idle_timeout, headers_max, protocol } = self;
         let tls = tls::acceptor(&pairs, protocol);
@@ -129,7 +131,8 @@ impl Listener {
                         tasks.spawn(connections.clone().serve_spare(stream, client, full)).abort_handle(),
                         spare_max,
                     );
-                    // Its request may have arrived already. Answer it before a newer connection takes its place.
+                    // The connection's request may have arrived already. Let it be served before a newer connection
+                    // evicts it.
                     yield_now().await;
                 }
             }
@@ -142,7 +145,7 @@ impl Listener {
     }
 }
 
-/// Returns how many connections a listener keeps beyond its limit, to refuse them or to answer health requests.
+/// Returns how many connections a listener accepts beyond its limit, to send them an error or to serve health checks.
 pub fn spare_connections(max_connections: u32) -> u32 {
     max_connections.clamp(SPARE_CONNECTIONS_MIN, SPARE_CONNECTIONS_MAX as u32)
 }

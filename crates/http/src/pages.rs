@@ -1,4 +1,5 @@
-//! The pages for people that a door exports. They authenticate by themselves, and are not in the OpenAPI document.
+//! Routes for the HTML pages that a front end serves. Pages do their own authentication, and are not in the OpenAPI
+//! document.
 
 use axum::{
     Router,
@@ -13,7 +14,7 @@ use crate::{
     audit::{self, Audited},
 };
 
-/// Pages whose handlers share a state. None can be added without saying how it is audited.
+/// A router for HTML pages whose handlers share a state. Each page must declare how it is audited.
 pub struct Pages<S>(Router<S>);
 
 impl<S: Clone + Send + Sync + 'static> Default for Pages<S> {
@@ -23,7 +24,7 @@ impl<S: Clone + Send + Sync + 'static> Default for Pages<S> {
 }
 
 impl<S: Clone + Send + Sync + 'static> Pages<S> {
-    /// A path may be added once for each method.
+    /// Adds a page. A path may be added once for each method.
     pub fn route(self, path: &str, handler: MethodRouter<S>, audited: Audited) -> Pages<S> {
         let handler = match audited {
             Audited::Unaudited => handler,
@@ -32,7 +33,7 @@ impl<S: Clone + Send + Sync + 'static> Pages<S> {
         Pages(self.0.route(path, handler))
     }
 
-    /// Requests for the pages that were added so far pass through `guard`.
+    /// Wraps the pages that were added so far in the middleware `guard`.
     pub fn guarded_by<F: Future<Output = Response> + Send + 'static>(self, guard: fn(Request, Next) -> F) -> Pages<S> {
         Pages(self.0.route_layer(from_fn(guard)))
     }

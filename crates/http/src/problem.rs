@@ -1,5 +1,5 @@
-//! Errors as the API answers them (RFC 9457, <https://www.rfc-editor.org/rfc/rfc9457>). Only here do errors of the
-//! domain and of the node get a status and a code. Internal details stay out of `detail`.
+//! The API's error responses (RFC 9457, <https://www.rfc-editor.org/rfc/rfc9457>). This is the only place where domain
+//! and node errors get a status and a code. Internal details stay out of `detail`.
 
 use axum::{
     body::Body,
@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 
 use crate::bounds;
 
-/// `application/problem+json`
+/// The content type of an error response.
 pub const PROBLEM_JSON: HeaderValue = HeaderValue::from_static("application/problem+json");
 
 /// The code of an error. Codes are part of the contract, because clients act on them.
@@ -100,7 +100,7 @@ impl Code {
     }
 }
 
-/// The part of a request that a wrong field is in.
+/// The part of a request that contains an invalid field.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum RequestPart {
     #[default]
@@ -110,20 +110,20 @@ pub enum RequestPart {
     Header,
 }
 
-/// An error answer. A response that is made from one also carries it as an extension, so that it can be rewritten in
-/// another format.
+/// An error response, as in RFC 9457. A response that is built from one also carries it as an extension, so that it can
+/// be rewritten in another format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     pub status: StatusCode,
     pub code: Code,
     pub detail: String,
     pub errors: Vec<FieldError>,
-    /// The part of the request that is wrong, if it is the request's fault.
+    /// The part of the request that is invalid, if the error is about the request.
     pub place: Option<RequestPart>,
     pub retry_after_ms: Option<u64>,
-    /// What has run out, if a limit refuses.
+    /// The kind of limit that is exhausted, if a limit has denied the request.
     pub reason: Option<&'static str>,
-    /// The policy that refuses, and its limit. Only a gate's template shows them.
+    /// The name and the limit of the policy that has denied the request. Only a gate's response template shows them.
     pub limit: Option<Box<(String, u64)>>,
 }
 
@@ -146,14 +146,14 @@ impl Problem {
         Problem::new(Code::InvalidRequest, detail)
     }
 
-    /// One or more invalid fields. The detail names them all.
+    /// Returns an error for one or more invalid fields. Its `detail` names them all.
     pub fn invalid_fields(mut errors: Vec<FieldError>) -> Problem {
         errors.truncate(bounds::FIELD_ERRORS_MAX);
         let detail = sentences(&errors);
         Problem { errors, ..Problem::invalid(detail) }
     }
 
-    /// One or more fields that are too large.
+    /// Returns an error for one or more fields that are too large.
     pub fn too_large_fields(errors: Vec<FieldError>) -> Problem {
         let detail = format!("{}; nothing was done, and a key that is held stays held", sentences(&errors));
         Problem { errors, ..Problem::new(Code::TooLarge, detail) }
@@ -163,12 +163,12 @@ impl Problem {
         Problem::new(Code::NotFound, detail)
     }
 
-    /// The request was definitely not applied, and may be repeated soon.
+    /// Returns a 503 error, which means that the request was definitely not applied and may be retried soon.
     pub fn unavailable(detail: impl Into<String>) -> Problem {
         Problem { retry_after_ms: Some(bounds::UNAVAILABLE_RETRY_AFTER_MS), ..Problem::new(Code::Unavailable, detail) }
     }
 
-    /// `what` is a feature that older builds in the cluster would not understand.
+    /// Returns the error for a feature, named by `what`, that needs a newer format than the cluster has.
     pub fn needs_upgrade(what: &str, needed: Format, format: Format) -> Problem {
         let detail =
             format!("{what} needs format {needed}, and the cluster has format {format}: run `onceward upgrade finish`");
@@ -183,7 +183,7 @@ impl Problem {
         Problem { place: Some(place), ..self }
     }
 
-    /// The members that every problem has. An answer can add others to them.
+    /// Returns the JSON members that every error body has. A response can add others.
     pub fn members(&self) -> ProblemMembers<'_> {
         ProblemMembers {
             kind: "about:blank",
@@ -207,7 +207,7 @@ impl Problem {
         }
     }
 
-    /// An answer with this problem's status and headers, and with the given body.
+    /// Builds a response with this problem's status and headers, and the given body.
     pub fn respond_with(&self, body: &impl Serialize) -> Response {
         let mut response = json_response(self.status, PROBLEM_JSON, body);
         self.write_retry_after(response.headers_mut());
@@ -218,7 +218,7 @@ impl Problem {
     }
 }
 
-/// Makes an answer that has room for the body and the headers of a usual check, so that neither has to grow.
+/// Builds a JSON response. Its buffers are preallocated for the body and the headers of a typical check.
 pub fn json_response(status: StatusCode, content_type: HeaderValue, body: &impl Serialize) -> Response {
     let mut bytes = Vec::with_capacity(512);
     serde_json::to_writer(&mut bytes, body).expect("strings and numbers are JSON");
@@ -234,7 +234,7 @@ fn sentences(errors: &[FieldError]) -> String {
     sentences.join("; ")
 }
 
-/// `Retry-After` in whole seconds, rounded up, at least 1 and at most a year.
+/// Converts a delay to a `Retry-After` value: whole seconds, rounded up, at least 1 and at most a year.
 pub fn retry_after_seconds(retry_after_ms: u64) -> u64 {
     retry_after_ms.div_ceil(1_000).clamp(1, bounds::RETRY_AFTER_S_MAX)
 }
@@ -301,7 +301,7 @@ impl From<OtherReply> for Problem {
     }
 }
 
-/// The shards disagree about where a policy's buckets are.
+/// Returns the error for a policy that was recreated, while the shards still disagree about where its buckets are.
 pub fn policy_is_replaced(policy: &str) -> Problem {
     Problem::unavailable(format!(
         "not applied: policy {policy:?} was deleted and created again, and not all shards know that yet"

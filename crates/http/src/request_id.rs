@@ -1,4 +1,4 @@
-//! The id of a request in logs and answers: the caller's, or a new one.
+//! The request id for logs and responses, supplied by the caller or generated, and the W3C trace context.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -17,12 +17,12 @@ use crate::bounds::REQUEST_ID_BYTES_MAX;
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// The caller's id if it is visible ASCII and not too long, otherwise a new one.
+/// Returns the caller's request id if it is visible ASCII and not too long, or else a new one.
 pub fn of_request(headers: &HeaderMap) -> HeaderValue {
     with_serial(headers, next_serial())
 }
 
-/// Works like [`of_request`], and returns the same id for the same serial.
+/// Like [`from_headers`], but generates the id from `serial`, so that repeated calls return the same id.
 pub(crate) fn with_serial(headers: &HeaderMap, serial: u64) -> HeaderValue {
     match headers.get(REQUEST_ID) {
         Some(id)
@@ -39,8 +39,8 @@ pub(crate) fn next_serial() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Returns a random number of this process, followed by a counter. That is unique and needs no randomness for each
-/// request. Anybody can guess it, so it must not prove who holds something.
+/// Generates an id from a random per-process number and a counter. That is unique without needing randomness for each
+/// request. The id is guessable, so it must not be used as proof of ownership.
 fn of_serial(serial: u64) -> HeaderValue {
     static PROCESS: LazyLock<u64> = LazyLock::new(|| RandomState::new().hash_one("request ids"));
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
@@ -49,13 +49,14 @@ fn of_serial(serial: u64) -> HeaderValue {
     HeaderValue::from_bytes(&text).expect("hex digits are visible ASCII")
 }
 
-/// The trace context to pass on (<https://www.w3.org/TR/trace-context/#traceparent-header>), if it is a valid one.
+/// Returns the `traceparent` header to propagate (<https://www.w3.org/TR/trace-context/#traceparent-header>), if it is
+/// valid.
 pub fn traceparent(headers: &HeaderMap) -> Option<HeaderValue> {
     let value = headers.get(TRACEPARENT)?;
     is_traceparent(value.as_bytes()).then(|| value.clone())
 }
 
-/// The sender's span, and whether it is traced.
+/// Returns the sender's span from `traceparent`, and whether the sender has sampled it.
 pub fn traced_by(headers: &HeaderMap) -> Option<(TraceContext, bool)> {
     let value = traceparent(headers)?;
     let text = value.to_str().ok()?;
@@ -69,7 +70,7 @@ pub fn traced_by(headers: &HeaderMap) -> Option<(TraceContext, bool)> {
 fn is_traceparent(value: &[u8]) -> bool {
     let is_hex = |part: &[u8]| part.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let is_zero = |part: &[u8]| part.iter().all(|byte| *byte == b'0');
-    // Later versions may have more after the flags.
+    // Later versions of the header may have more fields after the flags.
     let (Some(head), rest) = (value.get(..55), value.get(55..).unwrap_or_default()) else { return false };
     let (version, trace, parent, flags) = (&head[0..2], &head[3..35], &head[36..52], &head[53..55]);
     let ends = rest.is_empty() || (version != b"00" && rest[0] == b'-' && rest.len() <= 128);

@@ -1,8 +1,8 @@
-//! The routes that a door exports, and the way of a request to its handler.
+//! The route table that a front end exports, and the dispatch of a request to its handler.
 //!
-//! An operation is stated once: its handler's `#[utoipa::path]` has the method and the path, and
-//! [`routes!`](crate::routes!) adds what the caller needs for it, and how it is audited. The router, the metrics and
-//! the OpenAPI document all come from there.
+//! An operation is declared once: its handler's `#[utoipa::path]` has the method and the path, and
+//! [`routes!`](crate::routes!) adds the required permission and how it is audited. The router, the metrics and the
+//! OpenAPI document are all derived from that.
 
 use std::{future::ready, sync::Arc};
 
@@ -27,8 +27,8 @@ use crate::{
     snake_case, svix,
 };
 
-/// Makes the [`Routes`] of handlers that share a state. Each line has a handler, what its caller needs, how it is
-/// audited, and the size of the largest body if it takes one: `refund => Right::Limits, Unaudited,
+/// Builds the [`Routes`] for handlers that share a state. Each line has a handler, the access that it requires, how it
+/// is audited, and its maximum body size if it takes a body: `refund => Permission::Limits, Unaudited,
 /// LIMITS_BODY_BYTES_MAX;`
 #[macro_export]
 macro_rules! routes {
@@ -46,14 +46,14 @@ macro_rules! routes {
     }};
 }
 
-/// A method on a path, and what a caller needs for it.
+/// An API operation: its method and path, the access that it requires, and how it is audited.
 #[derive(Debug, Clone, Copy)]
 pub struct Operation {
     pub method: &'static str,
     pub path: &'static str,
     pub access: Access,
     pub audited: Audited,
-    /// A larger body is refused, and `http.max_body_bytes` may be lower. With 0, any body is ignored.
+    /// The maximum body size. `http.max_body_bytes` may be lower. If this is 0, any body is ignored.
     pub body_bytes_max: usize,
 }
 
@@ -67,11 +67,11 @@ pub(crate) struct Route {
 
 pub(crate) type ErasedHandler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 
-/// The handler of an operation, for the parts of a batch.
+/// A handle for calling an operation's handler directly, for the requests inside a batch.
 pub struct InnerCall(ErasedHandler);
 
 impl InnerCall {
-    /// Calls it with a body of JSON. It gets the caller and the deadline of `context`, and no right is checked.
+    /// Calls the handler with a JSON body, and with the caller and the deadline of `context`. No permission is checked.
     pub fn call(&self, context: Arc<Context>, body: Bytes) -> BoxFuture<'static, Response> {
         let mut request = Request::new(body.into());
         request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -80,7 +80,8 @@ impl InnerCall {
     }
 }
 
-/// What one or more doors serve on the node's HTTP port. An operation that isn't here cannot be reached.
+/// The routes that one or more front ends serve on the node's HTTP port. An operation that isn't listed here cannot be
+/// reached.
 #[derive(Default)]
 pub struct Routes {
     pub(crate) routes: Vec<Route>,
@@ -90,7 +91,7 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// [`routes!`](crate::routes!) calls this. `description` has exactly one operation.
+    /// Adds a route. [`routes!`](crate::routes!) calls this. `description` must have exactly one operation.
     pub fn add<H, T, S>(
         &mut self,
         description: &'static OpenApi,
@@ -119,13 +120,13 @@ impl Routes {
         Routes { shortcut: self.shortcut.or(other.shortcut), pages: self.pages.merge(other.pages), ..self }
     }
 
-    /// Serves the same handlers on other paths. A modifier must describe these.
+    /// Moves the handlers to other paths. A modifier must add the new paths to the OpenAPI document.
     pub fn moved(mut self, to: impl Fn(&str) -> &'static str) -> Routes {
         self.routes.iter_mut().for_each(|route| route.operation.path = to(route.operation.path));
         self
     }
 
-    /// Lets the fields in camelCase be written in snake_case, on the paths that are `chosen`.
+    /// Accepts snake_case spellings of camelCase fields, on the paths for which `chosen` returns true.
     pub fn with_snake_case(mut self, chosen: fn(&str) -> bool) -> Routes {
         for route in self.routes.iter_mut().filter(|it| it.operation.body_bytes_max > 0 && chosen(it.operation.path)) {
             route.handler = snake_case::around(route.handler.clone(), route.description);
@@ -133,13 +134,14 @@ impl Routes {
         self
     }
 
-    /// Changes the OpenAPI document after all operations are in it.
+    /// Adds a modifier that edits the OpenAPI document after all operations are in it.
     pub fn modified(mut self, modifier: &'static (dyn Modify + Sync)) -> Routes {
         self.modifiers.push(modifier);
         self
     }
 
-    /// Requests for the first operation skip the router. Its path must have no parameters, and it must not be audited.
+    /// Lets requests for the first operation bypass the router. Its path must have no parameters, and it must not be
+    /// audited.
     pub fn with_shortcut(self) -> Routes {
         let shortcut = self.routes.first().cloned();
         assert!(shortcut.iter().all(|route| route.operation.audited == Audited::Unaudited), "the router audits");
@@ -166,7 +168,7 @@ impl Routes {
             let filter = Method::try_from(route.operation.method).ok().and_then(|method| method.try_into().ok());
             let filter: MethodFilter = filter.expect("operations have methods that the router knows");
             let path = route.operation.path;
-            // These are no layers, because each layer costs every request several allocations.
+            // Don't use tower layers for this, because each layer costs several allocations per request.
             let answer = match route.operation.audited {
                 Audited::Unaudited => on(filter, async move |request: Request| route.answer(request).await),
                 audited => on(filter, async move |request: Request| {
@@ -198,12 +200,13 @@ impl Route {
         request.uri().path() == self.operation.path && request.method() == self.operation.method
     }
 
-    /// For most requests, this returns the handler's own future, so nothing more is allocated.
+    /// Authenticates the request and calls the handler. For most requests, this returns the handler's own future, so
+    /// nothing more is allocated.
     pub(crate) fn answer(&self, request: Request) -> BoxFuture<'_, Response> {
         let context = context(request.extensions());
         context.operation.set(self.operation).expect("a request is routed once");
         let access = self.operation.access;
-        // A proxy that asks a gate passes on what its client sent, which may be anything.
+        // A proxy that queries a gate forwards its client's `Authorization` header, which may contain anything.
         let may_be_customer = !matches!(access, Access::Open | Access::Proxy(_));
         let is_customers = |token: &&str| may_be_customer && !context.frontend.authenticator.knows(token);
         let caller = match auth::portal_token(request.headers()).filter(is_customers).map(str::to_owned) {
@@ -236,7 +239,7 @@ impl Route {
         self.admit(&context, caller, request).await
     }
 
-    /// Calls the handler if the caller has the right.
+    /// Calls the handler if the caller has the required permission.
     fn admit(
         &self,
         context: &Context,
@@ -264,7 +267,7 @@ async fn unknown_path(uri: Uri) -> Problem {
     Problem::not_found(format!("there is nothing at {shown}; /openapi.json lists all paths"))
 }
 
-/// The router adds the header `Allow`.
+/// Responds with 405. The router adds the `Allow` header.
 async fn unknown_method(method: Method, uri: Uri) -> Problem {
     if let Some(problem) = svix::unsupported(uri.path()) {
         return problem;

@@ -1,4 +1,4 @@
-//! Which requests are traced.
+//! Trace sampling for incoming requests.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -14,7 +14,7 @@ use crate::request_id::traced_by;
 /// Decides which requests are traced.
 #[derive(Debug, Default)]
 pub struct Sampling {
-    /// `None`: no request is traced.
+    /// One in this many requests is sampled. `None` disables tracing.
     one_in: Option<u32>,
     random: RandomState,
     next: AtomicU64,
@@ -26,7 +26,8 @@ impl Sampling {
         Sampling { one_in, ..Sampling::default() }
     }
 
-    /// The span of a request that came in. It is traced if its sender traces it, or if chance chooses it.
+    /// Returns the span for an incoming request. It follows the sender's sampling decision, or samples at random if
+    /// there is none.
     pub fn span(&self, headers: &HeaderMap) -> Span {
         let Some(one_in) = self.one_in else { return Span::default() };
         match traced_by(headers) {

@@ -1,7 +1,7 @@
-//! Reads a field in snake_case as its relative in camelCase.
+//! Accepts snake_case spellings of camelCase fields, by renaming them in the request body.
 //!
-//! These calls ignore fields that they don't know, so none may fail for such a field. A refused call has done nothing,
-//! and is made again without it.
+//! These operations ignore unknown fields, so a snake_case field must never make a call fail. If the call is rejected,
+//! it has had no effect, and is retried with that field ignored.
 
 use std::{
     collections::BTreeMap,
@@ -20,22 +20,22 @@ use utoipa::openapi::OpenApi;
 
 use crate::{problem::Problem, routes::ErasedHandler};
 
-/// These names stand for one setting.
+/// Pairs of field names that are aliases for the same setting.
 const SYNONYMS: [[&str; 2]; 4] = [
     ["eventTypes", "filterTypes"],
     ["throttleRate", "rateLimit"],
     ["featureFlag", "featureFlags"],
     ["payloadRetentionPeriod", "payloadRetentionHours"],
 ];
-/// The names of the fields that a call has dropped.
+/// The response header that lists the snake_case fields that were ignored.
 const IGNORED: &str = "onceward-ignored-fields";
 
-/// The names in camelCase, by those in snake_case.
+/// A map from snake_case field names to their camelCase forms.
 type Names = BTreeMap<String, String>;
-/// The path of an object, like `messages[1].`, and a name in it.
+/// The location of a field: the JSON path of its object, like `messages[1].`, and its name.
 type Place = (String, String);
 
-/// An extension of a request, which tells the reader of its body to rename fields.
+/// A request extension that makes the body extractor rename snake_case fields.
 #[derive(Clone)]
 pub(crate) struct Renaming {
     names: Arc<Names>,
@@ -67,7 +67,7 @@ async fn answer(handler: ErasedHandler, names: Arc<Names>, mut request: Request)
             return response;
         }
         let original = renaming.original.lock().ok().and_then(|mut it| it.take());
-        // Without its type, the call would fail in any case.
+        // Don't retry without `event_type`, because the call would fail anyway.
         let original = original.filter(|it| it.renamed.iter().all(|(_, name)| name != "event_type"));
         let Some(Original { head, body, mut renamed }) = original else { return first_refusal.unwrap_or(response) };
         let problem = response.extensions().get::<Problem>();
@@ -98,7 +98,7 @@ fn names_in(description: &OpenApi) -> Names {
 }
 
 impl Renaming {
-    /// Changes no other byte of the body, whose first `json_bytes` are JSON.
+    /// Renames the fields in a body whose first `json_bytes` are JSON. All other bytes stay unchanged.
     pub(crate) fn apply(self, head: Parts, body: Bytes, json_bytes: usize) -> Bytes {
         let Ok(text) = str::from_utf8(&body[..json_bytes]) else { return body };
         let mut found = Vec::new();
@@ -131,7 +131,8 @@ impl Renaming {
         written.into()
     }
 
-    /// Returns whether one of the names stands before a quote. That spares most large bodies a second parse.
+    /// Returns whether one of the snake_case names occurs before a quote. This quick scan saves most large bodies a
+    /// second parse.
     fn may_apply_to(&self, mut text: &str) -> bool {
         let is_of_name = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
         while let Some(at) = text.find('_') {
@@ -145,7 +146,7 @@ impl Renaming {
         false
     }
 
-    /// Adds the names to rename, as slices of the object's text, and returns its members.
+    /// Adds the names to rename to `found`, as slices of the object's text, and returns the object's members.
     fn find<'t>(
         &self,
         within: &str,

@@ -1,5 +1,5 @@
-//! A stream whose writes time out. A client that doesn't read its answers for too long must not keep its connection.
-//! The stream also joins the parts of a small write.
+//! A stream whose writes time out, so that a client that stops reading its responses loses its connection. The stream
+//! also coalesces the parts of a small vectored write.
 
 use std::{
     io,
@@ -14,13 +14,13 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// The parts of a write up to this size are joined, because `send` costs the kernel less than `writev`.
+/// Vectored writes up to this size are copied into one buffer, because `send` costs the kernel less than `writev`.
 const JOINED_BYTES_MAX: usize = 1 << 10;
 
 pub struct WriteTimeout<S> {
     stream: S,
     wait_max: Duration,
-    /// Runs while a write is waiting. A stream that accepts the data at once needs no timer.
+    /// The timer that runs while a write is blocked. A write that completes at once needs none.
     stalled: Option<Stall>,
     in_use: Weak<()>,
 }
@@ -31,7 +31,8 @@ struct Stall {
 }
 
 impl<S> WriteTimeout<S> {
-    /// Writes fail once `stream` has accepted nothing for `wait_max`. A write that waits holds a clone of `in_use`.
+    /// Wraps `stream`. Writes fail once it has accepted nothing for `wait_max`. A blocked write holds a clone of
+    /// `in_use`.
     pub fn new(stream: S, wait_max: Duration, in_use: &Arc<()>) -> WriteTimeout<S> {
         WriteTimeout { stream, wait_max, stalled: None, in_use: Arc::downgrade(in_use) }
     }

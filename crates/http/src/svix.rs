@@ -1,6 +1,6 @@
-//! Errors of `/api/v1` in Svix's format: `{code, detail}`, or 422 with a list of places if the request is wrong.
-//! Problems are rewritten when the answer leaves the node, so that errors from before a handler have the same format.
-//! Calls of Svix's SDKs that don't exist here get an error that names them.
+//! Errors of `/api/v1` in Svix's format: `{code, detail}`, or a 422 with a list of invalid fields. A [`Problem`] is
+//! rewritten just before the response is sent, so that errors raised before the handler have the same format. Calls to
+//! parts of Svix's API that are not supported get an error that names the feature.
 
 use axum::{
     body::Body,
@@ -14,23 +14,22 @@ use crate::problem::{Code, Problem, RequestPart};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// Whether errors on this path have Svix's format.
+/// Returns whether the path belongs to the webhooks API, whose errors have Svix's format.
 pub fn is_webhooks(path: &str) -> bool {
     path.strip_prefix("/api/v1").is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Removes the slash at the end of such a path: older SDKs of Svix send one after the names of collections.
+/// Removes a trailing slash from a path of the webhooks API. Older Svix SDKs send one after the names of collections.
 pub fn trim_slash(uri: &mut Uri) {
     let Some(path) = uri.path().strip_suffix('/').filter(|path| is_webhooks(path)) else { return };
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    // A URI without its last slash is still a URI.
+    // This can't fail: a URI without its trailing slash is still valid.
     if let Ok(trimmed) = Uri::try_from(format!("{path}{query}")) {
         *uri = trimmed;
     }
 }
 
-/// The parts of Svix's API that don't exist here: the beginning of their paths, in which `*` is any segment, and their
-/// names.
+/// The unsupported parts of Svix's API: a path prefix, in which `*` matches any segment, and the feature's name.
 const UNSUPPORTED: [(&str, &str); 17] = [
     ("/api/v1/app/*/autoconfig", "autoconfig"),
     ("/api/v1/app/*/destination", "destinations"),
@@ -51,7 +50,7 @@ const UNSUPPORTED: [(&str, &str); 17] = [
     ("/ingest/api/v1", "ingest"),
 ];
 
-/// The problem for an unsupported path of Svix. The status is 404, because the SDKs would retry a 501.
+/// Returns the error for an unsupported Svix path. The status is 404, because the SDKs would retry a 501.
 pub(crate) fn unsupported(path: &str) -> Option<Problem> {
     let begins_with = |pattern: &str| {
         let mut segments = path.split('/');
@@ -90,7 +89,7 @@ pub struct InvalidPlace<'a> {
     kind: &'static str,
 }
 
-/// Rewrites a response that was made from a problem. Any other response stays as it is.
+/// Rewrites a response that was built from a [`Problem`] in Svix's format. Other responses are left unchanged.
 pub fn rewrite(mut response: Response) -> Response {
     let Some(problem) = response.extensions_mut().remove::<Problem>() else { return response };
     let (status, body) = write(&problem);
@@ -139,7 +138,8 @@ fn places(problem: &Problem, place: RequestPart) -> Vec<InvalidPlace<'_>> {
     errors.collect()
 }
 
-/// The steps of a path like `channels[3]` or `headers["X-A"]`. Dots and brackets within quotes are part of a name.
+/// Splits a JSON path like `channels[3]` or `headers["X-A"]` into its segments. Dots and brackets within quotes are
+/// part of a name.
 fn steps(path: &str) -> impl Iterator<Item = &str> {
     let mut steps = Vec::new();
     let (mut start, mut quoted, mut escaped) = (0, false, false);

@@ -1,4 +1,4 @@
-//! TLS from PEM files for listeners. If a listener has several certificates, the name that a client asks for decides.
+//! TLS for listeners, from PEM files. If a listener has several certificates, one is chosen by the server name (SNI).
 
 use std::{
     path::{Path, PathBuf},
@@ -20,10 +20,10 @@ use tokio_rustls::{
 
 use crate::connection::Protocol;
 
-/// A certificate chain with its key. Both can be read again while they are in use.
+/// A certificate chain with its private key. Both can be reloaded while they are in use.
 #[derive(Debug)]
 pub struct KeyPair {
-    /// The settings `cert` and `key` of this section name the files.
+    /// The name of the settings section whose `cert` and `key` name the files.
     pub section: String,
     pub cert: PathBuf,
     pub key: PathBuf,
@@ -31,14 +31,15 @@ pub struct KeyPair {
 }
 
 impl KeyPair {
-    /// Returns `None` if the section has no certificate. Errors name the setting and the file.
+    /// Loads the key pair of a settings section, or returns `None` if it has no certificate. Errors name the setting
+    /// and the file.
     pub fn load(section: &str, cert: &Option<PathBuf>, key: &Option<PathBuf>) -> Result<Option<Arc<KeyPair>>, String> {
         let (Some(cert), Some(key)) = (cert.clone(), key.clone()) else { return Ok(None) };
         let current = ArcSwap::from_pointee(read(section, &cert, &key)?);
         Ok(Some(Arc::new(KeyPair { section: section.to_owned(), cert, key, current })))
     }
 
-    /// After an error, the former certificate stays in use.
+    /// Reads the files again. After an error, the previous certificate stays in use.
     pub fn reload(&self) -> Result<(), String> {
         read(&self.section, &self.cert, &self.key).map(|newer| self.current.store(Arc::new(newer)))
     }
@@ -61,7 +62,7 @@ impl ResolvesClientCert for KeyPair {
     }
 }
 
-/// Returns `None` without certificates.
+/// Builds the TLS acceptor, or returns `None` if there are no certificates.
 pub(crate) fn acceptor(pairs: &[Arc<KeyPair>], protocol: Protocol) -> Option<TlsAcceptor> {
     if pairs.is_empty() {
         return None;
@@ -71,7 +72,7 @@ pub(crate) fn acceptor(pairs: &[Arc<KeyPair>], protocol: Protocol) -> Option<Tls
         .expect("ring supports the default versions")
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(Certificates(pairs.to_vec())));
-    // Clients of gRPC insist on it. The first protocol that a client knows is chosen.
+    // gRPC clients require ALPN. The first of these protocols that the client supports is chosen.
     let offered: &[&[u8]] = match protocol {
         Protocol::Http1 => &[],
         Protocol::Http1RefusingHttp2 => &[b"http/1.1", b"http/1.0", b"h2"],
@@ -85,7 +86,7 @@ fn private_key(setting: &str, path: &Path) -> Result<PrivateKeyDer<'static>, Str
     PrivateKeyDer::from_pem_file(path).map_err(|error| format!("{setting}: {}: {error}", path.display()))
 }
 
-/// The first one is also for names that none of them has.
+/// Chooses a certificate by the server name (SNI). The first one is the default.
 #[derive(Debug)]
 struct Certificates(Vec<Arc<KeyPair>>);
 

@@ -1,7 +1,7 @@
-//! Reads certificates again when their files change and on SIGHUP, and reports when they expire.
+//! Reloads certificates when their files change and on SIGHUP, and exports their expiry as a metric.
 //!
-//! The files are compared by their content, because tools replace them in many ways: Kubernetes and certbot swap
-//! symbolic links, and others write in place. Connections that are open keep their certificate.
+//! Files are compared by content, because tools replace them in many ways: Kubernetes and certbot swap symbolic links,
+//! and others write in place. Open connections keep their old certificate.
 
 use std::{
     fs,
@@ -21,14 +21,14 @@ use crate::node;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// Files that belong together, like a certificate and its key.
+/// A group of TLS files that are watched and reloaded together, like a certificate and its key.
 pub struct Watched {
     section: String,
-    /// These are the files with certificates, each with the name of its setting within the section.
+    /// The certificate files, each with the name of its setting within the section.
     certificates: Vec<(&'static str, PathBuf)>,
     key: PathBuf,
     reload: Box<dyn Fn() -> Result<(), String> + Send>,
-    /// This is what the files contained at the last attempt to read them.
+    /// The contents of the files at the last attempt to read them.
     seen: Option<Vec<Option<Vec<u8>>>>,
 }
 
@@ -68,7 +68,7 @@ impl Watched {
     }
 }
 
-/// Returns when the first of the certificates in a file expires.
+/// Returns the earliest expiry of the certificates in a file, in seconds since 1970.
 fn expiry_unix_s(setting: &str, file: &Path) -> Result<i64, String> {
     onceward_tls::certificates(setting, file)?.iter().try_fold(i64::MAX, |first, der| {
         let certificate =
@@ -78,7 +78,7 @@ fn expiry_unix_s(setting: &str, file: &Path) -> Result<i64, String> {
     })
 }
 
-/// Runs until the process ends. `hangup` makes it read all files at once.
+/// Polls the files until the process exits. A notification on `hangup` reloads all of them at once.
 pub async fn watch(mut all: Vec<Watched>, frontend: Arc<Frontend>, hangup: Arc<Notify>) {
     let mut is_forced = false;
     while !all.is_empty() {

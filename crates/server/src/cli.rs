@@ -1,4 +1,4 @@
-//! The command line: the commands that run a node, and those of [`onceward_cli`], which ask one.
+//! The command line: the commands that run a node, and the client commands of [`onceward_cli`], which call one.
 
 use std::{
     io::{self, Write},
@@ -122,17 +122,16 @@ impl SettingsArgs {
     }
 }
 
-/// The exit code if the command line or the settings are wrong. clap uses the same.
+/// The exit code for an invalid command line or invalid settings. clap uses the same one.
 pub const EXIT_USAGE: u8 = 2;
 
-/// How long the process waits at its end for its tasks and for the store to close. Only a disk that hangs takes this
-/// long.
+/// How long the process waits at exit for its tasks to end and the store to close. Only a hanging disk takes this long.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the command line. Exit codes: 0 success, 1 the answer is no (a refused check, for example), 2 wrong usage or
+/// Runs the command line. Exit codes: 0 success, 1 a negative result (a denied check, for example), 2 invalid usage or
 /// settings, 3 the node cannot start or the command failed, 4 a fatal error while running.
 pub fn run() -> ExitCode {
-    // Only its owner may read what the process writes: data directories contain signing secrets.
+    // Make new files readable only by their owner, because data directories contain signing secrets.
     umask(Mode::RWXG | Mode::RWXO);
     let outcome = match Cli::parse().command {
         Command::Client(command) => ask(command),
@@ -162,7 +161,7 @@ pub fn run() -> ExitCode {
 
 /// Prints a failure and returns its exit code.
 fn report(failure: Failure) -> u8 {
-    // Standard error may be a file on the disk that is full.
+    // Ignore write errors, because standard error may be a file on the disk that is full.
     let _ = writeln!(io::stderr(), "onceward: {failure}");
     failure.exit_code()
 }
@@ -171,11 +170,11 @@ fn ask(command: onceward_cli::Command) -> Result<ExitCode, Failure> {
     runtime()?.block_on(onceward_cli::run(command)).map_err(|failure| Failure::Start(failure.to_string()))
 }
 
-/// Ties this process to the one that started it. If that one is killed, this one stops as on SIGTERM.
+/// Makes this process stop, as on SIGTERM, when its parent exits or is killed.
 fn stop_with(parent: i32) -> Result<(), Failure> {
     let error = |error: &dyn std::fmt::Display| Failure::Start(format!("cannot watch the process {parent}: {error}"));
     os::terminate_with_parent().map_err(|e| error(&e))?;
-    // It may have ended before the kernel was told to watch it.
+    // The parent may have exited before the kernel was told to watch it.
     if getppid() == Pid::from_raw(parent) { Ok(()) } else { Err(error(&"it is not the parent")) }
 }
 
@@ -196,7 +195,7 @@ pub(crate) fn load_file(config: PathBuf) -> Settings {
     load(&Sources::of_process(Some(config), Vec::new()))
 }
 
-/// Ends the process if the settings are wrong.
+/// Loads the settings, and exits the process if they are invalid.
 fn load(sources: &Sources) -> Settings {
     settings::load(sources).unwrap_or_else(|error| {
         eprintln!("onceward: settings:\n{error}");
@@ -211,24 +210,25 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     runtime.map_err(|error| Failure::Start(format!("cannot start threads: {error}")))
 }
 
-/// Runs a node, and ends the process with it.
+/// Runs a node, and exits the process when it stops.
 fn start(sources: Sources, settings: Settings) -> Result<(), Failure> {
     logging::start(&settings.log);
     let runtime = runtime()?;
     let outcome = runtime.block_on(process::run(sources, settings));
-    // Usually, the last task closes the store.
+    // Usually, the last task to end closes the store.
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
     let outcome = outcome.and_then(|stopped| if stopped == process::Stopped::ToHeal { Err(restart()) } else { Ok(()) });
     if let Err(failure) = &outcome {
         stderr::write(format!("onceward: {failure}\n"));
     }
     stderr::flush();
-    // After a failure, another thread may still use or close it. A normal exit would destroy RocksDB's global locks
-    // under that thread, and the process would abort. This is `_exit`, which runs no destructors.
+    // After a failure, another thread may still be using or closing the store. A normal exit would destroy RocksDB's
+    // global locks under that thread, and the process would abort. So call `_exit`, which runs no destructors.
     signal_hook::low_level::exit(outcome.map_or_else(|failure| failure.exit_code(), |()| 0).into())
 }
 
-/// Runs the program again in this process, so that a node needs no supervisor to heal. It returns only if that fails.
+/// Re-executes the program in this process, so that a node can heal without a supervisor. It returns only if that
+/// fails.
 fn restart() -> Failure {
     stderr::flush();
     let error = match std::env::current_exe() {
@@ -245,7 +245,7 @@ fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
     let founded =
         RocksStore::open(dir, &options).map(|store| found(NodeId(settings.node.id), &store, data_shards, &OsEntropy));
     let Founded { cluster_id, data_shards, is_new } = match founded {
-        // `init` may run before every start, and must not keep a node from healing.
+        // `init` may run before every start, so it must not fail and keep a node from healing.
         Err(error @ StorageError::Corrupt { .. })
         | Ok(Err(FoundError::Storage(error @ StorageError::Corrupt { .. })))
             if settings.cluster.self_healing =>
@@ -263,7 +263,8 @@ fn init(_sources: Sources, settings: Settings) -> Result<(), Failure> {
     Ok(())
 }
 
-/// An optimised build skips these assertions, and then fails on a command whose arguments have the same name.
+/// An optimised build skips clap's assertions, and would then fail at run time on a command with two arguments of the
+/// same name.
 #[test]
 fn no_two_arguments_of_a_command_clash() {
     Cli::command().debug_assert();

@@ -1,4 +1,4 @@
-//! Divides the file descriptors of the process. Storage gets its part first, because a node ends if it can't open a
+//! Budgets the file descriptors of the process. Storage gets its share first, because a node exits if it can't open a
 //! file. Clients, gates and deliveries share the rest, and their limits are lowered until they fit.
 
 use onceward_dispatch::bounds::{CREATE_LOOKUPS_MAX, IDLE_MAX, LOOKUPS_MAX};
@@ -9,20 +9,22 @@ use onceward_transport::{Lane, limits::UNAUTHENTICATED_MAX};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
-/// These are for write-ahead logs, new table files, snapshots, settings, the runtime and the listening sockets.
+/// The descriptors reserved for write-ahead logs, new table files, snapshots, settings, the runtime and the listening
+/// sockets.
 const OTHER_FILES: u64 = 64;
-/// RocksDB doesn't take a lower limit.
+/// The lowest limit on open table files that RocksDB accepts.
 const TABLE_FILES_MIN: u32 = 20;
-/// Each open file takes a few kilobytes of memory.
+/// The maximum number of otherwise unused descriptors that storage gets, because each open file takes a few kilobytes
+/// of memory.
 const SPARE_TABLE_FILES_MAX: u64 = 8_000;
-/// These are the least values of `webhooks.in_flight_max` and, with it, of idle connections to receivers.
+/// The lowest value to which `webhooks.in_flight_max` and the number of idle connections to receivers are lowered.
 const ATTEMPTS_MIN: u32 = 16;
 
-/// The limits within which a node needs no more descriptors than it has.
+/// Limits on connections and open files that together fit into the process's file descriptor limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
     pub table_files: u32,
-    /// This is the limit of each listener.
+    /// The connection limit of each listener.
     pub connections: u32,
     pub gate_calls: u32,
     pub attempts: u32,
@@ -30,7 +32,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Raises the soft limit of open files as far as the system allows, and lowers the settings that don't fit into it.
+    /// Raises the soft limit on open files as far as the system allows, and lowers the settings that don't fit into it.
     pub fn apply(settings: &mut Settings) -> Budget {
         let limit = getrlimit(Resource::Nofile);
         if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum }) {
@@ -51,7 +53,7 @@ impl Budget {
         settings.http.max_connections = budget.connections;
         settings.gates.max_open_calls = budget.gate_calls;
         settings.webhooks.in_flight_max = budget.attempts;
-        // A scan of a shard reads from all blob files in turn, so storage also gets what nobody else needs.
+        // Give storage the unused descriptors too, because a scan of a shard reads from all blob files in turn.
         let unused = limit.saturating_sub(budget.descriptors(settings)).min(SPARE_TABLE_FILES_MAX);
         Budget { table_files: budget.table_files + unused as u32, ..budget }
     }
@@ -66,7 +68,8 @@ impl Budget {
         }
     }
 
-    /// Lowers all limits by the same factor. If even the least ones don't fit, it returns those.
+    /// Lowers all limits by the same factor until they fit into `limit`. If even the minimums don't fit, it returns
+    /// those.
     fn within(limit: u64, settings: &Settings) -> Budget {
         const STEPS: u64 = 4_096;
         let wanted = Budget::wanted(settings);
@@ -84,13 +87,13 @@ impl Budget {
         (0..=STEPS).rev().map(scaled).find(|budget| budget.descriptors(settings) <= limit).unwrap_or_else(|| scaled(0))
     }
 
-    /// Returns how many descriptors a node needs at most.
+    /// Returns the maximum number of descriptors that a node needs with this budget.
     fn descriptors(&self, settings: &Settings) -> u64 {
         let has_gates = u64::from(settings.gates.listen.is_some());
         let listeners = 1 + has_gates + u64::from(settings.envoy.listen.is_some());
         let clients = listeners * u64::from(self.connections + spare_connections(self.connections));
-        // Each client of a gate may have a connection to the API, and as many may be idle. Calls with keys outlive
-        // their clients, and so do as many with leases.
+        // Each client of a gate may have a connection to the upstream, and as many connections may be idle. Up to
+        // `gate_calls` calls with idempotency keys outlive their clients, and so do as many with leases.
         let upstreams = has_gates * u64::from(2 * (self.connections + self.gate_calls));
         let receivers = u64::from(self.attempts + self.idle_to_receivers) + (LOOKUPS_MAX + CREATE_LOOKUPS_MAX) as u64;
         let peers = 2 * Lane::ALL.len() * (settings.nodes().len() - 1) + UNAUTHENTICATED_MAX;

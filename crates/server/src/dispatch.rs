@@ -1,4 +1,4 @@
-//! Connects the shards of a node to their dispatchers. Nothing else knows both.
+//! Connects the shards of a node to their webhook dispatchers. No other module depends on both.
 
 use std::sync::{Arc, OnceLock};
 
@@ -23,14 +23,15 @@ use tokio::{task::AbortHandle, time::Instant};
 
 use crate::{descriptors::Budget, node};
 
-/// The webhook deliveries of this node. They begin once the node serves.
+/// A handle to this node's webhook dispatchers, which start once the node is serving.
 pub struct Deliveries {
     dispatch: Arc<OnceLock<Dispatch>>,
     beginning: AbortHandle,
 }
 
 impl Deliveries {
-    /// `dispatch` is set when they have begun. `on_fatal` is called if they cannot begin.
+    /// Starts the dispatchers in the background. `dispatch` is set once they run, and `on_fatal` is called if they
+    /// can't start.
     pub fn begin(
         node: Node,
         config: DispatchConfig,
@@ -40,7 +41,7 @@ impl Deliveries {
         let begun = dispatch.clone();
         let beginning = tokio::spawn(vital(async move {
             match dispatch_over(node.shard_ports().await, config).await {
-                // Only this task sets it, once.
+                // This can't fail, because only this task sets it, once.
                 Ok(dispatch) => drop(begun.set(dispatch)),
                 Err(error) => on_fatal(error.to_string()),
             }
@@ -48,7 +49,8 @@ impl Deliveries {
         Deliveries { dispatch, beginning: beginning.abort_handle() }
     }
 
-    /// Call this before the node stops, so that the outcomes of running attempts are still recorded.
+    /// Stops the dispatchers. Call this before the node stops, so that the outcomes of running attempts are still
+    /// recorded.
     pub async fn stop(&self) {
         self.beginning.abort();
         if let Some(dispatch) = self.dispatch.get() {
@@ -57,7 +59,8 @@ impl Deliveries {
     }
 }
 
-/// How webhooks reach receivers, with the certificates from their files. An error says which setting is wrong.
+/// Builds the transport settings for webhook deliveries, and loads their certificates. An error names the invalid
+/// setting.
 pub fn transport(
     settings: &WebhookSettings,
     client: Option<Arc<KeyPair>>,
@@ -77,7 +80,7 @@ pub fn transport(
     })
 }
 
-/// The shards of a node, as its dispatchers read them.
+/// Adapts a node's shards to the interface through which the dispatchers read them.
 pub fn feeds(ports: Vec<ShardPort>) -> Vec<Arc<dyn Feed>> {
     ports.into_iter().map(|port| Arc::new(ShardFeed(port)) as Arc<dyn Feed>).collect()
 }
@@ -87,7 +90,7 @@ async fn dispatch_over(ports: Vec<ShardPort>, config: DispatchConfig) -> Result<
     Dispatch::start(config, feeds, Box::new(SystemResolver), node::clock(), Arc::new(OsEntropy)).await
 }
 
-/// Whichever replica of a shard this node has.
+/// The dispatcher's view of a shard, backed by whichever replica of it this node has.
 struct ShardFeed(ShardPort);
 
 impl Feed for ShardFeed {

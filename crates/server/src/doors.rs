@@ -1,4 +1,4 @@
-//! Puts the front doors of a node together. Nothing else knows all of them.
+//! Assembles the front ends of a node. No other module depends on all of them.
 
 use std::sync::Arc;
 
@@ -26,14 +26,14 @@ impl Doors {
         Ok(Doors { console: Console::new(api.clone(), gateway.clone()), frontend, api, gateway })
     }
 
-    /// What the doors serve on the node's HTTP port.
+    /// Returns the routes that the front ends serve on the node's HTTP port.
     pub fn routes(&self) -> Routes {
         let operations = onceward_api::routes(&self.api).merge(onceward_gateway::api::routes(&self.gateway));
         let operations = operations.merge(onceward_configuration::routes(&self.api, &self.gateway));
         operations.merge(onceward_web::routes(&self.console))
     }
 
-    /// Answers the requests of that port.
+    /// Builds the request handler for the node's HTTP port.
     pub fn edge(&self) -> Edge {
         Edge::new(self.frontend.clone(), self.routes())
     }

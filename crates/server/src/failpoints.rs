@@ -1,8 +1,9 @@
-//! Failpoints: a file that describes what is wrong with this process's clock and disk. It is read again whenever it
-//! changes. Only tests use it, and `onceward` doesn't have it.
+//! Failpoints: a file that injects faults into this process's clock and disk, and is reloaded whenever it changes. It
+//! is only for tests, and the `onceward` binary doesn't include it.
 //!
-//! To change the file, replace it as a whole with a rename. Without a file nothing is wrong. Next to it, with the
-//! extension `unapplied`, this process says which shards it leads with checks that are answered and not applied.
+//! To change the file, replace it atomically with a rename. A missing file means no faults. In a sibling file with the
+//! extension `unapplied`, this process lists the shards that it leads and that have answered checks which are not
+//! applied yet.
 
 use std::{
     fs, io,
@@ -18,15 +19,15 @@ use onceward_storage::{DiskFaults, FailingStore, Store};
 use parking_lot::Mutex;
 use serde::Deserialize;
 
-/// Tests rely on a change taking effect within 50 ms.
+/// The polling interval. Tests rely on a change taking effect within 50 ms.
 const READ_EVERY: Duration = Duration::from_millis(20);
 
-/// The contents of the file, which is TOML.
+/// The contents of the failpoints file, which is TOML.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Faults {
     wall_offset_ms: i64,
-    /// From -10000 to 10000.
+    /// The drift of the monotonic clock in parts per million, from -10000 to 10000.
     monotonic_rate_ppm: i64,
     sync_delay_ms: u64,
     sync_fails: bool,
@@ -51,12 +52,12 @@ pub fn follow(file: PathBuf) -> Result<(), String> {
     thread::Builder::new().name("failpoints".to_owned()).spawn(watch).map(drop).map_err(|error| error.to_string())
 }
 
-/// The clock that the file controls, if there is a file.
+/// Returns the clock that the failpoints file controls, if one is configured.
 pub fn clock() -> Option<Arc<dyn Clock>> {
     FOLLOWED.get().map(|failpoints| failpoints.clock.clone() as Arc<dyn Clock>)
 }
 
-/// Adds the disk faults of the file to the store.
+/// Wraps the store so that it has the disk faults from the failpoints file.
 pub fn store(store: Arc<dyn Store>) -> Arc<dyn Store> {
     match FOLLOWED.get() {
         Some(failpoints) => Arc::new(FailingStore::new(store, failpoints.disk.clone())),
@@ -87,7 +88,7 @@ fn watch(failpoints: &Failpoints, file: &Path, mut last: Faults) {
                 last = faults;
             }
             Ok(_) => {}
-            // Print an error only once. The earlier faults stay in force.
+            // Print each error only once. The previous faults stay in effect.
             Err(error) if told.as_ref() != Some(&error) => {
                 eprintln!("onceward-faults: {error}");
                 told = Some(error);

@@ -1,8 +1,8 @@
-//! The binary `onceward-faults`: `onceward` with a deliberate mistake, and with a clock and a disk that misbehave on
-//! demand. It is only for the tests of Onceward.
+//! The binary `onceward-faults`: `onceward` with a deliberate bug, and with a clock and a disk that misbehave on
+//! demand. It is only for testing Onceward.
 //!
-//! `ONCEWARD_FAULT` names the mistake (`onceward_core::faults`). `ONCEWARD_FAILPOINTS` names the file that controls
-//! clock and disk (`onceward_server::failpoints`). Without them, it behaves like `onceward`.
+//! `ONCEWARD_FAULT` names the bug (`onceward_core::faults`). `ONCEWARD_FAILPOINTS` names the file that controls the
+//! clock and the disk (`onceward_server::failpoints`). Without them, it behaves like `onceward`.
 
 use std::{env, process::ExitCode};
 

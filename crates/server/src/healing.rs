@@ -1,4 +1,4 @@
-//! The start of a node that may heal itself, and whose data directory may be damaged.
+//! Opens the store of a node that has self-healing enabled, and whose data directory may be damaged.
 
 use std::{future::pending, time::Duration};
 
@@ -12,13 +12,14 @@ use tracing::{error, warn};
 
 use crate::{descriptors::Budget, node};
 
-/// A node whose store opens despite damage may meet that again as soon as it applies its log, and exit. So it first
-/// waits this long for the order to set its files aside. That is enough once the other nodes have verified theirs.
+/// How long a node whose store opens despite damage waits for the order to quarantine its files. If it started at once,
+/// it could hit the damage again while applying its log, and exit. The wait is long enough once the other nodes have
+/// verified their own files.
 const ORDER_WAIT: Duration = Duration::from_secs(8);
 const ROOM_LOOK_EVERY: Duration = Duration::from_secs(10);
 
-/// Opens the store. If that is damaged, this may return an empty one instead, but only with the cluster's permit. If it
-/// is too damaged to open, this waits for the permit for as long as it takes.
+/// Opens the store. If it is damaged and the cluster permits healing, this returns an empty one instead. If it is too
+/// damaged to open, this waits for the permit indefinitely.
 pub async fn open_store(settings: &Settings, security: &Security, budget: &Budget) -> Result<RocksStore, String> {
     let expect_room = || set_aside::expect_room(&settings.node.data_dir, settings.storage.min_free_bytes);
     let can_run = match node::open_store(settings, budget).await {

@@ -1,10 +1,10 @@
-//! The program `onceward`: its command line, and the start and stop of a node with its front doors.
+//! The program `onceward`: its command line, and the startup and shutdown of a node with its front ends.
 //!
 //! - [`cli`], [`process`], [`logging`], [`traces`]: the process
-//! - [`node`], [`dispatch`]: the node that the settings describe, and the deliveries of its shards
-//! - `healing`: the start with a damaged data directory
-//! - `backup`, `restore`: taking backups, and making a cluster from one
-//! - [`Doors`]: the API, the gateway and the pages, put together
+//! - [`node`], [`dispatch`]: building the node from the settings, and starting its webhook deliveries
+//! - `healing`: starting with a damaged data directory
+//! - `backup`, `restore`: taking backups, and creating a cluster from one
+//! - [`Frontends`]: assembling the API, the gateway and the web pages
 
 mod backup;
 mod certificates;

@@ -1,4 +1,4 @@
-//! The log: to stderr, as text for people or JSON for machines.
+//! Sets up logging to stderr, as text or JSON.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -11,7 +11,7 @@ use onceward_tasks::stderr;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt};
 
-/// Starts logging; once per process.
+/// Starts logging. Call it once per process.
 pub fn start(settings: &LogSettings) {
     let registry = tracing_subscriber::registry().with(filter(settings.level));
     let colours = io::stderr().is_terminal();
@@ -19,19 +19,19 @@ pub fn start(settings: &LogSettings) {
         LogFormat::Text => registry.with(fmt::layer().with_ansi(colours).with_writer(|| QueuedStderr)).init(),
         LogFormat::Json => registry.with(fmt::layer().json().with_writer(|| QueuedStderr)).init(),
     }
-    // The default hook would wait for standard error.
+    // Replace the default panic hook, which could block on standard error.
     panic::set_hook(Box::new(|panic| {
         let trace = Some(Backtrace::capture()).filter(|trace| trace.status() == BacktraceStatus::Captured);
         let (thread, trace) = (thread::current(), trace.map(|trace| trace.to_string()).unwrap_or_default());
         stderr::write(format!("thread '{}' {panic}\n{trace}", thread.name().unwrap_or("<unnamed>")));
-        // The process may abort next.
+        // Flush, because the process may abort next.
         if !stderr::is_stalled() {
             stderr::flush();
         }
     }));
 }
 
-/// A writer that takes each write for a line.
+/// A writer that queues each write as one line for standard error.
 struct QueuedStderr;
 
 impl io::Write for QueuedStderr {
@@ -53,19 +53,20 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // What libraries log at `info` interests only their authors.
+    // Libraries' `info` messages are of interest only to their authors.
     let of_libraries = match level {
         LogLevel::Error => LevelFilter::ERROR,
         LogLevel::Trace => LevelFilter::TRACE,
         _ => LevelFilter::WARN,
     };
-    // openraft warns about every heartbeat that a stopped node doesn't answer, in each shard. The links log it once.
-    // It calls it an error if a request meets a group that stops. Its real errors reach `consensus`, which logs them.
+    // Silence openraft. It warns in each shard about every heartbeat that a stopped node misses, which the transport
+    // already logs once. It also logs an error when a request reaches a stopping group. Its real errors reach
+    // `consensus`, which logs them.
     let of_raft = match level {
         LogLevel::Debug | LogLevel::Trace => of_libraries,
         _ => LevelFilter::OFF,
     };
-    // Targets match by prefix, so this covers all crates of the project, and new ones, too.
+    // Targets match by prefix, so this covers all crates of the project, including future ones.
     Targets::new().with_default(of_libraries).with_target("openraft", of_raft).with_target("onceward", own)
 }
 
@@ -83,7 +84,7 @@ mod tests {
         assert!(says(LogLevel::Info, "rocksdb", Level::WARN));
     }
 
-    /// A list of crates would hide the log lines of a crate that somebody forgot to add.
+    /// An explicit list of crates in the filter would hide the log lines of a crate that somebody forgot to add.
     #[test]
     fn every_crate_of_ours_is_heard_at_the_level_that_is_set() {
         let ours = include_str!("../Cargo.toml")

@@ -1,4 +1,4 @@
-//! Makes a node from the settings. Nothing else knows both.
+//! Builds a node's configuration from the settings. No other module depends on both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::{fs, path::Path, sync::Arc, time::Duration};
@@ -18,7 +18,7 @@ use tracing::warn;
 
 use crate::descriptors::Budget;
 
-/// Called once if the node cannot go on.
+/// A callback that is called once if the node hits a fatal error.
 type OnFatal = Arc<dyn Fn(String) + Send + Sync>;
 
 pub async fn open_store(settings: &Settings, budget: &Budget) -> Result<RocksStore, StorageError> {
@@ -45,7 +45,7 @@ pub fn max_format(settings: &Settings) -> Format {
     settings.node.max_format.map_or(Format::NEWEST, Format)
 }
 
-/// The configuration of a node that uses this machine's disk, network and clocks.
+/// Returns the configuration of a node that uses this machine's disk, network and clocks.
 pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fatal: OnFatal) -> NodeConfig {
     let peers = settings
         .nodes()
@@ -60,7 +60,8 @@ pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fat
         Arc::new(move |error| on_fatal(error.to_string()))
     });
     let store = on_its_disk(Arc::new(store));
-    // Releases up to format 3 write snapshots there while they send them, and leave them behind at a crash.
+    // Releases up to format 3 write snapshots to this directory while they send them, and leave them behind after a
+    // crash.
     drop(std::fs::remove_dir_all(settings.node.data_dir.join("snapshots")));
     NodeConfig {
         node: NodeId(settings.node.id),
@@ -88,7 +89,8 @@ pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fat
     }
 }
 
-/// Any node may deliver to any endpoint, and answer any Envoy.
+/// Returns the settings that must be equal on all nodes, because any node may deliver to any endpoint and serve any
+/// Envoy.
 fn common_settings(settings: &Settings) -> CommonSettings {
     fn in_any_order<T: ToString>(list: &[T]) -> String {
         format!("{:?}", Vec::from_iter(list.iter().map(T::to_string).collect::<BTreeSet<_>>()))
@@ -107,7 +109,7 @@ fn common_settings(settings: &Settings) -> CommonSettings {
     CommonSettings { keys: webhooks.vault().fingerprints(), values }
 }
 
-/// The clock that everything in this process uses.
+/// Returns the clock that everything in this process uses.
 pub fn clock() -> Arc<dyn Clock> {
     #[cfg(feature = "faults")]
     if let Some(clock) = crate::failpoints::clock() {
@@ -116,7 +118,7 @@ pub fn clock() -> Arc<dyn Clock> {
     Arc::new(SystemClock)
 }
 
-/// The store, with the disk faults that a test has asked for.
+/// Wraps the store with the disk faults that a test has configured, if any.
 fn on_its_disk(store: Arc<dyn Store>) -> Arc<dyn Store> {
     #[cfg(feature = "faults")]
     let store = crate::failpoints::store(store);
@@ -158,7 +160,7 @@ pub fn security(settings: &PeerSettings) -> Result<Security, String> {
         PeerSecurity::Hmac => {
             let secret = match &settings.secret {
                 Some(secret) => secret.reveal().as_bytes().to_vec(),
-                // Only a node without peers may have no secret. It gets a random one, so that nobody can connect.
+                // Only a node without peers may lack a secret. It gets a random one, so that nobody can connect.
                 None => OsEntropy.nonce().to_le_bytes().to_vec(),
             };
             let accepted = settings.accepted_secret.as_ref().map(|secret| secret.reveal().as_bytes().to_vec());

@@ -1,4 +1,5 @@
-//! The process: sets up node and API, stops them in order on SIGTERM and SIGINT, and ends at once on a fatal error.
+//! The life cycle of the process: starts the node and its front ends, shuts them down gracefully on SIGTERM and SIGINT,
+//! and exits at once on a fatal error.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -35,12 +36,12 @@ use crate::{
     traces::Traces,
 };
 
-/// Why the process ends with an error.
+/// An error with which the process exits.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("{0}")]
     Start(String),
-    /// Storage or consensus cannot go on. A restart begins with what is on disk.
+    /// Storage or consensus cannot continue. A restart resumes from the state on disk.
     #[error("fatal: {0}")]
     Fatal(String),
 }
@@ -54,11 +55,11 @@ impl Failure {
     }
 }
 
-/// Why a node has stopped in order.
+/// The reason for a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {
     BySignal,
-    /// It has given its damaged files up, and must start again.
+    /// The node has quarantined its damaged files, and must restart to heal.
     ToHeal,
 }
 
@@ -66,7 +67,7 @@ fn at_start(error: impl std::fmt::Display) -> Failure {
     Failure::Start(error.to_string())
 }
 
-/// Runs a node until it is told to stop.
+/// Runs a node until it is stopped.
 pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Failure> {
     let mut stop_signals = StopSignals::new().map_err(at_start)?;
     let mut hangup = signal(SignalKind::hangup()).map_err(at_start)?;
@@ -75,7 +76,8 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     let schedule = Schedule::new(&settings).map_err(Failure::Start)?;
     let budget = Budget::apply(&mut settings);
     let security = node::security(&settings.peers).map_err(Failure::Start)?;
-    // This may wait for long. Meanwhile, clients must be refused at once, so no listener is bound yet.
+    // This may wait for a long time. No listener is bound yet, so that clients' connections are refused at once in the
+    // meantime.
     let opened = match settings.cluster.self_healing {
         true => tokio::select! {
             store = healing::open_store(&settings, &security, &budget) => Some(store.map_err(Failure::Start)?),
@@ -100,9 +102,9 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     }
     let (fatal, mut died) = mpsc::unbounded_channel();
     let on_fatal: Arc<dyn Fn(String) + Send + Sync> = Arc::new(move |what: String| {
-        // Log it here, not where it is received: a disk that hangs leaves no time to stop in order.
+        // Log the error here, not where it is received, because a hanging disk leaves no time for a graceful shutdown.
         error!(what, "fatal: the process ends");
-        // If nobody receives it, the process is already ending.
+        // If the receiver is gone, the process is already exiting.
         let _ = fatal.send(what);
     });
     let starting = async {
@@ -172,8 +174,8 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     }
 }
 
-/// Stops in order: turns load balancers away, answers requests in flight, finishes calls to APIs and attempts to
-/// deliver, and hands leaderships over.
+/// Shuts down gracefully: fails readiness so that load balancers stop sending, finishes the requests in flight, then
+/// upstream calls and delivery attempts, and finally transfers leaderships.
 async fn end(
     frontend: &Frontend,
     node: &Node,
@@ -197,7 +199,7 @@ async fn end(
     node.stop().await;
 }
 
-/// Reads the tokens again. If the settings are wrong, the old tokens stay in force.
+/// Reloads the API tokens. If the settings are invalid, the old tokens stay in effect.
 fn reload(sources: &Sources, frontend: &Frontend) {
     match settings::load(sources) {
         Ok(settings) if frontend.authenticator.reload(&settings.auth) => {
@@ -208,7 +210,7 @@ fn reload(sources: &Sources, frontend: &Frontend) {
     }
 }
 
-/// The signals that stop a node in order.
+/// The signals that trigger a graceful shutdown: SIGTERM and SIGINT.
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,

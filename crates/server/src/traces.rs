@@ -1,4 +1,4 @@
-//! Distributed traces: where the spans of this process go (OTLP over HTTP).
+//! Exports this process's spans for distributed tracing, with OTLP over HTTP.
 
 use std::time::Duration;
 
@@ -20,19 +20,19 @@ use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
 use tokio::{runtime::Handle, task::spawn_blocking, time::timeout};
 use tracing::warn;
 
-/// How long a collector may take to answer.
+/// The timeout for a request to the collector.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the last spans may take when the node stops.
+/// The timeout for flushing the last spans at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// A longer answer of a collector is an error.
+/// The maximum size of a collector's response. A larger one is an error.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// Sends the spans of this process to a collector, in batches. If it can't be reached, they are dropped.
+/// Sends this process's spans to a collector, in batches. Spans are dropped if the collector can't be reached.
 #[derive(Default)]
 pub struct Traces(Option<SdkTracerProvider>);
 
 impl Traces {
-    /// Call this within the runtime.
+    /// Starts the exporter if an endpoint is configured. Call this inside the tokio runtime.
     pub fn start(settings: &Settings) -> Result<Traces, String> {
         let Some(endpoint) = &settings.traces.endpoint else { return Ok(Traces::default()) };
         let collector = Collector::new(settings)?;
@@ -48,7 +48,7 @@ impl Traces {
         Ok(Traces(Some(provider)))
     }
 
-    /// Sends what is left.
+    /// Flushes the remaining spans, and stops the exporter.
     pub async fn stop(self) {
         let Some(provider) = self.0 else { return };
         match spawn_blocking(move || provider.shutdown_with_timeout(STOP_TIMEOUT)).await {
@@ -59,7 +59,8 @@ impl Traces {
     }
 }
 
-/// The exporter has a thread of its own, without a runtime.
+/// The HTTP client for the collector. It holds a runtime handle, because the exporter runs on its own thread without a
+/// runtime.
 #[derive(Debug)]
 struct Collector {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
@@ -86,7 +87,7 @@ impl HttpClient for Collector {
             Ok::<_, HttpError>(Response::from_parts(head, body))
         };
         let sent = self.runtime.spawn(async { timeout(EXPORT_TIMEOUT, reading).await? }).await?;
-        // The exporter's own message has no cause.
+        // Log the error here, because the exporter's own message omits the cause.
         sent.inspect_err(|error| warn!(cause = causes(&**error), "the collector of traces can't be reached"))
     }
 }

@@ -22,10 +22,11 @@ use crate::bounds::BATCH_FIRST_LINES_WITHIN;
 
 const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 
-/// A request counts against the node's bounds until its line is sent, and a large body until the last line is.
+/// The permits that a batch holds: those for its requests, and the one for its body if that is large. A request's
+/// permit is released when its line is sent, and the body's when the last line is sent.
 type Permits = (Permit, Option<OwnedSemaphorePermit>);
 
-/// Returns a response with the lines that `decide` writes. They are expected to have about `bytes` in all.
+/// Returns a response with the lines that `decide` writes. `bytes` is an estimate of their total size.
 pub(crate) async fn respond<F>(bytes: usize, (permit, room): Permits, decide: impl FnOnce(Writer) -> F) -> Response
 where
     F: Future<Output = ()> + Send + 'static,
@@ -42,8 +43,8 @@ where
     let body = match timeout(BATCH_FIRST_LINES_WITHIN, &mut deciding).await {
         Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
         Err(_) => {
-            // In a task of its own, so that a client that reads slowly delays no decision.
-            // A hang-up ends it, as it ends a single call.
+            // Decide in a separate task, so that a slow reader delays no decision. A disconnect aborts the task, just
+            // as it cancels a single call.
             let task = AbortOnDropHandle::new(tokio::spawn(deciding.in_current_span()));
             Body::from_stream(stream::unfold((lines, task), async |(lines, task)| {
                 Some((Ok::<_, Infallible>(lines.next().await?), (lines, task)))
@@ -52,18 +53,18 @@ where
     };
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, NDJSON);
-    // Without this, nginx would hold the first lines back until the last one.
+    // Without this header, nginx would buffer all lines until the last one.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
-/// Serializes the headers of a line as an object.
+/// Serializes the headers of a line as a JSON object.
 pub(crate) fn by_name<S: Serializer>(headers: &Option<&HeaderMap>, serializer: S) -> Result<S::Ok, S::Error> {
     let headers = headers.iter().copied().flatten();
     serializer.collect_map(headers.map(|(name, value)| (name.as_str(), value.to_str().unwrap_or_default())))
 }
 
-/// The lines that are decided and not sent yet.
+/// The lines that have been written but not sent yet, shared by the writer and the response body.
 struct Lines {
     written: Mutex<Written>,
     changed: Notify,
@@ -76,7 +77,7 @@ struct Written {
     count: usize,
     permit: Permit,
     is_over: bool,
-    /// It is kept so that a line needs no memory of its own for its headers.
+    /// A scratch map that is reused for each line's headers, to avoid an allocation per line.
     headers: HeaderMap,
 }
 
@@ -97,11 +98,11 @@ impl Lines {
     }
 }
 
-/// The response ends when this is dropped.
+/// Writes the lines of a batch response. The response ends when the writer is dropped.
 pub(crate) struct Writer(Arc<Lines>);
 
 impl Writer {
-    /// `write` appends a line without its end. It may use the map for that line's headers.
+    /// Appends a line. `write` writes it without the newline, and may use the map as scratch space for its headers.
     pub(crate) fn line(&self, write: impl FnOnce(&mut Vec<u8>, &mut HeaderMap)) {
         let mut written = self.0.written.lock();
         let Written { bytes, count, headers, .. } = &mut *written;

@@ -1,4 +1,5 @@
-//! What batches of checks and of idempotency keys share: a bound on their requests, and a response in lines of JSON.
+//! The parts that batches of checks and batches of idempotency keys share: a limit on requests in flight, and a
+//! streamed response of JSON lines.
 
 pub(crate) mod lines;
 pub(crate) mod permits;

@@ -1,4 +1,5 @@
-//! Bounds the requests that batches have in flight on a node. `http.max_in_flight` counts a whole batch as one request.
+//! Limits the number of batched requests in flight on a node. `http.max_in_flight` can't, because it counts a whole
+//! batch as one request.
 //!
 //! Callers share the permits fairly, so one caller's flood leaves some for the others.
 
@@ -19,7 +20,7 @@ pub(crate) struct BatchPermits {
     hasher: RandomState,
 }
 
-/// The permits of one batch. Those that are left are given back when this is dropped.
+/// The permits of one batch, one for each request. Any that remain are released on drop.
 pub(crate) struct Permit {
     shares: Arc<Mutex<Shares<u64>>>,
     caller: u64,
@@ -38,7 +39,8 @@ impl BatchPermits {
         })
     }
 
-    /// A caller is the account that its token is bound to, or else its address.
+    /// Takes `count` permits if the caller's fair share allows it. A caller is identified by the account that its API
+    /// token is bound to, or else by its address.
     fn try_take(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<Permit> {
         let caller = self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(network(client)));
         let mut shares = self.shares.lock();

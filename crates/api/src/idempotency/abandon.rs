@@ -34,7 +34,7 @@ pub struct AbandonBody {
 
 object!(AbandonBody { account, key, token, retire });
 
-/// Reads and checks the body.
+/// Parses and validates the request body.
 pub fn parse(body: &[u8], caller: &Caller) -> Result<AbandonCommand, Problem> {
     let mut validator = Validator::default();
     let body: AbandonBody = read_object(body, &mut validator)?;

@@ -1,7 +1,8 @@
-//! `POST /v1/idempotency-batch`: many independent begins and completions in one call, so that they share log entries.
+//! `POST /v1/idempotency-batch`: many independent `begin` and `complete` requests in one call, so that they share log
+//! entries.
 //!
-//! Each goes to the handler of its single call. The path is not below `/v1/idempotency/`, where it would hide an
-//! account's list of keys.
+//! Each request is passed to the handler of the corresponding single call. The path is not below `/v1/idempotency/`,
+//! where it would shadow the key list of an account with that name.
 
 use std::sync::Arc;
 
@@ -33,7 +34,7 @@ use crate::{
 
 const BEGIN: &str = "/v1/idempotency/begin";
 const COMPLETE: &str = "/v1/idempotency/complete";
-/// The line of a new key or of a completion has about this many bytes.
+/// The approximate size of the response line for a new key or a completion.
 const LINE_BYTES: usize = 160;
 
 #[derive(Clone)]
@@ -91,7 +92,7 @@ enum Item {
     Complete(Bytes),
 }
 
-/// Reads the list. A request that is wrong fails alone.
+/// Parses the list of requests. An invalid request gets its own error, and doesn't fail the batch.
 fn parse(body: &[u8]) -> Result<Vec<Result<Item, Problem>>, Problem> {
     const ALLOWED: &str = "a list of 1 to 1000 objects with begin or complete";
     let mut validator = Validator::default();
@@ -168,7 +169,7 @@ async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Ite
     while all.next().await.is_some() {}
 }
 
-/// A replay has changed nothing, so it may be refused.
+/// Replaces a replay that is too large for a batch with an error. That is safe, because a replay changes nothing.
 fn within_bound(response: Response) -> Response {
     let bytes = axum::body::HttpBody::size_hint(response.body()).lower();
     if response.headers().contains_key(onceward_http::REPLAYED) && bytes > BATCH_KEY_LINE_BYTES_MAX {
@@ -182,12 +183,13 @@ async fn write(writer: &Writer, index: usize, response: Response) {
     let (mut head, body) = response.into_parts();
     let body = to_bytes(body, usize::MAX).await.expect("these bodies are in memory");
     head.headers.remove(header::CONTENT_TYPE);
-    // The body of a problem has its status already.
+    // The body of an error response already contains its status.
     let status = Some(head.status).filter(StatusCode::is_success).map(|status| status.as_u16());
     let line = LineBody { index, status, headers: Some(&head.headers).filter(|headers| !headers.is_empty()) };
     writer.line(|bytes, _| {
         serde_json::to_writer(&mut *bytes, &line).expect("strings and numbers are JSON");
-        // Both are objects with members, so a comma replaces the end of one and the start of the other.
+        // Merge the two JSON objects. Neither is empty, so a comma replaces the closing brace of one and the opening
+        // brace of the other.
         bytes.pop();
         bytes.push(b',');
         bytes.extend_from_slice(&body[1..]);

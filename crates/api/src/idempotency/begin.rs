@@ -61,7 +61,7 @@ pub struct BeginBody {
 
 object!(BeginBody { account, key, fingerprint, ttl_ms, lease_ms, on_lease_expiry, attempt_id, wait_ms });
 
-/// Reads and checks the body.
+/// Parses and validates the request body.
 pub fn parse(body: &[u8], caller: &Caller, deadline: Until) -> Result<BeginRequest, Problem> {
     const _: () = assert!(TTL_MS_MIN == 1_000 && TTL_MS_MAX == 31_536_000_000 && WAIT_MS_MAX == 30_000);
     const _: () = assert!(FINGERPRINT_BYTES_MAX == 128 && ATTEMPT_ID_BYTES_MAX == 64);

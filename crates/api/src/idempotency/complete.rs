@@ -1,5 +1,5 @@
-//! `POST /v1/idempotency/complete`: stores the outcome of a key's work, once. Messages that come with it are published
-//! in the same step: both or neither.
+//! `POST /v1/idempotency/complete`: stores the outcome of a key's work, once. Any messages in the request are published
+//! atomically with it.
 
 use axum::{Json, extract::State};
 use bytes::Bytes;
@@ -46,8 +46,8 @@ pub struct CompleteBody {
 
 object!(CompleteBody { account, key, token, response, messages });
 
-/// Reads and checks the body. `raw` is the response's body, if that came after the JSON. Messages are kept for
-/// `retention_us`.
+/// Parses and validates the request body. `raw` is the body of the response to store, if it was sent as raw bytes after
+/// the JSON. Messages are kept for `retention_us`.
 pub fn parse(
     body: &[u8],
     raw: Option<Bytes>,
@@ -127,7 +127,7 @@ pub async fn complete(
         application.create(&app, &caller, &command.account, deadline).await?;
         reply = app.service.complete(command, deadline).await?;
     }
-    // The response that was parsed from the body is in memory until here.
+    // Release the large-body permit only here, because the parsed response was in memory until this point.
     drop(room);
     app.frontend.metrics.completed(outcome(&reply));
     match reply {

@@ -1,4 +1,4 @@
-//! `DELETE /v1/idempotency/{account}/{key}`: a person frees a key, as if it had never been used.
+//! `DELETE /v1/idempotency/{account}/{key}`: lets an operator free a key, as if it had never been used.
 
 use axum::{extract::State, http::StatusCode};
 use onceward_core::idempotency::{DeleteRecordCommand, DeleteRecordReply};

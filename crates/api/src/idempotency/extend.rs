@@ -31,7 +31,7 @@ pub struct ExtendBody {
 
 object!(ExtendBody { account, key, token, lease_ms });
 
-/// Reads and checks the body.
+/// Parses and validates the request body.
 pub fn parse(body: &[u8], caller: &Caller) -> Result<ExtendCommand, Problem> {
     let mut validator = Validator::default();
     let body: ExtendBody = read_object(body, &mut validator)?;

@@ -1,5 +1,5 @@
-//! `GET /v1/idempotency/{account}`: lists an account's keys page by page, in the order of their bytes.
-//! `GET /v1/idempotency` lists the indeterminate keys of all accounts.
+//! `GET /v1/idempotency/{account}`: lists an account's keys page by page, in byte order. `GET /v1/idempotency` lists
+//! the indeterminate keys of all accounts.
 
 use axum::{
     Json,
@@ -23,10 +23,10 @@ use utoipa::ToSchema;
 use super::{COMPLETED, IN_PROGRESS, INDETERMINATE, Instant, account, state_name};
 use crate::App;
 
-/// The first byte of an iterator. Iterators of other versions are refused.
+/// The version of the pagination cursor (`iterator`), stored in its first byte. Cursors of other versions are rejected.
 const ITERATOR_VERSION: u8 = 1;
 
-/// The page that a query asks for.
+/// The filter and pagination parameters of a request to list keys.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Page {
     state: Option<RecordState>,
@@ -34,7 +34,7 @@ struct Page {
     after: Option<Key>,
 }
 
-/// Reads the query's parameters.
+/// Parses the query parameters.
 fn page(validator: &mut Validator, parameters: Vec<(String, String)>) -> Page {
     let mut page = Page::default();
     let mut seen: Vec<&str> = Vec::new();

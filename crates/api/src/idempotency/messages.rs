@@ -1,4 +1,4 @@
-//! The messages that `complete` and `settle` publish together with an outcome.
+//! Parses the webhook messages that `complete` and `settle` publish atomically with an outcome.
 
 use onceward_core::{
     idempotency::{Account, PublishedMessage, Publishing},
@@ -28,15 +28,16 @@ use crate::{
 
 pub(super) type MessagesIn = Elements<Object<MessageBody>, COMPLETION_MESSAGES_MAX>;
 
-/// The first `application` among the messages. It is checked only if the account has none.
+/// The first `application` field among the messages. It is validated only if the account has no application yet.
 pub struct Application {
     field: Field<Object<AppBody>>,
-    /// The path of its message, ending in a dot.
+    /// The JSON path of the message that has the field, ending in a dot.
     at: String,
 }
 
 impl Application {
-    /// Creates it as publishing does. Nothing of the call was applied so far, so it can be sent again afterwards.
+    /// Creates the application, as the publish call does. The rejected command has applied nothing, so it can be
+    /// submitted again afterwards.
     pub(super) async fn create(
         self,
         app: &App,

@@ -1,8 +1,8 @@
-//! Idempotency keys over HTTP, one file per operation. This code checks requests and writes answers. It makes no
-//! decisions about keys.
+//! The HTTP handlers for idempotency keys, one file per operation. They validate requests and write responses, but make
+//! no decisions about keys.
 //!
-//! A token that is bound to one account gets `forbidden` for every other account, before anything else is checked. So
-//! it cannot even find out whether a key exists.
+//! An API token that is bound to one account gets `forbidden` for every other account, before anything else is
+//! validated. So it cannot even find out whether a key exists.
 
 pub mod abandon;
 pub mod batch;
@@ -30,7 +30,8 @@ use utoipa::ToSchema;
 
 use crate::instant::Instant;
 
-/// The account in a body. A token that is bound to another account is refused at once, whatever else is wrong.
+/// Validates the `account` field. If the API token is bound to another account, this fails at once, regardless of other
+/// errors.
 fn account(validator: &mut Validator, caller: &Caller, field: Field<String>) -> Result<Option<Account>, Problem> {
     let Some(name) = validator.required(field.or_digits(), || "account".to_owned(), "a string of 1 to 255 bytes")
     else {
@@ -50,7 +51,7 @@ fn key(validator: &mut Validator, field: Field<String>) -> Option<Key> {
     None
 }
 
-/// An account and a key from a path.
+/// Validates an account and a key from the path.
 fn account_and_key(caller: &Caller, account: String, key: String) -> Result<(Account, Key), Problem> {
     let mut validator = Validator::default();
     let account = self::account(&mut validator, caller, Field::Given(account))?;
@@ -63,7 +64,7 @@ fn token(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
     validator.number(field, || "token".to_owned(), 1..=TOKEN_MAX, "the whole number that begin returned, below 2^53")
 }
 
-/// The names and the token with which an attempt claims that it owns a key.
+/// The account, key and fencing token with which an attempt proves that it owns the key.
 struct Claim {
     account: Account,
     key: Key,

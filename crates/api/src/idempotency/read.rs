@@ -1,4 +1,4 @@
-//! `GET /v1/idempotency/{account}/{key}`: the state of a key, without its token.
+//! `GET /v1/idempotency/{account}/{key}`: returns the state of a key, without its fencing token.
 
 use axum::{Json, extract::State};
 use onceward_core::idempotency::{Account, Key, RecordView};

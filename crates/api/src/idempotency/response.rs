@@ -1,4 +1,5 @@
-//! Stored responses as JSON. A replay has the same shape and order as the response that `complete` received.
+//! Converts stored responses from and to JSON. A replay has the same shape and order as the response that `complete`
+//! received.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -40,11 +41,11 @@ object!(ResponseIn { status, headers, body, body_encoding });
 struct Headers {
     kept: Vec<(String, Field<Value>)>,
     count: usize,
-    /// The number of values in lists. Each counts as a byte at least, even an empty one.
+    /// The total number of values in lists. Each counts as at least one byte, even if it is empty.
     values: usize,
 }
 
-/// The value of a header.
+/// The value of a header in a response to store: a string or a list of strings.
 enum Value {
     One(String),
     Many(Elements<String, HEADER_BYTES_MAX>),
@@ -84,7 +85,7 @@ impl<'de> FromJson<'de> for Value {
     }
 }
 
-/// Reads the field `response`. `raw` is its body, if that came after the JSON.
+/// Parses the field `response`. `raw` is the response's body, if it was sent as raw bytes after the JSON.
 pub fn read(validator: &mut Validator, field: Field<Object<ResponseIn>>, raw: Option<Bytes>) -> Option<Response> {
     let given = validator.required(field, || "response".to_owned(), "an object with status, headers and body")?;
     let given = validator.object(given, "response.");
@@ -149,7 +150,7 @@ fn many(validator: &mut Validator, values: Vec<Field<String>>, at: impl Fn() -> 
     (texts.len() == count).then_some(HeaderValues::Many(texts))
 }
 
-/// Bytes that are valid UTF-8 are stored as text.
+/// Converts a raw body, which is stored as text if it is valid UTF-8. The `excluded` fields must be absent.
 fn raw_body(validator: &mut Validator, raw: Bytes, excluded: [(&str, Field<String>); 2]) -> Option<Body> {
     if let Some((name, _)) = excluded.iter().find(|(_, field)| !matches!(field, Field::Absent | Field::Null)) {
         validator.refuse(format!("response.{name}"), "must be left out, because the body follows the first line");

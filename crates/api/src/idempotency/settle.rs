@@ -1,4 +1,4 @@
-//! `POST /v1/idempotency/settle`: a person stores the outcome of an indeterminate key whose work was done.
+//! `POST /v1/idempotency/settle`: lets an operator store the outcome of an indeterminate key whose work was done.
 
 use axum::{Json, extract::State};
 use onceward_core::idempotency::{SettleRecordCommand, SettleRecordReply};
@@ -40,7 +40,7 @@ pub struct SettleBody {
 
 object!(SettleBody { account, key, response, messages });
 
-/// Reads and checks the body. Messages are kept for `retention_us`.
+/// Parses and validates the request body. Messages are kept for `retention_us`.
 pub fn parse(
     body: &[u8],
     caller: &Caller,
@@ -102,7 +102,7 @@ pub async fn settle(
     let parsed = parse(&bytes, &caller, app.webhooks.retention_us())?;
     drop(bytes);
     let settled = record(&app, &caller, parsed, deadline).await;
-    // The response that was parsed from the body is in memory until here.
+    // Release the large-body permit only here, because the parsed response was in memory until this point.
     drop(room);
     settled.map(Json)
 }

@@ -30,7 +30,7 @@ use utoipa::ToSchema;
 use super::{data_shards, named_keys, paging::Paging, shard_of};
 use crate::{App, capabilities::expect_plans, instant, policies};
 
-/// The keys that the response to an import warns of.
+/// The maximum number of keys that get their own warning in the response to an import.
 const WARNINGS_MAX: usize = 10;
 
 /// Omitted fields stay unchanged, and `null` removes a field.
@@ -91,7 +91,7 @@ pub struct PageBody {
     pub done: bool,
 }
 
-/// Says which plans the policy has, if this is none of them.
+/// Checks that the policy has this plan. The error message lists the plans that it does have.
 pub(super) fn expect_plan(policy: &Policy, plan: &str) -> Result<(), String> {
     let plans: Vec<&str> = policy.spec.plans.keys().map(String::as_str).collect();
     if plans.contains(&plan) {
@@ -109,7 +109,7 @@ fn read_anchor(policy: &Policy, text: &str) -> Result<Anchor, String> {
     zones::anchor(text.trim(), &calendar.time_zone).ok_or_else(|| format!("must be {allowed}, not {:?}", shown(text)))
 }
 
-/// Reads one assignment. `at` is its path: empty, or ending in a dot.
+/// Parses one assignment. `at` is its JSON path: empty, or ending in a dot.
 fn change(validator: &mut Validator, policy: &Policy, body: AssignBody, at: &str) -> Option<AssignmentChange> {
     fn field<T>(
         validator: &mut Validator,
@@ -158,7 +158,7 @@ pub async fn assign(
     put(&app, &policy, key, &body, deadline).await.map(Json)
 }
 
-/// Works like [`assign`].
+/// Implements [`assign`] without the HTTP extractors, so that other front ends can call it.
 pub async fn put(app: &App, policy: &str, key: String, body: &[u8], deadline: Instant) -> Result<StoredBody, Problem> {
     let mut validator = Validator::default();
     let mut body: AssignBody = read_object(body, &mut validator)?;
@@ -327,7 +327,7 @@ pub async fn list_assignments(
     page(&app, &policy, after, limit, deadline).await.map(Json)
 }
 
-/// Returns at most `limit` assignments behind the key `after`.
+/// Returns at most `limit` assignments whose keys sort after `after`.
 pub async fn page(
     app: &App,
     policy: &Policy,

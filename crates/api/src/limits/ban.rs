@@ -1,4 +1,4 @@
-//! `PUT /v1/limits/{policy}/{key}/ban`: a person refuses a key for a time.
+//! `PUT /v1/limits/{policy}/{key}/ban`: lets an operator ban a key for a given time.
 
 use axum::{Json, extract::State};
 use onceward_core::{
@@ -77,7 +77,7 @@ pub async fn ban_key(
     ban(&app, policy, key, validator.finish(ban_ms)?, deadline).await.map(Json)
 }
 
-/// Works like [`ban_key`] for valid names and a valid duration.
+/// Implements [`ban_key`] for arguments that are already validated.
 pub async fn ban(
     app: &App,
     policy: String,

@@ -1,4 +1,4 @@
-//! `GET /v1/bans`: the keys that are banned now.
+//! `GET /v1/bans`: lists the keys that are currently banned.
 
 use axum::{
     Json,
@@ -80,7 +80,7 @@ pub async fn list_bans(
     page(&app, parameters, deadline).await.map(Json)
 }
 
-/// Works like [`list_bans`].
+/// Implements [`list_bans`] without the HTTP extractors, so that other front ends can call it.
 pub async fn page(
     app: &App,
     mut parameters: Vec<(String, String)>,
@@ -105,11 +105,11 @@ pub async fn page(
     find(app, BansQuery { policy, texts, after, limit: limit as u32 }, deadline).await
 }
 
-/// Returns a page that has the query's limit, unless it is the last.
+/// Returns a page of matching bans. Every page but the last is filled to the query's limit.
 pub async fn find(app: &App, mut query: BansQuery, deadline: tokio::time::Instant) -> Result<BansBody, Problem> {
     check_format(app, "the list of bans", Capability::ListedBans.format())?;
     let (limit, mut data) = (query.limit as usize, Vec::new());
-    // A search may pass many bans before it finds one.
+    // A search may scan many bans without a match, so repeat the query until the page is full.
     loop {
         query.limit = (limit - data.len()) as u32;
         let BansPage { bans, more_after } = of_all_shards(app, &query, deadline).await?;

@@ -33,7 +33,7 @@ use crate::{
     bounds::BATCH_REQUESTS_MAX,
 };
 
-/// The line of a usual check has about this many bytes, and twice as many with its headers.
+/// The approximate size of the response line for a typical check. With headers, it is twice as large.
 const LINE_BYTES: usize = 224;
 
 #[derive(ToSchema)]
@@ -47,7 +47,7 @@ pub struct BatchBody {
     headers: Field<bool>,
 }
 
-/// The same body with its requests unread.
+/// A batch body whose requests are kept as raw JSON, so that each can be parsed separately.
 struct RawBatchBody {
     requests: Field<Elements<RawObject, BATCH_REQUESTS_MAX>>,
     headers: Field<bool>,
@@ -81,20 +81,21 @@ pub struct LineBody<'a> {
     headers: Option<&'a HeaderMap>,
 }
 
-/// The content of a valid body. A request that is wrong fails alone.
+/// A parsed batch of checks. An invalid request has its own error, and doesn't fail the batch.
 pub struct Batch {
     pub requests: Vec<Result<Check, Problem>>,
     pub with_headers: bool,
 }
 
-/// Reads and checks the body.
+/// Parses and validates the request body.
 pub fn parse(body: &[u8]) -> Result<Batch, Problem> {
     let mut validator = Validator::default();
     if let Ok(BatchBody { requests, headers }) = read_object(body, &mut validator) {
         let read = |request, mut validator: Validator| Check::read(validator.object(request, ""), validator);
         return read_requests(validator, requests, headers, read);
     }
-    // A key with half a surrogate pair ends the parsing of the whole body, and must fail alone.
+    // A key with an unpaired surrogate makes the whole body fail to parse. Parse each request separately, so that only
+    // that one fails.
     let RawBatchBody { requests, headers } = read_object(body, &mut validator)?;
     read_requests(validator, requests, headers, |request, _| check::parse(request.text().as_bytes()))
 }
@@ -173,7 +174,7 @@ async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>,
     decide_each(&app, &again, deadline, &writer).await;
 }
 
-/// Decides checks with a shadow, which share no message to their leaders.
+/// Decides checks that involve a shadow policy. These are sent to their leaders individually, not batched.
 async fn decide_each(app: &App, checks: &[(usize, Check)], deadline: Instant, writer: &Writer) {
     let mut all = Vec::new();
     for (index, check) in checks {

@@ -1,4 +1,4 @@
-//! `POST /v1/limits/check`: may this request pass? Answers 200 or 429, with the rate-limit headers.
+//! `POST /v1/limits/check`: decides whether a request may pass. Responds with 200 or 429, and the rate-limit headers.
 
 use axum::{
     extract::State,
@@ -30,7 +30,7 @@ use crate::{
     capabilities::{check_format, expect_plans},
 };
 
-/// The content of a valid body.
+/// The validated body of a rate-limit check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     pub mode: Mode,
@@ -91,7 +91,7 @@ type ChecksIn = Elements<Object<CheckItemBody>, CHECKS_MAX>;
 object!(CheckBody { checks, mode, request_id, lease_ms });
 object!(CheckItemBody { policy, key, cost, rate, plan, reserve, cost_if_expired });
 
-/// Reads and checks the body.
+/// Parses and validates the request body.
 pub fn parse(body: &[u8]) -> Result<Check, Problem> {
     let mut validator = Validator::default();
     Check::read(read_object(body, &mut validator)?, validator)
@@ -102,7 +102,7 @@ impl Check {
         let mode = mode(&mut validator, body.mode);
         let lease = match body.lease_ms {
             Field::Absent | Field::Null => None,
-            // After a fault, any length lets the items be read.
+            // If `lease_ms` is invalid, go on with a dummy value, so that the items can still be validated.
             given => lease_us(&mut validator, given).or(Some(0)),
         };
         let request_id = match body.request_id {
@@ -118,8 +118,8 @@ impl Check {
         validator.finish(items.map(|items| Check { mode, items, request_id }))
     }
 
-    /// Refuses what this caller may not ask, or the cluster can't do yet. What a service takes is guarded from its
-    /// tenants.
+    /// Rejects the check if the caller lacks permission for it, or the cluster's format doesn't support it. If the
+    /// caller is a service, marks the costs as guarded, so that its tenants can't refund or settle them.
     pub(super) fn for_caller(mut self, app: &App, caller: &Caller) -> Result<Check, Problem> {
         self.items.iter().try_for_each(|item| caller.check_bucket(&item.policy, &item.key))?;
         if self.items.iter().any(|item| item.options != ItemOptions::default()) {
@@ -278,17 +278,17 @@ pub async fn check(
     Ok(response)
 }
 
-/// A check that was decided, with the parts of its answer.
+/// A decided check, with everything that is needed to build its response.
 pub(super) struct Verdict<'c> {
     items: &'c [CheckItem],
     answer: CheckAnswer,
-    /// `None` stands for 200.
+    /// The error response if the check is denied, or `None` for a 200.
     pub refusal: Option<Problem>,
     reset_format: ResetFormat,
 }
 
 impl<'c> Verdict<'c> {
-    /// Counts the decision in the statistics. Fails if there is none.
+    /// Records the decision in the statistics. Returns an error if the check produced no decision.
     pub fn of(app: &App, check: &'c Check, checked: Checked) -> Result<Verdict<'c>, Problem> {
         let (answer, unavailable) = match checked {
             Ok(answer) => (answer, false),

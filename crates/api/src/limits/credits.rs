@@ -22,7 +22,8 @@ use utoipa::ToSchema;
 use super::{cost, named_keys, reset, shard_of};
 use crate::{App, capabilities::check_format, policies};
 
-/// The ids of payments are longer than those of requests: Stripe's have up to 255 characters.
+/// The maximum length of a purchase id. It is longer than a request id, because Stripe's payment ids have up to 255
+/// characters.
 const ID_BYTES_MAX: usize = 255;
 
 #[derive(ToSchema)]

@@ -1,7 +1,6 @@
-//! The rate-limit headers of a check. Three common ones describe one policy. The structured fields of
-//! <https://datatracker.ietf.org/doc/draft-ietf-httpapi-ratelimit-headers/10/> have one item per policy. The policy
-//! described is the one with the longest wait if the answer is a refusal, and otherwise the one that is nearest to its
-//! limit.
+//! The rate-limit headers in the response to a check. The three conventional ones describe a single policy: on a denial
+//! the one with the longest wait, and otherwise the one nearest to its limit. The structured fields of
+//! <https://datatracker.ietf.org/doc/draft-ietf-httpapi-ratelimit-headers/10/> have one item per policy.
 
 use std::{
     cmp::Ordering,
@@ -17,7 +16,7 @@ use utoipa::{Modify, PartialSchema, openapi::RefOr};
 
 use crate::bounds::{INTEGER_MAX, RESET_S_MAX};
 
-/// Each header with its description for the OpenAPI document.
+/// The numeric headers, each with its description for the OpenAPI document.
 const NUMBERS: [(&str, &str); 3] = [
     (
         "RateLimit-Limit",
@@ -46,7 +45,7 @@ const RESET: HeaderName = HeaderName::from_static("ratelimit-reset");
 const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 
-/// Adds the headers to the OpenAPI document, for the answers that have the results of a check.
+/// Adds the rate-limit headers to the OpenAPI document, for the responses that carry the results of a check.
 pub(crate) struct Described;
 
 impl Modify for Described {
@@ -65,10 +64,11 @@ impl Modify for Described {
     }
 }
 
-/// Chooses which of two results the headers describe: true for the first.
+/// A comparison that chooses which of two results the headers describe. It returns true for the first.
 type Precedes = fn(&ItemResult, &ItemResult) -> bool;
 
-/// Adds the headers. `results` are in the order of `items`. `refuses` says whether the answer is a refusal.
+/// Adds the rate-limit headers. `results` are in the order of `items`. `is_denial` says whether the response denies the
+/// request.
 pub fn write(headers: &mut HeaderMap, items: &[CheckItem], results: &[ItemResult], refuses: bool, format: ResetFormat) {
     let precedes: Precedes = if refuses { refuses_longer } else { is_nearer };
     let per_policy = one_per_policy(items, results, precedes);
@@ -98,11 +98,11 @@ pub fn write(headers: &mut HeaderMap, items: &[CheckItem], results: &[ItemResult
     headers.insert(RATE_LIMIT, text.cut());
 }
 
-/// The values of the headers are written one after the other, and share one allocation.
+/// A buffer in which header values are written one after another, so that they share one allocation.
 struct Text(BytesMut);
 
 impl Text {
-    /// Begins an item of a structured list. A policy's name has no character that would need an escape.
+    /// Begins an item of a structured list. Policy names contain no characters that need escaping.
     fn item(&mut self, name: &str) -> &mut Text {
         self.0.put_slice(if self.0.is_empty() { b"\"" } else { b", \"" });
         self.0.put_slice(name.as_bytes());
@@ -116,14 +116,15 @@ impl Text {
         self
     }
 
-    /// Returns what was written since the last cut.
+    /// Returns everything written since the last call as a header value.
     fn cut(&mut self) -> HeaderValue {
         HeaderValue::from_maybe_shared(self.0.split().freeze())
             .expect("policy names, digits and punctuation are visible ASCII")
     }
 }
 
-/// One result per policy that is no shadow, in the order of the items. Several keys may be checked with the same policy.
+/// Picks one result for each policy, in the order of the items, and skips shadow policies. Several keys may be checked
+/// under the same policy.
 fn one_per_policy<'a>(
     items: &'a [CheckItem],
     results: &'a [ItemResult],
@@ -140,7 +141,7 @@ fn one_per_policy<'a>(
     told
 }
 
-/// Whether a `deny` override decided. Its limit is 0, and its bucket is never full.
+/// Returns whether a `deny` override decided the result. Its limit is 0, and its bucket is never full.
 fn is_denied_by_name(result: &ItemResult) -> bool {
     result.limit == 0
 }
@@ -154,8 +155,8 @@ fn refuses_longer(a: &ItemResult, b: &ItemResult) -> bool {
     }
 }
 
-/// Whether `a` has a smaller part of its limit left than `b`, or the same part and is full again later. A limit of 0 (a
-/// `deny` override) is always nearest.
+/// Returns whether `a` has a smaller fraction of its limit left than `b`, or the same fraction and a later reset. A
+/// limit of 0 (a `deny` override) is always nearest.
 fn is_nearer(a: &ItemResult, b: &ItemResult) -> bool {
     if a.limit == 0 || b.limit == 0 {
         return a.limit < b.limit;
@@ -184,7 +185,8 @@ fn integer(number: u64) -> u64 {
     number.min(INTEGER_MAX)
 }
 
-/// Times that don't fit in microseconds are given as `u64::MAX`. They are cut like any number that is too large.
+/// Converts microseconds to seconds for a structured field. `u64::MAX` stands for a time that overflowed, and is
+/// clamped like any other number that is too large.
 fn integer_seconds(us: u64) -> u64 {
     if us == u64::MAX { INTEGER_MAX } else { integer(seconds(us)) }
 }

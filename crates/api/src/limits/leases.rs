@@ -1,5 +1,5 @@
-//! `POST /v1/limits/extend` and `POST /v1/limits/settle`: what becomes of the reservations and slots of a check with
-//! `lease_ms`.
+//! `POST /v1/limits/extend` and `POST /v1/limits/settle`: extend or settle the reservations and slots that a check with
+//! `lease_ms` has taken.
 
 use axum::{
     Json,
@@ -65,7 +65,7 @@ object!(ExtendBody { request_id, lease_ms, checks });
 object!(SettleBody { request_id, checks });
 object!(LeaseBody { policy, rate, key, cost });
 
-/// Reads the items of a settlement, or of an `extension`.
+/// Parses the items of a `settle` call, or of an `extend` call if `extension` is set.
 fn items(validator: &mut Validator, field: Field<LeasesIn>, extension: Option<LeaseAction>) -> Option<Vec<LeaseItem>> {
     let mut items: Vec<LeaseItem> = Vec::new();
     for (at, lease) in checks(validator, field)?.into_iter().enumerate() {
@@ -175,7 +175,7 @@ async fn submit(app: &App, caller: &Caller, command: LeaseCommand, deadline: Ins
                 Code::FingerprintMismatch,
                 format!("the lease on {} was settled at a cost of {cost}, and a repetition must have that cost", on()),
             )),
-            // Other items may have taken effect, so 503 would not be true.
+            // Other items may have taken effect, so a 503, which means that nothing was applied, would be wrong.
             LeaseOutcome::Refused(refusal) => Err(match Problem::from(refusal.clone()) {
                 problem if problem.code == Code::Unavailable && outcomes.len() > 1 => ServiceError::Unknown.into(),
                 problem => problem,

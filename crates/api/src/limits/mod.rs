@@ -1,5 +1,5 @@
-//! Rate limits over HTTP, one file per operation. This code checks requests and rounds the numbers in answers. It makes
-//! no decisions about limits.
+//! The HTTP handlers for rate limits, one file per operation. They validate requests and round the numbers in
+//! responses, but make no decisions about limits.
 
 pub mod assignments;
 pub mod ban;
@@ -36,7 +36,8 @@ use onceward_http::{
 
 use crate::App;
 
-/// The number of data shards. A node that has told a policy serves, so it knows them.
+/// Returns the number of data shards. Call it after reading a policy: a node that has returned one is serving, so it
+/// knows its shards.
 fn data_shards(app: &App) -> u16 {
     (app.service.shards().len() as u16).max(2) - 1
 }
@@ -45,12 +46,13 @@ fn shard_of(app: &App, policy: &Policy, key: &str) -> ShardId {
     policy.placement.shard(policy.name.as_str(), key, data_shards(app))
 }
 
-/// Says whether a caller is the tenant of its keys, or `None` while the cluster can't keep that apart.
+/// Returns whether the caller is a tenant, that is, has an API token bound to one account. Returns `None` if the
+/// cluster's format can't distinguish tenants from services yet.
 fn is_tenant(app: &App, caller: &Caller) -> Option<bool> {
     app.service.format().has(Capability::GuardedCosts).then(|| caller.bound_to().is_some())
 }
 
-/// The elements of `checks`.
+/// Validates the list `checks`, and returns its elements.
 fn checks<T>(validator: &mut Validator, field: Field<Elements<T, CHECKS_MAX>>) -> Option<Vec<Field<T>>>
 where
     T: for<'de> FromJson<'de>,
@@ -66,21 +68,21 @@ fn lease_us(validator: &mut Validator, field: Field<u64>) -> Option<u64> {
     validator.number(field, || "lease_ms".to_owned(), LEASE_MS_MIN..=LEASE_MS_MAX, allowed).map(|ms| ms * 1_000)
 }
 
-/// The name of a plan that may exist.
+/// Validates the syntax of a plan's name. The plan need not exist.
 fn plan(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let name = validator.optional(field, &path, "the name of a plan")?;
     let parsed = PolicyName::parse(&name).map_err(|error| validator.refuse(path(), error.to_string()));
     parsed.is_ok().then_some(name)
 }
 
-/// The name of a policy that may exist. It stays text: whether the policy exists is found out when it is looked up.
+/// Validates the syntax of a policy's name. Whether the policy exists is found out later, when it is looked up.
 fn policy(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let name = validator.required(field, &path, "the name of a policy")?;
     let parsed = PolicyName::parse(&name).map_err(|error| validator.refuse(path(), error.to_string()));
     parsed.is_ok().then_some(name)
 }
 
-/// The name of the policy that stands for a rate: a sliding window that nobody stores.
+/// Parses an inline rate, and returns the name of the implicit policy for it: a sliding window that is never stored.
 fn rate(validator: &mut Validator, field: Field<String>, path: impl Fn() -> String) -> Option<String> {
     let text = validator.required(field, &path, "a string like \"100/min\"")?;
     let rate: Rate = text.parse().map_err(|error| validator.refuse(path(), format!("{error}"))).ok()?;
@@ -91,7 +93,8 @@ fn rate(validator: &mut Validator, field: Field<String>, path: impl Fn() -> Stri
     Some(Policy::name_of_rate(rate))
 }
 
-/// The policy that an object names by one of its fields `policy` and `rate`. `path` makes the path of a field.
+/// Returns the name of the policy that an object specifies with exactly one of its fields `policy` and `rate`. `path`
+/// builds the JSON path of a field.
 fn policy_or_rate(
     validator: &mut Validator,
     policy: Field<String>,
@@ -119,7 +122,7 @@ fn request_id(validator: &mut Validator, field: Field<String>) -> Option<String>
     validator.text(field.or_digits(), || "request_id".to_owned(), REQUEST_ID_BYTES_MAX, "a string of 1 to 64 bytes")
 }
 
-/// A number of tokens, at least `min`. `allowed` says that in words.
+/// Validates a cost in tokens, which must be at least `min`. `allowed` describes the valid range for the error message.
 fn cost(
     validator: &mut Validator,
     field: Field<u64>,

@@ -1,4 +1,4 @@
-//! Warns of a key that a person names, but that requests probably don't have.
+//! Warns when an operator names a key that real requests probably never have.
 
 use std::sync::{
     Arc,
@@ -14,10 +14,10 @@ use tracing::warn;
 
 use crate::{App, now_ms};
 
-/// A node logs a missed exemption at most this often.
+/// The minimum interval between a node's log messages about missed exemptions.
 const LOG_EVERY_MS: u64 = 600_000;
 
-/// Returns a sentence with the reason and the remedy.
+/// Returns a warning with the reason and the remedy, if requests probably never have this key.
 pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
     let gates = app.service.gates_here();
     let gates: Vec<_> = gates.iter().flat_map(|gates| gates.all()).map(Arc::as_ref).collect();
@@ -25,7 +25,7 @@ pub fn warning(app: &App, policy: &Policy, key: &str) -> Option<String> {
     at_gate.map(|why| format!("{:?} {why}", shown(key))).or_else(|| AddressKeys::advice(key))
 }
 
-/// Explains a refused key like `login:10.0.0.1`, if the policy exempts its address.
+/// Returns a warning if a denied key like `login:10.0.0.1` contains an address that the policy exempts.
 pub fn missed_exemption(policy: &Policy, key: &str) -> Option<String> {
     let address = policy.spec.exempt.address_inside(key)?;
     Some(format!(
@@ -35,7 +35,8 @@ pub fn missed_exemption(policy: &Policy, key: &str) -> Option<String> {
     ))
 }
 
-/// Logs missed exemptions. No write shows them, because only a check has the scope that middleware adds.
+/// Logs denials of exempt addresses, at a limited rate. These can't be detected when the policy is written, because the
+/// scope that middleware adds to a key only shows in checks.
 #[derive(Default)]
 pub(crate) struct ExemptionLog {
     next_ms: AtomicU64,

@@ -1,4 +1,4 @@
-//! Reads the parameters of the lists of assignments, periods and bans.
+//! Parses the pagination parameters for the lists of assignments, periods and bans.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::limits::bounds::{ASSIGNMENTS_MAX, BANS_MAX, PERIODS_MAX};
@@ -14,7 +14,8 @@ pub(super) struct Paging<T> {
 }
 
 impl<T> Paging<T> {
-    /// `place` reads the bytes of an iterator. The caller has taken out the parameters that it names as its `own`.
+    /// Parses `limit` and `iterator`. `decode_cursor` decodes the bytes of an iterator. `own` names, for error
+    /// messages, the parameters that the caller has already removed.
     pub(super) fn read(
         validator: &mut Validator,
         parameters: Vec<(String, String)>,

@@ -1,4 +1,4 @@
-//! What keys were charged in the periods that a quota keeps.
+//! Lists what keys were charged in each period that a quota retains.
 
 use axum::{
     Json,
@@ -88,11 +88,11 @@ pub struct PeriodsBody {
     pub purged: bool,
 }
 
-/// The policy whose periods are read.
+/// Identifies the policy whose periods are read. It may be a deleted one.
 struct Source {
     name: PolicyName,
     id: u64,
-    /// A shard must have this revision of it.
+    /// The policy revision that a shard must have to serve the query.
     revision: u64,
 }
 
@@ -150,7 +150,8 @@ async fn with_id(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<
     live.as_ref().map(Source::from).ok_or_else(|| deleted_policies::nothing_to_restore(policy))
 }
 
-/// Asks all shards what the other policies of the name have charged.
+/// Queries all shards for charges in `span` under other generations of the policy, that is, other policies that have
+/// had its name.
 async fn namesakes(app: &App, policy: &Source, span: Span, deadline: Instant) -> Result<Namesakes, ServiceError> {
     if !app.service.format().has(Capability::Namesakes) {
         return Ok(Namesakes::default());
@@ -214,7 +215,7 @@ pub async fn list_periods_of_key(
     Ok(Json(PeriodsBody::new(page.periods, page.next)))
 }
 
-/// Returns the latest periods of a valid key, and none if the policy keeps none.
+/// Returns the latest periods of a key, which must be valid. The list is empty if the policy retains no periods.
 pub async fn latest(
     app: &App,
     policy: &Policy,
@@ -230,7 +231,7 @@ pub async fn latest(
     Ok(page.periods.into_iter().map(KeyPeriodBody::from).collect())
 }
 
-/// Reads a month like `2026-01`, or a day like `2026-01-31`.
+/// Parses a month like `2026-01`, or a day like `2026-01-31`.
 fn ending_in(text: &str) -> Option<Span> {
     let mut parts = text.trim().splitn(3, ['-', '/']);
     let year: u16 = parts.next().filter(|year| year.len() == 4)?.parse().ok()?;
@@ -280,7 +281,7 @@ pub async fn list_periods(
         let not = given.map(|text| format!(", not {:?}", shown(&text))).unwrap_or_default();
         validator.refuse("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
     }
-    // The list goes through the shards one after the other. An iterator has a shard, and the place there.
+    // The list walks the shards in order. An iterator holds a shard and a position in it.
     let place = |bytes: Vec<u8>| {
         let (shard, after) = bytes.split_first_chunk()?;
         let shard = Some(u16::from_be_bytes(*shard)).filter(|shard| (1..=data_shards(&app)).contains(shard))?;

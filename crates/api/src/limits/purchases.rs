@@ -1,4 +1,4 @@
-//! Lists a key's purchases of credits, and takes one back.
+//! Lists and revokes a key's purchases of credits.
 
 use axum::{
     Json,

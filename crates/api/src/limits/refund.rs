@@ -1,4 +1,4 @@
-//! `POST /v1/limits/refund`: gives back what was admitted under a request_id, once.
+//! `POST /v1/limits/refund`: refunds the cost that was admitted under a `request_id`, once.
 
 use axum::{
     Json,
@@ -39,7 +39,7 @@ pub struct RefundBody {
 
 object!(RefundBody { policy, key, cost, request_id, rate });
 
-/// Reads and checks the body.
+/// Parses and validates the request body.
 pub fn parse(body: &[u8]) -> Result<RefundCommand, Problem> {
     let mut validator = Validator::default();
     let body: RefundBody = read_object(body, &mut validator)?;
@@ -103,7 +103,8 @@ pub async fn refund(
         RefundReply::AwaitsHold => {
             Err(Problem::unavailable("not applied: this key's shard has yet to learn how the check has ended"))
         }
-        // A shadow takes nothing if it would refuse, and its caller can't always know that.
+        // A shadow policy takes nothing when it would deny. The caller can't always know that, so the refund is no
+        // error.
         RefundReply::Forgotten if app.service.is_shadow(&policy) => {
             let limit = app.service.policy_here(&policy).map_or(0, |policy| policy.spec.burst);
             Ok(Json(RefundAnswerBody { credited: 0, limit, remaining: 0 }).into_response())

@@ -1,4 +1,5 @@
-//! Says why a check doesn't pass. A gate's clients read this too, so it names no key.
+//! Builds the error response that explains why a check was denied. It names no key, because a gate's clients read it
+//! too.
 
 use onceward_core::limits::{CheckItem, ItemResult, Reason};
 use onceward_http::problem::{Code, Problem};
@@ -6,7 +7,7 @@ use onceward_shard::CheckAnswer;
 
 use super::result::{PeriodBody, to_ms};
 
-/// The limit that refuses longest gives the reason.
+/// Returns the error for a denied check. The limit with the longest wait provides the reason.
 pub fn refused(items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> Problem {
     let denied = items.iter().zip(&answer.decision.results).filter_map(|(item, it)| Some((item, it, it.reason()?)));
     let longest = denied.rev().max_by_key(|(_, result, _)| result.retry_after_us.unwrap_or(u64::MAX));
@@ -29,7 +30,7 @@ fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String
         Reason::Quota if debt > 0 && result.remaining == 0 => {
             return format!("the quota {name:?} is used up, and the key owes another {debt} for earlier calls");
         }
-        // No result has the last two reasons.
+        // A check result never has the reasons `UnknownPlan` and `Unreadable`.
         Reason::NoPlan | Reason::UnknownPlan | Reason::Unreadable => {
             return format!("the key has no plan under the policy {name:?}, or is blocked");
         }
@@ -58,7 +59,7 @@ fn cause(policy: &str, cost: u64, result: &ItemResult, reason: Reason) -> String
     }
 }
 
-/// Writes a time in the largest unit that fits twice.
+/// Formats a duration in the largest unit that fits into it at least twice.
 fn span(ms: u64) -> String {
     let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
     match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {

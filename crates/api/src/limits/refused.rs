@@ -1,4 +1,5 @@
-//! `GET /v1/refusals`: the keys that the nodes have refused in the last day. Each node remembers its own, so this asks all.
+//! `GET /v1/refusals`: lists the keys that were denied in the last 24 hours. Each node remembers only its own denials,
+//! so the handler queries all nodes.
 
 use std::collections::BTreeMap;
 
@@ -24,9 +25,10 @@ use utoipa::ToSchema;
 use super::{named_keys, reset};
 use crate::{App, instant::Instant, now_ms};
 
-/// The question to other nodes is this and a [`Search`]. No other question begins like it.
+/// The prefix of the request to other nodes, which is followed by an encoded [`Search`]. No other request between nodes
+/// starts with it.
 const QUESTION: &[u8] = b"refusals?";
-/// The limits that a warning names.
+/// The maximum number of limits that a warning lists by name.
 const LIMITS_NAMED: usize = 5;
 
 #[derive(Serialize, Deserialize)]
@@ -115,7 +117,7 @@ pub async fn list_refusals(
     list(&app, &Search { text: text.unwrap_or_default(), only_parts: false, selection }).await.map(Json)
 }
 
-/// Reads the parameters `policy` and `order`. An empty one has its default.
+/// Parses the query parameters `policy` and `order`. An empty value means the default.
 pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
     if !["", "latest", "count"].contains(&order) {
         return Err(Problem::invalid("order must be latest or count"));
@@ -123,7 +125,7 @@ pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
     Ok(Selection { policy: reset::selected_policy(policy)?, by_count: order == "count", only_shadow: false })
 }
 
-/// Returns this node's answer, if the question is about refusals.
+/// Handles a request from another node for this node's refusals. Returns `None` if the request is of another kind.
 pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
     let search: Search = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
     Some(codec::encode(&answer_here(app, &search)))
@@ -170,7 +172,7 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     Ok(RefusalsBody { data: sum.rows.into_iter().map(RefusedBody::from).collect(), incomplete, warnings })
 }
 
-/// Returns the answers of the nodes, and says in `incomplete` which are missing.
+/// Returns the response of each node, and adds a sentence to `incomplete` for those that are missing.
 async fn ask_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> BTreeMap<NodeId, NodeAnswer> {
     if !app.service.format().has(Capability::Support) {
         incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());

@@ -15,12 +15,12 @@ use utoipa::ToSchema;
 
 use crate::{App, capabilities::expect_plans, policies};
 
-/// Envoy's limits for calendar months have such names.
+/// Returns whether this is the name of an implicit policy for a calendar month, as Envoy's limits have.
 fn is_calendar_month(name: &str) -> bool {
     Policy::of_rate(name).is_some_and(|policy| !policy.spec.is_plain_rate())
 }
 
-/// Reads the name of a policy, or a rate like `=100/min`.
+/// Parses the name of a policy, or a rate like `=100/min`.
 fn policy_name(validator: &mut Validator, policy: String) -> Option<String> {
     match Policy::rate_in_name(&policy) {
         Some(_) if is_calendar_month(&policy) => Some(policy),
@@ -29,7 +29,7 @@ fn policy_name(validator: &mut Validator, policy: String) -> Option<String> {
     }
 }
 
-/// Reads the parameter `policy` of a list. A rate may lack its `=`.
+/// Parses the `policy` parameter of a list request. The leading `=` of a rate is optional.
 pub(super) fn selected_policy(text: &str) -> Result<Option<String>, Problem> {
     let (mut validator, text) = (Validator::default(), text.trim());
     if text.is_empty() {
@@ -40,7 +40,7 @@ pub(super) fn selected_policy(text: &str) -> Result<Option<String>, Problem> {
     validator.finish(name).map(Some)
 }
 
-/// Checks the names in the path.
+/// Validates the policy and the key from the path, and builds the reset command.
 pub fn command(policy: String, key: String) -> Result<ResetCommand, Problem> {
     let mut validator = Validator::default();
     let policy = policy_name(&mut validator, policy);
@@ -78,7 +78,7 @@ pub async fn reset(
     fill(&app, &caller, policy, key, deadline).await.map(|()| StatusCode::NO_CONTENT)
 }
 
-/// Makes the bucket of a key full.
+/// Resets a key's bucket to full, if the caller has the permission for this kind of policy.
 pub async fn fill(app: &App, caller: &Caller, policy: String, key: String, deadline: Instant) -> Result<(), Problem> {
     if is_calendar_month(&policy) {
         expect_plans(app, "a calendar month")?;
@@ -92,7 +92,7 @@ pub async fn fill(app: &App, caller: &Caller, policy: String, key: String, deadl
     submit(app, command, deadline).await
 }
 
-/// Returns the stored policy of this name, or the one that stands for a rate.
+/// Returns the stored policy with this name, or the implicit policy if the name is a rate.
 pub async fn named(app: &App, policy: &str, deadline: Instant) -> Result<Policy, Problem> {
     match Policy::of_rate(policy) {
         Some(policy) => Ok(policy),

@@ -1,4 +1,4 @@
-//! The result of one policy and key, as checks, extensions and settlements answer it.
+//! The JSON result for one policy and key, as checks, extensions and settlements return it.
 
 use onceward_core::limits::{Beyond, ItemResult, Mark, Metered, Period, Reason};
 use onceward_shard::Degraded;
@@ -125,12 +125,12 @@ impl<'a> CheckResultBody<'a> {
     }
 }
 
-/// Returns what has run out. Nothing has if a policy denies while its shard is unavailable.
+/// Returns which limit was exhausted, or `None` if the policy denied only because its shard is unavailable.
 pub(crate) fn reason(result: &ItemResult, degraded: Option<Degraded>) -> Option<Reason> {
     result.reason().filter(|_| degraded != Some(Degraded::Denied))
 }
 
-/// Rounds up, so that a client that waits this long is admitted.
+/// Converts microseconds to milliseconds. It rounds up, so that a client that waits this long is admitted.
 pub(super) fn to_ms(us: u64) -> u64 {
     us.div_ceil(1_000).min(INTEGER_MAX)
 }

@@ -1,5 +1,5 @@
-//! Keeps policies with `shadow` from changing any answer. Their items are checked and settled apart from the others, each
-//! in a task of its own, so neither their refusals nor their shards' outages reach the caller.
+//! Runs shadow policies so that they can't affect any response. Their items are checked and settled separately, each in
+//! its own task, so neither their denials nor outages of their shards reach the caller.
 
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use tracing::Instrument;
 
 use crate::App;
 
-/// An answer waits for its shadows this much longer than for its other limits.
+/// How long a response waits for shadow results after the enforced limits are decided.
 const GRACE: Duration = Duration::from_millis(20);
-/// The tasks of shadows that a node runs at once. Beyond that, a shadow doesn't count.
+/// The maximum number of shadow tasks that a node runs at once. Further shadow checks are skipped.
 pub(crate) const SHADOW_TASKS_MAX: usize = 10_000;
 
-/// The task that asks a shadow's shard, if there was room for one. It goes on when this is dropped.
+/// A handle to the task that calls a shadow policy's shard, or `None` if the task limit was reached. Dropping the
+/// handle doesn't stop the task.
 struct Shadow(Option<JoinHandle<Option<ItemResult>>>);
 
 impl Shadow {
@@ -33,7 +34,7 @@ impl Shadow {
         }))
     }
 
-    /// Returns a result that allows, with the verdict if it has come by then.
+    /// Returns a result that always allows. It includes the shadow's decision if that arrives before the deadline `by`.
     async fn result(self, app: &App, policy: &str, by: Instant) -> ItemResult {
         let told = match self.0 {
             Some(task) => timeout_at(by, task).await.ok().and_then(Result::ok).flatten(),
@@ -48,7 +49,7 @@ impl Shadow {
     }
 }
 
-/// Returns the results of a decision, also of one that an outage has made.
+/// Returns the results of a check, including a denial caused by an unavailable shard.
 fn results_of(checked: &Checked) -> &[ItemResult] {
     match checked {
         Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => &answer.decision.results,
@@ -56,13 +57,14 @@ fn results_of(checked: &Checked) -> &[ItemResult] {
     }
 }
 
-/// Returns whether a shadow has denied a check. That happens while a node doesn't know yet that the policy is one.
+/// Returns whether a shadow policy has denied the check. That can happen while this node doesn't know yet that the
+/// policy is a shadow.
 pub(super) fn is_denied_by_shadow(checked: &Checked) -> bool {
     results_of(checked).iter().any(ItemResult::is_of_shadow)
 }
 
 impl App {
-    /// Decides a check. Every door calls this, or [`super::batch`].
+    /// Decides a rate-limit check. Every front end goes through this method or [`super::batch`].
     pub async fn check(&self, request: CheckRequest<'_>) -> Checked {
         if !self.has_shadow(request.items) {
             let checked = self.service.check(request).await;
@@ -70,7 +72,7 @@ impl App {
                 return checked;
             }
         }
-        // Boxed, because the usual check needs none of it.
+        // Boxed to keep the future small, because most checks have no shadow policy.
         Box::pin(self.check_apart(request)).await
     }
 
@@ -81,7 +83,7 @@ impl App {
     async fn check_apart(&self, request: CheckRequest<'_>) -> Checked {
         let (mut enforced, mut shadows) = (request.items.to_vec(), Vec::<(CheckItem, Shadow)>::new());
         let mut found: Vec<bool> = enforced.iter().map(|item| self.service.is_shadow(&item.policy)).collect();
-        // A denial takes nothing, so the others are asked again without a shadow that has denied them.
+        // A denial takes no tokens. So if a shadow policy has caused it, check the other items again without that one.
         let checked = loop {
             let mut is_shadow = found.into_iter();
             for item in Vec::from_iter(enforced.extract_if(.., |_| is_shadow.next() == Some(true))) {
@@ -117,7 +119,8 @@ impl App {
         if is_unavailable { Err(CheckError::DeniedUnavailable(answer)) } else { Ok(answer) }
     }
 
-    /// Checks all items on the counter of this one. The task notes its verdict itself, so a late one counts too.
+    /// Starts a task that checks all items with the same counter as `item`. The task records its own decision, so a
+    /// late one is counted too.
     fn start_check(&self, item: &CheckItem, request: CheckRequest<'_>) -> Shadow {
         let items = Vec::from_iter(request.items.iter().filter(|other| other.is_on_counter_of(item)).cloned());
         let (app, request_id, deadline) = (self.clone(), request.request_id.map(str::to_owned), request.deadline);
@@ -146,8 +149,8 @@ impl App {
         })
     }
 
-    /// Extends or settles leases. A shadow has none if it would have refused the check, and its outcome is always
-    /// success.
+    /// Extends or settles leases. Items of shadow policies always succeed, although a shadow has no lease if it would
+    /// have denied the check.
     pub async fn lease(&self, mut command: LeaseCommand, deadline: Instant) -> Result<Vec<LeaseOutcome>, ServiceError> {
         let mut shadows = Vec::new();
         for (place, item) in std::mem::take(&mut command.items).into_iter().enumerate() {

@@ -1,4 +1,4 @@
-//! `GET /v1/limits/{policy}/{key}`: what a key has used of its limit.
+//! `GET /v1/limits/{policy}/{key}`: returns how much of its limit a key has used.
 
 use axum::{
     Json,
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{App, bounds::INTEGER_MAX, capabilities::expect_plans};
 
-/// A read is repeated this often if its shard is silent.
+/// The maximum number of retries of a read whose shard doesn't respond.
 const TRIES_MAX: u32 = 8;
 
 #[derive(Debug, Clone, Serialize, ToSchema)]
@@ -108,12 +108,13 @@ pub async fn get_usage(
         return Err(Problem::new(Code::Forbidden, detail));
     }
     let mut found = read(plan.map_or(PlanChoice::LastUsed, PlanChoice::Named)).await?;
-    // They name gates, which a tenant may not read.
+    // The warnings name gates, which a tenant may not see.
     found.warnings.retain(|_| caller.bound_to().is_none());
     Ok(Json(found))
 }
 
-/// Returns the usage of a valid key. It is exact, or an error.
+/// Returns the usage of a key, which must be valid. The result is never degraded: if the shard is unavailable, this
+/// fails.
 pub async fn usage(
     app: &App,
     policy: &Policy,
@@ -131,7 +132,8 @@ pub async fn usage(
         item.options.plan = plan;
     }
     let items = &[item];
-    // A check gives up on its shard after the policy's `timeout_ms`, and this has time for an election.
+    // A check gives up on its shard after the policy's `timeout_ms`. Retry, because this call has time to wait for an
+    // election.
     let mut tries = 0..TRIES_MAX;
     let result = loop {
         match app.service.check(CheckRequest { mode: Mode::Peek, items, request_id: None, deadline }).await {
@@ -146,7 +148,7 @@ pub async fn usage(
     };
     let assignment = if has_options { assignments::of_key(app, policy, key, deadline).await? } else { None };
     let usage = result.usage_or_plain();
-    // A ban hides what the key has used.
+    // During a ban, the key's real usage can't be seen.
     let is_unused = (usage.used == 0 && usage.reserved == 0) || matches!(result.mark, Mark::Banned { .. });
     Ok(UsageBody {
         policy: policy.name.to_string(),

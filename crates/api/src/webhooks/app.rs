@@ -1,4 +1,4 @@
-//! Applications: accounts that have endpoints and messages.
+//! Handlers for applications, which are the accounts that own endpoints and messages.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ pub struct AppBody {
 
 object!(AppBody { name, uid, throttle_rate: "throttleRate", rate_limit: "rateLimit", metadata });
 
-/// Reads the fields of an application. `at` is the path of the application: empty, or ending in a dot.
+/// Parses the fields of an application. `at` is its JSON path: empty, or ending in a dot.
 fn read(validator: &mut Validator, body: AppBody, describes: Describes, at: &str) -> AppPatch {
     let path = |name: &str| format!("{at}{name}");
     AppPatch {
@@ -66,7 +66,7 @@ fn read(validator: &mut Validator, body: AppBody, describes: Describes, at: &str
     }
 }
 
-/// The application that comes with a call, to be created if it doesn't exist.
+/// Parses the `application` field of a request, which describes an application to create if it doesn't exist.
 pub(crate) fn to_create(validator: &mut Validator, field: Field<Object<AppBody>>, at: &str) -> Option<CreateApp> {
     let object = match field {
         Field::Absent | Field::Null => return None,
@@ -78,14 +78,14 @@ pub(crate) fn to_create(validator: &mut Validator, field: Field<Object<AppBody>>
     Some(CreateApp { uid, spec, get_if_exists: true })
 }
 
-/// Reads a complete application. `None` if one of its fields is wrong.
+/// Parses a complete application. Returns `None` if one of its fields is invalid.
 pub(super) fn whole(validator: &mut Validator, body: AppBody, at: &str) -> Option<(Option<Name>, AppSpec)> {
     let AppPatch { name, uid, rate_limit, metadata } = read(validator, body, Describes::Whole, at);
     let spec = AppSpec { name: name?, rate_limit: rate_limit.flatten(), metadata: metadata.unwrap_or_default() };
     Some((uid.flatten(), spec))
 }
 
-/// Reads and checks the body of `POST` and `PUT`.
+/// Parses and validates the body of `POST` and `PUT`.
 pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
     let mut validator = Validator::default();
     let body: AppBody = read_tolerantly(body, &mut validator)?;
@@ -93,7 +93,7 @@ pub fn parse(body: &[u8]) -> Result<(Option<Name>, AppSpec), Problem> {
     validator.finish(app)
 }
 
-/// Reads and checks the body of `PATCH`.
+/// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<AppPatch, Problem> {
     let mut validator = Validator::default();
     let body: AppBody = read_tolerantly(body, &mut validator)?;
@@ -215,7 +215,7 @@ pub async fn create_app(
     call: Call,
 ) -> Result<Response, Problem> {
     let parsed = parse(&call.body);
-    // Check this first: a token that is bound to an account may create only the application of that account.
+    // Check the permission first: an API token that is bound to an account may create only that account's application.
     let named = parsed.as_ref().ok().and_then(|(uid, _)| uid.as_ref().map(Name::as_str)).unwrap_or_default();
     if !named.is_empty() {
         audit::about("uid", named);

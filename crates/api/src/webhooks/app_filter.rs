@@ -10,12 +10,12 @@ use url::Url;
 use super::page::Parameters;
 use crate::App;
 
-/// Applications whose endpoints are read at the same time.
+/// The number of applications whose endpoints are read concurrently.
 const AT_ONCE: usize = 8;
-/// The host of Svix's service for trying webhooks.
+/// The host of Svix Play, Svix's service for testing webhooks.
 const PLAY_HOST: &str = "play.svix.com";
 
-/// Which applications are left out.
+/// The `exclude_apps_with_…` filters of the list of applications.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Excluded {
     without_endpoints: bool,
@@ -32,7 +32,7 @@ impl Excluded {
         }
     }
 
-    /// Says for each application whether it is left out.
+    /// Returns, for each application, whether the filters exclude it.
     pub async fn among(self, app: &App, ids: Vec<AppId>, deadline: Instant) -> Result<Vec<bool>, Problem> {
         if self == Excluded::default() {
             return Ok(vec![false; ids.len()]);

@@ -1,4 +1,4 @@
-//! Attempts to deliver messages, and what receivers answered.
+//! Handlers for delivery attempts and the receivers' responses to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{App, instant::Instant};
 
-/// Messages that are read at the same time for `with_msg`.
+/// The number of messages that are read concurrently for `with_msg`.
 const AT_ONCE: usize = 16;
 
 /// An attempt to deliver a message. Its status is `fail` whether or not another attempt follows. The delivery says when
@@ -81,13 +81,13 @@ fn out(attempt: AttemptView, with_content: bool) -> AttemptOut {
     }
 }
 
-/// The parameters of a list of attempts.
+/// The query parameters of a request to list attempts.
 struct ListQuery {
     page: PageIn,
     filter: AttemptFilter,
     with_content: bool,
     with_msg: bool,
-    /// No attempt ever has the requested status.
+    /// Whether the requested status is one that no attempt ever has, so that the list is empty.
     never: bool,
 }
 
@@ -141,7 +141,7 @@ async fn list(
     )))
 }
 
-/// Reads messages without their payloads. Those that were removed meanwhile are left out.
+/// Reads messages without their payloads. Messages that have been removed in the meantime are omitted.
 async fn messages(
     app: &App,
     owner: &AppRef,

@@ -1,5 +1,5 @@
-//! What the webhook handlers need of a request: the names in its path, checked against what the caller may access, its
-//! body, and the identity by which a repeated POST is recognised.
+//! Extractors for the webhook handlers: the path parameters, checked against what the caller may access, the request
+//! body, and the idempotency key that identifies a retried POST.
 
 use axum::{
     extract::{FromRequest, FromRequestParts, RawPathParams, Request},
@@ -29,16 +29,17 @@ use crate::{App, capabilities::check_format};
 
 pub const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// The scope of keys for operational endpoints. It cannot clash with an application's name, because applications live
-/// on other shards.
+/// The scope of idempotency keys for operational endpoints. It cannot clash with an application's name, because
+/// applications live on other shards.
 const CLUSTER_SCOPE: &str = "operational-webhook";
-/// The scope of keys for event types.
+/// The scope of idempotency keys for event types.
 pub const EVENT_TYPE_SCOPE: &str = "event-type";
 
-/// The uids that need format 3.
+/// Describes, for error messages, the uids that need format 3.
 const ANY_UID: &str = "a uid that reads like an id, or has other characters than letters, digits, '-', '_' and '.',";
 
-/// The owner of the endpoints or messages in a path: an application that the caller may access, or the cluster.
+/// An extractor for the owner of the endpoints or messages in a path: an application that the caller may access, or the
+/// cluster.
 pub struct Owner(pub AppRef);
 
 impl Owner {
@@ -70,7 +71,8 @@ impl FromRequestParts<App> for Owner {
         }
         let named = parsed.map_err(|error| unprocessable(RequestPart::Path, Owner::SEGMENT, error.to_string()))?;
         check_format(app, ANY_UID, named.format()).map_err(|problem| match problem.code {
-            // No such application exists yet, and a publisher would take a 409 for a message that was published before.
+            // Respond with 404, because no such application can exist yet, and a publisher would take a 409 to mean
+            // that the message was already published.
             Code::Conflict => Problem::not_found(problem.detail),
             _ => problem,
         })?;
@@ -78,8 +80,8 @@ impl FromRequestParts<App> for Owner {
     }
 }
 
-/// The account of the application with this id. If there is none, the id itself stands for the account, so that a
-/// caller without access cannot find out whether the application exists.
+/// Returns the account of the application with this id. If there is no such application, the id itself is returned, so
+/// that a caller without access cannot find out whether it exists.
 async fn account_of(app: &App, id: AppId, deadline: Instant) -> Result<String, Problem> {
     let query = WebhookQuery::App { app: AppRef::Id(id) };
     Ok(match app.service.webhook_query(query, deadline).await? {
@@ -88,7 +90,7 @@ async fn account_of(app: &App, id: AppId, deadline: Instant) -> Result<String, P
     })
 }
 
-/// A name in a path.
+/// A type that can be parsed from a named path parameter.
 pub trait Segment: Sized {
     const NAME: &'static str;
 
@@ -127,7 +129,7 @@ impl Segment for Name {
     }
 }
 
-/// Extracts the name of a `T` from the path.
+/// An extractor for the path parameter of type `T`.
 pub struct At<T>(pub T);
 
 impl<T: Segment> FromRequestParts<App> for At<T> {
@@ -145,19 +147,20 @@ async fn segment(parts: &mut Parts, app: &App, name: &str) -> Result<Option<Stri
     Ok(segments.iter().find(|(found, _)| *found == name).map(|(_, text)| text.to_owned()))
 }
 
-/// The body of a call that changes something, not yet parsed, and the identity of the call.
+/// An extractor for a webhook API request that changes something: its unparsed body, its idempotency key and its
+/// fingerprint.
 pub struct Call {
     pub body: Bytes,
     is_from_svix_sdk: bool,
-    /// Held as long as anything of the body is in memory.
+    /// The permit for a large body, held as long as any part of the body is in memory.
     _room: Option<OwnedSemaphorePermit>,
     key: Option<Key>,
     fingerprint: [u8; 32],
 }
 
 impl Call {
-    /// Returns what a PUT replaces, if one of Svix's SDKs has sent it. Their models lack the fields that only we have, so
-    /// those stay as they are.
+    /// Returns the stored object that a PUT replaces, if the request comes from one of Svix's SDKs. Their models lack
+    /// Onceward's own fields, so those must keep their values.
     pub async fn kept<A>(&self, app: &App, query: WebhookQuery, deadline: Instant) -> Result<Option<A>, Problem>
     where
         A: TryFrom<WebhookAnswer>,
@@ -168,7 +171,7 @@ impl Call {
         Ok(app.service.webhook_query(query, deadline).await?.try_into().ok())
     }
 
-    /// The identity of a POST with an `idempotency-key`, by which a repetition is recognised.
+    /// Returns the key that identifies retries of this request, if it is a POST with an `idempotency-key`.
     pub fn request(&self, scope: impl Into<String>) -> Option<RequestKey> {
         let key = self.key.clone()?;
         Some(RequestKey { scope: scope.into(), key, fingerprint: self.fingerprint })
@@ -187,7 +190,7 @@ impl FromRequest<App> for Call {
         let is_from_svix_sdk =
             request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"svix-libs/"));
         let CountedBody { bytes: body, room: _room } = CountedBody::from_request(request, app).await?;
-        // The body may contain a secret, which nobody must find by trying.
+        // Use a keyed digest, because the body may contain a secret that a plain hash would expose to brute force.
         let fingerprint = if key.is_some() { app.vault.digest(fingerprint(&method, &uri, &body)) } else { [0; 32] };
         Ok(Call { body, is_from_svix_sdk, _room, key, fingerprint })
     }
@@ -204,7 +207,8 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<Key>, Problem> {
     Key::parse(text).map(Some).map_err(|error| wrong(error.to_string()))
 }
 
-/// Hashes each part together with its length, so that different requests never hash the same bytes.
+/// Hashes the method, the URI and the body. Each is prefixed with its length, so that different requests never hash the
+/// same bytes.
 fn fingerprint(method: &Method, uri: &Uri, body: &[u8]) -> [u8; 32] {
     let target = uri.path_and_query().map_or("", |target| target.as_str());
     let mut digest = Sha256::default();
@@ -215,7 +219,7 @@ fn fingerprint(method: &Method, uri: &Uri, body: &[u8]) -> [u8; 32] {
     digest.finalize()
 }
 
-/// Makes a change, and returns the reply to `action`. A refusal becomes a problem.
+/// Submits `action`, and returns its reply. A rejection is converted to an error response.
 pub async fn change<R>(app: &App, action: Action, request: Option<RequestKey>, deadline: Instant) -> Result<R, Problem>
 where
     R: TryFrom<WebhookReply, Error = OtherReply>,
@@ -235,7 +239,7 @@ where
     }
 }
 
-/// Runs a query. If something isn't found, that becomes a problem.
+/// Runs a query. A missing object is converted to a 404 error.
 pub async fn ask<A>(app: &App, query: WebhookQuery, deadline: Instant) -> Result<A, Problem>
 where
     A: TryFrom<WebhookAnswer, Error = OtherReply>,
@@ -246,8 +250,8 @@ where
     }
 }
 
-/// Reads a page of a filtered list. A shard reads only so many rows at a time, so this goes on while nothing has
-/// matched, for half of the call's time.
+/// Reads a page of a filtered list. A shard scans only a limited number of rows per query, so this repeats the query
+/// while nothing has matched, for up to half of the remaining time.
 pub async fn ask_page<T>(
     app: &App,
     mut page: PageIn,
@@ -261,7 +265,7 @@ where
     let mut found: Page<T> = ask(app, query(page), deadline).await?;
     while !found.done && found.items.is_empty() && Instant::now() < until {
         page.cursor = found.cursor;
-        // The empty page is a correct answer, so the call doesn't fail if the shard is too busy for more.
+        // An empty page is a valid response, so don't fail if the shard is too busy for another query.
         let Ok(next) = ask(app, query(page), deadline).await else { break };
         found = next;
     }

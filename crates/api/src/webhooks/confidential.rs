@@ -1,4 +1,5 @@
-//! The confidential parts of endpoints: encrypted as soon as they are checked, and decrypted only for their owner.
+//! Encrypts and decrypts the confidential parts of endpoints. They are encrypted as soon as they are validated, and
+//! decrypted only for their owner.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,8 @@ use tracing::error;
 
 use crate::App;
 
-/// Takes the password out of a URL. `None`: it has none, or a hidden one.
+/// Masks the password in a URL, and returns it encrypted. Returns `None` if the URL has no password, or an already
+/// masked one.
 pub fn seal_password(app: &App, url: &mut String) -> Option<Sealed> {
     let (shown, password) = split_password(url);
     let sealed = app.vault.seal(Use::Password, password?.as_bytes());

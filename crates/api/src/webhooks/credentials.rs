@@ -1,8 +1,8 @@
-//! Refuses credentials in an endpoint's URL beside an `Authorization` header, because a delivery can carry only one of
-//! them.
+//! Rejects an endpoint that has both credentials in its URL and an `Authorization` header, because a delivery can carry
+//! only one of them.
 //!
-//! The checks here read the endpoint before it is changed, and work at every format. From format 3 on, the shard checks
-//! again, which also catches two calls at the same time.
+//! These checks read the endpoint before it is changed, and work with every format. From format 3 on, the shard checks
+//! again, which also catches concurrent calls.
 
 use onceward_core::webhooks::{AppRef, EndpointRef, WebhookAnswer, WebhookQuery, has_authorization, has_credentials};
 use onceward_http::problem::{Problem, RequestPart};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::unprocessable;
 use crate::App;
 
-/// Completes "the url …" or "the headers …".
+/// The error message for the conflict. It follows the field name `url` or `headers`.
 pub const CONFLICT: &str =
     "would give the endpoint both credentials in its URL and an Authorization header; only one of them can be sent";
 
@@ -19,7 +19,7 @@ pub fn refused(field: &str) -> Problem {
     unprocessable(RequestPart::Body, field, CONFLICT)
 }
 
-/// Checks a URL, with its password hidden, against the stored headers. An endpoint may keep the URL that it has.
+/// Checks a new URL, with its password masked, against the stored headers. An unchanged URL is always accepted.
 pub async fn check_url(
     app: &App,
     (owner, endpoint): (&AppRef, &EndpointRef),
@@ -39,7 +39,7 @@ pub async fn check_url(
     Ok(())
 }
 
-/// Checks the names of the headers that a call sets against the stored URL.
+/// Checks the names of new headers against the stored URL.
 pub async fn check_headers(
     app: &App,
     of: (&AppRef, &EndpointRef),
@@ -52,7 +52,7 @@ pub async fn check_headers(
     Ok(())
 }
 
-/// `None` if there is no such endpoint, or if its receiver polls.
+/// Returns the endpoint's URL, or `None` if the endpoint doesn't exist or is a polling endpoint.
 async fn stored_url(
     app: &App,
     (owner, endpoint): (&AppRef, &EndpointRef),

@@ -1,4 +1,4 @@
-//! Deliveries: the state of a message at each endpoint that it matched.
+//! Handlers for deliveries. A delivery is the state of one message at one endpoint that it matched.
 
 use axum::{Json, extract::State};
 use onceward_core::webhooks::{DeliveryStatus, DeliveryView, EndpointId, MessageRef, Page, WebhookQuery};
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{App, instant::Instant};
 
-/// A status as Svix numbers and names it.
+/// The status of a delivery or an attempt, with Svix's number and name for it.
 pub struct Status {
     pub number: u8,
     pub text: &'static str,
@@ -23,18 +23,19 @@ pub struct Status {
 impl Status {
     pub const SUCCESS: Status = Status { number: 0, text: "success" };
     pub const FAIL: Status = Status { number: 2, text: "fail" };
-    /// It waits for something else than its time.
+    /// The delivery is blocked by something other than its retry schedule.
     pub const PENDING: Status = Status { number: 1, text: "pending" };
-    /// It will be attempted when it is due.
+    /// The delivery has a scheduled attempt.
     pub const SENDING: Status = Status { number: 3, text: "sending" };
 
-    /// The status of a delivery. A pending one has a next attempt unless its endpoint is disabled or others come first.
+    /// Converts a delivery's status. A pending delivery has a next attempt unless its endpoint is disabled or other
+    /// deliveries come first.
     pub fn of(status: DeliveryStatus, next_attempt_wall_ms: Option<u64>) -> Status {
         match status {
             DeliveryStatus::Succeeded => Status::SUCCESS,
             DeliveryStatus::Pending if next_attempt_wall_ms.is_some() => Status::SENDING,
             DeliveryStatus::Pending | DeliveryStatus::Offered => Status::PENDING,
-            // There will be no further attempt by itself.
+            // There will be no further automatic attempt.
             DeliveryStatus::Failed | DeliveryStatus::Withheld => Status::FAIL,
         }
     }
@@ -59,7 +60,8 @@ pub struct DeliveryOut {
     common: EndpointCommonOut,
 }
 
-/// `None` if the endpoint was deleted long ago, because then nothing is known about it.
+/// Converts a delivery to its API representation. Returns `None` if its endpoint was deleted so long ago that nothing
+/// is known about it.
 fn out(delivery: DeliveryView) -> Option<DeliveryOut> {
     let status = Status::of(delivery.status, delivery.next_attempt_wall_ms);
     Some(DeliveryOut {

@@ -1,4 +1,4 @@
-//! The parameters and the error responses that many operations of Svix's API have, for the OpenAPI document.
+//! OpenAPI descriptions of the parameters and error responses that many operations of Svix's API share.
 
 use utoipa::{IntoParams, IntoResponses};
 

@@ -1,4 +1,5 @@
-//! Endpoints: the URLs that get messages. Applications have endpoints, and the cluster has operational ones.
+//! Handlers for endpoints, the URLs that receive messages. An endpoint belongs to an application or, if it is an
+//! operational one, to the cluster.
 
 pub mod warnings;
 
@@ -140,7 +141,8 @@ object!(EndpointBody {
     version,
 });
 
-/// A complete endpoint, as a body describes it. Its URL has not been vetted yet, and may contain a password.
+/// A complete endpoint, as parsed from a request body. Its URL has not passed the URL guard yet, and may contain a
+/// password.
 pub struct Described {
     pub uid: Option<Name>,
     pub spec: EndpointSpec,
@@ -148,8 +150,8 @@ pub struct Described {
     pub secret: Option<SigningKey>,
 }
 
-/// Reads a URL and gives it its normal form: `HTTP://Example.com:80` is `http://example.com/`. What isn't a URL, or has
-/// spaces or control characters, stays as it is, and is refused by the guard.
+/// Parses and normalizes a URL: `HTTP://Example.com:80` becomes `http://example.com/`. Text that isn't a URL, or has
+/// spaces or control characters, is left unchanged for the URL guard to reject.
 pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, describes: Describes) -> Option<String> {
     const ALLOWED: &str = "a URL of 1 to 2048 bytes";
     let text = describes.needed(field, |field| validator.text(field, || path.to_owned(), URL_BYTES_MAX, ALLOWED))?;
@@ -162,7 +164,7 @@ pub(super) fn url(validator: &mut Validator, field: Field<String>, path: &str, d
     Some(normal)
 }
 
-/// Reads the fields of an endpoint, except the URL and those that only POST accepts.
+/// Parses the fields of an endpoint, except the URL and those that only POST accepts.
 fn read(validator: &mut Validator, body: &mut EndpointBody, describes: Describes) -> EndpointPatch {
     let take = std::mem::take::<Field<String>>;
     let version = std::mem::take(&mut body.version);
@@ -217,7 +219,7 @@ fn ordering(validator: &mut Validator, field: Field<String>) -> Option<Ordering>
     found.map(|(_, ordering)| ordering)
 }
 
-/// The orders of an endpoint and their names.
+/// The delivery orderings of an endpoint, with their names in the API.
 pub(crate) const ORDERINGS: [(&str, Ordering); 3] =
     [("best_effort", Ordering::BestEffort), ("fifo", Ordering::Fifo), ("fifo_by_key", Ordering::FifoByKey)];
 
@@ -225,7 +227,7 @@ pub fn name_of(ordering: Ordering) -> &'static str {
     ORDERINGS.into_iter().find(|(_, named)| *named == ordering).map_or("", |(name, _)| name)
 }
 
-/// Reads `eventTypes`, or its older name `filterTypes`. If both are given, they must be equal.
+/// Parses `eventTypes`, or its older name `filterTypes`. If both are given, they must be equal.
 fn event_types(
     validator: &mut Validator,
     event_types: Field<SetIn<FILTER_MAX>>,
@@ -242,12 +244,12 @@ fn event_types(
     }
 }
 
-/// Reads and checks the body of `POST` and `PUT`.
+/// Parses and validates the body of `POST` and `PUT`.
 pub fn parse(body: &[u8]) -> Result<Described, Problem> {
     parse_keeping(body, None)
 }
 
-/// The fields that Svix lacks come from `kept` if the body omits them.
+/// Parses a complete endpoint. Omitted fields that Svix's API doesn't have are taken from `existing`.
 fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, Problem> {
     const _: () = assert!(URL_BYTES_MAX == 2_048 && FILTER_MAX == 100 && ENDPOINT_CHANNELS_MAX == 10);
     let mut validator = Validator::default();
@@ -284,7 +286,7 @@ fn parse_keeping(body: &[u8], kept: Option<&EndpointSpec>) -> Result<Described, 
     validator.finish(described)
 }
 
-/// Reads and checks the body of `PATCH`.
+/// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<EndpointPatch, Problem> {
     let mut validator = Validator::default();
     let mut body: EndpointBody = read_tolerantly(body, &mut validator)?;
@@ -302,15 +304,15 @@ fn check_credentials<'n>(validator: &mut Validator, url: Option<&str>, headers: 
     }
 }
 
-/// Checks that webhooks may go to this URL. If its name takes long to resolve, it passes, so that there is time left to
-/// store the endpoint. The address is checked again before each connection anyway.
+/// Checks that webhooks may be sent to this URL. If the DNS lookup is slow, the URL is accepted, to leave time for
+/// storing the endpoint. The address is checked again before each connection anyway.
 pub(super) async fn vet(app: &App, url: &str, path: &str, deadline: tokio::time::Instant) -> Result<(), Problem> {
     let wait_max = deadline.saturating_duration_since(tokio::time::Instant::now()) / 4;
     let judged = timeout(wait_max, app.url_guard.vet(url)).await;
     judged.unwrap_or(Ok(())).map_err(|reason| unprocessable(RequestPart::Body, path, reason))
 }
 
-/// With `webhooks.strict_event_types`, refuses event types that don't exist, because a misspelled one would never get a
+/// Rejects unknown event types if `webhooks.strict_event_types` is set, because a misspelled type would never match a
 /// message.
 async fn check_types(
     app: &App,
@@ -497,7 +499,7 @@ pub async fn create_endpoint(
     Ok(stored(&caller, made, warnings))
 }
 
-/// Vets and stores a new endpoint.
+/// Validates and stores a new endpoint.
 pub async fn create(
     app: &App,
     owner: Owner,
@@ -514,14 +516,15 @@ pub async fn create(
     Ok(made)
 }
 
-/// Checks an endpoint as far as that needs the network, and encrypts its password.
+/// Prepares an endpoint for storing: runs the checks that need the network, and encrypts its password.
 pub async fn prepare(
     app: &App,
     owner: &Owner,
     spec: &mut EndpointSpec,
     deadline: tokio::time::Instant,
 ) -> Result<(), Problem> {
-    // Operational messages are on no channel, so the endpoint would never get any. And each shard sends its own.
+    // Operational messages have no channel, so an endpoint with channels would get none. They have no order either,
+    // because each shard sends its own.
     if owner.0 == AppRef::Operational {
         if spec.polled {
             return Err(unprocessable(RequestPart::Body, "polling", "is only for applications; give a url instead"));
@@ -600,7 +603,8 @@ pub async fn put_endpoint(
     if (spec.polled || keeps_signature)
         && let WebhookAnswer::Endpoint(before) = app.service.webhook_query(query, deadline).await?
     {
-        // A body with `polling` gives no URL, but an endpoint that doesn't poll can't begin to, and still needs its own.
+        // A body with `polling` has no URL. But an existing endpoint can't be switched to polling, so it still needs
+        // its stored URL.
         if spec.polled {
             spec.url = before.spec.url;
         }
@@ -644,7 +648,7 @@ pub async fn patch_endpoint(
     Ok(stored(&caller, made, warnings))
 }
 
-/// Vets and stores the changes of an endpoint.
+/// Validates and stores changes to an endpoint.
 pub async fn patch(
     app: &App,
     owner: Owner,

@@ -1,4 +1,4 @@
-//! The messages of an endpoint: what became of each, how many there are, and an example to try it.
+//! Handlers for an endpoint's messages: their delivery status, their counts, and sending an example.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{App, instant::Instant, webhooks::schemas};
 
-/// Statistics reach back this far.
+/// How many days back the statistics can go.
 const STATS_DAYS_MAX: u64 = 28;
 
 /// An endpoint's message, with its delivery status.
@@ -116,7 +116,8 @@ pub async fn list_endpoint_messages(
         WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload, page }
     };
     let mut found: Page<EndpointMessageView> = ask_page(&app, page, query, deadline).await?;
-    // Whether pending ones are being sent depends on the endpoint alone.
+    // The shard can't tell "pending" from "sending" by its filter, because that depends only on the endpoint. So filter
+    // here.
     found.items.retain(|message| {
         asked.is_none_or(|asked| asked == u32::from(Status::of(message.status, message.next_attempt_wall_ms).number))
     });
@@ -309,7 +310,7 @@ fn new_message(event_type: Name, payload: Bytes) -> NewMessage {
     }
 }
 
-/// The first example in the newest version of an event type's schema.
+/// Returns the first example in the newest version of an event type's schema.
 pub fn example(event_type: EventTypeView) -> Result<Bytes, Problem> {
     example_at(event_type, 0)
 }
@@ -318,10 +319,11 @@ fn members(object: &str) -> BTreeMap<String, &RawValue> {
     serde_json::from_str(object).unwrap_or_default()
 }
 
-/// `index` chooses among `examples`. As with Svix, it doesn't count if the schema has a single `example`.
+/// Returns the example at `index` in the schema's `examples`. As in Svix, `index` is ignored if the schema has a single
+/// `example`.
 fn example_at(event_type: EventTypeView, index: u64) -> Result<Bytes, Problem> {
     let schemas = event_type.spec.schemas.as_deref().unwrap_or_default();
-    // The example is taken as text, because parsing would change its numbers and the order of its members.
+    // Keep the example as text, because parsing would change its numbers and the order of its members.
     let texts = members(schemas);
     let found = schemas::versions(schemas).into_iter().find_map(|(version, _)| {
         let schema = members(texts.get(&version)?.get());

@@ -1,4 +1,4 @@
-//! Event types: a catalogue for people. Messages may have types that are not in it.
+//! Handlers for event types. They form a catalogue for people to read: a message may have a type that is not in it.
 
 use axum::{
     Json,
@@ -75,7 +75,7 @@ object!(EventTypeBody {
     feature_flags: "featureFlags",
 });
 
-/// Reads the fields of an event type, except its name.
+/// Parses the fields of an event type, except its name.
 fn read(validator: &mut Validator, body: EventTypeBody, describes: Describes) -> EventTypePatch {
     let flag =
         |validator: &mut Validator, field, path: &str| validator.required(field, || path.to_owned(), "true or false");
@@ -91,7 +91,7 @@ fn read(validator: &mut Validator, body: EventTypeBody, describes: Describes) ->
     }
 }
 
-/// Reads `featureFlags`, or its older form. If both name a flag, the newer one counts.
+/// Parses `featureFlags`, or its older form `featureFlag`. If both name a flag, `featureFlags` wins.
 fn feature_flag(validator: &mut Validator, one: Field<String>, list: Field<SetIn<1>>) -> Removable<Name> {
     match (list, one) {
         (Field::Given(list), _) if list.count > 1 => {
@@ -123,7 +123,7 @@ fn read_schemas(validator: &mut Validator, field: Field<RawObject>) -> Option<St
     None
 }
 
-/// Refuses schemas that don't compile, if payloads are validated by them or `webhooks.strict_event_types` is set.
+/// Rejects schemas that don't compile, if they are used to validate payloads or `webhooks.strict_event_types` is set.
 pub fn check_schemas(app: &App, schemas: Option<&str>, validates: bool) -> Result<(), Problem> {
     let mut validator = Validator::default();
     let checked = schemas.filter(|_| validates || app.webhooks.strict_event_types);
@@ -146,7 +146,7 @@ fn whole(validator: &mut Validator, body: EventTypeBody, validates: bool) -> Opt
     })
 }
 
-/// Reads and checks the body of `POST`.
+/// Parses and validates the body of `POST`.
 pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     let mut validator = Validator::default();
     let mut body: EventTypeBody = read_tolerantly(body, &mut validator)?;
@@ -155,12 +155,12 @@ pub fn parse(body: &[u8]) -> Result<(Name, EventTypeSpec), Problem> {
     validator.finish(name.zip(spec))
 }
 
-/// Reads and checks the body of `PUT`.
+/// Parses and validates the body of `PUT`.
 pub fn parse_put(body: &[u8]) -> Result<EventTypeSpec, Problem> {
     parse_keeping(body, false)
 }
 
-/// `validates` holds if the body omits `validatePayloads`.
+/// Parses a complete event type. `validates` is the default if the body omits `validatePayloads`.
 fn parse_keeping(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
@@ -168,7 +168,7 @@ fn parse_keeping(body: &[u8], validates: bool) -> Result<EventTypeSpec, Problem>
     validator.finish(spec)
 }
 
-/// Reads and checks the body of `PATCH`.
+/// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<EventTypePatch, Problem> {
     let mut validator = Validator::default();
     let body: EventTypeBody = read_tolerantly(body, &mut validator)?;
@@ -257,7 +257,7 @@ pub async fn list_event_types(
     Ok(Json(ListBody::new(found, backwards, text, |found| found.name.clone(), out)))
 }
 
-/// What `take` takes of each event type that isn't archived, by name.
+/// Applies the filter-map function `take` to every event type that isn't archived, in name order.
 pub async fn all<T>(
     app: &App,
     take: impl FnMut(EventTypeView) -> Option<T>,
@@ -266,7 +266,7 @@ pub async fn all<T>(
     walk(app, false, take, || deadline).await
 }
 
-/// What `take` takes of each event type, by name. `deadline` is asked for each page.
+/// Applies the filter-map function `take` to the event types, in name order. `deadline` is called once for each page.
 pub async fn walk<T>(
     app: &App,
     include_archived: bool,
@@ -286,7 +286,8 @@ pub async fn walk<T>(
     }
 }
 
-/// Comes before a name that begins with `-`, which would mean "backwards" in an iterator. No name contains it.
+/// The prefix that escapes a name beginning with `-` in an iterator, where `-` means "backwards". No name contains this
+/// character.
 const BEHIND: char = '=';
 
 fn behind(name: &str) -> String {

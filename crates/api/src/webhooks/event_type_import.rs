@@ -1,7 +1,7 @@
-//! Event types from the webhooks that an OpenAPI document describes.
+//! Imports event types from the webhooks that an OpenAPI document describes.
 //!
-//! The whole document is read and checked before the first event type is written. An event type that exists gets only
-//! what the document states, as with `PATCH`.
+//! The whole document is parsed and validated before the first event type is written. For an existing event type, only
+//! the fields that the document states are changed, as with `PATCH`.
 
 mod bundle;
 mod content;
@@ -41,20 +41,22 @@ use super::{
 };
 use crate::App;
 
-/// The largest body of an import.
+/// The maximum body size of an import request.
 pub const IMPORT_BODY_BYTES_MAX: usize = DOCUMENT_BYTES_MAX;
-/// The schemas and examples of one imported event type. They fit into a log entry and into a page of a list.
+/// The maximum size of the schemas and examples of one imported event type, chosen so that they fit into a log entry
+/// and into a page of a list.
 const IMPORTED_SCHEMA_BYTES_MAX: usize = 960 << 10;
-/// The schemas and examples of all event types of one import. Each has its own copy of what it refers to.
+/// The maximum total size of the schemas and examples in one import. Each event type has its own copy of the schemas
+/// that it refers to.
 const IMPORTED_BYTES_MAX: usize = 32 << 20;
-/// Event types that are written at the same time.
+/// The number of event types that are written concurrently.
 const AT_ONCE: usize = 8;
-/// The warnings about one webhook that an answer lists.
+/// The maximum number of warnings about one webhook in the response.
 const WARNINGS_MAX: usize = 4;
-/// The longest reason why a document can't be read. The parser may quote the document.
+/// The maximum length of a parse error's message, which may quote the document.
 const REASON_CHARS_MAX: usize = 300;
 
-/// An import takes a core and much memory, so a node runs one at a time.
+/// Lets a node run only one import at a time, because an import takes a whole core and a lot of memory.
 static IMPORTING: Mutex<()> = Mutex::const_new(());
 
 #[derive(ToSchema)]
@@ -110,16 +112,16 @@ pub struct ImportedOut {
     feature_flags: Option<Vec<String>>,
 }
 
-/// A document as it came.
+/// The unparsed OpenAPI document of an import request: a JSON object, or YAML or JSON text.
 enum Source {
     Object(RawObject),
     Text(String),
 }
 
-/// What an import will do.
+/// The writes that an import will make, and its warnings.
 struct Plan {
     writes: Vec<Write>,
-    /// The event types that are neither archived nor in the document.
+    /// The stored event types that are neither archived nor in the document.
     others: Vec<Name>,
     warnings: Vec<String>,
 }
@@ -127,9 +129,9 @@ struct Plan {
 struct Write {
     name: Name,
     patch: EventTypePatch,
-    /// The schema of version 1. Only a dry run has it.
+    /// The schema of version 1. It is set only in a dry run.
     schema: Option<Box<RawValue>>,
-    /// The event type as it was read, without its schemas.
+    /// The stored event type before the import, without its schemas.
     before: Option<EventTypeSpec>,
 }
 
@@ -170,7 +172,7 @@ pub async fn import_openapi(
     let by_name = |found: EventTypeView| Some((found.name, found.spec));
     let stored = BTreeMap::from_iter(event_type::walk(&app, true, by_name, deadline).await?);
     let (count, is_strict) = (stored.len(), app.webhooks.strict_event_types);
-    // The lock goes with the work, which continues even if the caller hangs up.
+    // Move the lock into the blocking task, which keeps running even if the caller disconnects.
     let planning = spawn_blocking(move || (source.plan(stored, is_strict, dry_run), importing));
     let (plan, _importing) = planning.await.map_err(|_| Problem::unavailable("not applied: the import was stopped"))?;
     let Plan { writes, others, warnings } = plan.map_err(|(at, error)| unprocessable(RequestPart::Body, &at, error))?;
@@ -188,7 +190,7 @@ pub async fn import_openapi(
     let send =
         |(at, write): (usize, Write)| write.send(&app, call.request(format!("{EVENT_TYPE_SCOPE}/{at}")), deadline);
     let mut writes = writes.into_iter().enumerate();
-    // The first write finds out whether the key was used for another document.
+    // Send the first write alone, to find out whether the idempotency key was used for another document.
     if let Some(first) = writes.next() {
         send(first).await?;
     }
@@ -198,7 +200,8 @@ pub async fn import_openapi(
     Ok(Json(ImportOut { data: ImportData { modified, to_modify: None, archived, warnings } }))
 }
 
-/// How long the caller waits. A large document takes longer than that, so it counts for each read and each write.
+/// An extractor for the request's timeout. Importing a large document takes longer, so the timeout applies to each read
+/// and each write separately.
 pub struct Timeout(pub Duration);
 
 impl FromRequestParts<App> for Timeout {
@@ -271,7 +274,7 @@ impl Plan {
                 return Err(("webhooks".to_owned(), error));
             }
             webhook.warnings.dedup();
-            // The last warnings are about the result, and the first ones only about single examples.
+            // Keep the last warnings, which are about the result. The first ones are only about individual examples.
             let passed = webhook.warnings.len().saturating_sub(WARNINGS_MAX);
             warnings.extend(webhook.warnings.iter().skip(passed).map(|warning| format!("{} {warning}", item.at)));
             let patch = EventTypePatch {
@@ -291,7 +294,7 @@ impl Plan {
 }
 
 impl Write {
-    /// The event type after the write.
+    /// Returns the event type as it will be after this write.
     fn after(&self) -> EventTypeSpec {
         let (patch, before) = (self.patch.clone(), self.before.as_ref());
         EventTypeSpec {
@@ -320,7 +323,8 @@ impl Write {
         }
     }
 
-    /// Creates or patches the event type. If somebody has just created or expunged it, the other of the two is done.
+    /// Creates or patches the event type. If another call has just created or expunged it, retries with the other
+    /// operation.
     async fn send(self, app: &App, request: Option<RequestKey>, deadline: impl Fn() -> Instant) -> Result<(), Problem> {
         let mut exists = self.before.is_some();
         for _ in 0..2 {

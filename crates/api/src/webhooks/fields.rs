@@ -1,4 +1,4 @@
-//! Fields that several resources have in common, each read and checked in one place.
+//! Parsers and validators for the fields that several webhook resources share.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ pub const HEADERS_ALLOWED: &str = "must be at most 32 headers, and 4096 bytes of
 pub const THROTTLE_ALLOWED: &str = "a whole number from 1 to 65535";
 pub const STATUS_CODE_CLASS_ALLOWED: &str = "0, 100, 200, 300, 400 or 500";
 
-/// What a body describes: a complete resource, or changes to one.
+/// Whether a request body describes a complete resource (POST, PUT) or changes to one (PATCH).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Describes {
     Whole,
@@ -33,7 +33,8 @@ pub enum Describes {
 }
 
 impl Describes {
-    /// A field that a complete resource must have. `read` reports it if it is missing.
+    /// Reads a field that is required in a complete resource, and optional in a patch. `read` reports the error if it
+    /// is missing.
     pub fn needed<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
         match field {
             Field::Absent if self == Describes::Change => None,
@@ -41,7 +42,8 @@ impl Describes {
         }
     }
 
-    /// A field that has a default and cannot be removed. In a complete resource, `null` stands for the default.
+    /// Reads an optional field that has a default and cannot be removed. In a complete resource, `null` means the
+    /// default.
     pub fn kept<T, U>(self, field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Option<U> {
         match field {
             Field::Absent => None,
@@ -51,7 +53,7 @@ impl Describes {
     }
 }
 
-/// A field that can be removed: `Some(None)` if it is `null`.
+/// A patch to a removable field: `None` if it is absent, and `Some(None)` if it is `null`.
 pub type Removable<T> = Option<Option<T>>;
 
 pub fn removable<T, U>(field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>) -> Removable<U> {
@@ -62,7 +64,8 @@ pub fn removable<T, U>(field: Field<T>, read: impl FnOnce(Field<T>) -> Option<U>
     }
 }
 
-/// A text with a length in `bytes`. It may have line ends and tabs, but no other control characters.
+/// Validates a string whose length is in the range `bytes`. It may contain line breaks and tabs, but no other control
+/// characters.
 pub fn text(
     validator: &mut Validator,
     field: Field<String>,
@@ -81,12 +84,12 @@ pub fn text(
     None
 }
 
-/// The uid of an application, which is the name of an account.
+/// Validates the uid of an application, which is also the name of an account.
 pub fn app_uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
     named(validator, field, path, "1 to 255 bytes without control characters", Name::parse_app_uid)
 }
 
-/// The uid of an endpoint.
+/// Validates the uid of an endpoint.
 pub fn uid(validator: &mut Validator, field: Field<String>, path: &str) -> Option<Name> {
     named(validator, field, path, UID_ALLOWED, Name::parse_uid)
 }
@@ -106,7 +109,7 @@ fn named<E: Display>(
     parse(&text).map_err(|error| validator.refuse(path, error.to_string())).ok()
 }
 
-/// Reads `throttleRate`, or its older name `rateLimit`. If both are given, the newer one counts, as with Svix.
+/// Parses `throttleRate`, or its older name `rateLimit`. If both are given, `throttleRate` wins, as in Svix.
 pub fn throttle(
     validator: &mut Validator,
     throttle_rate: Field<u64>,
@@ -123,7 +126,7 @@ fn throttle_rate_of(validator: &mut Validator, field: Field<u64>, path: &str) ->
     u32::try_from(rate).ok()
 }
 
-/// The pauses of a retry schedule, in seconds.
+/// Parses the delays of a retry schedule, in seconds.
 pub fn pauses(validator: &mut Validator, field: Field<Elements<u64, RETRIES_MAX>>, path: &str) -> Option<Vec<u32>> {
     const _: () = assert!(RETRIES_MAX == 32 && RETRY_PAUSE_S_MAX == 604_800);
     let allowed = "a list of at most 32 whole numbers from 1 to 604800";
@@ -142,7 +145,7 @@ pub fn pauses(validator: &mut Validator, field: Field<Elements<u64, RETRIES_MAX>
     (pauses.len() == count).then_some(pauses)
 }
 
-/// A set of names or labels, at least one.
+/// Parses a non-empty set of names or labels.
 fn set<T: Ord, const MAX: usize>(
     validator: &mut Validator,
     field: Field<SetIn<MAX>>,
@@ -174,7 +177,7 @@ pub fn names<const MAX: usize>(
     set(validator, field, path, |text| Name::parse(text).map_err(|error| error.to_string()))
 }
 
-/// Channels, or tags.
+/// Parses a set of channels or tags.
 pub fn labels<const MAX: usize>(
     validator: &mut Validator,
     field: Field<SetIn<MAX>>,
@@ -184,7 +187,7 @@ pub fn labels<const MAX: usize>(
     set(validator, field, path, |text| check(text).map(|()| text.to_owned()).map_err(|error| error.to_string()))
 }
 
-/// A channel, or a tag.
+/// Parses a single channel or tag.
 pub fn label(
     validator: &mut Validator,
     field: Field<String>,
@@ -196,12 +199,12 @@ pub fn label(
     Some(text)
 }
 
-/// The first digit of a class of status codes, which Svix writes like 500. 0 stands for no answer.
+/// Converts a status code class in Svix's notation, like 500, to its first digit. 0 means that there was no response.
 pub fn status_code_class(class: u64) -> Option<u8> {
     (class.is_multiple_of(100) && class <= 500).then_some((class / 100) as u8)
 }
 
-/// An instant, in display time.
+/// Parses a timestamp, and returns it as wall-clock time in milliseconds since 1970.
 pub fn instant(validator: &mut Validator, field: Field<String>, path: &str) -> Option<u64> {
     let text = validator.required(field, || path.to_owned(), INSTANT_ALLOWED)?;
     let wall_ms = wall_ms_of(&text);
@@ -211,7 +214,7 @@ pub fn instant(validator: &mut Validator, field: Field<String>, path: &str) -> O
     wall_ms
 }
 
-/// `metadata`: an object of strings.
+/// Parses the field `metadata`, an object of strings.
 pub fn metadata(validator: &mut Validator, field: Field<MetadataIn>, path: &str) -> Option<BTreeMap<String, String>> {
     const _: () = assert!(METADATA_MAX == 64 && METADATA_BYTES_MAX == 4_096);
     let allowed = "at most 64 entries, and 4096 bytes of keys and values in all";
@@ -227,7 +230,7 @@ pub fn metadata(validator: &mut Validator, field: Field<MetadataIn>, path: &str)
     Some(entries)
 }
 
-/// `headers` of an endpoint: those that it adds to its deliveries.
+/// Parses an endpoint's `headers`, the custom headers that are added to its deliveries.
 pub fn headers(validator: &mut Validator, field: Field<HeadersIn>, path: &str) -> Option<BTreeMap<String, String>> {
     let given = validator.required(field, || path.to_owned(), HeadersIn::WHAT)?;
     let headers = header_members(validator, given, path, |validator, value, at, allowed| {
@@ -295,7 +298,7 @@ fn header_members<T>(
     good.then_some(headers)
 }
 
-/// The members of an object. `None` if one of them is wrong, or if there are too many.
+/// Parses the members of an object. Returns `None` if one of them is invalid, or if there are too many.
 fn members<T, const MAX: usize>(
     validator: &mut Validator,
     given: ByName<String, MAX>,
@@ -320,7 +323,8 @@ fn members<T, const MAX: usize>(
     (entries.len() == count).then_some(entries)
 }
 
-/// Headers that deliveries set themselves, that control the connection, or that name another sender.
+/// Headers that an endpoint may not set, because deliveries set them, they control the connection, or they name another
+/// sender.
 const RESERVED: [&str; 16] = [
     "connection",
     "content-encoding",

@@ -1,7 +1,7 @@
-//! Programs send parameters that mean nothing here, such as `_=1` against caches, and those are ignored. But a list or
-//! a job that ignored a filter would cover more than its caller has asked for.
+//! Recognizes unknown parameters that were meant as filters. Other unknown parameters, such as the cache buster `_=1`,
+//! are ignored. But a list or a job that ignored a filter would cover more than the caller asked for.
 
-/// The filters of all lists and jobs, and the iterator, in the form of [`plain`].
+/// The names of all filters of lists and jobs, and of the iterator, after [`normalize`].
 const FILTERS: [&str; 13] = [
     "after",
     "before",
@@ -17,10 +17,11 @@ const FILTERS: [&str; 13] = [
     "uid",
     "until",
 ];
-/// Shorter names are one letter away from many ordinary words.
+/// The minimum length of a filter name for which typos are detected. Shorter names are one letter away from many
+/// ordinary words.
 const MISSPELT_LETTERS_MIN: usize = 5;
 
-/// Drops what differs between the spellings of a name: case, separators, an index, and the plural.
+/// Removes the differences between spellings of a name: case, separators, an index, and the plural.
 fn plain(name: &str) -> String {
     let letters: String = name.chars().filter(char::is_ascii_alphabetic).collect();
     letters.to_ascii_lowercase().trim_end_matches('s').to_owned()

@@ -1,4 +1,4 @@
-//! Headers that an endpoint adds to its deliveries.
+//! Handlers for the custom headers that an endpoint adds to its deliveries.
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ pub struct HeadersBody {
 
 object!(HeadersBody { headers, delete_headers: "deleteHeaders" });
 
-/// Reads and checks the body of `PUT`.
+/// Parses and validates the body of `PUT`.
 pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
     let body: HeadersBody = read_tolerantly(body, &mut validator)?;
@@ -57,7 +57,7 @@ pub fn parse(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     validator.finish(headers.map(|headers| headers.into_iter().map(|(name, value)| (name, Some(value))).collect()))
 }
 
-/// Reads and checks the body of `PATCH`.
+/// Parses and validates the body of `PATCH`.
 pub fn parse_patch(body: &[u8]) -> Result<BTreeMap<String, Option<String>>, Problem> {
     let mut validator = Validator::default();
     let body: HeadersBody = read_tolerantly(body, &mut validator)?;
@@ -96,7 +96,8 @@ pub async fn read(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: Ins
     Ok(HeadersOut { headers: headers.collect::<Result<_, Problem>>()?, sensitive: sensitive.into_keys().collect() })
 }
 
-/// Sets the headers that have a value, and removes the others. Without `patch`, all that aren't given are removed.
+/// Sets the headers that have a value, and removes those that are `None`. Unless `patch` is true, all other stored
+/// headers are removed too.
 pub async fn set(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),

@@ -1,4 +1,4 @@
-//! `GET /api/v1/health`, which SDKs use.
+//! `GET /api/v1/health`: the health check that Svix's SDKs use.
 
 use axum::http::StatusCode;
 

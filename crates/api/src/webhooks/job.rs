@@ -1,4 +1,4 @@
-//! Jobs that send many messages of an endpoint again. Svix calls them background tasks.
+//! Handlers for jobs that redeliver many of an endpoint's messages. Svix calls them background tasks.
 
 use axum::{Json, extract::State, http::StatusCode};
 use onceward_core::{
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{App, instant::Instant};
 
-/// `recover` and `replay-missing` reach back this far.
+/// How many days back `recover` and `replay-missing` can go.
 const DAYS_MAX: u64 = 14;
 
 const STATUSES: [&str; 3] = ["running", "finished", "failed"];
@@ -97,7 +97,7 @@ object!(BulkBody {
     status_code_class: "statusCodeClass"
 });
 
-/// Reads and checks the body of `recover` and `replay-missing`.
+/// Parses and validates the body of `recover` and `replay-missing`.
 pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     let mut validator = Validator::default();
     let body: SinceBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
@@ -108,7 +108,7 @@ pub fn parse(body: &[u8]) -> Result<MessageFilter, Problem> {
     validator.finish(Some(filter))
 }
 
-/// Reads and checks the body of `bulk-replay`, for a cluster of this format.
+/// Parses and validates the body of `bulk-replay`. `format` is the cluster's current format.
 pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter), Problem> {
     let mut validator = Validator::default();
     let body: BulkBody = read_refusing(body, &mut validator, is_meant_as_filter)?;
@@ -137,7 +137,8 @@ pub fn parse_bulk(body: &[u8], format: Format) -> Result<(Which, MessageFilter),
     let which = match (succeeded, status_code_class) {
         (None, None) => Which::Sent,
         (Some(true), None) => Which::Succeeded,
-        // It sends the same messages, but is shown as `endpoint.recover`.
+        // Fall back to a job kind that older formats have. It sends the same messages, but is shown as
+        // `endpoint.recover`.
         (Some(false), None) if !format.has(Capability::ChosenMessages) => Which::Failed,
         _ => Which::Chosen { succeeded, status_code_class },
     };
@@ -191,7 +192,7 @@ fn out(job: JobView) -> JobOut {
             JobState::Cancelled | JobState::Failed => "failed",
         },
         task: match job.which {
-            // The SDKs of Svix refuse a list with a kind that they don't know.
+            // Reuse one of Svix's kinds, because its SDKs reject a list with a kind that they don't know.
             Which::Failed | Which::Waiting(_) => "endpoint.recover",
             Which::Missing => "endpoint.replay",
             Which::Succeeded | Which::Sent | Which::Chosen { .. } => "endpoint.bulk-replay",

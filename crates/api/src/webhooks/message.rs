@@ -1,4 +1,5 @@
-//! Messages: published to the matching endpoints of an application. A payload is kept and sent byte for byte.
+//! Handlers for messages, which are published to the matching endpoints of an application. A payload is stored and sent
+//! byte for byte.
 
 use axum::{
     Json,
@@ -104,7 +105,7 @@ object!(MessageBody {
     transformations_params: "transformationsParams",
 });
 
-/// Reads a message. `at` is the path of the message: empty, or ending in a dot. Messages are kept for `retention_us`.
+/// Parses a message. `at` is its JSON path: empty, or ending in a dot. Messages are kept for `retention_us`.
 pub fn read(validator: &mut Validator, body: MessageBody, at: &str, retention_us: u64) -> Option<NewMessage> {
     const _: () = assert!(MESSAGE_CHANNELS_MAX == 5 && TAGS_MAX == 8);
     let path = |name: &str| format!("{at}{name}");
@@ -147,7 +148,8 @@ pub fn read(validator: &mut Validator, body: MessageBody, at: &str, retention_us
     })
 }
 
-/// Svix's SDK for Java sends every payload in this way, beside an empty `payload`.
+/// Parses a payload from `transformationsParams.rawPayload`. Svix's Java SDK sends every payload this way, along with
+/// an empty `payload`.
 fn raw_payload(validator: &mut Validator, params: Field<RawObject>, path: &str) -> Option<Bytes> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -164,12 +166,12 @@ fn raw_payload(validator: &mut Validator, params: Field<RawObject>, path: &str) 
     payload(validator, field, &format!("{path}.rawPayload"))
 }
 
-/// A field that is given and not `null`.
+/// Returns the field unless it is absent or `null`.
 fn given<T>(field: Field<T>) -> Option<Field<T>> {
     Some(field).filter(|field| !matches!(field, Field::Absent | Field::Null))
 }
 
-/// A payload that is a whole body, checked like one in a call.
+/// Validates a payload that is a whole body, by the same rules as the `payload` field.
 pub fn check_payload(body: &[u8]) -> Result<Bytes, String> {
     let Ok(field) = serde_json::from_slice(body) else { return Err("the body is not JSON".to_owned()) };
     let mut validator = Validator::default();
@@ -209,13 +211,13 @@ impl MessageBody {
     }
 }
 
-/// A message to publish, and the application to create if it doesn't exist.
+/// A parsed publish request: the message, and an application to create if it doesn't exist.
 pub struct Published {
     pub message: NewMessage,
     pub application: Option<CreateApp>,
 }
 
-/// Reads and checks the body of `POST`.
+/// Parses and validates the body of `POST`.
 pub fn parse(body: &[u8], retention_us: u64) -> Result<Published, Problem> {
     let mut validator = Validator::default();
     let mut body: MessageBody = read_tolerantly(body, &mut validator)?;
@@ -246,7 +248,7 @@ pub struct MessageOut {
 }
 
 impl MessageOut {
-    /// The payload byte for byte.
+    /// Returns the payload exactly as it was published.
     pub(super) fn payload_text(&self) -> &str {
         self.payload.get()
     }
@@ -342,7 +344,7 @@ fn outcome(reply: &WebhookReply) -> &'static str {
     }
 }
 
-/// Creates the application that comes with a call, if it doesn't exist. It must be the one that the path names.
+/// Creates the application that is included in a request, if it doesn't exist. It must be the one that the path names.
 pub(super) async fn make(
     app: &App,
     caller: &Caller,
@@ -356,7 +358,7 @@ pub(super) async fn make(
     create_application(app, caller, create, deadline).await
 }
 
-/// Creates an application if it doesn't exist, and the caller may.
+/// Creates an application if it doesn't exist. Fails if the caller lacks the permission.
 pub(crate) async fn create_application(
     app: &App,
     caller: &Caller,

@@ -1,9 +1,9 @@
-//! Webhooks over HTTP, with Svix's API: `/api/v1`, one file per resource. This code checks requests and writes answers.
-//! It makes no decisions about webhooks.
+//! The HTTP handlers for webhooks, compatible with Svix's API at `/api/v1`, one file per resource. They validate
+//! requests and write responses, but make no decisions about webhooks.
 //!
-//! Bodies that describe an object are read tolerantly, because SDKs of other versions send more fields. Filters are
-//! read strictly, because a filter that is ignored selects too much. An endpoint belongs to an application or, if it is
-//! an operational one, to the cluster. Both have the same operations, on two paths.
+//! Bodies that describe an object may have unknown fields, because other SDK versions send more of them. Filters are
+//! parsed strictly, because ignoring a filter would select too much. An endpoint belongs to an application or, if it is
+//! an operational endpoint, to the cluster. Both kinds have the same operations, under different paths.
 
 pub mod app;
 mod app_filter;
@@ -43,7 +43,7 @@ use onceward_http::problem::{Code, Problem, RequestPart};
 pub(crate) use routes::routes;
 pub use url_guard::UrlGuard;
 
-/// The problem for something that a query did not find.
+/// Returns the 404 error for an object that a query did not find.
 fn missing(missing: Missing) -> Problem {
     Problem::not_found(match missing {
         Missing::App => "there is no such application",
@@ -57,7 +57,7 @@ fn missing(missing: Missing) -> Problem {
     })
 }
 
-/// The problem for a change that was refused.
+/// Converts a shard's rejection of a command to an error response.
 fn refused(refusal: Refusal) -> Problem {
     match refusal {
         Refusal::NoApp => missing(Missing::App),
@@ -107,7 +107,7 @@ fn refused(refusal: Refusal) -> Problem {
     }
 }
 
-/// A problem about one field.
+/// Returns a validation error for a single field.
 fn unprocessable(place: RequestPart, field: &str, message: impl Into<String>) -> Problem {
     Problem::invalid_fields(vec![FieldError { field: field.to_owned(), message: message.into() }]).in_place(place)
 }

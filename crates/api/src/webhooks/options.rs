@@ -1,5 +1,5 @@
-//! Reads and writes the options of an endpoint: its filter, its template or preset, its OAuth client and its second
-//! signature.
+//! Parses and serializes the options of an endpoint: its filter, its template or preset, its OAuth client and its
+//! second signature.
 
 use bytes::Bytes;
 use onceward_core::webhooks::{
@@ -61,7 +61,7 @@ object!(OAuthBody {
     resource,
 });
 
-/// The members of an endpoint's body that have its options.
+/// The fields of an endpoint's request body that hold its options.
 pub(super) struct OptionsIn {
     pub filter: Field<RawObject>,
     pub template: Field<Box<RawValue>>,
@@ -70,7 +70,7 @@ pub(super) struct OptionsIn {
     pub second_signature: Field<Object<SecondSignatureBody>>,
 }
 
-/// A client's secret stays in clear until [`prepare`].
+/// Parses the options. An OAuth client secret stays in plaintext until [`prepare`] encrypts it.
 pub(super) fn read(
     validator: &mut Validator,
     OptionsIn { filter, template, preset, oauth, second_signature }: OptionsIn,
@@ -100,7 +100,8 @@ pub(super) fn read(
     }
 }
 
-/// A customer's JSON is part of the endpoint's, so the provider's programs must be able to parse it.
+/// Checks that any JSON parser can read this text. A customer's JSON is embedded in the endpoint's, which the
+/// provider's programs must be able to parse.
 fn readable(json: &str) -> Result<(), String> {
     serde_json::from_str::<Value>(json)
         .map(drop)
@@ -160,7 +161,7 @@ fn one_of<T: Copy>(validator: &mut Validator, field: Field<String>, path: &str, 
     found.map(|(_, choice)| *choice)
 }
 
-/// Vets the token URL, and encrypts the secret.
+/// Checks the token URL with the URL guard, and encrypts the client secret.
 pub(super) async fn prepare(app: &App, oauth: Option<&mut OAuth>, deadline: Instant) -> Result<(), Problem> {
     let Some(oauth) = oauth else { return Ok(()) };
     if let Some(Sealed::Clear(secret)) = &oauth.client_secret {

@@ -1,7 +1,7 @@
-//! Lists, page by page: the parameters of their queries, and the envelope of their answers.
+//! Pagination of lists: their query parameters and their response envelope.
 //!
-//! An iterator is the id of the last item of a page. To go back, it is `-` and the id of the first item. It contains
-//! only a position, so it stays valid whatever is added or removed.
+//! An iterator is a cursor: the id of the last item of a page or, to go backwards, `-` and the id of the first item. It
+//! holds only a position, so it stays valid when items are added or removed.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -28,12 +28,12 @@ use utoipa::ToSchema;
 use super::filter_names::is_meant_as_filter;
 use crate::App;
 
-/// The parameters of a query.
+/// An extractor for the query parameters of a webhook API request. It collects validation errors as they are read.
 pub struct Parameters {
     single: BTreeMap<String, String>,
-    /// `event_types`, which may be a list with commas, or given several times.
+    /// The values of `event_types`, which may be a comma-separated list, or repeated.
     event_types: Vec<String>,
-    /// The names that the operation has asked for.
+    /// The parameter names that the handler has read, for error messages.
     known: Vec<&'static str>,
     pub validator: Validator,
 }
@@ -63,13 +63,13 @@ impl FromRequestParts<App> for Parameters {
 }
 
 impl Parameters {
-    /// The value of a parameter. An empty one counts as absent.
+    /// Removes a parameter and returns its value. An empty value counts as absent.
     pub fn take(&mut self, name: &'static str) -> Option<String> {
         self.known.push(name);
         self.single.remove(name).filter(|value| !value.is_empty())
     }
 
-    /// A parameter as a `T`. `allowed` completes "must be …".
+    /// Parses a parameter as a `T`. `allowed` describes valid values in the error message, after "must be".
     pub fn parsed<T>(&mut self, name: &'static str, allowed: &str, parse: impl FnOnce(&str) -> Option<T>) -> Option<T> {
         let value = self.take(name)?;
         let parsed = parse(&value);
@@ -88,14 +88,15 @@ impl Parameters {
         flag.unwrap_or(default)
     }
 
-    /// A parameter that is one of these words.
+    /// Parses a parameter that must be one of `words`.
     pub fn one_of(&mut self, name: &'static str, words: &[&'static str]) -> Option<&'static str> {
         self.parsed(name, &format!("one of {}", words.join(", ")), |value| {
             words.iter().copied().find(|word| *word == value)
         })
     }
 
-    /// Checks `expanded_statuses`. It says how the status 4 is shown, which no attempt or delivery has here.
+    /// Validates `expanded_statuses`, and ignores it. In Svix it controls how status 4 (canceled) is shown, which no
+    /// attempt or delivery has here.
     pub fn expanded_statuses(&mut self) {
         self.flag("expanded_statuses", false);
     }
@@ -116,7 +117,7 @@ impl Parameters {
         order.unwrap_or(default)
     }
 
-    /// `iterator`: the position at which to continue, and whether to go backwards.
+    /// Parses `iterator` into the position at which to continue, and whether to go backwards.
     pub fn iterator<T>(&mut self, parse: impl FnOnce(&str) -> Option<T>) -> (Option<T>, bool) {
         let allowed = "the iterator or prevIterator of another page of this list";
         let read = self.parsed("iterator", allowed, |value| match value.strip_prefix('-') {
@@ -126,13 +127,13 @@ impl Parameters {
         read.unwrap_or((None, false))
     }
 
-    /// The requested page of a list whose items have ids.
+    /// Parses the pagination parameters of a list whose items have ids.
     pub fn page(&mut self, descending: bool, parse: impl FnOnce(&str) -> Option<Id>) -> PageIn {
         let (cursor, backwards) = self.iterator(parse);
         PageIn { cursor, backwards, descending, limit: self.limit() }
     }
 
-    /// The filter of a list of messages, or of attempts to deliver them.
+    /// Parses the filter parameters for a list of messages or of delivery attempts.
     pub fn messages(&mut self) -> MessageFilter {
         MessageFilter {
             event_types: self.event_types(),
@@ -168,7 +169,8 @@ impl Parameters {
         Some(text)
     }
 
-    /// An instant in display time. In a query, a plus that wasn't encoded is a space.
+    /// Parses a timestamp into wall-clock milliseconds. It accepts a space before the offset, because an unencoded `+`
+    /// in a query becomes one.
     pub fn instant(&mut self, name: &'static str) -> Option<u64> {
         self.parsed(name, INSTANT_ALLOWED, |value| {
             wall_ms_of(value).or_else(|| {
@@ -178,7 +180,7 @@ impl Parameters {
         })
     }
 
-    /// Returns `read` if all parameters are valid. An unknown one is refused if it is meant as a filter.
+    /// Returns `read` if all parameters are valid. An unknown parameter is rejected if it looks like a filter.
     pub fn finish<T>(mut self, read: T) -> Result<T, Problem> {
         let unknown = self.single.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.as_str());
         for name in
@@ -197,20 +199,20 @@ impl Parameters {
 
 pub const INSTANT_ALLOWED: &str = "an instant like 2026-01-02T03:04:05Z";
 
-/// Reads an instant as Svix does: RFC 3339, also with spaces, with `UTC`, or without the colon of the offset.
+/// Parses a timestamp as Svix does: RFC 3339, but also with spaces, with `UTC`, or without the colon in the offset.
 pub fn wall_ms_of(text: &str) -> Option<u64> {
     let at: DateTime<Utc> = text.parse().ok()?;
-    // Nothing here is older than 1970.
+    // Clamp times before 1970 to 0, because nothing stored is that old.
     Some(u64::try_from(at.timestamp_millis()).unwrap_or(0))
 }
 
-/// The instant some days ago, and five minutes more for callers who count from now.
+/// Returns the time `days` days ago, with five minutes of slack for callers that compute it from their own "now".
 pub fn days_ago_ms(days: u64) -> u64 {
     let before = SystemTime::now() - Duration::from_secs(days * 86_400 + 300);
     before.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
 
-/// Accepts only digits. `parse` would also accept a sign.
+/// Parses a number that consists only of digits. `str::parse` would also accept a sign.
 pub fn number(text: &str) -> Option<u32> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
@@ -231,8 +233,8 @@ pub struct ListBody<T> {
 }
 
 impl<T> ListBody<T> {
-    /// Puts a page into its envelope. `id` gives the position of an item, `text` writes it into an iterator, and `body`
-    /// makes the item's JSON.
+    /// Wraps a page in the response envelope. `id` returns an item's position, `text` formats a position as an
+    /// iterator, and `body` converts an item to its JSON form.
     pub fn new<V, Cursor: Clone>(
         page: Page<V, Cursor>,
         backwards: bool,
@@ -241,9 +243,9 @@ impl<T> ListBody<T> {
         body: impl FnMut(V) -> T,
     ) -> ListBody<T> {
         let (first, last) = (page.items.first().map(&id), page.items.last().map(&id));
-        // If rows after the last item were searched as well, the next page begins after them, and the way back includes
-        // them. But if none of these can match, the next page begins after the last item, for callers without the
-        // filter.
+        // If the shard scanned rows beyond the last item, the next page begins after those rows, and the previous-page
+        // cursor includes them. But if the list is done, the next page begins after the last item, which suits callers
+        // that drop the filter.
         let searched = page.cursor.filter(|_| !page.done || last.is_none());
         let (first, last) = match backwards {
             true => (searched.clone().or(first), last.or(searched)),
@@ -264,7 +266,7 @@ mod tests {
 
     use super::*;
 
-    /// This happens in a filtered list, when thousands of rows were searched and none matched.
+    /// An empty page occurs in a filtered list, when thousands of rows were scanned and none matched.
     #[test]
     fn an_empty_page_leads_on_and_back() {
         let MessageId(id) = MessageId::parse("msg_0000000000000000000000000Ab").unwrap();

@@ -1,7 +1,7 @@
-//! Polling: receivers that can't be called read their messages here.
+//! Handlers for polling, by which receivers that can't be called fetch their messages.
 //!
-//! A consumer is a name for which the cluster remembers how far it has come. It reads a batch, processes it, and
-//! commits. If it dies in between, the same messages come again.
+//! A consumer is a name for which the cluster stores an offset. It reads a batch, processes it, and commits. If it
+//! crashes before the commit, it gets the same messages again.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -37,7 +37,7 @@ use super::{
 };
 use crate::App;
 
-/// The name of a consumer in a path.
+/// A consumer's name, parsed from the path.
 pub struct Consumer(Name);
 
 impl Segment for Consumer {
@@ -95,7 +95,7 @@ fn with_headers(app: &App, found: PolledMessage, keys: &[SigningKey], timestamp_
     PolledMessageOut { message, offset: number, headers, body }
 }
 
-/// The parameters that all reads have.
+/// The query parameters that all polling requests share.
 struct Wanted {
     iterator: Option<u64>,
     limit: u32,
@@ -227,7 +227,7 @@ pub async fn poll_as_consumer(
     Ok(Json(out(&app, polled)?))
 }
 
-/// Moves a consumer. Returns the number behind which it goes on.
+/// Moves a consumer's offset. Returns the sequence number after which it continues reading.
 async fn go(
     app: &App,
     (owner, endpoint): (AppRef, EndpointRef),

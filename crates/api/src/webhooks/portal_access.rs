@@ -1,4 +1,4 @@
-//! Links that open the portal, where a customer manages the endpoints of one application.
+//! Handlers for links to the portal, where a customer manages the endpoints of one application.
 
 use std::time::Duration;
 
@@ -63,14 +63,14 @@ object!(PortalAccessBody {
     session_id: "sessionId"
 });
 
-/// What a link is for.
+/// A validated request for a portal link.
 pub struct PortalAccess {
     pub application: Option<CreateApp>,
     pub feature_flags: Vec<Name>,
     pub expiry_s: u64,
 }
 
-/// Reads and checks the body.
+/// Parses and validates the request body.
 pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
     const _: () = assert!(FILTER_MAX == 100 && WEEK_S == 604_800);
     let mut validator = Validator::default();
@@ -86,7 +86,7 @@ pub fn parse(body: &[u8]) -> Result<PortalAccess, Problem> {
     validator.optional(body.session_id, || "sessionId".to_owned(), "a string");
     let application = app::to_create(&mut validator, body.application, "");
     let flags = match body.feature_flags {
-        // As Svix's SDKs send it.
+        // Accept an empty list, because Svix's SDKs send one.
         Field::Given(flags) if flags.count == 0 => None,
         given => Describes::Whole.kept(given, |field| fields::names(&mut validator, field, "featureFlags")),
     };
@@ -167,7 +167,8 @@ fn link(app: &App, headers: &HeaderMap, token: String) -> Json<PortalAccessOut> 
     Json(PortalAccessOut { url: format!("{}/portal#{token}", base(app, headers)), token })
 }
 
-/// Where customers reach this cluster: the configured address, or the one that this call came to.
+/// Returns the base URL at which customers reach this cluster: the configured one, or else the host that this request
+/// was sent to.
 fn base(app: &App, headers: &HeaderMap) -> String {
     if let Some(url) = &app.webhooks.portal_url {
         return url.trim_end_matches('/').to_owned();

@@ -1,4 +1,4 @@
-//! Makes the tokens of customers. [`onceward_http::auth::customer`] has their format, and recognises them.
+//! Creates portal tokens for customers. [`onceward_http::auth::customer`] defines their format and authenticates them.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ use tokio::time::Instant;
 use super::call::change;
 use crate::App;
 
-/// Draws the secret part of a new token.
+/// Generates the random secret part of a new token.
 fn draw() -> String {
     BASE64_URL_SAFE_NO_PAD.encode([OsEntropy.nonce(), OsEntropy.nonce()].map(u128::to_le_bytes).concat())
 }
 
-/// Makes a token for the portal of one application.
+/// Creates a token for the portal of one application.
 pub async fn create(
     app: &App,
     owner: AppRef,

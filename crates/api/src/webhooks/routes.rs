@@ -1,4 +1,4 @@
-//! The operations of Svix's API, what each requires of its caller, and how it is audited.
+//! The route table of Svix's API: each operation, the permission that it requires, and how it is audited.
 
 use onceward_http::{
     Routes,
@@ -94,7 +94,8 @@ pub(crate) fn routes(state: &App) -> Routes {
     others.merge(of_apps).merge(of_cluster.modified(&OperationalEndpoints))
 }
 
-/// The operations on endpoints. An application has them, and so does the cluster.
+/// Returns the routes for endpoints. They are mounted both for applications and for the cluster's operational
+/// endpoints.
 fn endpoints(state: &App, access: Access, section: Section) -> Routes {
     routes! { state;
         endpoint::list_endpoints => access, Unaudited;
@@ -111,13 +112,14 @@ fn endpoints(state: &App, access: Access, section: Section) -> Routes {
     }
 }
 
-/// The path for the cluster's endpoints that stands for this path of an application's, if there is one.
+/// Maps the path of an application's endpoint to the corresponding path for operational endpoints, if there is one.
 fn operational(path: &str) -> Option<&'static str> {
     let rest = path.strip_prefix("/api/v1/app/{app_id}/endpoint")?;
     OPERATIONAL_ENDPOINTS.into_iter().find(|path| path.strip_prefix(OPERATIONAL_ENDPOINTS[0]) == Some(rest))
 }
 
-/// Repeats the descriptions of endpoints for the operational ones of the cluster, whose paths name no application.
+/// Copies the OpenAPI descriptions of the endpoint operations to the paths of operational endpoints, which have no
+/// application parameter.
 struct OperationalEndpoints;
 
 impl Modify for OperationalEndpoints {

@@ -1,4 +1,4 @@
-//! Checks messages against the JSON schemas of their types, if these ask for it.
+//! Validates message payloads against the JSON schemas of their event types, for the types that enable it.
 
 mod backtracking;
 pub mod dialect;
@@ -19,30 +19,30 @@ use serde_json::Value;
 
 use crate::bounds::PAYLOAD_DEPTH_MAX;
 
-/// The largest compiled pattern of a schema. Larger ones would take long to match.
+/// The maximum compiled size of a regular expression in a schema. Larger ones would take too long to match.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
-/// The longest reason in an error. The validator's sentences fit, but they may list any number of names.
+/// The maximum length of an error message. The validator's messages fit, except when they list many names.
 const REASON_CHARS_MAX: usize = 200;
 
-/// The schemas of this node. They are compiled when the first message needs them.
+/// This node's cache of event type schemas. Each is compiled when the first message needs it.
 #[derive(Default)]
 pub struct Schemas(ArcSwap<Known>);
 
 #[derive(Default)]
 struct Known {
-    /// The revision of the event types. `None`: they were never read.
+    /// The revision of the event types in this snapshot, or `None` if they were never read.
     revision: Option<u64>,
     types: HashMap<Name, Schema>,
 }
 
 struct Schema {
     versions: String,
-    /// `None`: there is nothing to check.
+    /// The compiled newest version, or `None` if there is nothing to validate against.
     compiled: OnceLock<Option<Compiled>>,
 }
 
 impl Schemas {
-    /// An error completes "the payload …".
+    /// Validates a message's payload. The error text continues a sentence that begins with "the payload".
     pub fn check(&self, service: &dyn Service, message: &NewMessage) -> Result<(), String> {
         let known = self.now(service);
         let Some(schema) = known.types.get(&message.event_type) else { return Ok(()) };
@@ -64,7 +64,7 @@ impl Schemas {
     }
 }
 
-/// The schemas of an event type, the newest first: by number, and those without one last.
+/// Returns the schemas of an event type by version, highest number first. Versions that aren't numbers come last.
 pub fn versions(schemas: &str) -> Vec<(String, Value)> {
     let Ok(Value::Object(versions)) = serde_json::from_str(schemas) else { return Vec::new() };
     let mut versions: Vec<(String, Value)> = versions.into_iter().collect();
@@ -72,27 +72,27 @@ pub fn versions(schemas: &str) -> Vec<(String, Value)> {
     versions
 }
 
-/// What is wrong with the schemas of an event type, by version.
+/// Returns the compile errors of an event type's schemas, each with its version.
 pub fn errors(schemas: &str) -> Vec<(String, String)> {
     let versions = versions(schemas).into_iter();
     versions.filter_map(|(version, schema)| Some((version, Compiled::new(&schema).err()?))).collect()
 }
 
-/// A schema that is ready to check values.
+/// A compiled JSON schema.
 pub struct Compiled {
     validator: Validator,
     /// Whether one of its patterns needs the backtracking engine.
     backtracks: bool,
-    /// Deeper values could overflow the stack.
+    /// The maximum nesting depth of a value to validate. Deeper values could overflow the stack.
     depth_max: usize,
 }
 
 impl Compiled {
-    /// The error says what is wrong with the schema.
+    /// Compiles a schema, or returns what is wrong with it.
     pub fn new(schema: &Value) -> Result<Compiled, String> {
         let mut standard = schema.clone();
         dialect::standardize(&mut standard);
-        // A `$ref` may point at a keyword that was moved. Then the schema counts as it was written.
+        // A `$ref` may point at a keyword that standardizing has moved. In that case, use the schema as it was written.
         Compiled::as_written(&standard).or_else(|error| Compiled::as_written(schema).map_err(|_| error))
     }
 
@@ -105,7 +105,7 @@ impl Compiled {
         Ok(Compiled { validator, backtracks: true, depth_max })
     }
 
-    /// The error says why the value doesn't match.
+    /// Validates a value, or returns why it doesn't match.
     pub fn check(&self, value: &Value) -> Result<(), String> {
         if self.depth_max < PAYLOAD_DEPTH_MAX && nesting::is_deeper(value, self.depth_max) {
             return Err(format!("the schema is nested so deeply that it can check only {} levels", self.depth_max));
@@ -115,12 +115,12 @@ impl Compiled {
     }
 }
 
-/// Patterns are matched in linear time, and nothing is fetched from elsewhere.
+/// Returns validator options that match patterns in linear time and never fetch remote schemas.
 fn linear() -> ValidationOptions<'static> {
     jsonschema::options().with_pattern_options(PatternOptions::regex().size_limit(PATTERN_BYTES_MAX)).offline()
 }
 
-/// An error, without the values that it is about.
+/// Formats a validation error without the offending values.
 fn told(error: &ValidationError<'_>) -> String {
     let place = error.instance_path().to_string();
     let what: String = error.masked().to_string().chars().take(REASON_CHARS_MAX).collect();

@@ -1,4 +1,5 @@
-//! Reads and writes an endpoint's second signature: that of a former sender, beside the standard one.
+//! Parses and serializes an endpoint's second signature, which imitates a previous webhook sender and is sent in
+//! addition to the standard one.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -41,7 +42,7 @@ pub struct SecondSignatureBody {
 
 object!(SecondSignatureBody { provider, scheme, secret });
 
-/// The secret stays in clear until [`prepare`].
+/// Parses a second signature. Its secret stays in plaintext until [`prepare`] encrypts it.
 pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Option<SecondSignature> {
     let provider = validator.optional(body.provider, || format!("{FIELD}.provider"), "a name like \"stripe\"");
     let scheme = validator.optional(body.scheme, || format!("{FIELD}.scheme"), "an object");
@@ -50,7 +51,8 @@ pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Opti
     });
     let signed_by = match (provider, scheme) {
         (Some(name), None) => SignedBy::provider(&name),
-        // The response of a GET has the members in this order, and sending it back must change nothing.
+        // Normalize the order of the members to that of a GET response, so that sending the response back changes
+        // nothing.
         (None, Some(json)) => SignedBy::Scheme(
             serde_json::from_str(json.text()).map_or(json.text().to_owned(), |it: Value| it.to_string()),
         ),
@@ -61,7 +63,7 @@ pub(super) fn read(validator: &mut Validator, body: SecondSignatureBody) -> Opti
     };
     let scheme = usable(&signed_by).map_err(|why| validator.refuse(path(&signed_by), why)).ok()?;
     if let Some(secret) = &secret {
-        // The receiver has it without the line end that a file may have added.
+        // Reject a trailing newline from a file: the receiver's copy of the secret doesn't have it.
         let has_control = secret.contains(char::is_control).then_some("must have no line end or control character");
         has_control.or(scheme.key(secret.as_bytes()).err()).into_iter().for_each(|why| validator.refuse(SECRET, why));
     }
@@ -91,7 +93,7 @@ fn is_taken(name: &str) -> String {
     format!("would replace {name}, a header that deliveries or connections use themselves")
 }
 
-/// Checks what depends on the owner and on the settings, and encrypts the secret.
+/// Runs the checks that depend on the endpoint's owner and on the settings, and encrypts the secret.
 pub(super) fn prepare(app: &App, owner: &AppRef, signature: Option<&mut SecondSignature>) -> Result<(), Problem> {
     let Some(SecondSignature { signed_by, secret }) = signature else { return Ok(()) };
     if *owner == AppRef::Operational {

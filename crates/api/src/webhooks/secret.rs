@@ -1,4 +1,4 @@
-//! The secrets that sign an endpoint's deliveries: reading and rotating them. Nothing else in the API shows them.
+//! Handlers that read and rotate the secret that signs an endpoint's deliveries. No other API call reveals it.
 
 use axum::{Json, extract::State};
 use base64::{
@@ -33,9 +33,9 @@ use super::{
 };
 use crate::App;
 
-/// The beginning of such a secret (<https://www.standardwebhooks.com>).
+/// The prefix of an HMAC secret (<https://www.standardwebhooks.com>).
 const PREFIX: &str = "whsec_";
-/// The beginning of an Ed25519 key, and of its public half.
+/// The prefixes of an Ed25519 private key and of its public key.
 const PRIVATE_PREFIX: &str = "whsk_";
 const PUBLIC_PREFIX: &str = "whpk_";
 /// Accepts base64 with and without padding.
@@ -44,11 +44,11 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Reads a secret from the caller. Errors about it never quote it.
+/// Parses a secret that the caller has supplied. Error messages never quote it.
 pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) -> Option<SigningKey> {
     let allowed = "a string: whsec_ and 24 to 75 bytes in base64, or whsk_ and an Ed25519 key pair in base64";
     let text = match field {
-        // A value of another type may have been meant as a secret, too.
+        // Don't quote a value of the wrong type either, because it may have been meant as a secret.
         Field::Wrong(_) => {
             validator.refuse(path, format!("must be {allowed}"));
             return None;
@@ -67,14 +67,14 @@ pub(super) fn read(validator: &mut Validator, field: Field<String>, path: &str) 
         return None;
     };
     let key = Bytes::from(key);
-    // Only the length is checked here.
+    // This call only validates the length.
     Secret::new(SecretKind::Hmac, Sealed::Clear(key.clone()))
         .map_err(|error| validator.refuse(path, error.to_string()))
         .ok()?;
     Some(SigningKey { kind: SecretKind::Hmac, key })
 }
 
-/// A new secret.
+/// Generates a random HMAC secret.
 pub fn draw() -> SigningKey {
     let bytes = [OsEntropy.nonce(), OsEntropy.nonce()].map(u128::to_le_bytes).concat();
     SigningKey { kind: SecretKind::Hmac, key: Bytes::copy_from_slice(&bytes[..SECRET_BYTES_DEFAULT]) }
@@ -93,7 +93,7 @@ pub struct RotateBody {
 
 object!(RotateBody { key, grace_period_seconds: "gracePeriodSeconds" });
 
-/// Reads and checks the body: the new secret, if there is one, and the grace period in seconds.
+/// Parses and validates the request body. Returns the new secret, if one is given, and the grace period in seconds.
 pub fn parse(body: &[u8]) -> Result<(Option<SigningKey>, u64), Problem> {
     const _: () = assert!(GRACE_SECONDS_MAX == 604_800);
     let mut validator = Validator::default();
@@ -133,13 +133,13 @@ pub async fn get_secret(
     Ok(Json(SecretOut { key: newest(&app, owner, endpoint, deadline).await? }))
 }
 
-/// The newest secret of an endpoint as its receiver needs it.
+/// Returns an endpoint's newest secret, in the form that its receiver needs to verify signatures.
 pub async fn newest(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: Instant) -> Result<String, Problem> {
     let secret = ask(app, WebhookQuery::Secret { app: owner, endpoint }, deadline).await?;
     let SigningKey { kind, key } = open_secret(app, &secret)?;
     let (prefix, key) = match kind {
         SecretKind::Hmac => (PREFIX, &key[..]),
-        // The receiver needs the public half only.
+        // The receiver needs only the public key.
         SecretKind::Ed25519 => (PUBLIC_PREFIX, &key[ED25519_BYTES / 2..]),
     };
     Ok(format!("{prefix}{}", STANDARD.encode(key)))
@@ -195,7 +195,8 @@ pub async fn rotate(
     let (grace_us, retention_us) = (grace_s * 1_000_000, app.webhooks.retention_us());
     let rotate = RotateSecret { app: of, endpoint: endpoint.clone(), secret, grace_us, retention_us };
     change::<()>(app, Action::RotateSecret(rotate), request, deadline).await?;
-    // Read, as a repeated call did not set what it drew. That it can't be read does not say that nothing was done.
+    // Read the secret back, because a retried call doesn't store the one that it generated. If the read fails, the
+    // rotation has still happened, so don't respond with 503.
     let read = newest(app, owner, endpoint, deadline).await;
     read.map_err(|_| Problem::new(Code::OutcomeUnknown, "it is rotated, and could not be read; read it again"))
 }

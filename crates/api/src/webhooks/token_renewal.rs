@@ -1,6 +1,7 @@
-//! Lets a test message renew a refused OAuth token at once, because that is how a customer checks a repair.
+//! Lets a test message renew a rejected OAuth token without waiting for the cooldown, because that is how a customer
+//! verifies a fix.
 //!
-//! Its delivery looks like any other, so the nodes are told before it is published.
+//! The test message's delivery looks like any other, so all nodes are notified before it is published.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -13,7 +14,8 @@ use tokio::time::Instant;
 use super::call::ask;
 use crate::App;
 
-/// The message to the nodes is this and an endpoint. A node of an older release ignores it.
+/// The prefix of the notification to the nodes, which is followed by the encoded endpoint. Nodes of older releases
+/// ignore it.
 const ALLOW: &[u8] = b"renew token!";
 
 pub(super) async fn allow(app: &App, owner: &AppRef, endpoint: &EndpointRef, until: Instant) -> Result<(), Problem> {
@@ -27,7 +29,7 @@ pub(super) async fn allow(app: &App, owner: &AppRef, endpoint: &EndpointRef, unt
     Ok(())
 }
 
-/// Returns this node's answer, if the message is the one of this module.
+/// Handles a renewal notification from a node. Returns `None` if the message is of another kind.
 pub fn answer(app: &App, message: &[u8]) -> Option<Bytes> {
     app.dispatch.get()?.end_token_cooldown(codec::decode(message.strip_prefix(ALLOW)?).ok()?);
     Some(Bytes::new())

@@ -1,16 +1,17 @@
-//! Decides whether an endpoint may have a URL, before it is stored. The address is checked again before each
+//! Checks whether a URL is allowed for an endpoint, before it is stored. The address is checked again before each
 //! connection.
 
 use futures::future::BoxFuture;
 use onceward_dispatch::Sender;
 
-/// The rules for the URLs of endpoints.
+/// The rules for which URLs endpoints may have.
 pub trait UrlGuard: Send + Sync + 'static {
-    /// An error is the reason against the URL, for people. It completes "the url …".
+    /// Checks whether webhooks may be sent to `url`. The error is a message for users, and continues a sentence that
+    /// begins with "the url".
     fn vet<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>>;
 }
 
-/// The sender knows where webhooks may go.
+/// Delegates to the webhook sender, which has the rules for allowed destinations.
 impl UrlGuard for Sender {
     fn vet<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { self.check_url(url).await.map(drop).map_err(|error| error.to_string()) })

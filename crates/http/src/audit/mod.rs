@@ -1,7 +1,8 @@
-//! Records who changes the configuration or reads a secret, in the API and on the pages alike.
+//! The audit log's hooks. They record who changes the configuration or reads a secret, both in the API and on the HTML
+//! pages.
 //!
-//! Each operation and page says how it is [`Audited`]. A change is recorded before its handler acts and again with its
-//! outcome, so that it leaves a trace if the node is killed. A secret is recorded before it is sent.
+//! Each operation and page declares its [`AuditMode`]. A change is recorded before its handler runs, so that it leaves
+//! a trace if the node is killed, and again with its outcome. Reading a secret is recorded before the secret is sent.
 
 mod recorder;
 
@@ -30,11 +31,11 @@ use crate::{
     request_id, svix,
 };
 
-/// Says how an operation or a page is audited. The section is that of a caller who has the right, and is bound to no
-/// account.
+/// How an operation or a page is audited. The log section applies to a caller that has the permission and is not bound
+/// to an account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Audited {
-    /// The call is data traffic, or it changes nothing and shows no secret.
+    /// The call is data traffic, or it neither changes anything nor reveals a secret.
     Unaudited,
     Change(Section),
     Secret(Section),
@@ -44,18 +45,19 @@ tokio::task_local! {
     static CALL: Arc<Call>;
 }
 
-/// An audited call that is under way.
+/// The state of an audited call in progress.
 struct Call {
     audited: Audited,
     context: Arc<Context>,
-    /// The call waits this long for each of its events to be replicated.
+    /// How long the call waits for each of its events to be replicated.
     wait: Duration,
     draft: Mutex<Draft>,
 }
 
 struct Draft {
     event: Event,
-    /// `None` until the caller is known. Anybody could fill the log with the calls of strangers.
+    /// The log section, or `None` until the caller is identified. Unauthenticated calls aren't logged, because anybody
+    /// could flood the log with them.
     section: Option<Section>,
     started: Option<Storing>,
 }
@@ -75,7 +77,7 @@ impl Call {
             about: Vec::new(),
             status: None,
         };
-        // A call with a wrong header is refused at once.
+        // An invalid timeout header needs no wait, because the call is rejected at once.
         let wait = requested_timeout(request.headers()).unwrap_or_default() / AUDIT_WAIT_DIVISOR;
         Call { audited, context, wait, draft: Mutex::new(Draft { event, section: None, started: None }) }
     }
@@ -97,8 +99,8 @@ impl Call {
     }
 }
 
-/// Runs the handler `answer`, and writes an audit entry with its status. Nothing is written unless the handler has
-/// called [`identified`].
+/// Runs the handler `answer`, and writes an audit event with its status. Nothing is written unless the handler has
+/// called [`set_caller`].
 pub(crate) async fn around<F>(audited: Audited, request: Request, answer: impl FnOnce(Request) -> F) -> Response
 where
     F: Future<Output = Response>,
@@ -107,22 +109,22 @@ where
     let is_webhooks = svix::is_webhooks(request.uri().path());
     let mut response = CALL.scope(call.clone(), answer(request)).await;
     if is_webhooks {
-        // This may change the status.
+        // Rewrite first, because that may change the status.
         response = svix::rewrite(response);
     }
-    // A page may show a problem with the status 200.
+    // Prefer the problem's status, because a page may show an error in a 200 response.
     let status = response.extensions().get::<Problem>().map_or(response.status(), |problem| problem.status);
     call.record(Some(status)).await;
     response
 }
 
-/// The layer around an audited page.
+/// The middleware for an audited page.
 pub(crate) async fn page(State(audited): State<Audited>, request: Request, next: Next) -> Response {
     around(audited, request, |request| next.run(request)).await
 }
 
-/// Says who makes the call, and whether it has the right. Await this before anything is changed. It does nothing if the
-/// call is not audited.
+/// Records who makes the call, and whether they have the permission. Await this before changing anything. It does
+/// nothing if the call is not audited.
 pub async fn identified(caller: &Caller, has_right: bool) {
     let Ok(call) = CALL.try_with(Arc::clone) else { return };
     let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited else { return };
@@ -140,9 +142,9 @@ pub async fn identified(caller: &Caller, has_right: bool) {
     }
 }
 
-/// Adds a name to the event of the call, because its path lacks it. Never pass a secret.
+/// Adds a named value that the path lacks to the current call's audit event. Never pass a secret.
 pub fn about(name: &'static str, value: impl Display) {
-    // Not every call is audited.
+    // Do nothing if the call is not audited.
     let _ = CALL.try_with(|call| {
         let about = &mut call.draft().event.about;
         about.retain(|(known, _)| known != name);

@@ -1,5 +1,5 @@
-//! Brings events to the system shard. A call waits only briefly for that, and never fails because of it: an event that
-//! is not replicated in time is written to this node's log before the call goes on.
+//! Replicates audit events to the system shard. A call waits only briefly for that, and never fails because of it: an
+//! event that is not replicated in time is written to this node's log before the call continues.
 
 use std::{
     sync::{
@@ -27,19 +27,19 @@ use tracing::warn;
 
 use crate::bounds::{AUDIT_BACKLOG_MAX, AUDIT_IN_FLIGHT_MAX, AUDIT_RETRY_FOR, AUDIT_RETRY_PAUSE, DEADLINE_MS_MAX};
 
-/// The task that stores an event. It returns the event's number.
+/// A handle to the task that stores an event. The task returns the event's number.
 pub(super) type Storing = JoinHandle<Option<u64>>;
 
 pub(crate) struct Recorder {
     service: Arc<dyn Service>,
-    /// Each section has its own, so that the events of tenants don't hold up those of operators.
+    /// One queue for each section, so that tenants' events don't delay those of operators.
     lanes: [Arc<Lane>; Section::ALL.len()],
 }
 
 struct Lane {
     backlog: Arc<Semaphore>,
     in_flight: Semaphore,
-    /// An event was late, and none was stored since. Calls don't wait then.
+    /// Whether an event has missed its wait and none has been stored since. While this is set, calls don't wait.
     is_late: AtomicBool,
 }
 
@@ -52,8 +52,8 @@ impl Recorder {
         Recorder { service, lanes: Section::ALL.map(lane) }
     }
 
-    /// Returns when the event is replicated or in this node's log, at the latest after `wait`. It replaces the one that
-    /// `started` stores.
+    /// Records an event. Returns when it is replicated or, after `wait` at the latest, written to this node's log. The
+    /// event replaces the one that the task `started` stores.
     pub(super) async fn record(
         &self,
         section: Section,
@@ -74,7 +74,7 @@ impl Recorder {
         let (tell, stored) = oneshot::channel();
         let mut command = AuditCommand { section, event: Box::new(event.clone()), replaces: None, is_resent: false };
         let (service, its_lane, until) = (self.service.clone(), lane.clone(), Instant::now() + AUDIT_RETRY_FOR);
-        // The task goes on when the caller has its answer, or has hung up.
+        // The task keeps running after the caller has got its response or has disconnected.
         let storing = tokio::spawn(async move {
             let _room = room;
             if let Some(started) = started {
@@ -95,7 +95,7 @@ impl Recorder {
 }
 
 impl Lane {
-    /// Tries until the event is stored, and returns its number. `tell` hears of it only if the first try succeeds.
+    /// Retries until the event is stored, and returns its number. `notify` is signalled only if the first try succeeds.
     async fn store(&self, service: &dyn Service, command: &mut AuditCommand, tell: oneshot::Sender<()>) -> u64 {
         let mut tell = Some(tell);
         let _turn = self.in_flight.acquire().await.expect("nobody closes it");
@@ -115,8 +115,8 @@ impl Lane {
     }
 }
 
-/// Returns when the line is written, unless standard error stalls. The log quotes and escapes each text, so none can
-/// forge a line.
+/// Writes the event to this node's log, and waits until the line is flushed, unless standard error stalls. The logger
+/// quotes and escapes each field, so none can forge a line.
 async fn log(section: Section, event: &Event, why: &str) {
     warn!(
         why,

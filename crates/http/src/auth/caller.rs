@@ -1,4 +1,4 @@
-//! The caller of a request: what its token may do, and whose data it may access.
+//! The caller of a request: the permissions of its token, and whose data it may access.
 
 use std::sync::Arc;
 
@@ -16,21 +16,23 @@ use crate::problem::{Code, Problem};
 /// What an operation requires of its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// Nothing, not even a token.
+    /// No token is required.
     Open,
-    /// Any token.
+    /// Any valid token.
     AnyToken,
-    /// A token with this right. It may be bound to an account: the handler checks whose data the request is about.
+    /// A token with this permission. It may be bound to an account, so the handler must check whose data the request is
+    /// about.
     Right(Right),
-    /// Like [`Access::Right`]. Customers may use it, too, for their own endpoints.
+    /// Like [`Access::Permission`], but customers with a portal token may also call it, for their own endpoints.
     Customer(Right),
-    /// Like [`Access::Right`], for a proxy that asks about a request of its client. See [`super::OWN_AUTHORIZATION`].
+    /// Like [`Access::Permission`], for a proxy that asks whether its client's request may pass. See
+    /// [`super::PROXY_TOKEN_HEADER`].
     Proxy(Right),
-    /// A token with this right that is bound to no account, because the operation concerns all accounts.
+    /// A token with this permission that is not bound to an account, because the operation concerns all accounts.
     Unbound(Right),
-    /// Like [`Access::Unbound`], with either of these rights.
+    /// Like [`Access::Unbound`], with either of these permissions.
     Either(Right, Right),
-    /// A token with this right or with `support`. Unlike with [`Access::Either`], it may be bound to an account.
+    /// A token with this permission or with `support`. Unlike with [`Access::Either`], it may be bound to an account.
     OrSupport(Right),
 }
 
@@ -40,7 +42,7 @@ impl From<Right> for Access {
     }
 }
 
-/// A configured token.
+/// An API token from the settings, or a customer's portal token.
 #[derive(Debug)]
 pub(super) struct Token {
     pub(super) name: String,
@@ -49,11 +51,11 @@ pub(super) struct Token {
     /// If set, the token is for this account only.
     account: Option<Account>,
     pub(super) expires_at: Option<Expiry>,
-    /// Set if it is a customer's token, which comes from the portal and not from the configuration.
+    /// Set for a customer's portal token, which is not in the settings.
     portal: Option<Portal>,
 }
 
-/// A customer's token.
+/// The id and the feature flags of a customer's portal token.
 #[derive(Debug)]
 struct Portal {
     id: PortalTokenId,
@@ -74,7 +76,7 @@ impl From<&TokenSettings> for Token {
     }
 }
 
-/// The caller of a request. The default is a caller of a node without tokens, who may do everything.
+/// The authenticated caller of a request. The default value may do everything, and is used on a node without tokens.
 #[derive(Debug, Clone, Default)]
 pub struct Caller(Option<Arc<Token>>);
 
@@ -83,7 +85,7 @@ impl Caller {
         Caller(Some(token))
     }
 
-    /// A customer, whose token was recognised.
+    /// Returns the caller for an authenticated portal token.
     pub fn customer(id: PortalTokenId, token: PortalTokenView) -> Caller {
         let account = token.app.account();
         Caller::with(Arc::new(Token {
@@ -100,7 +102,7 @@ impl Caller {
         self.0.as_ref()?.portal.as_ref()
     }
 
-    /// The customer's token that the request was made with.
+    /// Returns the id of the portal token that the request was made with, if any.
     pub fn portal_token(&self) -> Option<PortalTokenId> {
         Some(self.portal()?.id)
     }
@@ -115,7 +117,8 @@ impl Caller {
         }
     }
 
-    /// Whether an event type is shown. Customers don't see those with a flag that their token lacks.
+    /// Returns whether the caller may see an event type. Customers don't see types with a feature flag that their token
+    /// lacks.
     pub fn sees(&self, event_type: &EventTypeSpec) -> bool {
         let (Some(portal), Some(flag)) = (self.portal(), &event_type.feature_flag) else { return true };
         portal.feature_flags.contains(flag)
@@ -137,7 +140,7 @@ impl Caller {
         }
     }
 
-    /// The account that the caller's token is bound to, if it is.
+    /// Returns the account that the caller's token is bound to, if any.
     pub fn bound_to(&self) -> Option<&Account> {
         self.0.as_ref()?.account.as_ref()
     }
@@ -171,8 +174,8 @@ impl Caller {
         }
     }
 
-    /// Checks that the caller may use this bucket. A bound token can't bring its own rate: it could choose its limit,
-    /// and make buckets without end.
+    /// Checks that the caller may use this bucket. A token that is bound to an account can't use an inline rate,
+    /// because it could then choose its own limit, and create any number of buckets.
     pub fn check_bucket(&self, policy: &str, key: &str) -> Result<(), Problem> {
         if self.bound_to().is_some() && Policy::rate_in_name(policy).is_some() {
             let detail = "this token is bound to one account, so it must name a stored policy instead of a rate";
@@ -181,8 +184,8 @@ impl Caller {
         self.check_limit_key(key)
     }
 
-    /// Checks that the caller may use limits with this key. With a bound token, the key must begin with the account's
-    /// name.
+    /// Checks that the caller may use this rate-limit key. If the token is bound to an account, the key must begin with
+    /// the account's name.
     pub fn check_limit_key(&self, key: &str) -> Result<(), Problem> {
         let Some(account) = self.bound_to() else { return Ok(()) };
         let own = in_limit_keys(account);
@@ -196,8 +199,8 @@ impl Caller {
     }
 }
 
-/// An account's name as it is written in the keys of limits. A colon ends it, so that account `a` never gets at the
-/// keys of account `a:b`.
+/// Escapes an account's name for use as the prefix of rate-limit keys. A colon ends the prefix, so colons are escaped
+/// to keep account `a` out of the keys of account `a:b`.
 fn in_limit_keys(account: &Account) -> String {
     account.as_str().replace('%', "%25").replace(':', "%3A")
 }

@@ -1,5 +1,5 @@
-//! The tokens of customers: `appsk_` with the token's id, a dot, and its secret part. A node keeps only a hash of that
-//! part.
+//! Customers' portal tokens. A token is `appsk_` with the token's id, a dot, and a secret. A node keeps only a hash of
+//! the secret.
 
 use std::{
     net::IpAddr,
@@ -20,12 +20,13 @@ pub fn hash(secret: &str) -> TokenHash {
     SecretHash::of(secret.as_bytes()).0
 }
 
-/// Names a token in the audit log. The prefix is left out, so that nobody takes the name for a leaked token.
+/// Returns a portal token's name for the audit log. The prefix is omitted, so that the name isn't mistaken for a leaked
+/// token.
 pub fn link_name(id: PortalTokenId) -> String {
     id.to_string().trim_start_matches(PortalTokenId::PREFIX).to_owned()
 }
 
-/// A token that is valid now, and what it opens.
+/// Authenticates a portal token. Returns its id and its stored record if it is valid and has not expired.
 pub async fn recognise(
     frontend: &Frontend,
     text: &str,

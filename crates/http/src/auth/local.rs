@@ -1,6 +1,5 @@
-//! Protects a node without tokens, which serves the programs on its machine. A browser is such a program, and web pages
-//! can make it send requests to loopback: from their own site, or (with DNS rebinding) under a name that points to
-//! loopback.
+//! Protects a node without tokens, which serves only programs on its own machine, from browsers. A web page can make
+//! the browser send requests to loopback: cross-site, or with DNS rebinding under a name that resolves to loopback.
 
 use std::net::IpAddr;
 
@@ -14,7 +13,7 @@ const HINT: &str = "this node has no [[auth.tokens]], so it serves programs on i
 pub fn check(headers: &HeaderMap) -> Result<(), Problem> {
     let refuse = |what: String| Err(Problem::new(Code::Forbidden, format!("{HINT}: {what}")));
     let host = headers.get(header::HOST).map(|host| host.to_str().unwrap_or_default());
-    // Only HTTP/1.0 may leave it out, and no browser uses that.
+    // Only HTTP/1.0 may omit the Host header, and no browser uses that version.
     if let Some(host) = host
         && !is_loopback(host)
     {
@@ -27,7 +26,7 @@ pub fn check(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
-/// The header by which a browser says that a page of another site sent the request.
+/// Returns the name of the header that shows that a page of another site sent the request, if there is one.
 pub fn web_page(headers: &HeaderMap) -> Option<&'static str> {
     // "none" means that a person typed the address.
     let mut sites = headers.get_all(const { header::HeaderName::from_static("sec-fetch-site") }).iter();
@@ -40,7 +39,8 @@ pub fn web_page(headers: &HeaderMap) -> Option<&'static str> {
     headers.get_all(header::ORIGIN).iter().any(is_foreign).then_some("Origin")
 }
 
-/// Names below `localhost` are loopback by RFC 6761, whatever a DNS server says.
+/// Returns whether a Host header names loopback. Names below `localhost` are loopback by RFC 6761, whatever a DNS
+/// server says.
 fn is_loopback(host: &str) -> bool {
     let name = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,

@@ -1,7 +1,7 @@
-//! Authentication: bearer tokens, their rights, and a limit on wrong ones.
+//! Authentication: bearer tokens, their permissions, and a rate limit on invalid tokens.
 //!
-//! The input is a request's headers and its client's address. The result is the caller, who knows its rights, or a
-//! problem. Only hashes of secrets are kept. They are compared in constant time.
+//! The input is a request's headers and its client's address. The result is a [`Caller`] with its permissions, or an
+//! error. Only hashes of secrets are kept, and they are compared in constant time.
 
 mod caller;
 pub mod customer;
@@ -23,12 +23,12 @@ use wrong_tokens::WrongTokens;
 
 use crate::problem::{Code, Problem};
 
-/// A proxy sends its token in this header, because `Authorization` belongs to its client.
+/// The header in which a proxy sends its own API token, because `Authorization` belongs to its client.
 pub const OWN_AUTHORIZATION: HeaderName = HeaderName::from_static("onceward-authorization");
 
 /// Identifies the caller of every request. Its tokens can be replaced while the node runs.
 pub struct Authenticator {
-    /// `None`: no tokens are configured, and programs on this machine may do everything (see [`local`]).
+    /// The configured API tokens. If there are none, programs on this machine may do everything (see [`local`]).
     tokens: ArcSwapOption<Vec<Arc<Token>>>,
     wrong_tokens: WrongTokens,
 }
@@ -41,8 +41,8 @@ impl Authenticator {
         authenticator
     }
 
-    /// Replaces the tokens by those of checked settings, for all requests from now on. If the settings have none, the
-    /// old ones stay and the result is false: a file that is only half written must not open the node to everybody.
+    /// Replaces the tokens with those of validated settings, for all later requests. If the settings have none, the old
+    /// ones stay and the result is false, because a half-written file must not open the node to everybody.
     pub fn reload(&self, settings: &AuthSettings) -> bool {
         if settings.tokens.is_empty() {
             return self.tokens.load().is_none();
@@ -52,12 +52,12 @@ impl Authenticator {
         true
     }
 
-    /// Whether the settings have this token.
+    /// Returns whether this is one of the configured API tokens.
     pub fn knows(&self, token: &str) -> bool {
         self.tokens.load().as_deref().is_some_and(|tokens| find(tokens, &SecretHash::of(token.as_bytes())).is_some())
     }
 
-    /// Identifies the caller of a request. Log lines about the request name its token from then on.
+    /// Identifies the caller of a request. Later log lines about the request include the token's name.
     pub fn identify(&self, headers: &HeaderMap, client: IpAddr) -> Result<Caller, Problem> {
         let tokens = self.tokens.load();
         let Some(tokens) = tokens.as_deref() else { return local::check(headers).map(|()| Caller::default()) };
@@ -72,7 +72,7 @@ impl Authenticator {
         Ok(Caller::with(token.clone()))
     }
 
-    /// The problem for a wrong token. An address that keeps sending them is told to wait.
+    /// Counts an invalid token and returns the error for it. An address that keeps sending them gets a 429.
     pub fn wrong_token(&self, client: IpAddr) -> Problem {
         let Err(slowed) = self.wrong_tokens.failed(client, Instant::now()) else {
             return Problem::new(Code::Unauthorized, "the token is wrong");
@@ -85,7 +85,8 @@ impl Authenticator {
     }
 }
 
-/// The token of the proxy, as if it had sent a request of its own. What its client sent beside says nothing about it.
+/// Returns the headers with which a proxy would have authenticated a request of its own. The headers that its client
+/// sent say nothing about the proxy.
 pub(crate) fn of_proxy(headers: &HeaderMap) -> HeaderMap {
     let own = |name: HeaderName, value: Option<&HeaderValue>| value.cloned().map(|value| (name, value));
     [own(header::AUTHORIZATION, headers.get(OWN_AUTHORIZATION)), own(header::HOST, headers.get(header::HOST))]
@@ -94,19 +95,19 @@ pub(crate) fn of_proxy(headers: &HeaderMap) -> HeaderMap {
         .collect()
 }
 
-/// A token that customers got from the portal.
+/// Returns the bearer token if it has the prefix of a customer's portal token.
 pub fn portal_token(headers: &HeaderMap) -> Option<&str> {
     str::from_utf8(bearer(headers)?).ok().filter(|token| token.starts_with(PortalTokenId::PREFIX))
 }
 
-/// Compares all tokens, even after a match, so that the time taken reveals nothing.
+/// Finds the token with this hash. It compares all tokens, even after a match, so that the timing reveals nothing.
 fn find<'a>(tokens: &'a [Arc<Token>], presented: &SecretHash) -> Option<&'a Arc<Token>> {
     tokens
         .iter()
         .fold(None, |found, token| if bool::from(token.hash.0.ct_eq(&presented.0)) { Some(token) } else { found })
 }
 
-/// The token of `Authorization: Bearer TOKEN`. If there are two such headers, neither counts.
+/// Returns the token in `Authorization: Bearer TOKEN`. If the header occurs twice, both are ignored.
 fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     let mut values = headers.get_all(header::AUTHORIZATION).iter();
     let value = values.next()?.as_bytes();
@@ -203,7 +204,7 @@ mod tests {
         let authenticator = authenticator();
         let codes = (0..200).map(|_| code(authenticator.identify(&with("Bearer guess-guess"), CLIENT)));
         assert_eq!(codes.last(), Some(Some(Code::RateLimited)));
-        // This token is new to the node, and comes from the same address.
+        // A valid token that the node hasn't seen yet still passes, although it comes from the same address.
         assert_eq!(code(authenticator.identify(&with("Bearer secret-of-service"), CLIENT)), None);
         assert_eq!(code(authenticator.identify(&HeaderMap::new(), CLIENT)), Some(Code::Unauthorized));
     }

@@ -1,5 +1,5 @@
-//! Counts wrong tokens by client address. An address that keeps sending them is told to wait. Valid tokens are not
-//! counted, so no number of guesses keeps one out.
+//! Rate-limits invalid API tokens by client address. Valid tokens are not counted, so no number of guesses can lock one
+//! out.
 
 use std::{
     array,
@@ -14,27 +14,28 @@ use crate::{
     client::network,
 };
 
-/// Addresses share a slot by chance. At worst, a client with a wrong token waits because of another client.
+/// The size of the table into which addresses are hashed. After a collision, the worst case is that a client with an
+/// invalid token waits because of another client.
 const SLOTS: usize = 4_096;
 
-/// A client that guesses from many addresses must not fill the log.
+/// The minimum interval between warnings, so that a client that guesses from many addresses can't flood the log.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
 pub struct WrongTokens {
     start: Instant,
-    /// When the wrong tokens of these addresses are forgiven, in microseconds since the start.
+    /// For each slot, the time at which its addresses have their full burst again, in microseconds since `start`.
     forgiven_at_us: Box<[AtomicU64; SLOTS]>,
     hasher: RandomState,
-    /// When the log may name the next address, in microseconds since the start.
+    /// The earliest time for the next warning, in microseconds since `start`.
     tell_at_us: AtomicU64,
 }
 
-/// An address that has sent too many wrong tokens.
+/// The error for an address that has sent too many invalid tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Slowed {
     /// How long the address should wait before it tries another token.
     pub wait: Duration,
-    /// Whether to log the address. The log names one only now and then.
+    /// Whether to log a warning about the address. Warnings are rate-limited.
     pub tell: bool,
 }
 
@@ -48,7 +49,7 @@ impl WrongTokens {
         }
     }
 
-    /// Counts a wrong token. An error means that the address has sent too many.
+    /// Counts an invalid token. Returns an error if the address has sent too many.
     pub fn failed(&self, client: IpAddr, now: Instant) -> Result<(), Slowed> {
         let now_us = micros(now.saturating_duration_since(self.start));
         let (each_us, most_us) =
@@ -75,7 +76,7 @@ fn micros(duration: Duration) -> u64 {
 mod tests {
     use super::*;
 
-    /// The wait after a wrong token.
+    /// Sends an invalid token, and returns how long the client is told to wait.
     fn wait(wrong_tokens: &WrongTokens, client: IpAddr, now: Instant) -> Option<Duration> {
         wrong_tokens.failed(client, now).err().map(|slowed| slowed.wait)
     }
@@ -107,7 +108,7 @@ mod tests {
             assert_eq!(wait(&wrong_tokens, IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, host]), now), None);
         }
         assert!(wait(&wrong_tokens, IpAddr::from([0x2001, 0xdb8, 0, 0, 9, 9, 9, 9]), now).is_some());
-        // Some of the others may share its slot.
+        // Some of the other networks may hash to the same slot.
         let others = (1..9).map(|subnet| IpAddr::from([0x2001, 0xdb8, 0, subnet, 9, 9, 9, 9]));
         assert!(others.filter(|other| wait(&wrong_tokens, *other, now).is_none()).count() > 4);
     }

@@ -1,4 +1,5 @@
-//! The counters of the dispatchers as metrics. They are read as a snapshot, so each scrape builds a new registry.
+//! Exports the webhook dispatchers' counters as metrics. They are read as a snapshot, so each scrape builds a new
+//! registry.
 
 use std::fmt;
 
@@ -14,7 +15,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// A registry of `onceward_webhook_*` metrics with these values.
+/// Builds a registry of the `onceward_webhook_*` metrics from these statistics.
 pub fn registry(stats: &DispatchStats) -> Registry {
     let mut registry = Registry::with_prefix("onceward_webhook");
     let attempts = Family::<[(&str, &str); 1], Counter>::default();
@@ -59,7 +60,7 @@ pub fn registry(stats: &DispatchStats) -> Registry {
     registry
 }
 
-/// A registry of `onceward_inbox_*` metrics with these values.
+/// Builds a registry of the `onceward_inbox_*` metrics from these backlogs.
 pub fn of_inboxes(backlogs: &[Backlog]) -> Registry {
     let gauges = |value: fn(&Backlog) -> u64| {
         let family = Family::<[(&str, String); 1], Gauge>::default();
@@ -82,7 +83,7 @@ pub fn of_inboxes(backlogs: &[Backlog]) -> Registry {
     registry
 }
 
-/// A histogram whose values were counted elsewhere.
+/// The histogram of delivery lag, encoded from bucket counts that the dispatchers have collected.
 #[derive(Debug)]
 struct Lag {
     counts: [u64; LAG_BOUNDS_MS.len() + 1],

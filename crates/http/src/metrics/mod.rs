@@ -1,4 +1,5 @@
-//! Metrics in Prometheus' text format, named `onceward_*`: what the API counts, and the node's own counters.
+//! Metrics in the Prometheus text format, named `onceward_*`: the counters of the front ends, and those of the node
+//! itself.
 
 mod dispatch;
 mod node;
@@ -19,10 +20,10 @@ use prometheus_client::{
 
 use crate::Operation;
 
-/// The method and path of requests that reached no operation.
+/// The method and path label of requests that matched no operation.
 const NO_OPERATION: &str = "none";
 
-/// From half a millisecond on a quiet node up to the default deadline.
+/// The buckets of the latency histograms, from half a millisecond on a quiet node up to the default timeout.
 const LATENCY_BOUNDS_S: [f64; 12] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -38,7 +39,7 @@ struct RequestLabels {
     class: Class,
 }
 
-/// `2xx`, `4xx`, `5xx`.
+/// A status class as a metric label: `2xx`, `4xx` or `5xx`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Class(u16);
 
@@ -76,7 +77,7 @@ struct InboxLabels {
     outcome: &'static str,
 }
 
-/// What the API counts.
+/// The Prometheus metrics that the front ends record.
 pub struct Metrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter>,
@@ -99,7 +100,7 @@ pub struct Metrics {
     pub refused_connections: Counter,
     pub backups_failed: Counter,
     pub gate_settlements_failed: Counter,
-    /// It has no labels, so that it exists before its first increase, and an alert sees that one.
+    /// This counter has no labels, so that it exists before its first increase, and an alert can see that increase.
     pub received_too_large: Counter,
 }
 
@@ -241,7 +242,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Counts an answered request; `operation` is what it was routed to.
+    /// Counts a completed request and its latency. `operation` is the operation that it was routed to.
     pub fn answered(&self, operation: Option<&Operation>, status: StatusCode, took: Duration) {
         let (method, path) =
             operation.map_or((NO_OPERATION, NO_OPERATION), |operation| (operation.method, operation.path));
@@ -249,12 +250,13 @@ impl Metrics {
         self.durations.get_or_create(&OperationLabels { method, path }).observe(took.as_secs_f64());
     }
 
-    /// Counts a line of a batch as a request of its single call, because the batch gets 200 even if all lines fail.
+    /// Counts a line of a batch as a request to the corresponding single call, because the batch itself gets a 200 even
+    /// if all its lines fail.
     pub fn answered_line(&self, path: &'static str, status: StatusCode) {
         self.requests.get_or_create(&RequestLabels { method: "POST", path, class: Class(status.as_u16() / 100) }).inc();
     }
 
-    /// Counts a decision.
+    /// Counts the decision of a rate-limit check.
     pub fn checked(&self, answer: &CheckAnswer) {
         let outcome = if answer.decision.allowed { "allowed" } else { "denied" };
         self.checks.get_or_create(&OutcomeLabels { outcome }).inc();
@@ -263,37 +265,37 @@ impl Metrics {
         }
     }
 
-    /// Counts the verdict of a stored policy that is a shadow.
+    /// Counts the decision of a stored shadow policy.
     pub fn shadowed(&self, policy: &str, outcome: &'static str) {
         self.shadows.get_or_create(&ShadowLabels { policy: policy.to_owned(), outcome }).inc();
     }
 
-    /// Counts an answer to `begin`.
+    /// Counts a response to `begin`.
     pub fn begun(&self, outcome: &'static str) {
         self.begins.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
-    /// Counts an answer to `complete`.
+    /// Counts a response to `complete`.
     pub fn completed(&self, outcome: &'static str) {
         self.completions.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
-    /// Counts an answer to publishing a message.
+    /// Counts a response to a call that publishes a message.
     pub fn published(&self, outcome: &'static str) {
         self.messages.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
-    /// Counts an answer to a request at a gate.
+    /// Counts a request at a gate, and its latency.
     pub fn passed_gate(&self, outcome: &'static str, took: Duration) {
         self.gates.get_or_create(&OutcomeLabels { outcome }).observe(took.as_secs_f64());
     }
 
-    /// Counts how a gate has learned the cost of a call.
+    /// Counts whether the upstream has reported the cost of a call through a gate.
     pub fn read_gate_cost(&self, outcome: &'static str) {
         self.gate_costs.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
-    /// Counts how a gate has learned who calls.
+    /// Counts a gate's lookup of a caller's credentials.
     pub fn identified(&self, outcome: &'static str) {
         self.identifications.get_or_create(&OutcomeLabels { outcome }).inc();
     }
@@ -303,19 +305,19 @@ impl Metrics {
         self.received.get_or_create(&InboxLabels { inbox: inbox.to_owned(), outcome }).inc();
     }
 
-    /// Lets the counters of an inbox begin at 0, so that an alert sees their first increase.
+    /// Initializes an inbox's counters to 0, so that an alert sees their first increase.
     pub fn expect_received(&self, inbox: &str) {
         for outcome in ["stored", "wrong_header", "wrong_secret", "wrong_time"] {
             self.received.get_or_create(&InboxLabels { inbox: inbox.to_owned(), outcome }).inc_by(0);
         }
     }
 
-    /// Counts an answer to an Envoy.
+    /// Counts a response to Envoy, and its latency.
     pub fn answered_envoy(&self, outcome: &'static str, took: Duration) {
         self.envoy.get_or_create(&OutcomeLabels { outcome }).observe(took.as_secs_f64());
     }
 
-    /// Counts a question about an unknown domain. The caller bounds the number of names.
+    /// Counts an Envoy request for an unknown domain. The caller must bound the number of distinct names.
     pub fn asked_unknown_domain(&self, domain: &str) {
         self.unknown_domains.get_or_create(&[("domain", domain.to_owned())]).inc();
     }
@@ -324,7 +326,7 @@ impl Metrics {
         self.certificates.get_or_create(&[("setting", setting.to_owned())]).set(unix_s);
     }
 
-    /// All metrics as text.
+    /// Renders all metrics in the text format.
     pub fn render(&self, node: &NodeStats, dispatch: &DispatchStats) -> String {
         let mut text = String::with_capacity(16 * 1024);
         let written = encode_registry(&mut text, &self.registry)

@@ -1,4 +1,4 @@
-//! The node's own counters as metrics. They are read as a snapshot, so each scrape builds a new registry.
+//! Exports the node's own counters as metrics. They are read as a snapshot, so each scrape builds a new registry.
 
 use onceward_shard::NodeStats;
 use onceward_tasks::stderr;
@@ -11,7 +11,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-/// A registry of `onceward_*` metrics with these values.
+/// Builds a registry of the `onceward_*` metrics from these statistics.
 pub fn registry(stats: &NodeStats) -> Registry {
     let mut registry = Registry::with_prefix("onceward");
     let (writer, store) = (&stats.log_writer, &stats.store);

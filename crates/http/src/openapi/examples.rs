@@ -1,4 +1,5 @@
-//! The examples of the main calls. They work with `onceward dev`, and use the same names.
+//! Examples for the main operations in the OpenAPI document. They work against `onceward dev`, and use consistent
+//! names.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Says the same in the forms that generators of clients understand.
+//! Rewrites the OpenAPI document into equivalent forms that client generators understand.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(super) fn adapt(document: &mut Value) {
     document["components"]["schemas"] = schemas;
 }
 
-/// An object without properties would become a type without members.
+/// Allows additional properties in objects that declare none, which would otherwise be generated as empty types.
 fn open_objects(value: &mut Value) {
     let kind = value.get("type").unwrap_or(&Value::Null);
     if (*kind == "object" || kind[0] == "object")
@@ -30,7 +30,8 @@ fn open_objects(value: &mut Value) {
     children(value).into_iter().for_each(open_objects);
 }
 
-/// Java would send an empty list for one that is not set, which can mean something else.
+/// Makes optional lists and objects nullable. Otherwise Java clients send an empty list for an unset one, which can
+/// mean something else.
 fn allow_null(schema: &mut Value) {
     let required = schema.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
     for (name, field) in schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flatten() {
@@ -41,7 +42,8 @@ fn allow_null(schema: &mut Value) {
     }
 }
 
-/// A generated function has one type for all its successes. Each status still names the fields that it always has.
+/// Gives the 200 and the 201 of `begin` one schema, because a generated function has one return type. Each status still
+/// lists the fields that it always has.
 fn unite_answers_of_begin(document: &mut Value) {
     let schemas = &document["components"]["schemas"].clone();
     let Some(responses) = document.pointer_mut("/paths/~1v1~1idempotency~1begin/post/responses") else { return };
@@ -61,7 +63,7 @@ fn unite_answers_of_begin(document: &mut Value) {
         json!({ "type": "object", "required": ["state"], "properties": fields });
 }
 
-/// Finds the schemas that a value refers to, also through others.
+/// Collects the names of the schemas that a value refers to, directly or indirectly.
 fn collect_names(value: &Value, schemas: &Value, found: &mut BTreeSet<String>) {
     if let Some(name) = value["$ref"].as_str().and_then(|target| target.strip_prefix(SCHEMAS))
         && found.insert(name.to_owned())

@@ -1,5 +1,5 @@
-//! The OpenAPI 3.1 document. It is made from the annotations of the handlers and from what all operations have in
-//! common.
+//! The OpenAPI 3.1 document. It is generated from the handlers' annotations, and completed with what all operations
+//! share.
 
 mod examples;
 mod generators;
@@ -71,7 +71,7 @@ pub struct SafeToRepeat;
 )]
 struct Document;
 
-/// The document as JSON. It is made when somebody first asks for it.
+/// The OpenAPI document as JSON, generated on the first request for it.
 type Served = Arc<OnceLock<LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + Send>>>>;
 
 /// Adds `/openapi.json`, which describes the routes and itself.
@@ -128,7 +128,7 @@ impl Modify for BearerToken {
     }
 }
 
-/// Describes the body of a PATCH like that of the PUT, with no field required.
+/// Gives each PATCH operation a copy of the PUT body's schema in which no field is required.
 struct Patches;
 
 impl Modify for Patches {
@@ -153,7 +153,7 @@ impl Modify for Patches {
 
 const SCHEMAS: &str = "#/components/schemas/";
 
-/// Adds to each operation who may call it, and the answers that all operations have in common.
+/// Adds to each operation its security requirements, and the error responses that all operations share.
 struct InCommon<'a>(&'a [crate::Operation]);
 
 impl Modify for InCommon<'_> {
@@ -173,7 +173,7 @@ impl Modify for InCommon<'_> {
     }
 }
 
-/// Errors that are answered before the handler runs.
+/// The errors that an operation which needs a token can return before its handler runs.
 const WITH_TOKEN: [(&str, &str); 4] = [
     ("400", "invalid_request"),
     ("401", "unauthorized: missing or invalid API token"),
@@ -186,11 +186,11 @@ const WITH_BODY: [(&str, &str); 3] = [
     ("415", "invalid_request: the body is not application/json, or it is compressed"),
 ];
 
-/// Why a node without tokens may answer 403.
+/// The reason why a node without tokens may respond with 403.
 const WEB_PAGES: &str = "the node has no API tokens, and the caller may be a web page";
 
-/// Adds which tokens may call an operation. The right goes where OpenAPI lists roles, and into the description of the
-/// 403.
+/// Documents which tokens may call an operation. The permission goes where OpenAPI lists roles, and into the
+/// description of the 403.
 fn state_access(operation: &mut Operation, access: Access) {
     let (right, lacks) = match access {
         Access::Open => return operation.security = Some(vec![SecurityRequirement::default()]),
@@ -221,7 +221,7 @@ fn state_access(operation: &mut Operation, access: Access) {
     operation.responses.responses.insert("403".to_owned(), forbidden.into());
 }
 
-/// The format of error answers.
+/// The media type and the schemas of an API's error responses.
 #[derive(Clone, Copy)]
 struct Errors {
     media: &'static str,

@@ -23,7 +23,7 @@ use crate::{
     restore,
 };
 
-/// Progress within a shard, and retries, are printed no more often than this.
+/// The minimum interval between messages about retries and about the progress within a shard.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
@@ -89,7 +89,7 @@ pub(crate) fn run(BackupArgs { command, to, json, store, target }: BackupArgs) -
     print(&text).map(|()| ExitCode::SUCCESS).map_err(failed)
 }
 
-/// Standard error may be a file on the disk that is full.
+/// Prints a line to standard error. Write errors are ignored, because it may be a file on the disk that is full.
 fn tell(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }

@@ -1,4 +1,5 @@
-//! Takes backups: on a person's [`command`] through the HTTP API ([`remote`]), or by the [`schedule`] of the settings.
+//! Takes backups: on an operator's [`command`], through the HTTP API ([`remote`]), or on the [`schedule`] in the
+//! settings.
 
 pub(crate) mod command;
 mod remote;
@@ -9,10 +10,10 @@ use std::time::Duration;
 use onceward_backup::{Manifest, S3};
 use onceward_settings::BackupSettings;
 
-/// A backup waits this long for a shard that is unavailable. An election takes a second or two.
+/// How long a backup retries an unavailable shard. An election takes a second or two.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 
-/// Returns the way to the store: the settings, and the environment for what they lack.
+/// Returns the S3 configuration from the settings, with the environment as a fallback for missing values.
 pub(crate) fn s3(settings: &BackupSettings) -> S3 {
     let environment = S3::from_env();
     S3 {

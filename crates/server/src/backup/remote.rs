@@ -1,4 +1,4 @@
-//! A cluster as the source of a backup, read through its HTTP API.
+//! A backup source that reads a cluster through its HTTP API.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -12,14 +12,17 @@ use onceward_cli::client::{ApiRequest, Client, Download};
 use onceward_core::cluster::ShardId;
 use serde_json::json;
 
-/// A node may be silent for this much longer than usual. It gives up on the shard's leader before that.
+/// How much longer than usual the client waits for a silent node. The node itself gives up on the shard's leader
+/// sooner.
 const SILENCE: Duration = Duration::from_secs(16);
 
 pub(super) struct Remote {
     client: Client,
-    /// After a refusal the next node is asked first, because this one may be cut off from the others.
+    /// Selects the node that is called first. It advances after an error response, because that node may be cut off
+    /// from the others.
     turn: AtomicUsize,
-    /// If no node answers the first call, the address is probably wrong, and waiting makes no sense.
+    /// Whether the first call has been made. If that one reaches no node, the address is probably wrong, so it is not
+    /// retried.
     was_reached: AtomicBool,
 }
 
@@ -28,7 +31,7 @@ impl Remote {
         Remote { client, turn: AtomicUsize::new(0), was_reached: AtomicBool::new(false) }
     }
 
-    /// Returns an answer that is a success.
+    /// Sends a request, and returns the response if it is a success.
     async fn ask(&self, question: ApiRequest) -> Result<Download, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
         let answer = self.client.download(&question.waits(SILENCE), self.turn.load(Relaxed)).await;

@@ -1,5 +1,5 @@
-//! Takes backups by the settings. Each node with `backup.to` asks the system shard for the turn, which is a lease, so
-//! one node at a time takes a backup, and another one takes over if that node dies or fails.
+//! Takes scheduled backups. Each node with `backup.to` competes for a lease (the *turn*) in the system shard, so only
+//! one node takes a backup at a time, and another one takes over if that node dies or fails.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,10 +24,11 @@ use tracing::{debug, error, info, warn};
 
 use super::{RETRY_FOR, clear_text_warning, s3};
 
-/// The lease is as long as the interval, within these bounds. Its holder extends it after a third of that time.
+/// The bounds on the lease, which is otherwise as long as the backup interval. Its holder renews it after a third of
+/// that time.
 const LEASE_S_MIN: u32 = 3;
 const LEASE_S_MAX: u32 = 60;
-/// A node asks again after this long if the cluster can't answer.
+/// The delay before a node tries again to get the lease if the cluster is unavailable.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -38,14 +39,15 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Returns `None` if the node takes no backups. It doesn't reach the place, which may be away when the node starts.
+    /// Returns `None` if the node takes no backups. This doesn't contact the backup location, which may be unreachable
+    /// when the node starts.
     pub(crate) fn new(settings: &Settings) -> Result<Option<Schedule>, String> {
         let Some(to) = &settings.backup.to else { return Ok(None) };
         let location = Location::open(to, &s3(&settings.backup)).map_err(|error| format!("backup.to: {error}"))?;
         Ok(Some(Schedule { settings: settings.backup.clone(), me: NodeId(settings.node.id), location }))
     }
 
-    /// Follows the schedule until the node stops.
+    /// Spawns the task that takes backups until the node stops.
     pub(crate) fn begin(self, service: Arc<dyn Service>, frontend: Arc<Frontend>) -> JoinHandle<()> {
         tokio::spawn(vital(Running { schedule: self, service, frontend }.run()))
     }
@@ -68,7 +70,7 @@ impl Running {
                     self.frontend.metrics.backups_failed.inc();
                     error!(%error, "a scheduled backup has failed");
                     self.service.note_failed_backup(error.to_string());
-                    // The lease runs out meanwhile, so that a node whose store works can take over.
+                    // Wait until the lease has expired, so that a node that can reach the backup location takes over.
                     stopping.run_until_cancelled(sleep(2 * self.lease())).await;
                 }
             }
@@ -100,7 +102,7 @@ impl Running {
         }
     }
 
-    /// Extends the turn, and ends if another node has got it.
+    /// Keeps renewing the lease, and returns if another node has taken it.
     async fn keep_turn(&self) {
         loop {
             sleep(self.lease() / 3).await;

@@ -91,7 +91,7 @@ pub fn verify(args: VerifyArgs) -> Result<ExitCode, Failure> {
     remove_left_copies(&parent);
     let temporary = tempfile::Builder::new().prefix(COPY_PREFIX).tempdir_in(&parent);
     let temporary = temporary.map_err(|error| failed(format!("--temp-dir {}: {error}", parent.display())))?;
-    // It is never finished, so no node can start on the copy even if this process is killed.
+    // The directory is never marked as finished, so no node can start on the copy even if this process is killed.
     let dir = claim(temporary.path())?;
     let (restoration, restored) = until_stopped(load(&args.source, &dir, &settings, !args.skip_keys))?;
     let (_, restored) = restoration.finish(&new_cluster(&settings), restored, &OsEntropy).map_err(failed)?;
@@ -100,7 +100,8 @@ pub fn verify(args: VerifyArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Removes the copies that killed commands of this user have left. One that still runs holds the lock of its directory.
+/// Removes the temporary copies that this user's killed `verify` commands have left behind. A running command holds the
+/// lock on its directory, so its copy stays.
 fn remove_left_copies(parent: &Path) {
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let is_own = |it: fs::Metadata| it.is_dir() && it.uid() == rustix::process::geteuid().as_raw();
@@ -113,12 +114,12 @@ fn remove_left_copies(parent: &Path) {
 fn until_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let runtime = runtime()?;
     let done = runtime.block_on(unless_stopped(work));
-    // A read may hang for good.
+    // Don't wait for blocking tasks, because a read may hang forever.
     runtime.shutdown_background();
     done
 }
 
-/// Chooses the backup, and loads it.
+/// Chooses the backup, and loads it into the directory.
 async fn load(
     source: &Source,
     dir: &Unfinished,
@@ -150,7 +151,7 @@ async fn load(
     for shard in restoration.shards().filter(|_| checks_keys) {
         check_secrets(&restoration, shard, settings)?;
     }
-    // The old cluster may have served while the rows were loaded.
+    // Take the restore time again, because the old cluster may have kept serving while the rows were loaded.
     Ok((restoration, Restored { restored_wall_ms: now_ms(manifest.ended_ms)?, ..restored }))
 }
 

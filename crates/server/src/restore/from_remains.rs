@@ -1,4 +1,4 @@
-//! `onceward recover`.
+//! `onceward recover`: creates a new cluster from the surviving data directories of an old one.
 
 use std::{collections::BTreeSet, path::PathBuf, process::ExitCode, sync::Arc};
 
@@ -50,7 +50,8 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
     }
     let dir = claim(&settings.node.data_dir)?;
     let stand_in = |number: usize| dir.scratch().join(format!("{number}-stand-in"));
-    // Errors name the files of the stand-ins, and the operator knows only the originals. Those are never written.
+    // The original directories are never written, and are opened through stand-ins in the scratch directory. Errors
+    // name the files of the stand-ins, so translate them to the paths that the operator knows.
     let for_operator = |text: String| {
         if text.contains("No space left on device") {
             return format!("the disk of node.data_dir ({}) is full: {text}", settings.node.data_dir.display());
@@ -114,7 +115,7 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
     finish(restoration, dir, &settings, Restored { doubts_keys: doubt_unknown_keys, ..restored })
 }
 
-/// Loads the best replica of each shard, and closes the old directories' stand-ins.
+/// Loads the best replica of each shard, and closes the stand-ins through which the old directories were opened.
 fn load(
     remains: Remains,
     sound_tables: Vec<Arc<dyn Store>>,

@@ -1,4 +1,4 @@
-//! Loads the shards of a backup, one on each core, and shows the progress.
+//! Loads the shards of a backup in parallel, one per core, and prints the progress.
 
 use std::{
     cmp::Reverse,
@@ -19,12 +19,12 @@ use tokio_util::sync::CancellationToken;
 use super::{failed, unless_stopped};
 use crate::process::Failure;
 
-/// More threads would only wait for the store, which takes one write at a time.
+/// The maximum number of loader threads. More would only wait for the store, which takes one write at a time.
 const THREADS_MAX: usize = 8;
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
-/// Loads all shards as they are, and compares their hashes with those that the old cluster computed. When it returns,
-/// nothing writes to the store any more.
+/// Loads all shards unchanged, and compares their hashes with those that the old cluster computed. When it returns, no
+/// thread is writing to the store.
 pub(super) fn load_shards(backup: &Backup, restoration: &Restoration) -> Result<(), Failure> {
     let mut files = Vec::from_iter(&backup.manifest.shards);
     files.sort_by_key(|file| Reverse(file.bytes));
@@ -70,7 +70,7 @@ struct Progress {
     began: Instant,
     total_bytes: u64,
     loaded_bytes: AtomicU64,
-    /// How many intervals had passed at the last line.
+    /// The number of progress intervals that had elapsed when the last line was printed.
     shown: AtomicU64,
 }
 

@@ -1,5 +1,5 @@
-//! The commands that make a new cluster while no node runs: [`restore`] from a backup, and [`recover`] from the
-//! directories that are left of an old one. [`verify`] rehearses a restore.
+//! The offline commands that create a new cluster: [`restore`] from a backup, and [`recover`] from the surviving data
+//! directories of an old cluster. [`verify`] does a trial restore.
 
 mod from_backup;
 mod from_remains;
@@ -25,14 +25,14 @@ use crate::{
     process::{Failure, StopSignals},
 };
 
-/// This machine's clock may be this far behind the clocks of the old cluster.
+/// How far this machine's clock may be behind the clocks of the old cluster.
 const CLOCK_BEHIND_MAX_MS: u64 = 300_000;
 
 fn failed(error: impl Display) -> Failure {
     Failure::Start(error.to_string())
 }
 
-/// A signal ends the work with an error, so that its files are removed.
+/// Runs `work`, and turns a stop signal into an error, so that the work's files are cleaned up.
 async fn unless_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut signals = StopSignals::new().map_err(failed)?;
     tokio::select! {
@@ -41,7 +41,7 @@ async fn unless_stopped<T>(work: impl Future<Output = Result<T, Failure>>) -> Re
     }
 }
 
-/// Reads a cluster's id as `init` and `status` print it.
+/// Parses a cluster id as `init` and `status` print it.
 fn cluster_id(text: &str) -> Result<u128, String> {
     let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
     id.ok_or_else(|| "a cluster's id has 32 hexadecimal digits".to_owned())
@@ -59,12 +59,12 @@ fn claim(dir: &Path) -> Result<Unfinished, Failure> {
 fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Restoration, Failure> {
     new_cluster(settings).expect_support(Capability::Backups.format()).map_err(failed)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
-    // The format decides how the store keeps large values.
+    // Set the format first, because it determines how the store keeps large values.
     store.raise_format(new_cluster(settings).format).map_err(failed)?;
     Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(failed)
 }
 
-/// Returns the time of the restore. Fencing tokens go on from it, so a clock that is plainly wrong is refused.
+/// Returns the time of the restore. Fencing tokens continue from it, so this fails if the clock is obviously wrong.
 fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
     let now_ms = node::clock().wall_ms();
     if now_ms.saturating_add(CLOCK_BEHIND_MAX_MS) < old_cluster_ms || now_ms > Restored::WALL_MS_MAX {
@@ -77,7 +77,8 @@ fn now_ms(old_cluster_ms: u64) -> Result<u64, Failure> {
     Ok(now_ms)
 }
 
-/// Decrypts every confidential value of a loaded shard, which also finds a wrong secret under the right id.
+/// Checks that every confidential value in a loaded shard can be decrypted. That also detects a wrong key with the
+/// right id.
 fn check_secrets(restoration: &Restoration, shard: ShardId, settings: &Settings) -> Result<(), Failure> {
     let (vault, mut after) = (settings.webhooks.vault(), None);
     for gate in if shard.is_system() { restoration.gates().map_err(failed)? } else { Vec::new() } {
@@ -111,8 +112,8 @@ fn new_cluster(settings: &Settings) -> NewCluster {
     }
 }
 
-/// Makes the directory that of the new cluster's first node. It prints the cluster's id, and tells the operator what
-/// comes next.
+/// Turns the directory into the data directory of the new cluster's first node. Prints the cluster id, and the
+/// operator's next steps.
 fn finish(
     restoration: Restoration,
     dir: Unfinished,

@@ -54,7 +54,7 @@ async fn a_denied_check_is_429_with_the_same_members_and_the_problems() {
     api.fake.set(|script| script.check = Ok(answer(vec![denied()])));
     let answer = api.check(ONE).await;
     answer.assert_problem(429, "rate_limited");
-    // Waits are rounded up: to milliseconds in the body, to seconds in the header.
+    // Delays are rounded up: to milliseconds in the body, and to seconds in the header.
     assert_eq!(answer.json()["results"][0]["retry_after_ms"], 1_235);
     assert_eq!(answer.json()["results"][0]["reset_after_ms"], 9_001);
     assert_eq!(answer.json()["allowed"], false);
@@ -138,7 +138,7 @@ async fn headers_tell_of_the_policy_nearest_to_its_limit_and_list_each_policy_on
     let answer = api.check(body).await;
     assert_eq!(answer.header("ratelimit-limit"), Some("1000000000000"));
     assert_eq!(answer.header("ratelimit-policy"), Some(r#""a";q=1000;w=10, "b";q=1000000000000;w=1"#));
-    // A time that doesn't fit in microseconds, and a number of more than 15 digits, are cut to what a structured field
+    // A time that overflows microseconds, and a number of more than 15 digits, are clamped to what a structured field
     // can hold.
     assert_eq!(answer.header("ratelimit"), Some(r#""a";r=100;t=1, "b";r=1000;t=999999999999999"#));
 }
@@ -405,14 +405,14 @@ async fn wrong_tokens_are_counted_by_the_client_that_a_trusted_proxy_names() {
         let request = Request::get("/v1/policies").header("authorization", format!("Bearer {token}"));
         api.send(request.header("x-forwarded-for", client).body("").unwrap()).await.status
     };
-    // One wrong token is forgiven each second, so a slow machine has to send more of them.
+    // The limit refills by one try each second, so a slow machine has to send more guesses.
     let mut guesses = 1;
     while status("192.0.2.1", "a-guessed-token").await == 401 {
         guesses += 1;
     }
     assert!(guesses > 64, "{guesses}");
     assert_eq!(status("192.0.2.1", "service-secret").await, 200);
-    // Some of the others may share its counter.
+    // Some of the other addresses may hash to the same counter.
     let mut others = Vec::new();
     for host in 2..10 {
         others.push(status(&format!("192.0.2.{host}"), "a-guessed-token").await);
@@ -471,7 +471,7 @@ async fn openapi_describes_every_operation_and_no_other() {
         let described = &document["paths"][operation.path][operation.method.to_lowercase()];
         let responses = described["responses"].as_object().expect(&what);
         let needed = match operation.access {
-            // An empty requirement: no token is needed.
+            // An empty security requirement means that no token is needed.
             Access::Open => json!([{}]),
             Access::Either(one, other) => json!([{ "token": [one.as_str()] }, { "token": [other.as_str()] }]),
             Access::OrSupport(right) => json!([{ "token": [right.as_str()] }, { "token": ["support"] }]),

@@ -1,5 +1,5 @@
-//! Bad input: whatever is wrong in a request, the answer is a 4xx with a code and a helpful detail, and the service is
-//! not called. Arbitrary bytes never cause a 5xx or a panic.
+//! Invalid input: whatever is wrong with a request, the response is a 4xx with a code and a helpful detail, and the
+//! service is not called. Arbitrary bytes never cause a 5xx or a panic.
 
 use axum::http::{HeaderValue, Request, Version};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use crate::support::{Answer, Api, CLIENT, api, read};
 
-/// Bodies of `POST /v1/limits/check`, and what the detail must contain.
+/// Invalid bodies of `POST /v1/limits/check`, each with the texts that the error's detail must contain.
 const CHECKS: &[(&str, &[&str])] = &[
     ("", &["empty"]),
     ("{", &["not valid JSON", "line 1 column 1"]),
@@ -184,7 +184,7 @@ async fn lengths_are_counted_in_bytes_and_the_longest_is_taken() {
     assert_eq!(api.check(&check(&"ä".repeat(256), &"i".repeat(64))).await.status, 200);
     api.check(&check(&"ä".repeat(257), "i")).await.assert_problem(400, "invalid_request");
     api.check(&check("k", &"i".repeat(65))).await.assert_problem(400, "invalid_request");
-    // Any UTF-8 is a key.
+    // Any UTF-8 string is a valid key.
     assert_eq!(api.check(&check("\\u0000\\n\u{1F600} /%:", "i")).await.status, 200);
 
     let item = r#"{"policy": "api", "key": "k"}"#;
@@ -371,7 +371,7 @@ async fn huge_heads_are_refused() {
     api.send(request).await.assert_problem(431, "invalid_request");
 }
 
-/// Bodies about idempotency keys.
+/// Valid request bodies for idempotency keys, as seeds for fuzzing.
 const KEYS: [&str; 4] = [
     r#"{"account": "a", "key": "\"k\"", "fingerprint": "f", "ttl_ms": 1000, "lease_ms": 100, "on_lease_expiry": "hold",
         "attempt_id": "i"}"#,
@@ -382,7 +382,7 @@ const KEYS: [&str; 4] = [
         "messages": [{"eventType": "a", "payload": {"b": [1, "\u00e9"]}, "eventId": "c", "channels": ["d"]}]}"#,
 ];
 
-/// Bodies about webhooks.
+/// Valid request bodies for webhooks, as seeds for fuzzing.
 const WEBHOOKS: [&str; 6] = [
     r#"{"name": "n", "uid": "a", "throttleRate": 1, "rateLimit": null, "metadata": {"a": "b"}, "other": [1]}"#,
     r#"{"url": "https://example.com/", "uid": "e", "eventTypes": ["a"], "filterTypes": ["a"], "channels": ["b"],
@@ -394,7 +394,7 @@ const WEBHOOKS: [&str; 6] = [
     r#"{"name": "a.b", "description": "", "schemas": {"1": {}}, "featureFlags": ["f"], "groupName": "g"}"#,
 ];
 
-/// Text that is close enough to a body to pass the first checks, and bytes that are not.
+/// Generates near-valid bodies that pass the first checks, as well as arbitrary bytes.
 fn bodies() -> impl Strategy<Value = Vec<u8>> {
     let seeds = prop::sample::select(
         CHECKS
@@ -459,7 +459,7 @@ async fn send_everywhere(api: &Api, body: &[u8], segment: &str) {
         ("POST", "/api/v1/operational-webhook/endpoint".to_owned()),
     ] {
         let request = Request::builder().method(method).uri(&target).header("content-type", "application/json");
-        // The parser of request heads refuses anything that is not a request target.
+        // Skip anything that is not a valid request target, because the HTTP parser would reject it first.
         let Ok(request) = request.body(body.to_vec()) else { continue };
         let answer = api.send(request).await;
         assert!(answer.status < 500, "{method} {target}: {} {:?}", answer.status, answer.body);

@@ -12,7 +12,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Long enough for anything that ever happens.
+/// A generous timeout, which only a real failure reaches.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 fn onceward(args: &[&str]) -> Output {
@@ -23,7 +23,7 @@ fn stderr(output: &Output) -> String {
     String::from_utf8(output.stderr.clone()).unwrap()
 }
 
-/// A port that was free a moment ago.
+/// Returns a port that was free a moment ago.
 fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
@@ -36,7 +36,7 @@ fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// A running node that is a cluster of its own.
+/// A running `onceward` process that is a single-node cluster.
 struct Running {
     process: Child,
     port: u16,
@@ -88,7 +88,7 @@ impl Running {
         kill_process(Pid::from_child(&self.process), signal).unwrap();
     }
 
-    /// Waits until the process ends. Returns its exit code and its log.
+    /// Waits for the process to exit. Returns its exit code and its log.
     fn end(mut self) -> (Option<i32>, String) {
         let mut log = String::new();
         self.process.stderr.take().unwrap().read_to_string(&mut log).unwrap();
@@ -147,7 +147,7 @@ fn start_with_peer_port_in_use(environment: &[(&str, &str)]) -> Output {
     start.args(["start", "--config", file]).env_clear().envs(environment.iter().copied()).output().unwrap()
 }
 
-/// They would destroy RocksDB's locks while a thread may still close the store.
+/// Library destructors would destroy RocksDB's locks while another thread may still be closing the store.
 #[cfg(target_env = "gnu")]
 #[test]
 fn a_node_ends_without_running_the_destructors_of_its_libraries() {
@@ -190,7 +190,7 @@ fn a_node_serves_reloads_its_tokens_and_stops_in_order() {
     assert_eq!(unknown.status.code(), Some(3));
     assert!(stderr(&unknown).contains("there is no node 9"), "{}", stderr(&unknown));
 
-    // Only one process may use a data directory, and a cluster is founded only once.
+    // Only one process may use a data directory, and a cluster is bootstrapped only once.
     let file = dir.path().join("node.toml");
     assert_eq!(onceward(&["init", "--config", file.to_str().unwrap()]).status.code(), Some(3));
     assert_eq!(onceward(&["start", "--config", file.to_str().unwrap()]).status.code(), Some(3));

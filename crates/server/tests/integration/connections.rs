@@ -1,4 +1,5 @@
-//! Real connections: limits on heads and connections, keep-alive and pipelining, TLS, and an orderly stop.
+//! Tests over real connections: limits on headers and connections, keep-alive and pipelining, TLS, and graceful
+//! shutdown.
 
 use std::{fs, time::Duration};
 
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::{Api, api_with, large_replay, trusting};
 
-/// Long enough for anything that ever happens.
+/// A generous timeout, which only a real failure reaches.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 struct Server {
@@ -56,7 +57,7 @@ impl Server {
 }
 
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> String {
-    // The server may answer and close before it has read everything.
+    // The server may respond and close before it has read everything.
     let _ = stream.write_all(bytes).await;
     read_to_end(&mut stream).await
 }
@@ -67,7 +68,7 @@ async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
     String::from_utf8(answer).unwrap()
 }
 
-/// Reads one answer whose head has a content-length.
+/// Reads one response that has a `content-length` header.
 async fn read_answer(stream: &mut TcpStream) -> String {
     let mut answer = String::new();
     loop {
@@ -174,7 +175,7 @@ async fn idle_connections_make_room_and_busy_ones_stay() {
     let (most, rest) = request.split_at(request.len() - 1);
     let mut sending = server.connect().await;
     ask(&mut sending, &format!("{request}{most}")).await;
-    // The answers to these requests don't fit into the buffers.
+    // The responses to these requests don't fit into the socket buffers.
     let mut reading = server.connect().await;
     reading.write_all("GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(100).as_bytes()).await.unwrap();
     let mut leaked = Vec::new();
@@ -192,7 +193,7 @@ async fn idle_connections_make_room_and_busy_ones_stay() {
     assert_eq!(answers.matches("HTTP/1.1 200").count(), 101);
 }
 
-/// More than fits in the buffers of both sockets.
+/// A size that exceeds the buffers of both sockets.
 const LARGE: usize = 16 << 20;
 
 #[tokio::test]
@@ -239,7 +240,7 @@ async fn one_address_gets_half_of_the_connections_and_health_is_told_beyond_ever
     let server = serve(|settings| settings.http.max_connections = 8).await;
     let check = check("connection: close\r\n");
     let from = async |host: u8, request: &str| exchange(server.connect_from(host).await, request.as_bytes()).await;
-    // More than the spare connections, too.
+    // Open more than the overflow connections can hold, too.
     let mut idle = Vec::new();
     for _ in 0..400 {
         idle.push(server.connect_from(1).await);
@@ -273,7 +274,7 @@ async fn a_client_that_takes_nothing_of_its_answers_is_cut_off() {
     let server = serve(|settings| settings.http.idle_timeout_ms = 100).await;
     let mut stream = server.connect().await;
     let requests = "GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(1_000);
-    // Send until the answers fill all buffers, and then the requests do: after that nothing moves any more.
+    // Keep sending until the responses, and then the requests, have filled all buffers. After that, no more bytes move.
     let asking = async { while stream.write_all(requests.as_bytes()).await.is_ok() {} };
     timeout(WAIT_MAX, asking).await.expect("the server closes the connection");
 }
@@ -315,7 +316,7 @@ async fn the_api_is_served_over_tls_when_a_certificate_is_set() {
     let name = ServerName::try_from("localhost").unwrap();
     let stream = connector.connect(name, server.connect().await).await.unwrap();
     assert!(exchange(stream, check("connection: close\r\n").as_bytes()).await.starts_with("HTTP/1.1 200"));
-    // Plain text on the TLS port gets no answer and does no harm.
+    // Plain text on the TLS port gets no response and does no harm.
     assert!(!server.exchange(check("").as_bytes()).await.contains("200 OK"));
 }
 
@@ -361,7 +362,7 @@ async fn large_bodies_beyond_their_budget_are_503_and_small_ones_pass() {
 
     slow.write_all(last.as_bytes()).await.unwrap();
     assert!(read_to_end(&mut slow).await.starts_with("HTTP/1.1 200"));
-    // The room is also given back by a client that breaks off.
+    // The budget is also released when a client disconnects mid-request.
     let mut broken = server.connect().await;
     broken.write_all(most.as_bytes()).await.unwrap();
     drop(broken);
@@ -389,7 +390,7 @@ async fn large_answers_count_until_they_are_written_and_one_too_many_is_503() {
     let server = serve(|settings| settings.http.max_buffered_bytes = BUDGET as u32).await;
     server.api.fake.set(|script| script.begin = Ok(large_replay(TEXT)));
     let budget = &server.api.doors.frontend.buffered;
-    // More of each than fits in the system's buffers.
+    // Request more responses than fit into the kernel's buffers.
     let requests = begin(0, "onceward-timeout-ms: 50\r\n").repeat(16);
     let mut readers = Vec::new();
     for _ in 0..32 {
@@ -403,7 +404,7 @@ async fn large_answers_count_until_they_are_written_and_one_too_many_is_503() {
         while budget.available_permits() > 6 * TEXT {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        // It must stay that way.
+        // The budget must stay in use, not just for a moment.
         tokio::time::sleep(Duration::from_millis(300)).await;
     };
     timeout(WAIT_MAX, full).await.expect("answers that nobody reads are counted");

@@ -1,4 +1,4 @@
-//! Envoy's rate limit service over real connections. The limits are counted by the state machine of a shard.
+//! Tests of Envoy's rate limit service over real connections. The limits are counted by a shard's state machine.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -74,12 +74,12 @@ impl Service {
     }
 
     async fn ask(&self, request: Request<RateLimitRequest>) -> Result<RateLimitResponse, Status> {
-        // Envoys send the name of a cluster in their configuration.
+        // Envoy sends the name of a cluster in its configuration as the authority.
         let mut client = RateLimitServiceClient::with_origin(self.connect().await, "http://ratelimit".parse().unwrap());
         client.should_rate_limit(request).await.map(tonic::Response::into_inner)
     }
 
-    /// Whether the request may pass, and the code and the rest of each descriptor.
+    /// Returns whether the request may pass, and for each descriptor whether it is OK and its remaining limit.
     async fn statuses(&self, descriptors: Vec<Descriptor>) -> (bool, Vec<(bool, u32)>) {
         let answer = self.ask(Request::new(request(descriptors))).await.unwrap();
         let is_ok = |code: Code| code == Code::Ok;
@@ -125,7 +125,7 @@ async fn each_descriptor_is_answered_in_order_and_one_that_refuses_is_enough() {
     let answer = service.ask(Request::new(request(ask))).await.unwrap();
     let [header] = &answer.response_headers_to_add[..] else { panic!("{answer:?}") };
     assert_eq!(header.key, "retry-after");
-    // The window is a day, of which a sixteenth may come on top.
+    // The window is a day, and the wait may be up to a sixteenth longer.
     let wait: i64 = header.value.parse().unwrap();
     assert!((80_000..=91_800).contains(&wait), "{wait}");
     let status = &answer.statuses[0];
@@ -167,11 +167,11 @@ async fn hits_that_have_happened_use_up_the_rest_and_can_be_given_back() {
     let back = Descriptor { is_negative_hits: true, ..hits("five", 2) };
     assert_eq!(one(back).await.1, [(true, 2)]);
     assert_eq!(one(hits("five", 2)).await.1, [(true, 0)]);
-    // More than the limit.
+    // A number of hits above the limit.
     let other = Descriptor { entries: descriptor(&[("five", "y")]).entries, ..hits("five", 1 << 40) };
     assert_eq!(one(other.clone()).await.1, [(false, 0)]);
     assert_eq!(one(Descriptor { hits_addend: None, ..other }).await.1, [(false, 0)]);
-    // The request's number is for all descriptors without one.
+    // The request's `hits_addend` applies to all descriptors without their own.
     let request = RateLimitRequest { hits_addend: 5, ..request(vec![descriptor(&[("five", "z")]), hits("free", 1)]) };
     assert_eq!(service.ask(Request::new(request)).await.unwrap().statuses[0].limit_remaining, 0);
 }
@@ -185,12 +185,12 @@ async fn a_descriptor_can_bring_its_own_limit() {
     };
     assert_eq!(service.statuses(vec![with(2, 3)]).await.1, [(true, 1)]);
     assert_eq!(service.statuses(vec![with(7, 7)]).await.1, [(true, 6)]);
-    // With a wrong unit, the configured limit holds.
+    // With an invalid unit, the configured limit applies.
     for (unit, left) in [(0, 4), (8, 3), (-1, 2)] {
         let wrong = Descriptor { entries: descriptor(&[("five", "x")]).entries, ..with(2, unit) };
         assert_eq!(service.statuses(vec![wrong]).await.1, [(true, left)]);
     }
-    // The fastest policy has less capacity than this limit, and than these hits.
+    // Both this limit and these hits exceed the capacity of the fastest possible policy.
     let beyond = Descriptor { hits_addend: Some(Hits { value: u64::MAX }), ..with(u32::MAX, 1) };
     assert!(!service.statuses(vec![beyond]).await.0);
 }
@@ -235,7 +235,7 @@ async fn files_go_first_are_read_again_and_stay_as_they_were_if_a_new_one_is_wro
     service.domains.follow(dir.path().to_owned(), false).unwrap();
     let ask = async || service.statuses(vec![descriptor(&[("five", "x")])]).await.1[0].1;
     assert_eq!(ask().await, 19);
-    // Nothing says that a wrong file was read, so a right one comes behind it.
+    // There is no signal that the invalid file was read, so write a valid one after it.
     write("b.yaml", &limit(1));
     sleep(Duration::from_millis(1_500)).await;
     assert_eq!(ask().await, 18);

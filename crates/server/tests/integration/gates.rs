@@ -1,4 +1,4 @@
-//! Gates: the resource, and real connections through a gate to a small API that answers by script.
+//! Tests of gates: their API resource, and real connections through a gate to a small scripted upstream.
 
 use std::{
     sync::{Arc, Mutex},
@@ -39,7 +39,7 @@ fn settings(more: &[(&str, &str)]) -> Settings {
 
 const CUT: &str = "cut";
 
-/// A server that gives the same bytes as an answer to each request, and keeps what it got.
+/// An upstream that sends the same bytes in response to every request, and records the requests.
 struct Behind {
     url: String,
     got: Arc<Mutex<Vec<String>>>,
@@ -47,7 +47,8 @@ struct Behind {
 }
 
 impl Behind {
-    /// An empty answer closes the connection without one, and one that ends in [`CUT`] before its end.
+    /// Starts the upstream. An empty response closes the connection without responding, and one that ends in [`CUT`]
+    /// closes it mid-response.
     async fn start(answer: &'static str, after: Duration) -> Behind {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -90,7 +91,7 @@ async fn serve(mut stream: TcpStream, answer: &str, after: Duration, got: Arc<Mu
     }
 }
 
-/// Reads a head and the body that it announces. `None` at the end.
+/// Reads one HTTP message with its body. Returns `None` at the end of the stream.
 async fn read_message(stream: &mut TcpStream) -> Option<String> {
     let mut text = String::new();
     loop {
@@ -99,7 +100,7 @@ async fn read_message(stream: &mut TcpStream) -> Option<String> {
             let length =
                 lines.lines().find_map(|line| line.strip_prefix("content-length: ")).map(|n| n.parse().unwrap());
             let is_chunked = lines.contains("transfer-encoding: chunked");
-            // Trailers may stand between the last chunk and the empty line.
+            // Trailers may come between the last chunk and the empty line.
             let is_last = body.starts_with("0\r\n") || body.contains("\r\n0\r\n");
             let ended =
                 if is_chunked { is_last && body.ends_with("\r\n\r\n") } else { body.len() >= length.unwrap_or(0) };
@@ -115,7 +116,7 @@ async fn read_message(stream: &mut TcpStream) -> Option<String> {
     }
 }
 
-/// A gate before such a server.
+/// A gate in front of a [`FakeUpstream`].
 struct Gate {
     api: Api,
     address: std::net::SocketAddr,
@@ -158,13 +159,13 @@ impl Gate {
         .await
     }
 
-    /// What was asked of the service, by the first word.
+    /// Returns the first word of each call that the fake service has received.
     fn asked(&self) -> Vec<String> {
         let words = |what: &String| what.split(' ').next().unwrap_or_default().to_owned();
         self.api.fake.asked().iter().map(words).collect()
     }
 
-    /// Waits until the service was asked for something.
+    /// Waits until the fake service has received a call of this kind.
     async fn wait_asked(&self, what: &str) -> Vec<String> {
         let mut asked = Vec::new();
         timeout(WAIT_MAX, async {
@@ -260,7 +261,7 @@ async fn trailers_pass_in_both_directions_and_early_hints_are_not_taken_for_the_
 #[tokio::test]
 async fn requests_that_servers_could_read_in_two_ways_reach_the_api_in_one_or_not_at_all() {
     let gate = Gate::before(PASSES, Duration::ZERO, open()).await;
-    // Both lengths: the body is chunked, and that alone is passed on.
+    // With both `content-length` and `transfer-encoding`, the body is chunked, and only that header is forwarded.
     let both = "POST /1 HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n";
     let other = "POST /2 HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\ncontent-length: 4\r\n\r\n0\r\n\r\n";
     for request in [both, other] {
@@ -285,7 +286,8 @@ async fn requests_that_servers_could_read_in_two_ways_reach_the_api_in_one_or_no
         assert_eq!(status(&gate.send(request).await), "400", "{request}");
     }
     assert_eq!(gate.behind.got().len(), before);
-    // A bare line feed ends a line for hyper, and so it does for the API, which gets the request written anew.
+    // hyper accepts a bare line feed as a line end. The upstream sees the same lines, because the request is serialized
+    // again.
     gate.send("GET /3 HTTP/1.1\nhost: a\nx-a: 1\n\n").await;
     assert!(gate.behind.got()[before..].iter().all(|got| got.contains("x-a: 1\r\n")));
 }
@@ -300,7 +302,7 @@ async fn a_host_has_its_own_gate_and_an_unknown_one_has_none() {
     assert_eq!(get("/only", "API.example:8000").await, "201");
     assert_eq!(get("/only", "other.example").await, "421");
     assert_eq!(get("/other", "api.example").await, "404");
-    // Another spelling may be another path to the API, so it is not exempt.
+    // The upstream may treat another spelling as a different path, so it is not exempt.
     assert_eq!(get("/ONLY", "api.example").await, "404");
 }
 
@@ -320,7 +322,7 @@ async fn a_limit_refuses_before_the_api_and_tells_how_long() {
     for (headers, body, expected) in [
         ("content-encoding: gzip\r\n", "x", "415"),
         ("", r#"{"email": "a", "email": "b"}"#, "400"),
-        // Limits read 64 KiB, however low the setting is.
+        // Rate limits read up to 64 KiB of a body, however low the setting is.
         ("", &"x".repeat(65_536), "429"),
         ("", &"x".repeat(65_537), "413"),
     ] {
@@ -393,7 +395,7 @@ async fn a_client_that_leaves_in_the_middle_of_its_request_begins_nothing() {
         let mut stream = TcpStream::connect(gate.address).await.unwrap();
         stream.write_all(&request.as_bytes()[..end]).await.unwrap();
         stream.shutdown().await.unwrap();
-        // The gate closes the connection, whatever it says first.
+        // The gate closes the connection, with or without sending a response first.
         let mut said = Vec::new();
         timeout(WAIT_MAX, stream.read_to_end(&mut said)).await.expect("an end").unwrap();
     }
@@ -536,7 +538,7 @@ async fn a_gate_is_stored_as_it_was_sent_and_errors_name_its_fields() {
     assert_eq!(stored.json()["routes"][0]["methods"], json!(["POST", "PATCH"]));
     assert_eq!(stored.json()["hosts"], json!(["*"]));
     let again = api.call("PUT", "/v1/gates/pay", stored.body.clone()).await;
-    // The policy names keys that no client's address is, and only a write says so.
+    // The policy names keys that can't be a client's address. Only the response to a write has that warning.
     let mut written = again.json();
     let warnings = written.as_object_mut().unwrap().remove("warnings").unwrap();
     assert!(warnings.as_array().unwrap().iter().all(|it| it.to_string().contains("is never the key")), "{warnings}");
@@ -635,13 +637,13 @@ async fn proxies_ask_with_their_own_headers_and_get_answers_that_they_pass_on() 
     assert_eq!(call_as(&tokens, "service", "GET", "/v1/gates", "").await.status, 403);
 }
 
-/// A private key for ES256.
+/// Generates a private key for ES256.
 fn signer() -> EcdsaKeyPair {
     let pkcs8 = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_der();
     EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8, &SystemRandom::new()).unwrap()
 }
 
-/// The set with the public key, under the id `k1`.
+/// Returns a JWKS with the public key, under the id `k1`.
 fn key_set(signer: &EcdsaKeyPair) -> Value {
     let (x, y) = signer.public_key().as_ref()[1..].split_at(32);
     let [x, y] = [x, y].map(|number| URL_SAFE_NO_PAD.encode(number));

@@ -1,4 +1,4 @@
-//! The contract of idempotency keys over HTTP, tested with a scripted service: answers, limits, accounts, waiting.
+//! The HTTP contract of idempotency keys, tested with a scripted service: responses, limits, accounts and waiting.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +49,7 @@ async fn a_begin_that_gets_the_key_is_201_with_its_token_and_lease() {
             r#"begin "ä b" "a\"b" "f" ttl 1000 lease 100 Hold Some("a") wait 30000"#,
         ]
     );
-    // The node adds wait_ms to the deadline by itself.
+    // The node itself adds `wait_ms` to the deadline.
     assert!((1_900..=2_000).contains(&api.fake.time_left_ms()), "{}", api.fake.time_left_ms());
 }
 
@@ -88,7 +88,7 @@ async fn a_replay_is_what_was_stored_byte_for_byte_and_says_so() {
         let answer = post(&api, "begin", BEGIN).await;
         assert_eq!((answer.status, answer.header("idempotent-replayed")), (200, Some("true")));
         assert_eq!(answer.json()["response"], serde_json::from_str::<Value>(response).unwrap());
-        // The headers also keep their order, and each its shape.
+        // The headers also keep their order, and each stays a string or a list.
         let shown = text(&answer);
         let headers = &response[response.find("\"headers\"").unwrap()..response.find(",\"body\"").unwrap()];
         let headers = headers.replace(r"\u0000", "\0");
@@ -147,7 +147,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
     settings.http.max_buffered_bytes = BUDGET as u32;
     let api = api_with(&settings);
     let budget = &api.doors.frontend.buffered;
-    // The answers have 300 kB each: there is room for two, and one more may wait.
+    // Each response has 300 kB, so two fit into the budget, and one more may wait.
     api.fake.set(|script| script.begin = Ok(large_replay(50_000)));
     let ask = async |timeout_ms: &str| {
         api.unread("POST", "/v1/idempotency/begin", BEGIN, &[("onceward-timeout-ms", timeout_ms)]).await
@@ -160,7 +160,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
     refused.assert_problem(503, "unavailable");
     assert_eq!(refused.header("retry-after"), Some("1"));
     assert!((100..1_000).contains(&asked.elapsed().as_millis()), "{:?}", asked.elapsed());
-    // The same goes for every other answer of that size that changed nothing. Small ones pass.
+    // The same applies to any other large response to a call that changed nothing. Small responses pass.
     api.fake.set(|script| {
         let mut large = view(RecordState::Completed);
         large.response.as_mut().unwrap().body = Body::Text("\u{1}".repeat(50_000));
@@ -170,7 +170,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
     let reading = api.unread("GET", path, "", &[("onceward-timeout-ms", "50")]).await;
     read(reading).await.assert_problem(503, "unavailable");
     assert_eq!(post(&api, "complete", COMPLETE).await.status, 200);
-    // A request that changed something gets its answer, however large it is.
+    // A request that changed something gets its response, however large it is.
     let overrides: Vec<String> = (0..1_000).map(|n| format!(r#""key-{n:040}":{{"rate":"1/s"}}"#)).collect();
     let policy = format!(r#"{{"rate":"1/s","overrides":{{{}}}}}"#, overrides.join(","));
     let stored = api.call("PUT", "/v1/policies/p", policy.clone()).await;
@@ -181,7 +181,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
 
     let leave = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
-        // One is waiting already.
+        // Another response is already waiting, so this one is rejected.
         read(ask("2000").await).await.assert_problem(503, "unavailable");
         drop(first);
     };
@@ -192,7 +192,7 @@ async fn large_answers_share_a_budget_and_wait_for_room_in_it() {
     assert!(budget.available_permits() < BUDGET / 2, "its bytes are still there");
     drop((second, waited));
     assert_eq!(budget.available_permits(), BUDGET);
-    // An answer that is larger than the whole budget takes all of it.
+    // A response that is larger than the whole budget takes all of it.
     api.fake.set(|script| script.begin = Ok(large_replay(200_000)));
     assert_eq!(read(ask("100").await).await.status, 200);
 }
@@ -241,7 +241,7 @@ async fn a_key_is_read_by_either_form_and_its_token_never_shown() {
         );
     }
     api.fake.asked();
-    // Percent-encoded, quoted, with awkward characters: the key that is shown names the same record again.
+    // Whether percent-encoded, quoted or with awkward characters, the key in the response names the same record again.
     for (segment, bare, shown) in [
         ("k", "k", "k"),
         ("%22k%22", "k", "k"),
@@ -320,7 +320,7 @@ async fn a_list_goes_on_from_page_to_page_behind_any_key() {
         assert_eq!(api.call("GET", &format!("{list}?state={state}"), "").await.status, 200);
         assert_eq!(api.fake.asked(), [format!("list \"acme\" Some({asked}) None 50")]);
     }
-    // An account that is named like an operation.
+    // An account that has the name of an operation.
     assert_eq!(api.call("GET", "/v1/idempotency/%62egin", "").await.status, 200);
     assert_eq!(api.fake.asked(), [r#"list "begin" None None 50"#]);
 }
@@ -365,7 +365,7 @@ async fn wrong_queries_of_a_list_are_refused_by_name() {
     assert!(api.fake.asked().is_empty());
 }
 
-/// Bodies of each operation, and what the detail must contain.
+/// Invalid bodies for each operation, with the texts that the error's detail must contain.
 const REFUSED: &[(&str, &str, &[&str])] = &[
     ("begin", "", &["empty"]),
     ("begin", "[1]", &["must be a JSON object, not a list"]),
@@ -518,7 +518,7 @@ const REFUSED: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
-/// Members of a response, and what the detail must contain.
+/// Invalid members of a `response`, with the texts that the error's detail must contain.
 const RESPONSES: &[(&str, &[&str])] = &[
     (r#""status": 99"#, &["response.status must be a whole number from 100 to 599, not 99"]),
     (r#""status": 600"#, &["response.status must be"]),
@@ -620,7 +620,7 @@ async fn names_are_taken_up_to_their_bounds_and_not_a_byte_more() {
         (begin("a", "k", "f", &"i".repeat(65)), control_free(400), "attempt_id"),
         (begin("a", &"k".repeat(256), "f", "i"), (413, "too_large"), "key"),
         (begin("a", &format!("\"{}\"", "k".repeat(256)), "f", "i"), (413, "too_large"), "key"),
-        // Another error decides the code.
+        // If there is another error besides the size, that one decides the code.
         (begin("a", &"k".repeat(256), "", "i"), control_free(400), "fingerprint"),
     ] {
         let answer = post(&api, "begin", body).await;
@@ -642,7 +642,7 @@ fn complete(response: &str) -> String {
 async fn the_largest_response_is_taken_however_it_is_written_and_a_byte_more_is_413() {
     const MAX: usize = 256 << 10;
     let api = api();
-    // Each value has one byte: that gives as many quotes and commas as possible.
+    // One-byte values maximize the number of quotes and commas.
     let names: Vec<String> = (0..32).map(|n| format!("h{n:02}")).collect();
     let values = 8 * 1_024 - 3 * 32;
     let headers = |values: usize| {
@@ -675,7 +675,7 @@ async fn the_largest_response_is_taken_however_it_is_written_and_a_byte_more_is_
     );
     assert_eq!(post(&api, "complete", base64(of_max.clone())).await.status, 200);
     assert_eq!(api.fake.stored().unwrap().body.bytes().len(), MAX);
-    // Base64 may also be written in escapes.
+    // Base64 may also be written with JSON escapes.
     let escapes = of_max.bytes().map(|byte| format!("\\u{byte:04x}")).collect::<String>();
     assert_eq!(post(&api, "complete", base64(escapes)).await.status, 200);
     assert_eq!(api.fake.stored().unwrap().body.bytes().len(), MAX);
@@ -717,7 +717,7 @@ async fn the_largest_response_is_taken_however_it_is_written_and_a_byte_more_is_
     assert_eq!(api.fake.asked().len(), 1);
 }
 
-/// Every operation, on the account `acme`.
+/// A request for every operation, on the account `acme`.
 const OPERATIONS: [(&str, &str, &str); 8] = [
     ("POST", "/v1/idempotency/begin", BEGIN),
     ("POST", "/v1/idempotency/complete", COMPLETE),
@@ -769,7 +769,7 @@ async fn a_token_for_one_account_learns_nothing_of_any_other() {
             assert_eq!(answers[0], answers[1], "{method} {target}");
         }
     }
-    // That also holds if something else is wrong.
+    // The response is 403 even if the request has other errors.
     for body in [
         r#"{"account": "other"}"#,
         r#"{"account": "other", "key": "", "surprise": 1}"#,
@@ -783,7 +783,7 @@ async fn a_token_for_one_account_learns_nothing_of_any_other() {
     for target in ["/v1/idempotency/other?limit=x", "/v1/idempotency/other/%00", "/v1/idempotency/other/%22"] {
         call_as(&api, "acme", "GET", target, "").await.assert_problem(403, "forbidden");
     }
-    // It doesn't help to put the own account before or after another one.
+    // A duplicate `account` field with the token's own account doesn't bypass the check, in either order.
     let twice = r#"{"account": "acme", "account": "other", "key": "k", "fingerprint": "f"}"#;
     call_as(&api, "acme", "POST", "/v1/idempotency/begin", twice).await.assert_problem(400, "invalid_request");
     assert!(api.fake.asked().is_empty());

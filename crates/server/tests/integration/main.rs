@@ -1,4 +1,5 @@
-//! The integration tests of this crate, in one program: several programs would each compile the generic code again.
+//! The integration tests of this crate. They are one binary, because separate ones would each compile the generic code
+//! again.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,4 +1,5 @@
-//! Settings: the example documents all of them, sources override each other, and errors name the setting.
+//! Tests of the settings: the example file documents all of them, sources override each other, and errors name the
+//! setting.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -26,7 +27,7 @@ fn from(text: &str, environment: &[(&str, &str)], overrides: &[(&str, &str)]) ->
     .map_err(|error| error.to_string())
 }
 
-/// The example file with its commented settings switched on.
+/// Returns the example file with all its commented-out settings enabled.
 fn uncommented() -> String {
     let is_setting = |line: &str| {
         let name = line.split([' ', '=']).next().unwrap_or_default();
@@ -109,7 +110,7 @@ fn a_node_without_a_list_is_a_cluster_of_its_own() {
     assert_eq!(settings.nodes()[0].http_address, "127.0.0.1:9");
 }
 
-/// Each line is a file and what the error must contain.
+/// Invalid settings files, each with the texts that its error must contain.
 const REFUSED: &[(&str, &[&str])] = &[
     ("[http]\nlisen = \"127.0.0.1:1\"", &["http.lisen is not a setting", "did you mean http.listen?"]),
     ("[htttp]", &["htttp is not a setting", "did you mean http?"]),
@@ -229,7 +230,7 @@ const REFUSED: &[(&str, &[&str])] = &[
         "auth.tokens = [{name = \"a\", rol = 1}]",
         &["auth.tokens[0].rol is not a setting", "did you mean auth.tokens[0].role?"],
     ),
-    // The same secret, once as its hash.
+    // The same secret twice, once given as its hash.
     (
         "[[auth.tokens]]\nname = \"a\"\nrole = \"admin\"\nsecret = \"0123456789abcdef\"\n[[auth.tokens]]\nname = \"b\"\nrole = \"service\"\nsecret_sha256 = \"9f9f5111f7b27a781f1f1ddde5ebc2dd2b796bfc7365c9c28b548e564176929f\"",
         &["auth.tokens[1].secret is the same as another token's"],
@@ -290,7 +291,7 @@ fn misspelt_variables_and_overrides_are_refused_and_foreign_ones_are_not() {
     let environment = vec![("ONCEWARD_PEERS__SECRET".to_owned(), raw)];
     let error = load(&Sources { environment, ..Sources::default() }).unwrap_err().to_string();
     assert!(error.contains("ONCEWARD_PEERS__SECRET is not UTF-8"), "{error}");
-    // Container platforms set such variables for a service of this name.
+    // Container platforms set variables like these for a service named `onceward`.
     from("", &[("ONCEWARD_PORT_4001_TCP", "tcp://10.0.0.1:4001"), ("ONCEWARD_SERVICE_HOST", "10.0.0.1")], &[]).unwrap();
 }
 
@@ -318,7 +319,7 @@ fn secrets_are_read_from_files_and_never_shown() {
         assert!(!shown.contains("0123"), "{shown}");
         assert!(shown.contains("(hidden)"), "{shown}");
     }
-    // Errors don't quote what is written in place of a secret either.
+    // Errors don't quote an invalid value in a secret's field either.
     for file in [
         "[[auth.tokens]]\nsecret_sha256 = \"12345678901234567\"",
         "[peers]\nsecret = 12345678901234567",

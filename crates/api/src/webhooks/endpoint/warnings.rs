@@ -1,5 +1,5 @@
-//! Finds the fields of a write that have no effect on its endpoint, or probably not the intended one. They aren't
-//! refused, because existing programs send them. Each warning names the field and the remedy.
+//! Warns about fields in an endpoint write that have no effect, or probably not the intended one. They aren't rejected,
+//! because existing programs send them. Each warning names the field and the remedy.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +14,9 @@ use tokio::time::Instant;
 use super::EndpointBody;
 use crate::{App, webhooks::call::ask};
 
-/// Only responses have these fields. A program may send back what it has read.
+/// Fields that only responses have. They get no warning, because a program may send back what it has read.
 const READ_ONLY: [&str; 4] = ["id", "createdAt", "updatedAt", "warnings"];
-/// The payload of every operational event has these members and no others.
+/// The top-level members of every operational event's payload. It has no others.
 const OPERATIONAL_MEMBERS: [&str; 2] = ["type", "data"];
 const ONLY_THOSE: &str = "an operational event has only type and data";
 
@@ -28,7 +28,7 @@ pub enum Write {
     Change,
 }
 
-/// Compares the body of an accepted write with the endpoint that results from it.
+/// Returns warnings for an accepted write, by comparing its body with the resulting endpoint.
 pub async fn of_write(
     app: &App,
     owner: &AppRef,
@@ -48,7 +48,7 @@ pub async fn of_write(
     if let Some(types) =
         spec.event_types.as_ref().filter(|_| is_given(&body.event_types) || is_given(&body.filter_types))
     {
-        // The endpoint is stored, so a slow catalogue must not fail the call.
+        // The endpoint is already stored, so a slow lookup of event types must not fail the call.
         let soon = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 4;
         warnings.extend(of_types(app, types, is_operational, soon).await.unwrap_or_default());
     }
@@ -62,7 +62,7 @@ fn is_given<T>(field: &Field<T>) -> bool {
     matches!(field, Field::Given(_))
 }
 
-/// The fields that this kind of write, or this kind of endpoint, doesn't use.
+/// Warns about fields that this kind of write, or this kind of endpoint, ignores.
 fn ignored(body: &EndpointBody, write: Write, spec: &EndpointSpec, is_operational: bool) -> Vec<String> {
     const POLLS: &str = "a polling endpoint sends no requests; remove it, or create an endpoint without polling";
     let has_url = matches!(&body.url, Field::Given(url) if !url.is_empty());
@@ -98,7 +98,7 @@ fn ignored(body: &EndpointBody, write: Write, spec: &EndpointSpec, is_operationa
         .collect()
 }
 
-/// Warns of the members of a valid filter that a payload hardly has.
+/// Warns about members that a valid filter names but a payload is unlikely to have.
 pub fn of_filter(filter: &str, is_operational: bool) -> Vec<String> {
     let (filter, mut members) = (serde_json::from_str(filter).unwrap_or_default(), BTreeSet::new());
     add_members(&filter, true, &mut members);
@@ -114,7 +114,7 @@ pub fn of_filter(filter: &str, is_operational: bool) -> Vec<String> {
     members.into_iter().filter_map(warn).collect()
 }
 
-/// Adds the names in a condition, each with whether it is a member of the payload itself.
+/// Collects the member names in a filter condition, each with whether it is at the top level of the payload.
 fn add_members<'f>(condition: &'f Value, is_at_top: bool, members: &mut BTreeSet<(&'f str, bool)>) {
     for element in condition.as_array().into_iter().flatten() {
         add_members(element, is_at_top, members);
@@ -133,7 +133,8 @@ fn of_operational_template(template: &str) -> Vec<String> {
     missing.into_iter().map(warn).collect()
 }
 
-/// Warns of event types that no message is likely to have. A cluster that describes none says nothing about them.
+/// Warns about event types that no message is likely to have. If the cluster has no event types defined, unknown names
+/// get no warning.
 async fn of_types(
     app: &App,
     types: &BTreeSet<Name>,

@@ -1,7 +1,7 @@
-//! Makes a JSON schema that stands alone from a schema in an OpenAPI document.
+//! Turns a schema in an OpenAPI document into a self-contained JSON schema.
 //!
-//! A reference is replaced by its target, which is easiest to read. A target that contains itself goes into `$defs`
-//! instead. So do all targets if their copies would make the schema too large or too deep.
+//! References are inlined, which is easiest to read. A recursive target goes into `$defs` instead. So do all targets if
+//! inlining would make the schema too large or too deep.
 
 use std::collections::{HashMap, HashSet};
 
@@ -14,11 +14,12 @@ use super::{
 };
 use crate::webhooks::schemas::dialect::{standardize, subschemas};
 
-/// Levels of schemas and references down to which targets are copied. Each adds up to four levels of JSON.
+/// The maximum depth of schemas and references to which targets are inlined. Each level adds up to four levels of JSON.
 const COPIED_DEPTH_MAX: usize = 28;
-/// Keywords that give references their meaning in the document. They have none once these are rewritten.
+/// Keywords that determine how references resolve in the document. They are removed, because they mean nothing once the
+/// references are rewritten.
 const SCOPING: [&str; 5] = ["$id", "$schema", "$anchor", "$defs", "definitions"];
-/// Keywords beside a `$ref` that replace those of its target.
+/// Keywords next to a `$ref` that override those of its target.
 const ANNOTATIONS: [&str; 10] = [
     "title",
     "summary",
@@ -32,31 +33,33 @@ const ANNOTATIONS: [&str; 10] = [
     "nullable",
 ];
 
-/// The error completes "the webhook …".
+/// Returns `schema` with all its references resolved. The error text continues a sentence that begins with "the
+/// webhook".
 pub fn bundle<'a>(document: &Document<'a>, schema: &'a RawValue) -> Result<Value, String> {
     Bundler::new(document, true).bundle(schema).or_else(|_| Bundler::new(document, false).bundle(schema))
 }
 
-/// A schema in the document.
+/// A schema in the OpenAPI document, with the scope of its references.
 #[derive(Clone, Copy)]
 struct Source<'a> {
     schema: &'a RawValue,
-    /// The schema from which its references count if the document has nothing there, as with `#/$defs/Item`.
+    /// The schema against which references are resolved if the document's root has no such path, as with
+    /// `#/$defs/Item`.
     scope: &'a RawValue,
 }
 
 struct Bundler<'d, 'a> {
     document: &'d Document<'a>,
     copies_targets: bool,
-    /// OpenAPI 3.0 ignores the keywords beside a `$ref`.
+    /// Whether keywords next to a `$ref` are ignored, as OpenAPI 3.0 requires.
     ignores_siblings: bool,
     bytes_left: usize,
-    /// The schemas that contain the one that is being copied.
+    /// The ancestors of the schema that is being copied, for detecting recursion.
     enclosing: Vec<Identity>,
-    /// The names in `$defs`.
+    /// The name in `$defs` of each target that has one.
     names: HashMap<Identity, String>,
     taken: HashSet<String>,
-    /// What has a name in `$defs`, but isn't there yet.
+    /// The targets that have been given a name in `$defs`, but are not copied there yet.
     pending: Vec<(String, Source<'a>)>,
 }
 
@@ -97,7 +100,7 @@ impl<'d, 'a> Bundler<'d, 'a> {
 
     fn copy(&mut self, source: Source<'a>, depth: usize) -> Result<Value, String> {
         let text = compact(source.schema);
-        // White space counts a little, because it takes time to skip.
+        // Charge a little for whitespace too, because skipping it takes time.
         let bytes = text.len().max(source.schema.get().len() / 16);
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(|| {
             format!("has a schema of more than {IMPORTED_SCHEMA_BYTES_MAX} bytes, with all that it refers to")
@@ -156,7 +159,8 @@ impl<'d, 'a> Bundler<'d, 'a> {
         }
     }
 
-    /// The name of a target in `$defs`: the end of its reference, with a number if another target has that name.
+    /// Returns a target's name in `$defs`: the last segment of its reference, with a number appended if that name is
+    /// taken.
     fn define(&mut self, reference: &str, source: Source<'a>) -> String {
         let name = self.names.entry(identity(source.schema)).or_insert_with(|| {
             let last = reference.rsplit('/').next().unwrap_or_default();
@@ -172,7 +176,7 @@ impl<'d, 'a> Bundler<'d, 'a> {
     }
 }
 
-/// The keywords of a schema, which may also be `true` or `false`.
+/// Converts a schema, which may also be `true` or `false`, to an equivalent object of keywords.
 fn object(schema: Value) -> Map<String, Value> {
     match schema {
         Value::Object(keywords) => keywords,

@@ -27,7 +27,7 @@ pub struct Content {
     pub schemas: String,
 }
 
-/// A schema whose examples keep their numbers and the order of their members.
+/// Serializes a schema with its examples, preserving their numbers and the order of their members.
 #[derive(Serialize)]
 struct WithExamples<'a> {
     #[serde(flatten)]
@@ -36,8 +36,8 @@ struct WithExamples<'a> {
     examples: Vec<Box<RawValue>>,
 }
 
-/// Takes the schema and the examples out of a webhook, and completes them from the `stored` schemas. `None`: the
-/// webhook states neither. The error completes "the webhook …".
+/// Takes the schema and the examples out of a webhook, and fills in what is missing from the `stored` schemas. Returns
+/// `None` if the webhook has neither. The error text continues a sentence that begins with "the webhook".
 pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) -> Result<Option<Content>, String> {
     let Webhook { schema, examples, warnings, .. } = webhook;
     if schema.is_none() && examples.is_empty() {
@@ -52,7 +52,7 @@ pub fn content(webhook: &mut Webhook, stored: Option<&str>, must_compile: bool) 
 
     let mut given = std::mem::take(examples);
     given.extend(take_examples(&mut schema).iter().map(Value::to_string));
-    // The examples of a person stay. One that an earlier import made is made anew, so that it shows new fields.
+    // Keep examples that a person wrote. Regenerate one that an earlier import generated, so that it shows new fields.
     let is_outdated = || before != schema && examples_before == Vec::from_iter(made(&before, None));
     if given.is_empty() && !examples_before.is_empty() && !is_outdated() {
         given =
@@ -100,14 +100,14 @@ fn take_examples(schema: &mut Value) -> Vec<Value> {
     examples
 }
 
-/// The `examples` of a stored schema as they were written.
+/// Returns the `examples` of a stored schema as their original text.
 fn raw_examples(schema: &RawValue) -> Option<Vec<String>> {
     let keywords: BTreeMap<String, &RawValue> = serde_json::from_str(schema.get()).ok()?;
     let examples: Vec<&RawValue> = serde_json::from_str(keywords.get("examples")?.get()).ok()?;
     Some(examples.iter().map(|example| example.get().to_owned()).collect())
 }
 
-/// Those of the given examples that can be sent and match the schema, or else one that is made from the schema.
+/// Returns the given examples that can be sent and match the schema. If there are none, generates one from the schema.
 fn choose(
     schema: &Value,
     compiled: Option<&Compiled>,
@@ -126,7 +126,8 @@ fn choose(
             warnings.push(format!("has an example that doesn't match its schema: {why}"));
             mismatched.get_or_insert(example);
         } else if !chosen.contains(&text) && (chosen.is_empty() || bytes + text.len() < SCHEMAS_BYTES_MAX) {
-            // Further examples don't make the schemas larger than a `PUT` of the event type accepts.
+            // Examples after the first are added only while the schemas stay small enough for a `PUT` of the event
+            // type.
             bytes += text.len() + 1;
             chosen.push(text);
         }
@@ -140,7 +141,7 @@ fn choose(
     chosen.into_iter().map(|text| RawValue::from_string(text).expect("it was parsed")).collect()
 }
 
-/// An example that matches the schema, and keeps as much of `model` as it can.
+/// Generates an example that matches the schema, and keeps as much of `model` as possible.
 fn made(schema: &Value, model: Option<&Value>) -> Option<Value> {
     let compiled = Compiled::new(schema).ok()?;
     sample(schema, model, |example| example.is_object() && compiled.check(example).is_ok())

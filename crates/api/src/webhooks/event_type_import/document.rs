@@ -1,5 +1,5 @@
-//! A JSON document of which only the parts that are asked for are parsed. Webhooks are a small part of most OpenAPI
-//! documents, and a tree of the whole would take many times its size in memory.
+//! A lazily parsed JSON document. Webhooks are a small part of most OpenAPI documents, and a tree of the whole document
+//! would take many times its size in memory.
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
@@ -17,9 +17,9 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-/// Members of all objects and lists that are opened. Each takes about 100 bytes of memory.
+/// The maximum total number of members in the objects and lists that are parsed. Each takes about 100 bytes of memory.
 const MEMBERS_MAX: usize = 100_000;
-/// References that lead to another reference, one after the other.
+/// The maximum length of a chain of references.
 const HOPS_MAX: usize = 32;
 
 /// The members of an object in their order, or the elements of a list by their indexes.
@@ -32,7 +32,7 @@ pub struct Document<'a> {
     failure: OnceCell<String>,
 }
 
-/// Tells the values of one document apart.
+/// Identifies a value within a document by the address of its text.
 pub type Identity = *const u8;
 
 pub fn identity(value: &RawValue) -> Identity {
@@ -44,12 +44,13 @@ impl<'a> Document<'a> {
         Document { root, opened: RefCell::default(), members_left: Cell::new(MEMBERS_MAX), failure: OnceCell::new() }
     }
 
-    /// Why a part could not be opened. That part has looked empty, so nothing that was read can be trusted.
+    /// Returns the error if some part could not be parsed. That part was treated as empty, so nothing that was read can
+    /// be trusted.
     pub fn failure(&self) -> Option<&str> {
         self.failure.get().map(String::as_str)
     }
 
-    /// Other values than objects and lists have no members.
+    /// Returns the members of an object or a list, and parses it on first use. Other values have no members.
     pub fn members(&self, value: &'a RawValue) -> Rc<Members<'a>> {
         if !value.get().starts_with(['{', '[']) {
             return Rc::default();
@@ -62,17 +63,18 @@ impl<'a> Document<'a> {
         self.opened.borrow_mut().entry(identity(value)).or_insert_with(open).clone()
     }
 
-    /// A member, unless it is `null`.
+    /// Returns a member, unless it is absent or `null`.
     pub fn get(&self, value: &'a RawValue, name: &str) -> Option<&'a RawValue> {
         self.members(value).get(name).copied().filter(|member| member.get() != "null")
     }
 
-    /// A member, if it has the type `T`.
+    /// Returns a member, if it can be deserialized as a `T`.
     pub fn read<T: Deserialize<'a>>(&self, value: &'a RawValue, name: &str) -> Option<T> {
         serde_json::from_str(self.get(value, name)?.get()).ok()
     }
 
-    /// What a reference like `#/a/b` points at, counted from `base`. The error completes "the webhook …".
+    /// Resolves a reference like `#/a/b` relative to `base`. The error text continues a sentence that begins with "the
+    /// webhook".
     pub fn target(&self, base: &'a RawValue, reference: &str) -> Result<&'a RawValue, String> {
         let Some(pointer) = reference.strip_prefix('#') else {
             return Err(format!("refers to {:?} in another file; bundle the files into one", shown(reference)));
@@ -84,7 +86,8 @@ impl<'a> Document<'a> {
         found.ok_or_else(|| format!("refers to {:?}, which isn't in the document", shown(reference)))
     }
 
-    /// The value itself, or what it refers to if it has a `$ref`. The error completes "the webhook …".
+    /// Follows the value's `$ref`, if it has one, to the final target. The error text continues a sentence that begins
+    /// with "the webhook".
     pub fn follow(&self, mut value: &'a RawValue) -> Result<&'a RawValue, String> {
         for _ in 0..=HOPS_MAX {
             let Some(reference) = self.read::<String>(value, "$ref") else { return Ok(value) };
@@ -94,7 +97,7 @@ impl<'a> Document<'a> {
     }
 }
 
-/// The text of a value without white space between its tokens. Its numbers and the order of its members stay.
+/// Returns the text of a value without whitespace between its tokens. Numbers and the order of members are preserved.
 pub fn compact(value: &RawValue) -> String {
     let (mut in_string, mut escaped) = (false, false);
     let mut bytes = value.get().as_bytes().to_vec();

@@ -1,8 +1,8 @@
-//! Makes an example from a schema.
+//! Generates an example value from a JSON schema.
 //!
-//! Each value is the first candidate that its schemas accept: a value that the author gave, or else one that is made
-//! up. Objects and lists are built from their members, so only their own keywords are checked here. The caller checks
-//! the whole.
+//! Each value is the first candidate that its schemas accept: one that the schema's author gave, or else a generated
+//! one. Objects and lists are built from their members, so only their own keywords are checked here. The caller
+//! validates the complete example.
 
 mod pattern;
 mod scalar;
@@ -13,19 +13,20 @@ use serde_json::{Map, Value, json};
 
 use crate::webhooks::schemas::Compiled;
 
-/// How many levels of an example have their optional members. The next number is tried if the example gets too large.
+/// How many levels of an example include their optional members. If the example gets too large, the next number is
+/// tried.
 const FULL_LEVELS: [usize; 4] = [8, 3, 1, 0];
-/// Below this level, the search gives up. A schema can require itself without end.
+/// The depth at which the search gives up, because a recursive schema may require itself endlessly.
 const DEPTH_MAX: usize = 24;
-/// Choices among `oneOf` and `anyOf` that are open at once.
+/// The maximum number of nested `oneOf` and `anyOf` choices that are explored at once.
 const CHOICES_MAX: usize = 48;
-/// The size of all candidates of one search. It bounds the time and the size of the example.
+/// The maximum total size of the candidates in one search. It bounds both the time and the size of the example.
 const CANDIDATE_BYTES_MAX: usize = 256 << 10;
-/// What each step of the search counts as, in addition to its candidates.
+/// The cost that each search step charges to the budget, in addition to the size of its candidates.
 const STEP_BYTES: usize = 16;
-/// The size of all schemas that are compiled for one example.
+/// The maximum total size of the schemas that are compiled for one example.
 const COMPILED_BYTES_MAX: usize = 4 << 20;
-/// Keywords that building a value satisfies, or that assert nothing.
+/// Keywords that need no check, because building a value satisfies them, or because they assert nothing.
 const NOT_CHECKED: [&str; 11] = [
     "$ref",
     "$defs",
@@ -40,7 +41,7 @@ const NOT_CHECKED: [&str; 11] = [
     "examples",
 ];
 
-/// An example that `accepts` takes. It keeps as much of `model` as the schema allows.
+/// Generates an example for which `accepts` returns true. It keeps as much of `model` as the schema allows.
 pub fn sample(schema: &Value, model: Option<&Value>, accepts: impl Fn(&Value) -> bool) -> Option<Value> {
     let mut search = Search {
         root: schema,
@@ -60,36 +61,36 @@ pub fn sample(schema: &Value, model: Option<&Value>, accepts: impl Fn(&Value) ->
 
 struct Search<'a> {
     root: &'a Value,
-    /// The compiled keywords of each schema. `None`: they don't compile.
+    /// A cache of each schema's compiled keywords, with `None` for those that don't compile.
     checks: HashMap<*const Value, Option<Compiled>>,
     compiled_bytes_left: usize,
     bytes_left: usize,
     full_levels: usize,
-    /// The schemas of the objects and lists around the value that is being made.
+    /// The schemas of the objects and lists that enclose the value being generated.
     enclosing: Vec<&'a Value>,
     choices: usize,
 }
 
-/// What is asked of a value besides its schemas.
+/// The requirements for a generated value, other than its schemas.
 #[derive(Clone, Copy)]
 struct Wanted<'a> {
-    /// A value to stay close to.
+    /// A value that the result should resemble as far as possible.
     model: Option<&'a Value>,
     depth: usize,
-    /// Whether to leave out all that is optional.
+    /// Whether to omit everything that is optional.
     is_minimal: bool,
-    /// How many matching scalars to pass over, so that the elements of a list differ.
+    /// How many matching scalars to skip, so that the elements of a list differ.
     nth: usize,
 }
 
 impl<'a> Search<'a> {
-    /// A value for all of these schemas.
+    /// Generates a value that matches all of these schemas.
     fn value(&mut self, schemas: Vec<&'a Value>, wanted: Wanted<'a>) -> Option<Value> {
         let schemas = self.expanded(Vec::new(), schemas)?;
         (wanted.depth <= DEPTH_MAX).then(|| self.choose(schemas, 0, wanted))?
     }
 
-    /// `all` with `more`, and with what these include through `$ref` and `allOf`.
+    /// Adds the schemas in `more` to `all`, along with those that they include through `$ref` and `allOf`.
     fn expanded(&mut self, mut all: Vec<&'a Value>, mut more: Vec<&'a Value>) -> Option<Vec<&'a Value>> {
         more.reverse();
         while let Some(schema) = more.pop() {
@@ -106,7 +107,8 @@ impl<'a> Search<'a> {
         Some(all)
     }
 
-    /// Tries the branches of the next `oneOf` or `anyOf`. The first `decided` of them have a branch in `schemas`.
+    /// Tries each branch of the next `oneOf` or `anyOf`. For the first `decided` of these keywords, `schemas` already
+    /// contains a branch.
     fn choose(&mut self, schemas: Vec<&'a Value>, decided: usize, wanted: Wanted<'a>) -> Option<Value> {
         let choices = schemas.iter().flat_map(|schema| [list(schema, "oneOf"), list(schema, "anyOf")]);
         let Some(branches) = choices.filter(|branches| !branches.is_empty()).nth(decided) else {
@@ -142,7 +144,8 @@ impl<'a> Search<'a> {
         found
     }
 
-    /// The model, or else a value that the schemas name.
+    /// Returns a value based on the model, or else on one that the schemas give as a constant, example, default or enum
+    /// member.
     fn given(&mut self, schemas: &[&'a Value], wanted: Wanted<'a>) -> Option<Value> {
         let single = |keyword: &'static str| schemas.iter().filter_map(move |schema| schema.get(keyword));
         let listed = |keyword: &'static str| schemas.iter().flat_map(move |schema| list(schema, keyword));
@@ -218,7 +221,7 @@ impl<'a> Search<'a> {
         let wanted = Wanted { model, depth: object.depth + 1, ..object };
         let of_member: Vec<&Value> = of_member.collect();
         match self.value(of_member.clone(), wanted) {
-            // Objects differ as long as one of their members does.
+            // Objects differ as long as one member does, so this member may repeat its first value.
             None if wanted.nth > 0 => self.value(of_member, Wanted { nth: 0, ..wanted }),
             found => found,
         }
@@ -249,7 +252,7 @@ impl<'a> Search<'a> {
         self.checked(schemas, Value::Array(elements))
     }
 
-    /// The candidate, if the keywords of all schemas accept it.
+    /// Returns the candidate if the keywords of all schemas accept it.
     fn checked(&mut self, schemas: &[&'a Value], candidate: Value) -> Option<Value> {
         let is_built = !schemas.is_empty() && (candidate.is_object() || candidate.is_array());
         self.spend(if is_built { STEP_BYTES } else { candidate.to_string().len() })?;
@@ -289,7 +292,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// A schema without what it says about the members of a value, and without the schemas that it includes.
+/// Returns a schema without its constraints on a value's members, and without the schemas that it includes.
 fn own_keywords(schema: &Value) -> Value {
     let Some(keywords) = schema.as_object() else { return schema.clone() };
     let checked = keywords.iter().filter(|(keyword, _)| !NOT_CHECKED.contains(&keyword.as_str()));
@@ -304,7 +307,7 @@ fn own_keywords(schema: &Value) -> Value {
     own.collect()
 }
 
-/// The types to try, in order: those that the schemas name, or else the one that their keywords suggest.
+/// Returns the JSON types to try, in order: those that the schemas name, or else those that their keywords suggest.
 fn kinds<'a>(schemas: &[&'a Value], wanted: Wanted<'_>) -> Vec<&'a str> {
     let mut kinds = Vec::new();
     for schema in schemas {
@@ -332,12 +335,12 @@ fn counts(schemas: &[&Value], keyword: &str) -> impl Iterator<Item = usize> {
     schemas.iter().filter_map(move |schema| usize::try_from(schema[keyword].as_u64()?).ok())
 }
 
-/// The strictest of the lower bounds with this keyword.
+/// Returns the strictest lower bound that the schemas set with this keyword.
 fn greatest(schemas: &[&Value], keyword: &str) -> usize {
     counts(schemas, keyword).max().unwrap_or(0)
 }
 
-/// The strictest of the upper bounds with this keyword.
+/// Returns the strictest upper bound that the schemas set with this keyword.
 fn least(schemas: &[&Value], keyword: &str) -> usize {
     counts(schemas, keyword).min().unwrap_or(usize::MAX)
 }

@@ -1,4 +1,4 @@
-//! Reads what an OpenAPI document states about each of its webhooks.
+//! Parses the webhooks that an OpenAPI document describes.
 
 use std::collections::BTreeMap;
 
@@ -17,20 +17,20 @@ use super::{
 use crate::webhooks::fields::{NAME_ALLOWED, Removable};
 
 const METHODS: [&str; 5] = ["post", "put", "patch", "get", "delete"];
-/// The examples of a webhook that are looked at.
+/// The maximum number of a webhook's examples that are considered.
 pub const EXAMPLES_MAX: usize = 32;
 
-/// An error in the document: where it is, and what is wrong there.
+/// An error in the document: its JSON path, and the message.
 pub type Wrong = (String, String);
 
-/// A webhook in the document, not yet read.
+/// A webhook in the document that is not parsed yet.
 pub struct Item<'a> {
-    /// Its place, for errors.
+    /// The webhook's JSON path, for error messages.
     pub at: String,
     path_item: &'a RawValue,
 }
 
-/// What a webhook says about its event type. `None`: it says nothing about that.
+/// The fields of an event type that a webhook in the document states. `None` means that it doesn't state the field.
 #[derive(Default)]
 pub struct Webhook {
     pub description: Option<String>,
@@ -40,11 +40,11 @@ pub struct Webhook {
     pub schema: Option<Value>,
     /// The examples of its media type as JSON text, in the document's order.
     pub examples: Vec<String>,
-    /// What was left out. Each completes "the webhook …".
+    /// Warnings about parts that were skipped. Each continues a sentence that begins with "the webhook".
     pub warnings: Vec<String>,
 }
 
-/// The webhooks of a document, by the names of their event types.
+/// Returns the webhooks of a document, keyed by the names of their event types.
 pub fn items<'a>(document: &Document<'a>) -> Result<BTreeMap<Name, Item<'a>>, Wrong> {
     let section = |name| document.get(document.root, name).filter(|found| found.get().starts_with('{'));
     let Some(webhooks) = section("webhooks").or_else(|| section("x-webhooks")) else {
@@ -66,14 +66,14 @@ pub fn items<'a>(document: &Document<'a>) -> Result<BTreeMap<Name, Item<'a>>, Wr
     Ok(items)
 }
 
-/// The name of a webhook's event type. OpenAPI allows any key, and many documents write it like a path.
+/// Derives an event type's name from a webhook's key. OpenAPI allows any key, and many documents write it like a path.
 fn name(key: &str) -> Result<Name, String> {
     let name = key.trim_matches(['/', ' ']).replace(['/', ':'], ".").replace(' ', "_");
     Name::parse(&name).map_err(|error| error.to_string())
 }
 
 impl<'a> Item<'a> {
-    /// The error completes "the webhook …".
+    /// Parses the webhook. The error text continues a sentence that begins with "the webhook".
     pub fn read(&self, document: &Document<'a>) -> Result<Webhook, String> {
         let item = document.follow(self.path_item)?;
         let operation = METHODS.iter().find_map(|method| document.get(item, method));
@@ -126,7 +126,8 @@ impl Webhook {
     }
 }
 
-/// The payload of an example, as JSON text. An Example Object has it in `value`. The error completes "the example …".
+/// Returns the payload of an example as JSON text. An OpenAPI Example Object has it in `value`. The error text
+/// continues a sentence that begins with "the example".
 fn payload<'a>(document: &Document<'a>, example: &'a RawValue, is_example_object: bool) -> Result<String, String> {
     let mut found = document.follow(example)?;
     let reference = document.read::<String>(example, "$ref");
@@ -147,7 +148,7 @@ fn payload<'a>(document: &Document<'a>, example: &'a RawValue, is_example_object
     }
 }
 
-/// `application/json`, or else the first media type that stands for JSON too.
+/// Returns the request body's `application/json` entry, or else the first other media type that can be JSON.
 fn json_media_type<'a>(document: &Document<'a>, body: &'a RawValue) -> Option<&'a RawValue> {
     let content = document.members(document.get(body, "content")?);
     let is_json = |name: &str| {
@@ -158,7 +159,7 @@ fn json_media_type<'a>(document: &Document<'a>, body: &'a RawValue) -> Option<&'
     content.get("application/json").or_else(other).copied()
 }
 
-/// As much of a text as an event type's description may have.
+/// Removes control characters from a text, and truncates it to the maximum length of an event type's description.
 fn description(mut text: String) -> String {
     text.retain(|char| !char.is_control() || matches!(char, '\n' | '\r' | '\t'));
     let end = (0..=DESCRIPTION_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at));
@@ -166,7 +167,7 @@ fn description(mut text: String) -> String {
     text
 }
 
-/// A name, alone or in a list. `Some(None)`: the value is `null` or an empty list.
+/// Parses a single name, which may be wrapped in a list. Returns `Some(None)` for `null` or an empty list.
 fn one_name(value: &RawValue) -> Option<Option<Name>> {
     let single = serde_json::from_str::<Option<String>>(value.get()).map(Vec::from_iter);
     match single.or_else(|_| serde_json::from_str(value.get())).ok()?.as_slice() {

@@ -15,20 +15,20 @@ use tokio::{
 
 use super::{PATTERN_BYTES_MAX, linear};
 
-/// How often the engine may backtrack in one string. That takes some milliseconds.
+/// The maximum number of backtracking steps for one string. That many take a few milliseconds.
 const STEPS_MAX: usize = 100_000;
-/// The longest string for the backtracking engine. Each step may scan all of it.
+/// The maximum length of a string for the backtracking engine, because each step may scan all of it.
 const STRING_BYTES_MAX: usize = 16 << 10;
-/// How long the backtracking engine may work on one payload: half of a call's deadline.
+/// The time limit of the backtracking engine for one payload: half of a call's deadline.
 const TIME_MAX: Duration = Duration::from_secs(1);
 
 thread_local! {
-    /// The time that is left for the payload which this thread validates, or the bound that the payload has exceeded.
-    /// The validator passes no context to a keyword.
+    /// The remaining time for the payload that this thread is validating, or a description of the limit that it has
+    /// exceeded. It is thread-local because the validator passes no context to a keyword.
     static LEFT: Cell<Result<Duration, &'static str>> = const { Cell::new(Ok(TIME_MAX)) };
 }
 
-/// The options for a schema that the linear engine can't compile.
+/// Returns the validator options for a schema that the linear-time engine can't compile.
 pub fn options() -> ValidationOptions<'static> {
     engine().with_keyword("pattern", |_, pattern, _| {
         let schema = json!({ "pattern": pattern });
@@ -47,14 +47,15 @@ fn engine() -> ValidationOptions<'static> {
     jsonschema::options().with_pattern_options(patterns).offline()
 }
 
-/// Runs one validation. If it exceeds a bound, its result means nothing, and the error says which bound that was.
+/// Runs one validation within the backtracking limits. If it exceeds one, its result is discarded, and the error names
+/// that limit.
 pub fn bounded<T>(validate: impl FnOnce() -> T) -> Result<T, &'static str> {
     let run = || {
         LEFT.set(Ok(TIME_MAX));
         let result = validate();
         LEFT.get().map(|_| result)
     };
-    // The other tasks of this thread must not wait for it.
+    // Don't block the other tasks on this worker thread.
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => block_in_place(run),
         _ => run(),

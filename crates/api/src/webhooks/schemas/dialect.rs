@@ -1,16 +1,17 @@
-//! The places of subschemas in a schema, and the keywords of OpenAPI 3.0 and older drafts in standard JSON Schema.
+//! Finds the subschemas of a schema, and rewrites keywords of OpenAPI 3.0 and older drafts as standard JSON Schema.
 
 use serde_json::{Map, Value, json};
 
-/// Keywords with a schema for each name.
+/// Keywords whose value maps names to schemas.
 const BY_NAME: [&str; 6] =
     ["properties", "patternProperties", "dependentSchemas", "dependencies", "$defs", "definitions"];
 /// Keywords whose values are data, even if they look like schemas.
 const DATA: [&str; 5] = ["const", "enum", "default", "example", "examples"];
-/// Keywords that can refuse `null` whatever `type` says.
+/// Keywords that can reject `null`, regardless of `type`.
 const APPLICATORS: [&str; 9] = ["$ref", "allOf", "anyOf", "oneOf", "not", "const", "if", "then", "else"];
 
-/// The schemas directly below a schema. Unknown keywords count too, because a `$ref` may point into them.
+/// Returns the direct subschemas of a schema. The values of unknown keywords are included, because a `$ref` may point
+/// into them.
 pub fn subschemas(schema: &mut Map<String, Value>) -> Vec<&mut Value> {
     let mut found = Vec::new();
     for (keyword, value) in schema {
@@ -26,8 +27,8 @@ pub fn subschemas(schema: &mut Map<String, Value>) -> Vec<&mut Value> {
     found
 }
 
-/// Rewrites `nullable`. A schema without `$schema` is read as draft 2020-12, so the older forms of `exclusiveMinimum`,
-/// `exclusiveMaximum` and `items` are rewritten in it too.
+/// Rewrites `nullable` as standard JSON Schema. A schema without `$schema` is read as draft 2020-12, so the older forms
+/// of `exclusiveMinimum`, `exclusiveMaximum` and `items` are rewritten in it too.
 pub fn standardize(schema: &mut Value) {
     let names_draft = schema.get("$schema").is_some();
     rewrite(schema, names_draft);

@@ -1,19 +1,21 @@
-//! How deeply the validator recurses. For each level of a payload, it enters every schema that `$ref`, `allOf` and
-//! their like apply to the same value. A schema that contains itself multiplies the two, and could overflow the stack.
+//! Bounds the validator's recursion depth. For each level of a payload, the validator enters every schema that `$ref`,
+//! `allOf` and similar keywords apply to the same value. With a recursive schema, the two depths multiply, which could
+//! overflow the stack.
 
 use std::{collections::HashMap, ptr};
 
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-/// Schemas that the validator may be inside at once. A thread's stack has room for about twice as many.
+/// The maximum number of schemas on the validator's call stack. A thread's stack can hold about twice as many.
 const ENTERED_MAX: usize = 2_560;
-/// Schemas that apply to the same value, one inside the other. Real ones have fewer than ten.
+/// The maximum number of nested schemas that apply to the same value. Real schemas have fewer than ten.
 const CHAIN_MAX: usize = 256;
 /// Keywords whose schemas apply to the same value as the schema that has them.
 const IN_PLACE: [&str; 7] = ["allOf", "anyOf", "oneOf", "not", "if", "then", "else"];
 
-/// The deepest payload that this schema can check. The error says what is wrong with the schema.
+/// Returns the maximum depth of a payload that this schema can safely validate, or an error if the schema is nested too
+/// deeply itself.
 pub fn payload_depth_max(root: &Value) -> Result<usize, String> {
     let (mut lengths, mut longest, mut open) = (HashMap::new(), 1, vec![root]);
     while let Some(value) = open.pop() {
@@ -32,7 +34,8 @@ pub fn payload_depth_max(root: &Value) -> Result<usize, String> {
     Ok(ENTERED_MAX / longest)
 }
 
-/// The length of the longest chain of schemas that begins here. It is followed for `left` more steps.
+/// Returns the length of the longest chain of schemas that begins at `schema`, following it for at most `left` more
+/// steps.
 fn chain(root: &Value, schema: &Value, left: usize, lengths: &mut HashMap<*const Value, usize>) -> usize {
     let key = ptr::from_ref(schema);
     if let Some(length) = lengths.get(&key) {
@@ -41,7 +44,7 @@ fn chain(root: &Value, schema: &Value, left: usize, lengths: &mut HashMap<*const
     if left == 0 {
         return 1;
     }
-    // The validator ends a circle too.
+    // Stop at a cycle, as the validator does.
     lengths.insert(key, 0);
     let pointer = schema["$ref"].as_str().and_then(|reference| reference.strip_prefix('#'));
     let mut inner = Vec::from_iter(pointer.and_then(|to| root.pointer(&percent_decode_str(to).decode_utf8_lossy())));

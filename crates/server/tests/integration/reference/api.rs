@@ -1,4 +1,4 @@
-//! `docs/api.md` is made from the OpenAPI document.
+//! Generates `docs/api.md` from the OpenAPI document.
 
 use std::{collections::BTreeMap, fmt::Write};
 
@@ -80,13 +80,13 @@ fn described(operation: &Value) -> String {
     text
 }
 
-/// The type of a body.
+/// Renders the type of a request or response body.
 fn content(body: &Value) -> Option<String> {
     let (media, content) = body["content"].as_object()?.iter().next()?;
     Some(if content["schema"].is_object() { kind(&content["schema"]) } else { format!("`{media}`") })
 }
 
-/// The fields of an object as a table. Other schemas have one line.
+/// Renders the fields of an object as a table. Other schemas get a single line.
 fn fields(schema: &Value) -> String {
     let mut properties = Map::new();
     let mut required = Vec::new();
@@ -110,7 +110,7 @@ fn fields(schema: &Value) -> String {
     format!("{included}| field | type | meaning |\n|---|---|---|\n{rows}")
 }
 
-/// A type in words, with a link if it has a name.
+/// Renders a schema's type in words, with a link if it has a name.
 fn kind(schema: &Value) -> String {
     if let Some(reference) = schema["$ref"].as_str() {
         let name = reference.rsplit('/').next().unwrap();
@@ -137,7 +137,7 @@ fn kind(schema: &Value) -> String {
     }
 }
 
-/// A text for one cell of a table.
+/// Escapes a text for a cell of a Markdown table.
 fn cell(text: &Value) -> String {
     text.as_str().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ").replace('|', "\\|")
 }

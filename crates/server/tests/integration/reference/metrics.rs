@@ -1,4 +1,4 @@
-//! `docs/metrics.md` is made from what `/metrics` answers.
+//! Generates `docs/metrics.md` from the response of `/metrics`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,7 +28,7 @@ permission `metrics`. Each node counts its own work, and a metric with labels ma
 #[tokio::test]
 async fn the_reference_of_metrics_is_up_to_date() {
     let api = api();
-    // A metric with labels shows only once it has a value.
+    // A metric with labels appears only once it has a value.
     let metrics = &api.doors.frontend.metrics;
     metrics.shadowed("api", "allowed");
     metrics.checked(&CheckAnswer { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });

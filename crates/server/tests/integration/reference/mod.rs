@@ -1,5 +1,5 @@
-//! The reference pages of the manual are made from the code. After a change of the API, the settings or the metrics,
-//! `ONCEWARD_WRITE_GOLDEN=1 scripts/test reference` writes them anew.
+//! Golden tests for the manual's reference pages, which are generated from the code. After a change to the API, the
+//! settings or the metrics, `ONCEWARD_WRITE_GOLDEN=1 scripts/test reference` regenerates them.
 
 mod api;
 mod metrics;

@@ -1,5 +1,5 @@
-//! `docs/settings.md` is made from `cluster/onceward.example.toml`. The tests in `settings.rs` hold that file to the
-//! settings and the defaults of the code.
+//! Generates `docs/settings.md` from `cluster/onceward.example.toml`. The tests in `settings.rs` check that file
+//! against the settings and the defaults in the code.
 
 use std::{fmt::Write, mem::take};
 

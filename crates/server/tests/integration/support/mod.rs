@@ -1,4 +1,4 @@
-//! A service that answers by script, and the API with that service, called in-process.
+//! A fake service with scripted replies, and the API on top of it, called in-process.
 
 mod shards;
 
@@ -52,7 +52,7 @@ use tokio_rustls::{
     rustls::{ClientConfig, RootCertStore},
 };
 
-/// A TLS client that trusts these authorities.
+/// Returns a TLS client that trusts these CAs.
 pub fn trusting(roots: RootCertStore) -> TlsConnector {
     let config = ClientConfig::builder_with_provider(onceward_tls::provider())
         .with_safe_default_protocol_versions()
@@ -64,20 +64,20 @@ pub fn trusting(roots: RootCertStore) -> TlsConnector {
 
 pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// What the service answers, and what it was last asked.
+/// The replies that the fake service returns, and a record of the calls that it has received.
 pub struct Script {
     pub check: Result<CheckAnswer, CheckError>,
     pub refund: Result<RefundReply, ServiceError>,
     pub reset: Result<ResetReply, ServiceError>,
     pub begin: Result<BeginAnswer, ServiceError>,
-    /// Whether a `begin` with `wait_ms` is answered only after that time.
+    /// Whether a `begin` with `wait_ms` returns only after that time.
     pub waits: bool,
     pub complete: Result<CompleteReply, ServiceError>,
-    /// The last completion.
+    /// The last `complete` command that was received.
     pub completed: Option<CompleteCommand>,
-    /// An error with which all webhook calls fail, instead of the answers of the shards.
+    /// An error with which all webhook calls fail, instead of reaching the in-memory shards.
     pub webhooks: Result<(), ServiceError>,
-    /// This many webhook calls succeed before that error takes effect.
+    /// How many webhook calls succeed before the error in `webhooks` takes effect.
     pub webhooks_before_error: usize,
     pub shards: Shards,
     pub abandon: Result<AbandonReply, ServiceError>,
@@ -156,7 +156,7 @@ impl LimitCalls for Fake {
     fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Result<CheckAnswer, CheckError>> {
         let what = format!("check {:?} {:?} {:?}", request.mode, request.items, request.request_id);
         if request.items.iter().all(|item| item.policy.starts_with('=')) {
-            // Nobody stores these policies, so there is nothing to script.
+            // Policies for inline rates aren't stored, so the in-memory shard decides these checks without a script.
             let answer = self.0.lock().unwrap().shards.check(request.mode, request.items.to_vec());
             return self.call(what, request.deadline, |_| Ok(answer));
         }
@@ -603,15 +603,15 @@ pub fn policy(name: &str) -> Policy {
     Policy { name, revision: 7, created_revision: 3, spec, placement: Default::default() }
 }
 
-/// 2026-01-02T03:04:05.006Z
+/// A fixed wall-clock time for tests: 2026-01-02T03:04:05.006Z.
 pub const WALL_MS: u64 = 1_767_323_045_006;
 
-/// The remaining time has a part of a millisecond that no answer shows.
+/// Returns a lease whose remaining time includes a fraction of a millisecond, which responses must round down.
 pub fn lease() -> Lease {
     Lease { expires_wall_ms: WALL_MS, remaining_us: 29_999_999 }
 }
 
-/// The result of a check on a bucket of 20 at 2/s that was full before.
+/// Returns the result of a check on a full bucket of 20 tokens at 2/s.
 pub fn allowed() -> ItemResult {
     ItemResult {
         allowed: true,
@@ -625,12 +625,12 @@ pub fn allowed() -> ItemResult {
     }
 }
 
-/// The result of a check on the same bucket when it is empty.
+/// Returns the result of a check on the bucket of [`allowed`] when it is empty.
 pub fn denied() -> ItemResult {
     ItemResult { allowed: false, remaining: 0, retry_after_us: Some(1_234_001), reset_after_us: 9_000_001, ..allowed() }
 }
 
-/// A replay whose text takes six times as many bytes in JSON.
+/// Returns a replay whose body takes six times `text_bytes` in JSON.
 pub fn large_replay(text_bytes: usize) -> BeginAnswer {
     let response = Stored { status: 200, headers: Vec::new(), body: StoredBody::Text("\u{1}".repeat(text_bytes)) };
     BeginAnswer::Completed(Replay { response, completed_wall_ms: WALL_MS })
@@ -641,7 +641,7 @@ pub fn answer(results: Vec<ItemResult>) -> CheckAnswer {
     CheckAnswer { decision: Decision { allowed: results.iter().all(|result| result.allowed), results }, degraded }
 }
 
-/// The API with a fake service.
+/// The HTTP API on top of a fake service.
 pub struct Api {
     pub doors: Doors,
     pub edge: Edge,
@@ -657,7 +657,7 @@ pub fn api_with(settings: &Settings) -> Api {
     api_over(settings, Arc::new(WithoutNames(guard)))
 }
 
-/// An API for which names never resolve.
+/// Returns an API whose DNS lookups never finish.
 pub fn api_with_slow_names() -> Api {
     api_over(&Settings::default(), Arc::new(SlowNames))
 }
@@ -703,7 +703,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
     Api { edge: doors.edge(), doors, fake }
 }
 
-/// Vets URLs without resolving names.
+/// A URL guard that checks URLs without DNS lookups.
 struct WithoutNames(Guard);
 
 impl UrlGuard for WithoutNames {
@@ -720,7 +720,7 @@ impl UrlGuard for SlowNames {
     }
 }
 
-/// An answer whose body was read.
+/// An HTTP response whose body has been read.
 pub struct Answer {
     pub status: u16,
     pub headers: axum::http::HeaderMap,
@@ -739,7 +739,7 @@ impl Answer {
     pub fn detail(&self) -> String {
         match &self.json()["detail"] {
             Value::String(detail) => detail.clone(),
-            // Svix calls this a validation error.
+            // A list is the format of Svix's validation errors.
             Value::Array(places) => places.iter().map(place_text).collect::<Vec<_>>().join("; "),
             _ => panic!("no detail in {:?}", self.body),
         }
@@ -749,7 +749,7 @@ impl Answer {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
-    /// Checks that this is an error of `/api/v1` as the contract describes it.
+    /// Asserts that this is an error in the format of `/api/v1`, with this status and code.
     #[track_caller]
     pub fn assert_error(&self, status: u16, code: &str) {
         assert_eq!((self.status, self.code().as_str()), (status, code), "{}", self.detail());
@@ -760,7 +760,7 @@ impl Answer {
         assert_eq!(members, ["code", "detail"]);
     }
 
-    /// Checks that this is a problem as the contract describes it.
+    /// Asserts that this is an RFC 9457 problem with this status and code.
     #[track_caller]
     pub fn assert_problem(&self, status: u16, code: &str) {
         assert_eq!((self.status, self.code().as_str()), (status, code), "{}", self.detail());
@@ -778,19 +778,19 @@ fn place_text(place: &Value) -> String {
 }
 
 impl Api {
-    /// Adds a Host header if there is none.
+    /// Sends a request, and adds a Host header if it has none.
     pub async fn send(&self, request: Request<impl Into<Bytes>>) -> Answer {
         let mut request = request.map(|body| Full::new(body.into()));
         request.headers_mut().entry(HOST).or_insert(HeaderValue::from_static("localhost"));
         read(self.edge.answer(CLIENT, request).await).await
     }
 
-    /// Adds a JSON content type if there is a body.
+    /// Sends a request, with a JSON content type if there is a body.
     pub async fn call(&self, method: &str, target: &str, body: impl Into<Bytes>) -> Answer {
         read(self.unread(method, target, body, &[]).await).await
     }
 
-    /// Like [`Api::call`], with more headers. The body of the answer is not read yet.
+    /// Like [`TestApi::call`], but with extra headers, and without reading the response body.
     pub async fn unread(
         &self,
         method: &str,
@@ -814,7 +814,8 @@ impl Api {
     }
 }
 
-/// Settings with a token for an admin, a service, the metrics, and one that is bound to the account `acme`.
+/// Returns settings with four API tokens: for an admin, a service, the metrics, and one that is bound to the account
+/// `acme`.
 pub fn with_tokens() -> Settings {
     let token = |name: &str, role, rights: &[Right], account: Option<&str>| TokenSettings {
         name: name.to_owned(),
@@ -835,7 +836,7 @@ pub fn with_tokens() -> Settings {
     settings
 }
 
-/// A call with one of these tokens, or without a token if `name` is empty.
+/// Sends a request with the named token of [`with_tokens`], or without a token if `name` is empty.
 pub async fn call_as(api: &Api, name: &str, method: &str, target: &str, body: &str) -> Answer {
     let token = format!("Bearer {name}-secret");
     let headers = if name.is_empty() { vec![] } else { vec![("authorization", token.as_str())] };

@@ -1,5 +1,5 @@
-//! Webhooks, and limits without a stored policy, in memory, as a node serves them: a system shard and one data shard,
-//! each a machine with its rows.
+//! In-memory shards that serve webhooks and inline rate limits as a node does: a system shard and one data shard, each
+//! a state machine with its rows.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +97,7 @@ impl Shard {
     }
 }
 
-/// Each call happens one second after the one before.
+/// An in-memory system shard and data shard. Their clock advances by one second with each command.
 pub struct Shards {
     manifest: Manifest,
     system: Shard,
@@ -113,7 +113,7 @@ impl Default for Shards {
 }
 
 impl Shards {
-    /// Encodes the command and decodes it again, as the log does.
+    /// Applies a command, after encoding and decoding it as the log does.
     fn apply(&mut self, on_system: bool, command: Command) -> Reply {
         self.seconds += 1;
         let shard = if on_system { &mut self.system } else { &mut self.data };

@@ -1,4 +1,4 @@
-//! Applications, and how lists are paged.
+//! Tests of applications, and of the pagination of lists.
 
 use super::*;
 

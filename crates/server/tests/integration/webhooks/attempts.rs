@@ -1,4 +1,4 @@
-//! What became of a message.
+//! Tests of a message's delivery attempts and delivery status.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! Endpoints: their fields, URLs, secrets and headers.
+//! Tests of endpoints: their fields, URLs, secrets and headers.
 
 use super::*;
 
-/// The lookup took all the time that the call had.
+/// A slow DNS lookup must not use up the call's whole timeout.
 #[tokio::test]
 async fn an_endpoint_whose_name_resolves_slowly_is_made_with_time_left_to_store_it() {
     let api = api_with_slow_names();
@@ -150,7 +150,7 @@ async fn a_secret_is_told_by_its_own_path_alone_and_rotates() {
     assert_eq!(call(&api, "POST", rotate, json!({})).await.status, 200);
     let rotated = made(get(&api, "/app/acme/endpoint/own/secret").await, 200);
     assert_ne!(rotated["key"], WHSEC);
-    // Without its prefix, and without a grace period.
+    // A secret without its prefix, and without a grace period.
     let bare = json!({"key": WHSEC.strip_prefix("whsec_").unwrap(), "gracePeriodSeconds": 0});
     assert_eq!(call(&api, "POST", rotate, bare).await.status, 200);
     assert_eq!(made(get(&api, "/app/acme/endpoint/own/secret").await, 200)["key"], WHSEC);

@@ -1,4 +1,4 @@
-//! What is refused, which place the answer names, and in which format.
+//! Tests of error responses: which requests are rejected, which field the error names, and its format.
 
 use super::*;
 
@@ -78,7 +78,7 @@ async fn a_definite_no_is_503_and_an_unknown_outcome_504_on_every_operation() {
     }
 }
 
-/// Bodies by operation, and what the detail must contain.
+/// Invalid bodies for each operation, with the texts that the error's detail must contain.
 const REFUSED: &[(&str, &str, &str, &[&str])] = &[
     ("POST", "/app", "", &["body the body is empty"]),
     ("POST", "/app", "{", &["body the body is not valid JSON", "line 1 column 1"]),

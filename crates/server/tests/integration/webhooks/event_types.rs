@@ -1,4 +1,4 @@
-//! Event types and their schemas.
+//! Tests of event types and their schemas.
 
 use super::*;
 

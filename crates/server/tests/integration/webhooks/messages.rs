@@ -1,4 +1,4 @@
-//! Publishing and listing messages.
+//! Tests of publishing and listing messages.
 
 use onceward_core::paging::PAGE_READS_MAX;
 
@@ -27,7 +27,8 @@ async fn a_payload_stays_as_it_came_in_byte_for_byte() {
     assert!(published.contains("retention_us: 7776000000000"), "{published}");
 }
 
-/// The message was stored, but the answer got lost: the retry gets the first message, and other content is a conflict.
+/// The message was stored, but the response was lost. The retry gets the first message, and different content is a
+/// conflict.
 #[tokio::test]
 async fn publishing_an_event_id_again_answers_the_first_message_or_409() {
     let api = with_endpoint().await;
@@ -102,7 +103,7 @@ async fn messages_are_listed_newest_first_and_by_what_they_are() {
         ("tag=t&channel=y", vec![c]),
         (&format!("before={}", at(2)), vec![b, a]),
         (&format!("after={}", at(1)), vec![c, b]),
-        // An instant as Python writes it, with a plus that nobody has encoded.
+        // A timestamp as Python formats it, with an unencoded plus.
         (&format!("after={}", at(1).replace('Z', "+00:00")), vec![c, b]),
         (&format!("after={}&before={}", at(1), at(2).replace('Z', "%2B00:00")), vec![b]),
         (&format!("iterator={c}"), vec![b, a]),

@@ -1,5 +1,5 @@
-//! The contract of `/api/v1`, tested with shards in memory: what Svix's clients send and expect, and the errors that
-//! they can read.
+//! The contract of `/api/v1`, tested with in-memory shards: the requests, responses and errors that Svix's clients rely
+//! on.
 
 mod applications;
 mod attempts;
@@ -35,7 +35,7 @@ async fn get(api: &Api, path: &str) -> Answer {
     call(api, "GET", path, Value::Null).await
 }
 
-/// The answer of a call that must succeed.
+/// Asserts the status of a response, and returns its JSON body.
 #[track_caller]
 fn made(answer: Answer, status: u16) -> Value {
     assert_eq!(answer.status, status, "{:?}", answer.body);
@@ -50,7 +50,7 @@ fn ids(page: &Value) -> Vec<&str> {
     page["data"].as_array().unwrap().iter().map(id).collect()
 }
 
-/// An API with the application `acme` and its endpoint `one`.
+/// Returns an API with the application `acme` and its endpoint `one`.
 async fn with_endpoint() -> Api {
     let api = api();
     made(call(&api, "POST", "/app", json!({"name": "Acme", "uid": "acme"})).await, 201);
@@ -90,7 +90,7 @@ async fn a_post_repeated_with_its_idempotency_key_is_answered_alike_and_done_onc
     }
     assert_eq!(ids(&made(get(&api, "/app/acme/msg").await, 200)).len(), 1);
     assert_eq!(ids(&made(get(&api, "/app/acme/endpoint").await, 200)).len(), 2);
-    // The same key of another application is another key.
+    // The same key under another application is a different key.
     made(call(&api, "POST", "/app", json!({"name": "Two", "uid": "two"})).await, 201);
     assert_eq!(send("/app/two/msg", "auto_13", &json!({"eventType": "b", "payload": {}})).await.status, 202);
     for key in ["", &"k".repeat(256), "\"a"] {
@@ -120,14 +120,14 @@ async fn a_bound_token_reaches_its_own_application_and_learns_of_no_other() {
     for name in ["acme", &own] {
         assert_eq!(send("acme", "GET", &format!("/app/{name}"), "").await.status, 200, "{name}");
     }
-    // Nobody can find out whether another application exists.
+    // The token can't find out whether another application exists.
     let nobodys = own.replace(&own[10..12], "00");
     for name in [others.as_str(), &nobodys, "nobody", "%20", "a%00"] {
         for (method, path) in [("GET", ""), ("DELETE", ""), ("GET", "/endpoint"), ("GET", "/msg/x")] {
             send("acme", method, &format!("/app/{name}{path}"), "").await.assert_error(403, "forbidden");
         }
     }
-    // An application with a uid belongs to the account of that name, not to that of its id.
+    // An application with a uid belongs to the account named by its uid, not to the one named by its id.
     settings.auth.tokens[3].account = Some(others.clone());
     assert!(api.doors.frontend.authenticator.reload(&settings.auth));
     send("acme", "GET", &format!("/app/{others}"), "").await.assert_error(403, "forbidden");

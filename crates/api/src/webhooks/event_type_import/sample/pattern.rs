@@ -1,16 +1,18 @@
-//! Strings that are likely to match a regular expression. The caller tries them, so a wrong guess does no harm.
+//! Generates strings that are likely to match a regular expression. The caller validates them, so a wrong guess does no
+//! harm.
 
 use std::{iter::Peekable, str::Chars};
 
 use super::scalar::STRING_CHARS_MAX;
 
-/// Groups within groups.
+/// The maximum nesting depth of groups.
 const DEPTH_MAX: usize = 16;
-/// The characters that are tried for a class, in this order.
+/// The characters that are tried for a character class, in this order.
 const CHARACTERS: &str =
     "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ1234567890_-.!@#$%&*+/:=?,;~^|()[]{}<>'\"\\` ";
 
-/// Guesses for a pattern and a least length. Each `nth` gives other ones.
+/// Returns strings that are likely to match `pattern` and have at least `min_chars` characters. Each `nth` gives
+/// different ones.
 pub fn candidates(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
     let guess = |spare, writes_lookaheads| {
         Writer { pattern: pattern.chars().peekable(), spare, writes_lookaheads, nth }.alternatives(0)
@@ -20,7 +22,7 @@ pub fn candidates(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
         let Some(shortest) = guess(0, writes_lookaheads) else { continue };
         let missing = min_chars.saturating_sub(shortest.chars().count());
         found.push(shortest);
-        // A lookahead like `(?=.{8,})` or `(?!$)` asks for a length too.
+        // Try longer strings too, because a lookahead like `(?=.{8,})` or `(?!$)` also requires a length.
         found.extend(
             [missing, missing + 1, missing + 16].into_iter().filter_map(|spare| guess(spare, writes_lookaheads)),
         );
@@ -31,15 +33,15 @@ pub fn candidates(pattern: &str, min_chars: usize, nth: usize) -> Vec<String> {
 
 struct Writer<'p> {
     pattern: Peekable<Chars<'p>>,
-    /// How many characters repetitions may add to the shortest string.
+    /// How many characters repetitions may still add to the shortest match.
     spare: usize,
-    /// Whether the text that a lookahead asks for is written in its place, which suits `(?=.*\d)`.
+    /// Whether to emit the text that a lookahead requires at its position, which satisfies patterns like `(?=.*\d)`.
     writes_lookaheads: bool,
-    /// Which member of each class is taken.
+    /// The index of the character that is chosen from each class.
     nth: usize,
 }
 
-/// Ranges of characters, and whether the class has all others instead.
+/// A character class: its ranges, and whether it is negated.
 type Class = (Vec<(char, char)>, bool);
 
 impl Writer<'_> {
@@ -80,7 +82,7 @@ impl Writer<'_> {
         let is_behind = self.pattern.next_if_eq(&'<').is_some();
         let kind = self.pattern.next()?;
         if !matches!(kind, '=' | '!') {
-            // The group has a name, or captures nothing.
+            // The group is a named or a non-capturing one.
             if is_behind {
                 self.pattern.find(|next| *next == '>')?;
             }
@@ -92,7 +94,7 @@ impl Writer<'_> {
         Some(if kind == '=' && self.writes_lookaheads { text } else { String::new() })
     }
 
-    /// Reads a quantifier, if one follows, and says how often to write an atom of this length.
+    /// Parses a quantifier, if one follows, and returns how often to repeat an atom of `chars` characters.
     fn repetitions(&mut self, chars: usize) -> Option<usize> {
         let (min, max) = match self.pattern.next_if(|next| "?*+{".contains(*next)) {
             None => return Some(1),
@@ -161,7 +163,7 @@ impl Writer<'_> {
         Some((ranges, letter.is_ascii_uppercase()))
     }
 
-    /// A character of the class. It is empty for an empty class, which stands for `\b`.
+    /// Returns one character of the class, or an empty string for the empty class that represents `\b`.
     fn member(&self, class: &Class) -> String {
         let common = members(class).cycle().nth(self.nth);
         common.or(class.0.first().map(|(first, _)| *first)).map(String::from).unwrap_or_default()

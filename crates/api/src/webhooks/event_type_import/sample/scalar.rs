@@ -1,15 +1,15 @@
-//! Made-up strings, numbers and booleans that are likely to match their schemas.
+//! Generates strings, numbers and booleans that are likely to match their schemas.
 
 use serde_json::{Value, json};
 
 use super::{greatest, least, pattern};
 
-/// The longest string that is made up.
+/// The maximum length of a generated string.
 pub const STRING_CHARS_MAX: usize = 4_096;
-/// Whole numbers up to this size are exact as floats.
+/// Integers up to this magnitude are exact as floats.
 const EXACT_MAX: f64 = 9e15;
 
-/// A string of each format. The names and addresses are those that are reserved for documentation.
+/// An example string for each `format`. The names and addresses are from the ranges reserved for documentation.
 const FORMATS: [(&[&str], &str); 14] = [
     (&["date-time"], "2026-01-31T12:00:00Z"),
     (&["date"], "2026-01-31"),
@@ -27,7 +27,7 @@ const FORMATS: [(&[&str], &str); 14] = [
     (&["int32", "int64", "uint32", "uint64", "decimal"], "1"),
 ];
 
-/// Values of a JSON type, the most natural first. Each `nth` gives other ones.
+/// Returns candidate values of a JSON type, the most natural first. Each `nth` gives different ones.
 pub fn candidates(kind: &str, schemas: &[&Value], nth: usize) -> Vec<Value> {
     match kind {
         "string" => strings(schemas, nth).into_iter().map(Value::String).collect(),
