@@ -1,4 +1,4 @@
-//! Finds the backups in a place.
+//! Lists the backups in a location, and chooses the one to read.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,14 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::{Backup, Error, Location, Manifest, name};
 
-/// A manifest of 65 shards takes a fiftieth of this.
+/// The size limit for a manifest. The manifest of 65 shards needs about a fiftieth of it.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 const MANIFESTS_AT_ONCE: usize = 8;
 
-/// A backup in a place. Only its manifest was read, and an error of that concerns no other backup.
+/// One backup in the listing of a location. Only its manifest has been read, and a failure to read that doesn't affect
+/// the other backups.
 pub struct Listed {
-    /// The name of its folder, which is empty if the place is the backup's own folder.
+    /// The name of the backup's folder. It is empty if the location itself is that folder.
     pub folder: String,
     pub manifest: Result<Manifest, Error>,
 }
@@ -22,7 +23,8 @@ impl Listed {
         self.manifest.as_ref().map_or(&self.folder, |manifest| &manifest.id)
     }
 
-    /// Without a manifest, only the start of the cluster's id is known.
+    /// Returns whether the backup belongs to the given cluster. Without a readable manifest, only the prefix of the
+    /// cluster id in the folder's name can be compared.
     pub(crate) fn is_of(&self, cluster_id: &str) -> bool {
         match &self.manifest {
             Ok(manifest) => manifest.cluster_id == cluster_id,
@@ -30,14 +32,14 @@ impl Listed {
         }
     }
 
-    /// A backup that is still being written looks the same.
+    /// Returns whether the backup has no manifest, because it was interrupted or is still being written.
     pub fn is_cut_off(&self) -> bool {
         matches!(self.manifest, Err(Error::CutOff { .. }))
     }
 }
 
 impl Location {
-    /// Returns all backups, the oldest first. If the place is the folder of a backup, it returns that one.
+    /// Returns all backups, oldest first. If the location is itself the folder of a backup, returns only that backup.
     pub async fn list(&self) -> Result<Vec<Listed>, Error> {
         let contents = self.files.list("").await?;
         let mut folders: Vec<String> = contents.folders.into_iter().filter(|it| name::parts(it).is_some()).collect();
@@ -46,7 +48,7 @@ impl Location {
         }
         let reading: Vec<_> = folders.into_iter().map(|folder| self.listed(folder)).collect();
         let mut listed: Vec<Listed> = stream::iter(reading).buffered(MANIFESTS_AT_ONCE).collect().await;
-        // An id has only whole seconds.
+        // The time in an id has a resolution of one second, so `began_ms` breaks ties.
         listed.sort_by_cached_key(|it| {
             let time = name::parts(it.id()).map(|(time, _)| time.to_owned());
             (time, it.manifest.as_ref().map_or(u64::MAX, |manifest| manifest.began_ms))
@@ -54,12 +56,13 @@ impl Location {
         Ok(listed)
     }
 
-    /// Returns the backup with this id, or else the newest of this cluster that is not cut off. It never takes an older
-    /// backup in the place of a damaged one, and it doesn't choose between clusters.
+    /// Returns the backup with the given `id`, or without an `id` the cluster's newest complete backup. It never falls
+    /// back to an older backup if that one is damaged. It fails if the location has backups of several clusters and
+    /// neither argument selects one.
     pub async fn choose(&self, id: Option<&str>, cluster_id: Option<&str>) -> Result<Backup, Error> {
         let mut listed = self.list().await?;
         listed.retain(|it| id.is_none_or(|id| it.id() == id));
-        // Whole ids come last, so that they are shown if any manifest has them.
+        // Full cluster ids are inserted after the prefixes, so that an error shows the full id if any manifest has it.
         let starts = listed.iter().filter_map(|it| name::parts(it.id())).map(|(_, start)| (start, start));
         let manifests = listed.iter().filter_map(|it| it.manifest.as_ref().ok());
         let wholes = manifests.filter_map(|it| Some((name::parts(&it.id)?.1, it.cluster_id.as_str())));
@@ -87,7 +90,7 @@ impl Location {
         }
     }
 
-    /// Fails unless the backup has all files of its manifest, each with its size.
+    /// Checks that every file in the manifest exists and has the recorded size.
     pub async fn expect_files(&self, folder: &str, manifest: &Manifest) -> Result<(), Error> {
         let sizes = self.files.list(folder).await?.files;
         let mut files = manifest.shards.iter().map(|file| (name::shard_file(file.shard), file.bytes));

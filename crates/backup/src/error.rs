@@ -1,14 +1,14 @@
-//! Why a backup can't be taken or read.
+//! The errors of taking or reading a backup.
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Somebody must change something before another try makes sense.
+    /// A permanent error: a retry is pointless until the operator changes something.
     #[error("{0}")]
     Refused(String),
-    /// The cluster can't serve now, but may in a moment.
+    /// The cluster is temporarily unavailable, so a retry may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// The directory or the bucket has failed.
+    /// An operation on the directory or the bucket failed.
     #[error("{location}: {detail}")]
     Store { location: String, detail: String },
     #[error("the backup {backup} is cut off: {detail}")]
@@ -18,7 +18,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the backup itself is at fault.
+    /// Returns whether the backup itself is incomplete or damaged.
     pub fn is_damage(&self) -> bool {
         matches!(self, Error::CutOff { .. } | Error::Damaged { .. })
     }

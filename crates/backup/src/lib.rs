@@ -1,9 +1,9 @@
 //! This crate writes and reads backups. A backup is a folder with one snapshot file for each shard, and a manifest that
 //! is written last.
 //!
-//! A [`Location`] is a directory or an S3 bucket that keeps such folders. [`take()`] copies the shards of a [`Source`]
-//! into a new one, and that trait is all that this crate knows of a cluster. [`Location::choose`] finds a [`Backup`] to
-//! read, and [`Location::prune`] deletes old ones.
+//! A [`Location`] is a directory or an S3 bucket that holds such folders. [`take()`] copies the shards of a
+//! [`BackupSource`] into a new folder, and that trait is all that this crate knows about a cluster.
+//! [`Location::choose`] finds a [`Backup`] to read, and [`Location::prune`] deletes old backups.
 
 mod catalog;
 mod error;

@@ -1,4 +1,4 @@
-//! The manifest says what a backup consists of. It is JSON, and has a checksum of its own.
+//! A backup's manifest: a JSON file that lists the backup's contents and carries its own checksum.
 
 use std::collections::BTreeSet;
 
@@ -11,41 +11,42 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, name};
 
-/// The checksum is the SHA-256 of the file with these digits in its place.
+/// Stands in for the checksum while that is computed: the checksum is the SHA-256 of the file with these zeros in the
+/// checksum field.
 const BLANK: &str = "0000000000000000000000000000000000000000000000000000000000000000";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     pub format: Format,
     pub id: String,
-    /// 32 hex digits.
+    /// The id of the cluster, as 32 hex digits.
     pub cluster_id: String,
     pub data_shards: u16,
     /// The version of the program that wrote the backup.
     pub version: String,
-    /// The backup has everything that was acknowledged before this wall time.
+    /// The wall-clock time at which the backup began. It contains every write that was acknowledged before then.
     pub began_ms: u64,
     pub ended_ms: u64,
-    /// Retention deletes only backups of the schedule.
+    /// Whether the backup schedule took this backup. Retention deletes only scheduled backups.
     pub scheduled: bool,
     /// The ids of the `webhooks.keys` that are needed to read the secrets of endpoints.
     pub key_ids: BTreeSet<u32>,
-    /// This many secrets, headers and passwords of endpoints are not encrypted.
+    /// The number of endpoint secrets, headers and passwords that the backup contains unencrypted.
     pub clear_secrets: u64,
-    /// The index is the shard's id.
+    /// The snapshot file of each shard, indexed by shard id.
     pub shards: Vec<ShardFile>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardFile {
     pub shard: ShardId,
-    /// The rows are those after the entry with this index and term.
+    /// The index of the last log entry that the snapshot includes. `term` is that entry's term.
     pub index: u64,
     pub term: u64,
     pub rows: u64,
-    /// The hash of the rows, which every replica had at that index.
+    /// The hash of the rows, which was the same on every replica at that log index.
     pub hash: String,
-    /// The size and the checksum of the file.
+    /// The size of the file.
     pub bytes: u64,
     pub sha256: String,
 }
@@ -57,7 +58,7 @@ struct Stored<'a> {
     manifest: &'a Manifest,
 }
 
-/// The manifests of all formats have these fields.
+/// The fields that a manifest has in every format version.
 #[derive(Deserialize)]
 struct Head {
     checksum: String,
@@ -71,7 +72,7 @@ impl Manifest {
         name::time(self.began_ms)
     }
 
-    /// Returns the size of all shards' files.
+    /// Returns the total size of the shard files.
     pub fn bytes(&self) -> u64 {
         self.shards.iter().fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
@@ -82,7 +83,7 @@ impl Manifest {
         text.replacen(BLANK, &hex(&Sha256::of([text.as_bytes()])), 1)
     }
 
-    /// `backup` is for messages.
+    /// Parses and validates a manifest. `backup` names the backup in error messages.
     pub(crate) fn decode(bytes: &[u8], backup: &str) -> Result<Manifest, Error> {
         let damaged = |detail: &dyn std::fmt::Display| Error::Damaged {
             backup: backup.to_owned(),

@@ -1,5 +1,5 @@
-//! The names of a backup and of its files. An id like `20270131T020000Z-1f0c9a7e-5b2d41` has the time at which the
-//! backup began, the start of its cluster's id, and a random part.
+//! The names of a backup and of its files. An id like `20270131T020000Z-1f0c9a7e-5b2d41` consists of the time at which
+//! the backup began, a prefix of the cluster id, and a random part.
 
 use onceward_core::{
     cluster::ShardId,
@@ -13,7 +13,7 @@ pub(crate) fn shard_file(shard: ShardId) -> String {
     format!("shard-{:02}.rows", shard.0)
 }
 
-/// Whether a backup may have written a file of this name.
+/// Returns whether this is the name of a file that a backup writes.
 pub(crate) fn is_own_file(name: &str) -> bool {
     name.starts_with(MANIFEST) || (name.starts_with("shard-") && name.contains(".rows"))
 }
@@ -22,7 +22,7 @@ pub(crate) fn new_id(began_ms: u64, cluster_id: &str, random: u32) -> String {
     format!("{}-{cluster_id:.CLUSTER_DIGITS$}-{:06x}", compact_time(began_ms), random >> 8)
 }
 
-/// Returns the time and the start of the cluster's id, or `None` if this is no id of a backup.
+/// Splits a backup id into its time and its prefix of the cluster id. Returns `None` if `id` is not a backup id.
 pub(crate) fn parts(id: &str) -> Option<(&str, &str)> {
     let [time, cluster, random] = id.split('-').collect::<Vec<_>>()[..] else { return None };
     let is_hex = |text: &str, digits| text.len() == digits && text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -30,12 +30,12 @@ pub(crate) fn parts(id: &str) -> Option<(&str, &str)> {
     (is_time && is_hex(cluster, CLUSTER_DIGITS) && is_hex(random, 6)).then_some((time, cluster))
 }
 
-/// These texts sort by time.
+/// Formats a time like `20270131T020000Z`. Such strings sort chronologically.
 pub(crate) fn compact_time(wall_ms: u64) -> String {
     time(wall_ms).replace(['-', ':'], "")
 }
 
-/// Writes a time as RFC 3339, in whole seconds.
+/// Formats a time as RFC 3339, in whole seconds.
 pub(crate) fn time(wall_ms: u64) -> String {
     format!("{:.0}Z", utc(wall_ms).unwrap_or(UNIX_EPOCH_UTC))
 }

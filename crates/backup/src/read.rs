@@ -7,7 +7,7 @@ use onceward_storage::SnapshotReader;
 
 use crate::{Error, Location, Manifest, ShardFile, location::Parts, manifest::hex, name};
 
-/// A backup whose manifest is sound. Its files are checked when they are read.
+/// A backup with a valid manifest. Its shard files are verified as they are read.
 pub struct Backup {
     pub manifest: Manifest,
     pub(crate) location: Location,
@@ -24,7 +24,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Opens the file of a shard.
+    /// Opens a shard's snapshot file for reading.
     pub async fn pieces(&self, shard: ShardId) -> Result<Pieces, Error> {
         let (backup, name) = (self.location.show(&self.folder), name::shard_file(shard));
         let expected = self.manifest.shards.get(usize::from(shard.0)).cloned();
@@ -35,7 +35,7 @@ impl Backup {
     }
 }
 
-/// The pieces of one shard's snapshot. Only a few of them are in memory at a time.
+/// Reads one shard's snapshot file chunk by chunk, and verifies it. Only a few chunks are in memory at a time.
 pub struct Pieces {
     backup: String,
     expected: ShardFile,
@@ -46,8 +46,8 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// Returns the header, the chunks, the footer and then `None`. The footer comes only if the whole file is what the
-    /// manifest names.
+    /// Returns the header, the chunks of rows, the footer and then `None`. The footer is returned only if the complete
+    /// file matches the manifest.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         while self.reader.whole().is_none() {
             let Some(piece) = self.reader.next_piece(|_, _, _| Ok(())).map_err(|why| self.damaged(&why))? else {
@@ -71,7 +71,7 @@ impl Pieces {
         Ok(None)
     }
 
-    /// Returns false at the end of the file.
+    /// Reads more bytes from the file. Returns `false` at its end.
     async fn read_more(&mut self) -> Result<bool, Error> {
         let Some(part) = self.parts.try_next().await? else { return Ok(false) };
         self.bytes += part.len() as u64;

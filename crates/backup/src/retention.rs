@@ -1,15 +1,15 @@
-//! Deletes old backups. It never touches those of another cluster, nor files that a backup doesn't write.
+//! Deletes old backups. It never touches another cluster's backups, or files that no backup wrote.
 
 use tracing::warn;
 
 use crate::{Error, Location, Manifest, name};
 
-/// A backup without a manifest may still be running for this long.
+/// A backup without a manifest is assumed to be still running until it is this old.
 const RUNNING_MS_MAX: u64 = 24 * 3_600_000;
 
 impl Location {
-    /// Keeps `newest`, which was just taken, and as many scheduled backups of its cluster as make `keep` with it.
-    /// Returns the ids of those that it deleted. A backup that is damaged or can't be read doesn't count, and stays.
+    /// Deletes all but `keep` of the cluster's scheduled backups, and returns the deleted ids. `newest`, which was just
+    /// taken, is always kept and counts toward `keep`. A damaged or unreadable backup is neither counted nor deleted.
     pub async fn prune(&self, newest: &Manifest, keep: u32) -> Result<Vec<String>, Error> {
         let (mut kept, mut deleted) = (1, Vec::new());
         for listed in self.list().await?.into_iter().rev() {
@@ -27,7 +27,7 @@ impl Location {
         Ok(deleted)
     }
 
-    /// Deletes what killed backups of this cluster have left.
+    /// Deletes the files that interrupted backups of this cluster have left behind.
     pub(crate) async fn sweep(&self, cluster_id: &str, now_ms: u64) -> Result<(), Error> {
         let before = name::compact_time(now_ms.saturating_sub(RUNNING_MS_MAX));
         for listed in self.list().await? {
@@ -39,12 +39,14 @@ impl Location {
         Ok(())
     }
 
-    /// Returns whether the backup is gone. One that is locked must not keep the others.
+    /// Deletes a backup, and returns whether that succeeded. A failure is only logged, so that one locked backup
+    /// doesn't prevent the deletion of others.
     async fn try_delete(&self, folder: &str) -> bool {
         self.delete(folder).await.inspect_err(|error| warn!(%error, "an old backup was not deleted")).is_ok()
     }
 
-    /// The manifest goes first, so that what is left after an interruption is not taken for a backup.
+    /// Deletes a backup, manifest first, so that the files left after an interruption are not mistaken for a complete
+    /// backup.
     pub(crate) async fn delete(&self, folder: &str) -> Result<(), Error> {
         self.files.remove(folder, name::MANIFEST).await?;
         for file in self.files.list(folder).await?.files.into_keys() {

@@ -22,16 +22,16 @@ use crate::{
 };
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// A backup that failed tries to remove its files for this long.
+/// The time limit for removing the files of a failed backup.
 const CLEAN_UP_MAX: Duration = Duration::from_secs(5);
 
-/// The cluster that is backed up. A call that fails with [`Error::Unavailable`] is repeated.
+/// The cluster to back up. A call that fails with [`Error::Unavailable`] is retried.
 #[async_trait]
 pub trait Source: Sync {
     async fn cluster(&self) -> Result<Cluster, Error>;
-    /// Begins to read a shard, with everything that was acknowledged before the call.
+    /// Starts to stream a shard's snapshot, which includes every write that was acknowledged before the call.
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error>;
-    /// Tells the cluster that this backup is stored.
+    /// Records in the cluster that this backup is complete.
     async fn note(&self, manifest: &Manifest) -> Result<(), Error>;
 }
 
@@ -40,7 +40,7 @@ pub struct Cluster {
     pub cluster_id: String,
     pub format: Format,
     pub data_shards: u16,
-    /// The wall clock of a node.
+    /// The current wall-clock time of one of the nodes.
     pub now_ms: u64,
 }
 
@@ -53,11 +53,11 @@ pub struct ShardStream {
 }
 
 pub enum Progress<'a> {
-    /// This many bytes of the shard are written.
+    /// A shard is being copied, and `bytes` of it have been written.
     Copying { shard: ShardId, bytes: u64 },
-    /// `done` of `all` shards are stored now.
+    /// A shard's file is complete. That makes `done` of `all` shards.
     Stored { file: &'a ShardFile, done: usize, all: usize },
-    /// A step has failed, and begins again.
+    /// A step has failed and will be retried.
     Retrying(&'a Error),
 }
 
@@ -65,12 +65,13 @@ pub struct Plan<'a> {
     pub source: &'a dyn Source,
     pub location: &'a Location,
     pub scheduled: bool,
-    /// A step is repeated for this long after its first failure, while the cluster is unavailable.
+    /// How long a step is retried while the cluster is unavailable, counted from its first failure.
     pub retry_for: Duration,
     pub progress: &'a (dyn Fn(Progress<'_>) + Sync),
 }
 
-/// Takes a backup, unless `stop` ends first. A backup that fails or is stopped removes its files if it can.
+/// Takes a backup, which is cancelled if `stop` completes first. A backup that fails or is cancelled tries to remove
+/// its files.
 pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Manifest, Error> {
     let mut stop = std::pin::pin!(stop);
     let stopped = || Error::Refused("the backup was stopped before its end".to_owned());
@@ -86,7 +87,7 @@ pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Man
         () = &mut stop => Err(stopped()),
     };
     if written.is_err() {
-        // What stays has no manifest, or is a whole backup.
+        // If the clean-up fails, the remaining files either have no manifest or are a complete backup.
         let _ = timeout(CLEAN_UP_MAX, plan.location.delete(&id)).await;
     }
     let manifest = written?;
@@ -114,7 +115,8 @@ fn check(cluster: &Cluster) -> Result<(), Error> {
 impl Plan<'_> {
     async fn write(&self, cluster: &Cluster, id: &str) -> Result<Manifest, Error> {
         let began = Instant::now();
-        // A place that can't be listed ends the backup before a shard is read. One that refuses deletions doesn't.
+        // Fail before reading any shard if the location can't be listed. A location that only refuses deletions is
+        // still usable.
         self.location.files.list("").await?;
         if let Err(error) = self.location.sweep(&cluster.cluster_id, cluster.now_ms).await {
             warn!(%error, "the files of interrupted backups were not removed");
@@ -159,7 +161,8 @@ impl Plan<'_> {
         Ok(manifest)
     }
 
-    /// Copies a shard into its file. Each piece is checked on its way, so the file is finished only if it is whole.
+    /// Copies a shard's snapshot into its file. Each chunk is verified as it passes, and the file is finished only if
+    /// the snapshot is complete.
     async fn copy(&self, cluster: &Cluster, id: &str, shard: ShardId) -> Result<(ShardFile, Secrets), Error> {
         let ShardStream { cluster_id, term, index, mut parts } = self.source.shard(shard).await?;
         if cluster_id != cluster.cluster_id {

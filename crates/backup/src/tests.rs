@@ -1,4 +1,4 @@
-//! Backups of a made-up cluster in real directories.
+//! Tests that back up a fake cluster into real directories.
 
 use std::{
     fs,
@@ -26,7 +26,7 @@ use crate::{Cluster, Error, Location, Manifest, Plan, S3, ShardStream, Source, t
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// What happens to the next stream of shard 2.
+/// A fault to inject into the next snapshot stream of shard 2.
 #[derive(Clone, Copy)]
 enum Mishap {
     EndsEarly,
@@ -136,7 +136,7 @@ async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_la
     let manifest = take(&store.plan(&source), pending()).await.unwrap();
     assert_eq!(source.calls.lock().unwrap().join(" "), "1 2 2 2 2 0 note");
 
-    // The backup's own folder is a place, too.
+    // The backup's own folder can be opened as a location, too.
     let backup = open(&store.dir.join(&manifest.id)).choose(None, None).await.unwrap();
     assert_eq!(backup.manifest, manifest);
     for shard in (0..=2).map(ShardId) {
@@ -161,7 +161,7 @@ async fn a_backup_that_fails_or_is_stopped_leaves_nothing_and_disturbs_no_other(
         assert_eq!(fs::read_dir(&store.dir).unwrap().count(), 0);
     }
 
-    // Another backup of the same second runs from its start to its end, while this one is half done.
+    // While this backup is half done, another one that began in the same second runs to completion.
     let (source, mut other) = (Fake { mishaps: vec![Mishap::Hangs].into(), ..Fake::default() }, None);
     let stop = async {
         source.hangs.notified().await;
@@ -194,7 +194,7 @@ async fn every_changed_missing_or_added_byte_is_noticed() {
     }
     assert_eq!(store.verify(None).await, Ok(manifest.clone()));
 
-    // These manifests are sound in themselves.
+    // These manifests have valid checksums, but don't describe the files.
     for (change, cause) in [
         ((|it| it.shards[1].sha256 = it.shards[2].sha256.clone()) as fn(&mut Manifest), "checksum is not the one"),
         (|it| it.shards[1].hash = it.shards[2].hash.clone(), "rows are not those"),
@@ -249,7 +249,7 @@ async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
     assert_eq!(store.location.prune(&newest, 2).await, Ok(vec![oldest.id]));
     assert_eq!(store.ids().await, stay(&[&older, &broken, &running, &newest]));
 
-    // The clock was set back, and somebody keeps notes beside a backup.
+    // The clock is set back, and a backup's folder contains an unrelated file.
     fs::write(store.file(&newest, "notes.txt"), "").unwrap();
     let last = store.take(1, 9).await;
     assert_eq!(store.location.prune(&last, 1).await, Ok(vec![newest.id.clone(), older.id]));
@@ -257,7 +257,7 @@ async fn retention_counts_only_whole_scheduled_backups_of_its_own_cluster() {
     assert!(store.file(&newest, "notes.txt").exists());
 }
 
-/// Nothing in one folder can be deleted, as under Object Lock.
+/// A location in which one folder's files can't be deleted, as under S3 Object Lock.
 struct Locked(Arc<dyn Files>, String);
 
 #[async_trait]
@@ -296,7 +296,7 @@ async fn retention_goes_on_past_a_backup_that_cannot_be_deleted() {
 async fn a_backup_that_cannot_be_read_is_in_the_way_of_no_other() {
     let store = Store::new();
     let (oldest, unreadable) = (store.take(1, 1).await, store.take(1, 3).await);
-    // Rights don't hold root back, but nobody can read a directory as a file.
+    // File permissions don't stop root, but reading a directory as a file fails for every user.
     fs::remove_file(store.file(&unreadable, "manifest.json")).unwrap();
     fs::create_dir(store.file(&unreadable, "manifest.json")).unwrap();
     assert!(store.refusal(None).await.contains(&unreadable.id), "no older one is taken unasked");

@@ -1,5 +1,5 @@
-//! The applied position of a shard's state names the last applied entry and the group's members at that entry. Storage
-//! keeps it beside the rows as opaque bytes, and snapshots carry it.
+//! The applied position of a shard's state: the id of the last applied log entry, and the Raft membership at that
+//! entry. Storage keeps it beside the rows as opaque bytes, and snapshots carry it.
 
 use bytes::{BufMut, Bytes};
 

@@ -1,4 +1,4 @@
-//! This module keeps long blocking work away from the tasks that drive the protocol.
+//! Runs long blocking work without stalling the tasks that drive Raft.
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -14,7 +14,8 @@ pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
     }
 }
 
-/// The same for work that borrows. The calling task waits, and the others of its thread move on to another one.
+/// Runs blocking `work` that borrows from the caller, with Tokio's `block_in_place`. The calling task waits, and the
+/// thread's other tasks move to another thread. On a single-threaded runtime, the work runs inline.
 pub(crate) fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => work(),

@@ -1,5 +1,5 @@
-//! Holds back the campaigns of a member that should leave leading to others. It is never for long, so a member that
-//! is the only one that can win does win.
+//! Delays the election campaigns of a member that should let another one lead. The delay is bounded, so the member is
+//! still elected if no other can win.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -11,13 +11,14 @@ use tokio::time::Instant;
 
 use crate::config::Timing;
 
-/// A leader that has resigned leaves the others this many election timeouts, which is enough for two rounds.
+/// A leader that has resigned waits this many election timeouts before it campaigns again, which gives the others two
+/// election rounds.
 const RESIGNED_TIMEOUTS: u32 = 5;
 
 #[derive(Default)]
 pub(crate) struct Campaigns {
     stands_back: AtomicBool,
-    /// The last term in which this member has resigned, and when.
+    /// The last term in which this member resigned as leader, and the time at which it did.
     resigned: Mutex<Option<(u64, Instant)>>,
 }
 

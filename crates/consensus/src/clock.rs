@@ -1,10 +1,10 @@
-//! This module keeps a group's shard clock on this member. It also produces clock pairs: a pair records the shard time
-//! and the wall time of one instant, so that a restarted process can guess how much time has passed.
+//! Maintains this member's copy of the shard clock. It also produces clock pairs: a pair records the shard time and the
+//! wall-clock time of one instant, so that a restarted process can estimate how much time has passed.
 //!
-//! The clock is set by the stamps of other leaders' entries and of snapshots. A leader's own entries don't set it. Any
-//! step here may make the clock slow, but none may make it fast: two stamps in a log never differ by more than the time
-//! that really passed between them. A clock that once ran slow therefore stays behind, and a member may stamp entries
-//! only with a clock that is no further ahead than the last stamp in its own log allows.
+//! The clock is set from the timestamps of other leaders' entries and of snapshots. A leader's own entries don't set
+//! it. The clock may run slow, but never fast: two timestamps in a log never differ by more than the real time between
+//! them. So a clock that has fallen behind stays behind, and a member may stamp entries only with a clock that is no
+//! further ahead than the last timestamp in its own log allows.
 
 use std::sync::Arc;
 
@@ -21,17 +21,18 @@ use tokio::sync::Notify;
 
 use crate::error::ConsensusError;
 
-/// A clock pair is refreshed at most once in this interval, which bounds the error of the guess after a restart.
+/// A clock pair is refreshed at most once in this interval, which bounds the error of the estimate after a restart.
 const PAIR_EVERY_US: u64 = 1_000_000;
-/// A guess subtracts this margin, because the stored pair may be ahead of the log by as much. See
-/// [`PAIR_AHEAD_MAX_US`].
+/// The margin that is subtracted from an estimate of the shard time, because the stored pair may be this far ahead of
+/// the log. See [`PAIR_AHEAD_MAX_US`].
 const PAIR_SLACK_MS: u64 = 10;
 /// If the stored pair is more than this far ahead of an incoming stamp, a new pair is stored with that stamp's entry.
 /// The tolerance exists because entries arrive after varying delays, and a pair for each would be wasteful. It is two
 /// milliseconds less than [`PAIR_SLACK_MS`], to allow for the resolution of wall clocks.
 const PAIR_AHEAD_MAX_US: u64 = 8_000;
 
-/// A stamp that is older than this when it is sent would leave its receiver's clock too slow.
+/// The maximum age of a timestamp that is sent to a follower. An older one would set the follower's clock too far
+/// behind.
 const STAMP_AGE_MAX_US: u64 = 500_000;
 
 /// A clock pair, and the machine's uptime at the same instant.
@@ -54,8 +55,8 @@ impl StoredPair {
         Ok(Some(StoredPair { pair, uptime: row.filter(|(of, _)| *of == pair).map(|(_, uptime)| uptime) }))
     }
 
-    /// The uptime has a row of its own, which older releases never read. They replace only the pair, so that row
-    /// repeats it.
+    /// Adds the pair to `set`. The uptime goes into a separate row, which older releases ignore. They overwrite only
+    /// the pair's row, so the uptime row includes a copy of the pair to detect a mismatch.
     pub(crate) fn put(self, shard: ShardId, set: &mut WriteSet) {
         set.put(Family::RaftMeta, keys::clock_pair(shard), codec::encode(&self.pair));
         if let Some(uptime) = self.uptime {
@@ -68,19 +69,21 @@ impl StoredPair {
         set.delete(Family::RaftMeta, keys::uptime(shard));
     }
 
-    /// Estimates the shard clock. Within one boot, a wall clock that is ahead adds no more time than has passed.
+    /// Estimates the current shard time from the wall-clock time since the pair was taken. If the machine has not
+    /// rebooted, the elapsed uptime caps that, in case the wall clock is ahead.
     fn guess(self, wall_ms: u64, uptime: Option<Uptime>, last_stamp: ShardTime) -> ShardTime {
         let latest_ms = self.age_us(uptime).map_or(u64::MAX, |us| self.pair.wall_ms.saturating_add(us / 1_000));
         self.pair.guess(wall_ms.min(latest_ms).saturating_sub(PAIR_SLACK_MS), last_stamp)
     }
 
-    /// Returns `None` if the uptime bounds the guess.
+    /// Returns the downtime that the estimate assumes from the wall clock alone, or `None` if the machine's uptime
+    /// bounds the estimate.
     fn downtime(self, wall_ms: u64, uptime: Option<Uptime>) -> Option<Downtime> {
         let until_ms = wall_ms.saturating_sub(PAIR_SLACK_MS);
         self.age_us(uptime).is_none().then_some(Downtime { since: self.pair, until_ms })
     }
 
-    /// Returns the time since the pair was taken, or `None` if the machine may have booted since.
+    /// Returns the time since the pair was taken, or `None` if the machine may have rebooted since.
     fn age_us(self, uptime: Option<Uptime>) -> Option<u64> {
         uptime?.since_us(self.uptime?)
     }
@@ -95,13 +98,13 @@ pub(crate) struct GroupClock {
 #[derive(Default)]
 struct ClockState {
     living: ShardClock,
-    /// This is the last pair that this process or the previous one stored.
+    /// The last pair that was stored, by this process or the previous one.
     pair: Option<StoredPair>,
     pair_taken_us: Option<u64>,
-    /// This is the greatest stamp that is known to be in the log or in the state.
+    /// The greatest timestamp that is known to be in the log or in the state.
     last_stamp: ShardTime,
-    /// The pair from before this member began to catch up. It is kept until a leader sends a stamp of its own, because
-    /// old stamps say nothing about the time since they were made.
+    /// The pair from before this member began to catch up. It is kept until a leader sends a timestamp of its own,
+    /// because old timestamps don't show how much time has passed since they were made.
     pair_before_catching_up: Option<StoredPair>,
 }
 
@@ -123,16 +126,16 @@ impl GroupClock {
         }
     }
 
-    /// Sets the clock from the stamp of another leader's entry or of a snapshot. Any delay between the stamp's arrival
-    /// and this call makes the clock slow.
+    /// Sets the clock from the timestamp of another leader's entry or of a snapshot. Any delay between the timestamp's
+    /// arrival and this call puts the clock behind.
     pub(crate) fn received(&self, stamp: ShardTime) {
         let now_us = self.monotonic_us();
         let mut state = self.lock();
         let state = &mut *state;
         if let (Some(StoredPair { pair, .. }), Some(taken_us)) = (state.pair, state.pair_taken_us) {
             let says = pair.stamp.plus_us(now_us.saturating_sub(taken_us));
-            // If the stored pair is ahead of the log, a restarted process would guess too late a time. So a new pair is
-            // due at once. So it is if the pair is far behind.
+            // If the stored pair is ahead of the log, a restarted process would estimate too late a time. So store a
+            // new pair at once in that case, and also if the pair is far behind.
             let fits = says.since_us(stamp) <= PAIR_AHEAD_MAX_US && stamp.since_us(says) <= STAMP_AGE_MAX_US;
             state.pair_taken_us = state.pair_taken_us.filter(|_| fits);
         }
@@ -140,13 +143,14 @@ impl GroupClock {
         state.last_stamp = state.last_stamp.max(stamp);
     }
 
-    /// Notes whether the stamps that arrive next were made by others than the leader that sends them.
+    /// Records whether this member is catching up, which means that the next timestamps were made by earlier leaders
+    /// than the one that sends them.
     pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
         let mut state = self.lock();
         state.pair_before_catching_up = state.pair_before_catching_up.or(state.pair).filter(|_| is_catching_up);
     }
 
-    /// Returns whether this is the last stamp of the log, and too old to set a follower's clock by.
+    /// Returns whether `stamp` is the log's last timestamp, and too old to set a follower's clock from.
     pub(crate) fn is_outdated(&self, stamp: ShardTime) -> bool {
         let (now_us, state) = (self.monotonic_us(), self.lock());
         stamp >= state.last_stamp && state.living.now(now_us).is_some_and(|now| now.since_us(stamp) > STAMP_AGE_MAX_US)
@@ -160,14 +164,14 @@ impl GroupClock {
         self.stamp_wanted.notified().await;
     }
 
-    /// Notes a stamp that is in the log or in the state, whoever made it. This does not set the running clock.
+    /// Records a timestamp that is in the log or in the state, from any leader. This does not set the running clock.
     pub(crate) fn seen(&self, stamp: ShardTime) {
         let mut state = self.lock();
         state.last_stamp = state.last_stamp.max(stamp);
     }
 
     /// Starts the clock from the estimate that the members agreed on. If an entry has started the clock in the
-    /// meantime, the estimate is ignored, because that entry's stamp may be earlier.
+    /// meantime, the estimate is ignored, because that entry's timestamp may be earlier.
     pub(crate) fn adopt(&self, stamp: ShardTime) {
         let now_us = self.monotonic_us();
         let mut state = self.lock();
@@ -186,7 +190,8 @@ impl GroupClock {
         if faults::active(Fault::ClockFollowsWall) { self.now() } else { self.lock().living.now(monotonic_us) }
     }
 
-    /// Returns the shard time if the clock runs from a leader's own stamp. Otherwise it estimates the time from a pair.
+    /// Returns the shard time if the clock is running and was set from a leader's own timestamp. Otherwise it estimates
+    /// the time from a stored pair.
     pub(crate) fn guess(&self) -> ShardTime {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         let state = self.lock();
@@ -194,7 +199,7 @@ impl GroupClock {
         state.pair_to_guess_from(now_us).map_or(least, |pair| pair.guess(wall_ms, uptime, least))
     }
 
-    /// Returns what [`GroupClock::guess`] is based on, if that is the wall clock alone.
+    /// Returns the downtime that [`GroupClock::estimate`] assumes, if only the wall clock supports it.
     pub(crate) fn downtime(&self) -> Option<Downtime> {
         let (now_us, wall_ms, uptime) = (self.monotonic_us(), self.clock.wall_ms(), self.clock.uptime());
         self.lock().pair_to_guess_from(now_us)?.downtime(wall_ms, uptime)
@@ -207,7 +212,7 @@ impl GroupClock {
         if self.lock().pair_taken_us.is_some_and(fresh) { None } else { self.take_pair() }
     }
 
-    /// Forgets the pair. The caller deletes the stored copy.
+    /// Discards the clock pair in memory. The caller deletes the stored copy.
     pub(crate) fn forget_pair(&self) {
         let mut state = self.lock();
         (state.pair, state.pair_taken_us) = (None, None);

@@ -1,8 +1,8 @@
-//! This module lets followers learn of a commit together with the next entry, if that entry comes soon.
+//! Piggybacks a new commit index on the next entry that is sent to a follower, if that entry comes soon.
 //!
 //! openraft sends an empty append as soon as an entry is committed. A shard proposes its next entry a moment later, so
-//! each entry would cost two round trips, and the next entry would wait for the second of them. Holding the empty
-//! append back delays only the followers: the leader applies the entry and answers without them.
+//! each entry would cost two round trips, and the next entry would wait for the second of them. Delaying the empty
+//! append affects only the followers: the leader applies the entry and replies without them.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
     use crate::types::{Entry, Payload, Vote, log_id};
 
-    /// A test describes an append by the millisecond at which it is made or sent, its commit index and its number of
+    /// An append in a test: the millisecond at which it is created or sent, its commit index, and its number of
     /// entries.
     type Append = (u64, u64, usize);
 

@@ -1,5 +1,4 @@
-//! This module holds a group's configuration (identity, directories, timeouts and limits) and derives openraft's from
-//! it.
+//! The configuration of a Raft group (identity, timeouts and limits), from which openraft's is derived.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -18,20 +17,21 @@ pub const KEEP_ENTRIES: u64 = 10_000;
 pub const KEEP_BYTES: u64 = 64 << 20;
 /// A purge keeps only this many bytes of the log when the disk is nearly full.
 pub(crate) const KEEP_BYTES_LOW: u64 = 1 << 20;
-/// A log rests if it grows by less than [`KEEP_BYTES_LOW`] in this time.
+/// A log counts as idle if it grows by less than [`KEEP_BYTES_LOW`] in this time.
 pub(crate) const LOG_RESTS_AFTER: Duration = Duration::from_secs(20);
-/// A member that lags or is down may hold back this multiple of the log bytes that a purge keeps anyway. Beyond that
-/// the log is purged, and the member gets a snapshot.
+/// For a member that lags or is down, the leader keeps extra log up to this multiple of the bytes that a purge keeps
+/// anyway. Beyond that the log is purged, and the member gets a snapshot.
 pub(crate) const HELD_BACK_MAX: u64 = 4;
 /// A state of up to this many bytes is quick to send as a snapshot, so no extra log is kept to avoid sending it.
 pub(crate) const SMALL_STATE_BYTES: u64 = 16 << 20;
-/// The overlay is flushed when it holds this many rows. The number is small because log writes wait while the engine
-/// takes the rows.
+/// The overlay of changed rows in memory is flushed when it holds this many rows. The number is small because log
+/// writes wait while RocksDB writes the rows.
 const FLUSH_ROWS: usize = 4096;
-/// Applying waits for a flush when the overlay holds this multiple of the row limit. The margin is wide because a
-/// single entry may change thousands of rows.
+/// Applying entries waits for a flush when the overlay holds this multiple of the row limit. The margin is wide because
+/// a single entry may change thousands of rows.
 pub(crate) const FLUSHES_BEHIND_MAX: usize = 4;
-/// The overlay is flushed when it holds this many bytes. At twice as many, applying waits for the flush.
+/// The overlay of changed rows in memory is flushed when it holds this many bytes. At twice as many, applying entries
+/// waits for the flush.
 const FLUSH_BYTES: usize = 2 << 20;
 /// A flush starts at most this long after the first row became dirty, so a row that changes often is written once per
 /// interval. After a crash the entries of one interval are applied again, which takes a fraction of that time.
@@ -41,12 +41,13 @@ const FLUSH_AFTER: Duration = Duration::from_secs(2);
 const APPEND_ENTRIES_MAX: u64 = 512;
 /// openraft may merge this many entries into one write.
 const WRITE_ENTRIES_MAX: u64 = 512;
-/// This many calls can queue for openraft in one group. The shard's admission control keeps the real number far lower.
+/// The capacity of the queue of calls into openraft, for one group. The shard's admission control keeps the real number
+/// far lower.
 const CALLS_MAX: u64 = 4096;
-/// A follower takes no entries while more than this many bytes are committed and not applied.
+/// A follower accepts no new entries while more than this many bytes are committed but not yet applied.
 const UNAPPLIED_BYTES_MAX: u64 = 16 << 20;
 
-/// These are the intervals and timeouts of a group's protocol. All members should use the same values.
+/// The intervals and timeouts of the Raft protocol. All members should use the same values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timing {
     /// The leader sends a heartbeat at this interval when it has nothing else to send to a member.
@@ -58,9 +59,10 @@ pub struct Timing {
     pub election_max: Duration,
     /// An append that takes longer than this times out and is retried.
     pub append: Duration,
-    /// A snapshot chunk that takes longer than this times out and is retried.
+    /// The timeout for sending one snapshot chunk, after which the chunk is retried.
     pub snapshot_piece: Duration,
-    /// A snapshot for a replica that is moving in is sent no faster than this, until the group gets another pace.
+    /// The initial bandwidth limit for a snapshot to a replica that is moving to another node. It can be changed at run
+    /// time.
     pub move_bytes_per_s: u64,
 }
 
@@ -79,15 +81,15 @@ impl Default for Timing {
 
 impl Timing {
     /// Returns how long a leader still counts as the leader after a majority last acknowledged it, or after a follower
-    /// last heard from it. No voter campaigns sooner, so a leader is not written off before the others may elect a new
-    /// one. The value only decides how soon requests are refused. Safety doesn't depend on it: entries that a deposed
-    /// leader still accepts are never committed, and its reads need a majority's confirmation.
+    /// last heard from it. No voter campaigns sooner, so a leader is not considered lost before the others may elect a
+    /// new one. The value only decides how soon requests are refused. Safety doesn't depend on it: entries that a
+    /// deposed leader still accepts are never committed, and its reads need a majority's confirmation.
     pub fn leader_lease(&self) -> Duration {
         2 * self.election_min
     }
 
-    /// Returns the range from which the voter with index `place` draws its election timeouts. Two voters that campaign
-    /// within a round trip of each other split the vote and have to try again. Because their ranges lie apart, they
+    /// Returns the range from which the voter with `voter_index` draws its election timeouts. Two voters that campaign
+    /// within a round trip of each other split the vote and have to try again. Because their ranges don't overlap, they
     /// hardly ever collide, and never twice in a row.
     fn election_timeouts(&self, place: usize) -> Range<Duration> {
         let part = (self.election_max - self.election_min) / REPLICATION_FACTOR as u32;
@@ -96,14 +98,14 @@ impl Timing {
     }
 }
 
-/// This configures one group on one node.
+/// The configuration of one shard's Raft group on one node.
 #[derive(Debug, Clone)]
 pub struct GroupConfig {
     pub shard: ShardId,
-    /// The cluster has this many data shards.
+    /// The number of data shards in the cluster.
     pub data_shards: u16,
     pub me: MemberId,
-    /// This is the member's index among the group's voters, from 0. The voter with the lowest index campaigns first.
+    /// This member's index among the group's voters, from 0. The voter with the lowest index campaigns first.
     pub place: usize,
     pub timing: Timing,
     /// The log is purged after this many new entries.
@@ -112,17 +114,19 @@ pub struct GroupConfig {
     pub snapshot_every_bytes: u64,
     /// A purge keeps this many entries.
     pub keep_entries: u64,
-    /// A purge keeps this many bytes of the log. Of this limit and `keep_entries`, the one that keeps less wins.
+    /// A purge keeps at most this many bytes of the log. Of this limit and `keep_entries`, the one that keeps less
+    /// applies.
     pub keep_bytes: u64,
-    /// With less than this free on the disk, the node refuses requests that make its data grow. A snapshot that arrives
+    /// With less free disk space than this, the node refuses requests that make its data grow. An incoming snapshot
     /// must leave twice as much free.
     pub min_free_bytes: u64,
-    /// These three limits say when the overlay of applied but unwritten rows is flushed.
+    /// The number of applied but unwritten rows that triggers a flush. `flush_bytes` and `flush_after` do the same by
+    /// size and by age.
     pub flush_rows: usize,
     pub flush_bytes: usize,
     pub flush_after: Duration,
     pub unapplied_bytes_max: u64,
-    /// Whether the member goes on if it has lost entries that it had acknowledged.
+    /// Whether the member keeps running after it finds that it has lost entries that it had acknowledged.
     pub accepts_loss: bool,
 }
 
@@ -155,8 +159,8 @@ impl GroupConfig {
         let config = Config {
             cluster_name: format!("shard {}", self.shard),
             heartbeat_interval: millis(timing.heartbeat),
-            // A member that acknowledged an append this recently needs no heartbeat. The sum of this value and the
-            // heartbeat interval must stay below the election timeout.
+            // A member that acknowledged an append within this interval needs no heartbeat. The sum of this value and
+            // the heartbeat interval must stay below the election timeout.
             heartbeat_min_interval: Some(millis(timing.heartbeat) / 2),
             election_timeout_min: millis(election_timeouts.start),
             election_timeout_max: millis(election_timeouts.end),
@@ -170,11 +174,11 @@ impl GroupConfig {
             // rule.
             replication_lag_threshold: self.snapshot_every_entries,
             api_channel_size: Some(CALLS_MAX),
-            // A member that was cut off, or restarted with an old log, must not depose a leader that works.
+            // A member that was partitioned, or restarted with an old log, must not depose a working leader.
             enable_pre_vote: Some(true),
             // A restarted leader would campaign without a pre-vote, and so could depose its successor.
             enable_leader_restore: Some(false),
-            // A follower that has lost entries decides itself whether it goes on. Its leader always does.
+            // A follower that has lost entries decides itself whether to keep running. Its leader always keeps running.
             allow_log_reversion: Some(true),
             ..Config::default()
         };

@@ -1,27 +1,27 @@
-//! This module encodes the values that both frames and the disk hold: votes, log ids, payloads and members.
+//! The binary encoding of the values that appear both in frames and on disk: votes, log ids, payloads and members.
 //!
 //! Each frame or value starts with a version byte, and its numbers are big-endian and of fixed width. Entries make up
-//! most of the bytes, and this layout lets their batches be copied unchanged. Any input may be garbage, so a reader
-//! returns `Malformed` and never panics.
+//! most of the bytes, and this layout lets their batches be copied unchanged. Any input may be garbage, so decoding
+//! returns `MalformedError` and never panics.
 
 use bytes::{Buf, BufMut, Bytes};
 use onceward_core::time::ShardTime;
 
 use crate::types::{Batch, LogId, Members, Payload, Vote, log_id, term_and_index};
 
-/// The bytes that were read don't follow the layout.
+/// A decoding error, with the name of the field that is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// All layouts here have this version. A reader refuses any other.
+/// The version of all encodings in this crate. Decoding rejects any other.
 pub(crate) const VERSION: u8 = 1;
 
 const BLANK: u8 = 0;
 const NORMAL: u8 = 1;
 const MEMBERS: u8 = 2;
 
-/// A `Reader` decodes the fields of a frame or value in order.
+/// Decodes the fields of a frame or a stored value in order.
 pub(crate) struct Reader {
     rest: Bytes,
 }
@@ -119,7 +119,7 @@ pub(crate) fn payload_bytes(payload: &Payload) -> usize {
     }
 }
 
-/// Writes the payload's kind, followed by the stamp and the encoded batch, or by the members.
+/// Writes the payload's kind, followed by the timestamp and the encoded batch, or by the members.
 pub(crate) fn put_payload(to: &mut Vec<u8>, payload: &Payload) {
     match payload {
         Payload::Blank => to.put_u8(BLANK),
@@ -135,7 +135,7 @@ pub(crate) fn put_payload(to: &mut Vec<u8>, payload: &Payload) {
     }
 }
 
-/// Reads all of `bytes` as a payload.
+/// Decodes all of `bytes` as an entry's payload.
 pub(crate) fn payload(bytes: Bytes) -> Result<Payload, Malformed> {
     let mut reader = Reader { rest: bytes };
     match reader.u8("payload")? {

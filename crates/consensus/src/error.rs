@@ -1,21 +1,21 @@
-//! The errors of this crate are grouped by what the caller can do about them.
+//! The errors of this crate, grouped by what the caller can do about them.
 
 use onceward_core::cluster::MemberId;
 use onceward_storage::StorageError;
 
-/// Opening, changing or asking a group failed.
+/// An error from opening, changing or querying a Raft group.
 #[derive(Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// The configuration contradicts itself.
+    /// The configuration is inconsistent.
     #[error("consensus configuration: {0}")]
     Config(String),
-    /// Reading or writing failed, and the process must end.
+    /// Reading or writing failed, and the process must exit.
     #[error("storage: {0}")]
     Storage(#[from] StorageError),
-    /// Stored data cannot be decoded or contradicts itself. The node must not start from it.
+    /// Stored data cannot be decoded or is inconsistent. The node must not start from it.
     #[error("{what} is corrupt: {detail}")]
     Corrupt { what: String, detail: String },
-    /// Nothing was done, and the caller should ask the leader instead.
+    /// Nothing was done, and the caller should call the leader instead.
     #[error("this member doesn't lead the shard")]
     NotLeader { hint: Option<MemberId> },
     /// The operation is not possible now, for the reason given. A later retry is safe.
@@ -24,12 +24,12 @@ pub enum ConsensusError {
     /// The operation took too long and may still take effect. A retry is safe.
     #[error("timed out: {0}")]
     TimedOut(String),
-    /// The group stopped, or met a fatal error that ends the process.
+    /// The group was stopped, or hit a fatal error that makes the process exit.
     #[error("the group has stopped: {0}")]
     Stopped(String),
 }
 
-/// This says why a proposal returned no replies.
+/// The reason why a proposal returned no replies.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// The batch was refused before it reached the log, so it was definitely not applied.
@@ -43,7 +43,7 @@ pub enum ProposeError {
     Unknown(String),
 }
 
-/// A linearizable read can't be served here and now.
+/// The reason why this replica can't serve a linearizable read at the moment.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("this member doesn't lead the shard")]

@@ -1,9 +1,9 @@
-//! This module converts a shard's log from format 1, and makes its replicas equal afterwards.
+//! Converts a shard's log from storage format 1, and makes its replicas identical afterwards.
 //!
-//! The replicas have stopped at different indexes, so they converted different rows and replay different entries by
-//! today's rules. Their states mean the same, but their bytes may differ. The leader therefore sends each member a
-//! snapshot. openraft installs one only if it is beyond what the member knows to be committed, so until then the leader
-//! tells that member of no commit. The member still stores entries, and counts for the majority.
+//! The replicas stopped at different indexes, so they converted different rows and replay different entries under the
+//! current rules. Their states are equivalent, but their bytes may differ. The leader therefore sends each member a
+//! snapshot. openraft installs a snapshot only if it is beyond what the member knows to be committed, so until then the
+//! leader sends that member no commit index. The member still stores entries, and counts toward the majority.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -69,7 +69,8 @@ pub fn convert_log(store: &dyn Store, shard: ShardId, applied: Option<&[u8]>) ->
     }
 }
 
-/// This records which members have received the state of this member, in which of its terms as the leader.
+/// Sends the leader's state to the other members after a conversion from format 1, and records which of them have
+/// received it in which term.
 pub(crate) struct Equalizer {
     state: Arc<ReplicaState>,
     equal: Mutex<BTreeSet<(u64, MemberId)>>,
@@ -90,7 +91,8 @@ impl Equalizer {
     }
 
     /// Sends the state to the members that lack it, and returns whether all have it now. The caller must have applied
-    /// an entry of `term`, because only then is its state beyond everything that earlier leaders have told the members.
+    /// an entry of `term`, because only then is its state beyond every commit index that earlier leaders sent to the
+    /// members.
     pub(crate) async fn send(&self, raft: &Raft, network: &Network, term: u64) -> bool {
         let metrics = raft.metrics().borrow_watched().clone();
         let Some(progress) = metrics.replication.filter(|_| metrics.state == ServerState::Leader) else { return false };
@@ -99,7 +101,7 @@ impl Equalizer {
         }
         let others = progress.iter().filter(|(id, _)| **id != metrics.id && self.awaits(term, member(**id)));
         let sent = others.map(|(&id, matched)| async move {
-            // A member that lags may be getting a snapshot from openraft, and it takes only one at a time.
+            // A member that lags may be getting a snapshot from openraft, and it accepts only one at a time.
             if matched.is_none_or(|matched| matched.leader_id.term != term) {
                 return false;
             }

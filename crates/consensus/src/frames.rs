@@ -1,6 +1,6 @@
-//! This module encodes the bodies of the Raft requests and responses that members exchange.
+//! The wire encoding of the Raft requests and responses that members exchange.
 //!
-//! Every request begins with a version byte and the member that it is meant for, so that a request to a node's former
+//! Every request begins with a version byte and the member that it is meant for, so that a request to a node's previous
 //! generation cannot reach its successor. Batches are copied in their encoded form and are never encoded again.
 
 use bytes::{BufMut, Bytes};
@@ -14,10 +14,10 @@ use crate::{
     },
 };
 
-/// This crate owns these method numbers on the links between nodes.
+/// The RPC method numbers that are reserved for Raft on the links between nodes.
 pub const METHODS: std::ops::RangeInclusive<u8> = 1..=31;
 
-/// A method says what one member asks of another.
+/// The kinds of Raft request that one member sends to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Method {
@@ -31,7 +31,7 @@ pub(crate) enum Method {
     SnapshotPiece = 5,
     /// All chunks have been sent, and the receiver is asked to install the snapshot.
     SnapshotInstall = 6,
-    /// The leader asks whether the receiver has disk space for a snapshot, before it sends the first piece.
+    /// The leader asks whether the receiver has disk space for a snapshot, before it sends the first chunk.
     SnapshotOffer = 7,
 }
 
@@ -44,18 +44,18 @@ impl Method {
     }
 }
 
-/// The response to an append. It leaves out the log ids that the request names.
+/// The response to an append. It omits the log ids that the sender already knows from its request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppendResponse {
     Success,
-    /// The member has the entries only up to here.
+    /// The member has stored the entries only up to this log id.
     PartialSuccess(Option<LogId>),
     Conflict,
     HigherVote(Vote),
 }
 
 impl AppendResponse {
-    /// Returns the response to a request whose entries end at `last`.
+    /// Converts openraft's result for a request whose entries end at `last`.
     pub(crate) fn of(result: AppendResult, last: Option<LogId>) -> AppendResponse {
         match result {
             Ok(through) if through == last => AppendResponse::Success,
@@ -65,7 +65,8 @@ impl AppendResponse {
         }
     }
 
-    /// Fails if no member can answer `rpc` like this, because openraft assumes that none does.
+    /// Converts the response to openraft's result. Fails if it is impossible as a response to `rpc`, because openraft
+    /// assumes that this never happens.
     pub(crate) fn into_result(self, rpc: &AppendRequest) -> Result<AppendResult, Malformed> {
         let (prev, last) = (rpc.prev_log_id, rpc.last_log_id());
         match (self, prev) {
@@ -83,7 +84,7 @@ impl AppendResponse {
 pub(crate) struct Candidacy {
     pub(crate) vote: Vote,
     last_log_id: Option<LogId>,
-    /// The leader of the term before has asked the candidate to take over.
+    /// Whether the leader of the previous term has asked the candidate to take over.
     is_handover: bool,
 }
 
@@ -92,8 +93,9 @@ impl Candidacy {
         Candidacy { vote: rpc.vote, last_log_id: rpc.last_log_id, is_handover: rpc.leadership_transfer_from.is_some() }
     }
 
-    /// Returns the request for a voter whose vote is `own`. openraft overrides a lease only for the leader that hands
-    /// over. A term has one leader, so the term tells whether the voter follows that one.
+    /// Converts this to openraft's request, for a voter whose current vote is `own`. In a handover, openraft overrides
+    /// only the lease of the leader that hands over. A term has one leader, so the term shows whether the voter follows
+    /// that leader.
     pub(crate) fn into_request(self, own: Vote) -> VoteRequest {
         let follows_it = own.committed && self.vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term);
         let leadership_transfer_from = (self.is_handover && follows_it).then_some(own);
@@ -101,7 +103,7 @@ impl Candidacy {
     }
 }
 
-/// This is one chunk of a snapshot. Each chunk carries its own checksum.
+/// One chunk of a snapshot. Each chunk carries its own checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SnapshotPiece {
     pub(crate) transfer: Transfer,
@@ -109,18 +111,18 @@ pub(crate) struct SnapshotPiece {
     pub(crate) bytes: Bytes,
 }
 
-/// A transfer is one attempt to send a snapshot.
+/// Identifies one attempt to send a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Transfer {
-    /// This is the vote of the leader that sends the snapshot.
+    /// The vote of the leader that sends the snapshot.
     pub(crate) vote: Vote,
-    /// The sender chooses a new number for each attempt.
+    /// A number that the sender chooses anew for each attempt.
     pub(crate) number: u64,
-    /// The rows take about this many bytes on disk.
+    /// The approximate size of the rows on disk.
     pub(crate) bytes: u64,
 }
 
-/// Checks a request's version, and returns its addressee and a reader of the rest.
+/// Checks a request's version, and returns its target member and a reader of the rest.
 pub(crate) fn open(body: Bytes) -> Result<(MemberId, Reader), Malformed> {
     let mut reader = Reader::versioned(body)?;
     let target = MemberId::from_u64(reader.u64("member")?);
@@ -378,7 +380,7 @@ mod tests {
         }
     }
 
-    /// Answers whether a frame could be read.
+    /// A function that returns whether a frame can be decoded.
     type IsReadable = fn(Bytes) -> bool;
 
     fn frames() -> Vec<(&'static str, Bytes, IsReadable)> {
@@ -438,7 +440,7 @@ mod tests {
     #[test]
     fn cut_or_foreign_frames_are_errors_and_no_panic() {
         for (name, frame, is_readable) in frames() {
-            // A chunk has no length field, so cutting its bytes goes unnoticed here. The snapshot's checksums detect
+            // A chunk has no length field, so truncating its bytes goes unnoticed here. The snapshot's checksums detect
             // it.
             let whole = if name == "snapshot_piece" { frame.len() - 5 } else { frame.len() };
             for length in 0..whole {

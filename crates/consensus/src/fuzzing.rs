@@ -1,5 +1,5 @@
-//! This module gives the fuzzer access to private code: the readers of Raft frames and of the log on disk. It is
-//! compiled only by cargo-fuzz, which sets `cfg(fuzzing)`, and for the tests, which keep it up to date.
+//! Entry points that let the fuzzer reach private code: the decoders of Raft frames and of the log on disk. The module
+//! is compiled only by cargo-fuzz, which sets `cfg(fuzzing)`, and for the tests, which keep it up to date.
 
 use std::sync::{Arc, OnceLock};
 
@@ -20,7 +20,7 @@ use crate::{
     log::Log,
 };
 
-/// [`open_log`] reads the log of this shard.
+/// The shard whose log [`open_log`] reads.
 pub const SHARD: ShardId = ShardId(1);
 
 /// Decodes `body` as each kind of request and response, and encodes again whatever it could decode.

@@ -1,5 +1,5 @@
-//! This module receives snapshots from the leader, one transfer at a time. Each chunk is loaded into the store, beside
-//! the current state, as it arrives.
+//! Receives snapshots from the leader, one transfer at a time. Each chunk is loaded into the store, beside the current
+//! state, as it arrives.
 //!
 //! Installing therefore takes only one small write, and the snapshot is never on the disk twice. A chunk may arrive
 //! again if its response was lost. A transfer is dropped when another one replaces it or when the leader has been
@@ -28,7 +28,7 @@ use crate::{
     state::ReplicaState,
 };
 
-/// A leader that sends nothing for this long has abandoned the transfer, because it stops retrying sooner than that.
+/// A transfer is dropped if the leader sends nothing for this long. The leader stops retrying sooner than that.
 const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 pub(crate) struct Incoming {
@@ -36,7 +36,7 @@ pub(crate) struct Incoming {
     transfer: Arc<Mutex<Option<Arc<Receiving>>>>,
 }
 
-/// This is a transfer that is under way.
+/// A snapshot transfer that this member is receiving.
 pub(crate) struct Receiving {
     from: MemberId,
     transfer: Transfer,
@@ -46,9 +46,9 @@ pub(crate) struct Receiving {
 }
 
 struct Loading {
-    /// The next chunk must begin at this offset.
+    /// The byte offset at which the next chunk must begin.
     offset: u64,
-    /// This is `None` once the transfer has failed or finished.
+    /// Writes the chunks to the store. It is `None` once the transfer has failed or finished.
     install: Option<Install>,
     heard: Instant,
 }
@@ -80,8 +80,8 @@ impl Receiving {
         install.finish().map_err(|error: StorageError| error.to_string())
     }
 
-    /// Passes the loaded state to `install`. That happens once, however often the leader asks, and every call returns
-    /// the same result. The work runs in a separate task, so it goes on when the leader stops waiting.
+    /// Passes the loaded state to `install`. That happens only once, even if the leader retries, and every call returns
+    /// the same result. The work runs in a separate task, so it continues if the leader stops waiting.
     pub(crate) async fn install<F: Future<Output = Result<Bytes, String>> + Send + 'static>(
         self: Arc<Self>,
         install: impl FnOnce(LoadedState) -> F + Send + 'static,
@@ -113,16 +113,16 @@ impl Incoming {
             Err(_) if piece.offset == 0 => self.begin(from, piece.transfer)?,
             expected => expected?,
         };
-        // Loading may wait for the disk, and it goes on when the leader stops waiting.
+        // Loading may block on the disk, and it continues if the leader stops waiting.
         aside(move || receiving.take(piece.offset, &piece.bytes)).await.map_err(|error| error.to_string())?
     }
 
-    /// Drops the transfer that is under way.
+    /// Drops the transfer in progress, if there is one.
     pub(crate) fn abandon(&self) {
         lock(&self.transfer).take();
     }
 
-    /// Returns the current transfer if it is the one that `from` names in `sent`.
+    /// Returns the transfer in progress if its sender is `from` and it matches `sent`.
     pub(crate) fn expected(&self, from: MemberId, sent: &Transfer) -> Result<Arc<Receiving>, String> {
         let transfer = lock(&self.transfer);
         let receiving = transfer.as_ref().filter(|receiving| receiving.from == from && receiving.transfer == *sent);

@@ -1,5 +1,5 @@
-//! This module tracks which entries of the leader's log are still needed by members that lag or are down, and decides
-//! when the leader stops keeping them.
+//! Tracks which entries of the leader's log are still needed by members that lag or are down, and decides when the
+//! leader stops keeping them.
 //!
 //! openraft never purges an entry that is being sent to a member, so a slow member could hold back the purge until the
 //! disk is full. Once the leader has waited long enough, it stops sending the entries that it wants to purge. openraft
@@ -18,12 +18,11 @@ use tokio::time::Instant;
 pub(crate) struct Lagging {
     /// Entries up to this index are purged, or are about to be.
     cut: AtomicU64,
-    /// This maps each member to the last index of the snapshot that it was sent. The member needs the log from there
-    /// on.
+    /// For each member that was sent a snapshot, the snapshot's last index. The member needs the log from there on.
     sent: Mutex<BTreeMap<MemberId, u64>>,
-    /// This counts the purges that removed entries which a member still needed.
+    /// The number of purges that removed entries which a member still needed.
     left_behind: AtomicU64,
-    /// This says why members wait for their snapshots, and until when that counts.
+    /// For each member whose snapshot was postponed, the reason and the time at which that record expires.
     postponed: Mutex<BTreeMap<MemberId, (String, Instant)>>,
 }
 
@@ -33,7 +32,7 @@ impl Lagging {
         prev.unwrap_or(0) < self.cut.load(Ordering::Acquire)
     }
 
-    /// Notes that `member` is being sent a snapshot that ends at `index`.
+    /// Records that `member` is being sent a snapshot that ends at `index`.
     pub(crate) fn sent(&self, member: MemberId, index: u64) {
         self.lock().insert(member, index);
     }
@@ -54,7 +53,7 @@ impl Lagging {
 
     /// Returns the index up to which the log is to be purged. It is already purged up to `purged`, this member could
     /// purge it up to `wanted`, and the other members have it up to their `matched` indexes. `may_wait` gets the index
-    /// that the slowest member has reached, and says whether the entries after it may be kept for that member.
+    /// that the slowest member has reached, and returns whether the entries after it may be kept for that member.
     pub(crate) fn cut<E>(
         &self,
         purged: u64,
@@ -67,7 +66,8 @@ impl Lagging {
         let mut needed = wanted;
         for (member, matched) in matched {
             let needs = (*matched).max(sent.get(member).copied().unwrap_or(0));
-            // A member that needs entries which are already purged gets a snapshot anyway, so it holds nothing back.
+            // A member that needs entries which are already purged gets a snapshot anyway, so it doesn't delay the
+            // purge.
             if needs >= gone {
                 needed = needed.min(needs);
             }

@@ -1,4 +1,4 @@
-//! This module tells the rest of the node who leads a group, and it notices when openraft has stopped.
+//! Publishes the current leader of a group to the rest of the node, and detects when openraft has stopped.
 
 use std::sync::Arc;
 
@@ -11,20 +11,20 @@ use crate::{
     types::{Vote, member},
 };
 
-/// This says who leads a group, as far as this member knows.
+/// The leader of a group, as far as this member knows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// This is the last leader that this member heard of. After a partition it may be long out of date: see
+    /// The last leader that this member heard of. After a partition it may be long out of date: see
     /// [`Group::heard_from_leader_within`](crate::Group::heard_from_leader_within).
     pub leader: Option<MemberId>,
     pub term: u64,
-    /// This is true if this member leads and has applied the first entry of its term. Its state then covers everything
-    /// that was acknowledged.
+    /// Whether this member leads and has applied the first entry of its term. Its state then includes every
+    /// acknowledged write.
     pub am_leader: bool,
 }
 
-/// Takes note of the leader that has sent an append, and returns whether it is the newest one. openraft reports a new
-/// leader only after two syncs, and calls through a node with a slow disk must not wait for those.
+/// Publishes the sender of an append as the leader, and returns whether it is the newest known leader. openraft reports
+/// a new leader only after two disk syncs, and requests through a node with a slow disk must not wait for those.
 pub(crate) fn hear(leadership: &watch::Sender<Leadership>, vote: &Vote) -> bool {
     let heard =
         Leadership { leader: Some(member(vote.leader_id.voted_for)), term: vote.leader_id.term, am_leader: false };
@@ -34,7 +34,7 @@ pub(crate) fn hear(leadership: &watch::Sender<Leadership>, vote: &Vote) -> bool 
     *leadership.borrow() == heard
 }
 
-/// Publishes `now`, unless a later leader is known.
+/// Publishes `now`, unless a later term is already known.
 fn publish(leadership: &watch::Sender<Leadership>, now: Leadership) {
     leadership.send_if_modified(|last| {
         let leader = now.leader.or(last.leader.filter(|_| now.term == last.term));
@@ -55,7 +55,8 @@ pub(crate) async fn follow(
         let now = {
             let server = server.borrow_watched();
             let term = server.vote.leader_id.term;
-            // Only the leader writes entries of its term. Once it has applied one, it has applied all of earlier terms.
+            // Only the leader writes entries of its term. Once it has applied one, it has applied all entries of
+            // earlier terms.
             let am_leader = server.state == ServerState::Leader && *applied_term.borrow_and_update() == term;
             Leadership { leader: server.current_leader.map(member), term, am_leader }
         };

@@ -1,6 +1,6 @@
-//! A leader's lease says until when the leader may answer from memory.
+//! The leader lease: the time during which a leader may answer from memory, without a round trip to a majority.
 //!
-//! The lease starts when the leader sent the last append that a majority answered in its term. No member of that
+//! The lease starts when the leader sent the last append that a majority acknowledged in its term. No member of that
 //! majority had voted for another leader by then, so no other leader can have been elected. openraft has a lease of its
 //! own, but its clock stops while the machine is suspended. The clock that is used here keeps running.
 
@@ -21,12 +21,13 @@ use parking_lot::Mutex;
 
 pub(crate) struct Lease {
     clock: Arc<dyn Clock>,
-    /// This maps each member's id to its latest response.
+    /// The latest acknowledged append of each member, by member id.
     answered: Mutex<BTreeMap<u64, AppendAck>>,
     found_lapsed: AtomicU64,
 }
 
-/// This describes the latest append that a member answered with anything but a higher vote.
+/// The term and the send time of an append that a member acknowledged. Any response but a higher vote counts as an
+/// acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct AppendAck {
     term: u64,
@@ -38,7 +39,7 @@ impl Lease {
         Lease { clock, answered: Mutex::default(), found_lapsed: AtomicU64::new(0) }
     }
 
-    /// Returns how often [`Lease::renewed_us`] has found that a lease had begun and lapsed.
+    /// Returns how often [`LeaderLease::renewed_us`] has found that the lease had expired.
     pub(crate) fn found_lapsed(&self) -> u64 {
         self.found_lapsed.load(Ordering::Relaxed)
     }
@@ -56,8 +57,8 @@ impl Lease {
         *latest = answer.max(*latest);
     }
 
-    /// Returns when the lease was last renewed, if `me`, the leader of `term`, may still answer at `now_us`. During a
-    /// membership change it needs a majority in each set of voters.
+    /// Returns the time of the lease's last renewal, or `None` if `me`, the leader of `term`, has no valid lease at
+    /// `now_us`. During a membership change, a renewal needs a majority in each set of voters.
     pub(crate) fn renewed_us<'v>(
         &self,
         me: u64,

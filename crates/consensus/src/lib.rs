@@ -1,10 +1,10 @@
 //! This crate runs one Raft group per shard: a replicated log of command batches, and the state that applying them
 //! yields.
 //!
-//! A group takes batches to propose, Raft frames from peers and questions about leadership. It returns the replies of
-//! applied batches, sends frames to peers through [`Links`](onceward_transport::Links), and writes through the node's
-//! single log writer. This is the only crate that imports openraft, and no openraft type appears in its API. It knows
-//! neither what the commands mean (`core`'s `Machine` does) nor who asked for them.
+//! A group's inputs are batches to propose, Raft frames from peers, and queries about leadership. It returns the
+//! replies of applied batches, sends frames to peers through [`Links`](onceward_transport::Links), and writes through
+//! the node's single log writer. No other crate imports openraft, and no openraft type appears in this crate's API. It
+//! knows neither what the commands mean (`core`'s `Machine` does) nor where they come from.
 
 mod applied;
 mod aside;

@@ -1,4 +1,4 @@
-//! This module holds a group's background tasks: one flushes applied rows, and one purges the log when it has grown.
+//! A group's background tasks: one flushes applied rows, and one purges the log when it has grown.
 //!
 //! openraft counts only entries, but entries differ a thousandfold in size, so this module also counts bytes.
 
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Flushes applied rows when `after` has passed since the first became dirty, or sooner if there are many. It returns
-/// only with an error, which is fatal.
+/// only on an error, which is fatal.
 pub(crate) async fn write_behind(state: Arc<ReplicaState>, after: Duration) -> String {
     loop {
         state.dirty().await;
@@ -40,14 +40,14 @@ pub(crate) async fn write_behind(state: Arc<ReplicaState>, after: Duration) -> S
 /// majority applies nothing, so it gets no new checkpoint and has nothing to purge.
 const CHECKPOINT_MAX: Duration = Duration::from_secs(1);
 
-/// Returns whether the log has grown enough for another purge since the last one, when it ended at `cut`.
+/// Returns whether the log has grown enough for another purge. `cut` is where the log ended at the last purge.
 fn is_enough(cut: Extent, now: Extent, config: &GroupConfig) -> bool {
     now.bytes.saturating_sub(cut.bytes) >= config.snapshot_every_bytes
         || now.index.saturating_sub(cut.index) >= config.snapshot_every_entries
 }
 
-/// Waits until the log has almost stopped growing and is far larger than the rows, as after their expiry. A snapshot is
-/// then cheaper than the log. Returns how many bytes of it are worth keeping.
+/// Waits until the log has almost stopped growing and is far larger than the rows, for example after the rows have
+/// expired. A snapshot is then cheaper than the log. Returns how many bytes of the log are worth keeping.
 async fn outgrown(log: &Log, state: &Arc<ReplicaState>) -> u64 {
     loop {
         let before = log.bytes();
@@ -62,8 +62,8 @@ async fn outgrown(log: &Log, state: &Arc<ReplicaState>) -> u64 {
     }
 }
 
-/// Purges the log whenever it has grown enough, has outgrown the rows, or `asked` is notified. Returns `None` when the
-/// group stops, or an error, which is fatal.
+/// Purges the log whenever it has grown enough, is far larger than the rows, or `requested` is notified. Returns `None`
+/// when the group stops, or an error, which is fatal.
 pub(crate) async fn bound_log(
     raft: Raft,
     log: Log,

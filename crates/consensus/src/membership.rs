@@ -1,4 +1,4 @@
-//! This module changes a group's members and hands leadership over.
+//! Changes a group's membership, and transfers its leadership.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,12 +22,12 @@ use crate::{
     types::{Types, member},
 };
 
-/// A new member may become a voter, and a follower may take over, when it lacks at most this many entries. It gets them
-/// within a round trip or two.
+/// A member counts as caught up if it is at most this many entries behind, which it gets within a round trip or two.
+/// Only then may it become a voter or take over leadership.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 /// A replacement times out if the new member makes no progress for this long. It can be retried.
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
-/// A move waits this long for the beginning of the log to be purged, and looks this often.
+/// How long a replica's move waits for the beginning of the log to be purged.
 const CUT_MAX: Duration = Duration::from_secs(2);
 const CUT_LOOK_EVERY: Duration = Duration::from_millis(10);
 /// A handover times out after this time. It takes one election, which is a few milliseconds on a quiet node.
@@ -72,9 +72,9 @@ pub(crate) async fn replace(raft: &Raft, old: MemberId, new: MemberId) -> Result
     raft.change_membership(change, false).await.map(drop).map_err(change_failed)
 }
 
-/// Takes the steps toward these members that need no waiting for a replica, and returns whether the group has them. The
-/// voters change only when the new ones have caught up, and when a majority of them all has answered within `lease`.
-/// Nothing changes after `term`.
+/// Changes the membership toward `voters` and `learners`, as far as it can without waiting for a replica, and returns
+/// whether that membership is committed. The voters change only when the new ones have caught up, and a majority of
+/// `voters` has responded within `lease`. Fails unless this member leads in `term`.
 pub(crate) async fn approach(
     raft: &Raft,
     term: u64,
@@ -122,8 +122,9 @@ pub(crate) async fn approach(
     Ok(voting == *voters && !joint && is_committed)
 }
 
-/// Purges the first entries of a log that is still whole. A new replica then gets a snapshot, which is paced and is
-/// loaded aside, instead of applying all entries at full speed. If the purge takes too long, it gets the entries.
+/// Purges the first entries of a log that has never been purged. A new replica then gets a snapshot, which is
+/// rate-limited and loaded in the background, instead of applying all entries at full speed. If the purge takes too
+/// long, the replica gets the entries after all.
 async fn cut_beginning(raft: &Raft) {
     let metrics = raft.metrics();
     let cut = async {
@@ -140,8 +141,8 @@ async fn cut_beginning(raft: &Raft) {
     let _ = timeout(CUT_MAX, cut).await;
 }
 
-/// Returns the members that lack only a few entries and have answered since then, each after its last index and its
-/// last answer.
+/// Returns the members that are caught up and have responded since `responded_since`, each as its last log index, the
+/// time of its last response, and its id.
 fn followers_in_step(metrics: &RaftMetrics<Types>, answered_since: TokioInstant) -> Vec<(u64, TokioInstant, MemberId)> {
     let needed = metrics.last_log_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
     let in_step = |id: u64| {
@@ -152,7 +153,7 @@ fn followers_in_step(metrics: &RaftMetrics<Types>, answered_since: TokioInstant)
     metrics.membership_config.membership().nodes().filter_map(|(id, _)| in_step(*id)).collect()
 }
 
-/// Waits until `new` lacks only a few entries.
+/// Waits until `new` is at most [`CAUGHT_UP_ENTRIES`] behind.
 async fn catch_up(raft: &Raft, new: MemberId) -> Result<(), ConsensusError> {
     let mut metrics = raft.metrics();
     let mut best = None;
@@ -196,10 +197,10 @@ fn change_failed(error: RaftError<Types, ClientWriteError<Types>>) -> ConsensusE
     }
 }
 
-/// Hands leadership to a follower for which `may_lead` is true, and waits until there is a new leader. It picks the
-/// follower that lacks the fewest entries, and among equals the one that answered last. A leader stops serving once it
-/// begins a handover, so it never picks a follower that would have to catch up first or that didn't answer within
-/// `lease`. If the follower fails, openraft calls an election, which this member may win.
+/// Transfers leadership to a follower for which `may_lead` is true, and waits until there is a new leader. It picks the
+/// most up-to-date follower, and among equals the one that responded last. A leader stops serving once it begins a
+/// handover, so it never picks a follower that would have to catch up first or that didn't respond within `lease`. If
+/// the follower fails, openraft calls an election, which this member may win.
 pub(crate) async fn handover(
     raft: &Raft,
     mut leadership: watch::Receiver<Leadership>,
@@ -229,7 +230,7 @@ pub(crate) async fn resign(raft: &Raft, campaigns: &Campaigns, lease: Duration, 
         && metrics.state == ServerState::Leader
     {
         campaigns.resign(metrics.current_term);
-        // A group that has stopped reports that itself.
+        // Ignore the error: a group that has stopped reports that itself.
         drop(raft.trigger().transfer_leader(heir.to_u64()).await);
     }
 }

@@ -1,4 +1,4 @@
-//! This module carries openraft's requests to the other members, as frames over the node's links.
+//! Sends openraft's requests to the other members, as frames over the node's links.
 
 use std::{
     future::Future,
@@ -40,25 +40,27 @@ use crate::{
     },
 };
 
-/// This is the first backoff after a member couldn't be reached, and each further one doubles. A link needs as long to
+/// The first backoff after a member couldn't be reached. Each further one doubles. A link needs about as long to
 /// reconnect.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// This is the longest backoff. A member that comes back may wait this long for its first entries.
+/// The longest backoff. A member that comes back may wait this long for its first entries.
 const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
-/// How long a vote may take. It waits for the voter's disk, and openraft counts it for as long as its election runs.
+/// The timeout of a vote request. It is long because a vote waits for the voter's disk, and openraft counts a late vote
+/// for as long as the election runs.
 const VOTE_MAX: Duration = Duration::from_secs(20);
 
 /// A transfer fails if the retries of one request get no response for this long. The member is then sent a new
 /// snapshot.
 const SNAPSHOT_STALLED: Duration = Duration::from_secs(60);
-/// The leader waits this long before it retries a snapshot for which the member had no space.
+/// The leader waits this long before it retries a snapshot that it had to postpone, for example because the member had
+/// no disk space.
 const ROOM_AGAIN: Duration = Duration::from_secs(5);
 
-/// This counter gives each attempt to send a snapshot its own number.
+/// The counter that gives each attempt to send a snapshot a unique number.
 static TRANSFERS: AtomicU64 = AtomicU64::new(1);
 
-/// This factory makes the clients through which one group reaches its other members.
+/// The factory for the clients through which one group reaches its other members.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub shard: ShardId,
@@ -74,7 +76,7 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Sends a snapshot that openraft has not asked for, and returns whether the member accepted it from this leader.
+    /// Sends a snapshot that openraft has not requested, and returns whether the member accepted it from this leader.
     pub(crate) async fn push_snapshot(&self, target: u64, vote: Vote, state: Arc<ReplicaState>) -> bool {
         let sent = self.member(target, Appends::Entries).send_snapshot(vote, state, false).await;
         sent.is_ok_and(|response| response.vote == vote)
@@ -97,21 +99,21 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// This says which kind of append requests a client sends.
+/// The kind of append requests that a client sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Appends {
-    /// These appends may be large, and may take as long as the receiver's disk does.
+    /// Appends that may be large, and may wait for the receiver's disk.
     Entries,
-    /// These appends are small and never queue behind entries, because a late heartbeat is useless.
+    /// Empty appends, which never queue behind entries, because a late heartbeat is useless.
     Heartbeats,
 }
 
-/// This is the client for one other member of the group.
+/// The client for one other member of the group.
 pub(crate) struct Member {
     network: Network,
     target: MemberId,
     appends: Appends,
-    /// The last entry that the member has acknowledged to this client, which lasts for one term at most.
+    /// The last entry that the member has acknowledged to this client. A client lives for one term at most.
     acknowledged: Option<LogId>,
 }
 
@@ -139,7 +141,7 @@ impl Member {
     async fn append(&self, appends: Appends, rpc: &AppendRequest) -> Result<AppendResponse, RPCError<Types>> {
         let (lane, timeout) = match appends {
             Appends::Entries => (Lane::Log, self.network.timing.append),
-            // The next heartbeat waits for this one, and must come before the member campaigns.
+            // The next heartbeat waits for this one, and must arrive before the member starts an election.
             Appends::Heartbeats => (Lane::Control, self.network.timing.election_min),
         };
         let body = frames::append_request(self.target, rpc);
@@ -204,8 +206,8 @@ impl Member {
         Ok(SnapshotResponse::new(frames::read_snapshot_response(answer).map_err(unreadable)?))
     }
 
-    /// Retries one request of a snapshot transfer until it is answered, so that a broken connection costs only that
-    /// request. It gives up after [`SNAPSHOT_STALLED`].
+    /// Retries one request of a snapshot transfer until it gets a response, so that a broken connection costs only that
+    /// request. It gives up after [`SNAPSHOT_STALL_TIMEOUT`].
     async fn insist(&self, method: Method, body: Bytes) -> Result<Bytes, CallError> {
         let since = Instant::now();
         loop {
@@ -222,7 +224,8 @@ impl Member {
         }
     }
 
-    /// Tells why a snapshot can't be read here or stored on the member, and backs off, because only waiting can help.
+    /// Logs and records why a snapshot can't be read here or stored on the member, then backs off, because only waiting
+    /// can help. Returns the error for openraft.
     async fn postponed(&self, why: &impl std::fmt::Display) -> RPCError<Types> {
         tracing::warn!(shard = %self.network.shard, member = %self.target, %why, "a replica has to wait for a snapshot");
         self.network.lagging.postpone(self.target, why.to_string(), Instant::now() + 2 * ROOM_AGAIN);
@@ -236,7 +239,7 @@ fn unreadable(error: Malformed) -> RPCError<Types> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-/// This stream yields a member's responses in the order of the appends.
+/// A member's responses, in the order of the appends.
 type Answers<'s> = BoxStream<'s, Result<AppendResult, RPCError<Types>>>;
 
 impl RaftNetworkV2<Types> for Member {
@@ -263,7 +266,8 @@ impl RaftNetworkV2<Types> for Member {
                     self.network.clock.want_stamp();
                 }
             }
-            // The member has lost entries. A heartbeat tells it so, before openraft sends them again.
+            // The member has lost entries that it had acknowledged. Send a heartbeat so that it detects the loss,
+            // before openraft sends the entries again.
             AppendResponse::Conflict if rpc.prev_log_id <= self.acknowledged => {
                 self.append(Appends::Heartbeats, &AppendRequest { entries: Vec::new(), ..rpc }).await?;
                 self.acknowledged = None;
@@ -310,7 +314,8 @@ impl RaftNetworkV2<Types> for Member {
             return Err(StreamingError::Unreachable(Unreachable::from_string("the rows are not in a state yet")));
         };
         self.network.lagging.sent(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
-        // A voter that lags may be needed for the majority, and so may a replacement.
+        // Limit the bandwidth only for a moving replica. A voter that lags may be needed for the majority, and so may a
+        // voter's replacement.
         let votes = snapshot.meta.last_membership.voter_ids().any(|voter| member(voter).node == self.target.node);
         let send = self.send_snapshot(vote, state, self.target.serial > 0 && !votes);
         futures::select_biased! {

@@ -1,4 +1,4 @@
-//! The snapshots that a leader is sending: their pace, and how far they have come.
+//! The bandwidth limit and the progress of the snapshots that a leader is sending.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ pub(crate) struct Outgoing {
     sent_bytes: Mutex<BTreeMap<MemberId, u64>>,
 }
 
-/// One snapshot. It counts as under way until this is dropped.
+/// A guard for one snapshot that is being sent. Its progress is reported until the guard is dropped.
 pub(crate) struct Sending<'o> {
     outgoing: &'o Outgoing,
     to: MemberId,
@@ -29,7 +29,7 @@ impl Outgoing {
         self.move_bytes_per_s.store(move_bytes_per_s, Ordering::Relaxed);
     }
 
-    /// Returns how long a move must take for this many bytes.
+    /// Returns how long sending `bytes` must take under the bandwidth limit for moving replicas.
     pub(crate) fn paced(&self, bytes: u64) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.move_bytes_per_s.load(Ordering::Relaxed) as f64)
     }

@@ -1,5 +1,4 @@
-//! This module reads and writes the Raft data of replicas whose groups don't run, in order to make a new cluster of old
-//! rows.
+//! Reads and writes the Raft data of stopped replicas, in order to build a new cluster from existing rows.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,19 +19,19 @@ use crate::{
 /// Replayed rows are flushed when they take this many bytes.
 const FLUSH_BYTES: usize = 2 << 20;
 
-/// This says how far a stopped replica has come, including the entries that it has not applied.
+/// The end of a stopped replica's log, including the entries that it has not applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reached {
-    /// These are the term and the index of its last entry. Raft elects the replica that has the greatest pair.
+    /// The term and the index of the last entry. Raft elects the replica with the greatest pair.
     pub last: (u64, u64),
-    /// These are the voters as of that entry. There are two sets during a membership change.
+    /// The voters as of the last entry. There are two sets during a membership change.
     pub voters: Vec<BTreeSet<MemberId>>,
-    /// The replica took entries until about this wall time.
+    /// The approximate wall-clock time at which the replica last received entries.
     pub wall_ms: Option<u64>,
 }
 
-/// Returns how far the replica with these rows has come, or `None` if it has nothing. A log that `is_damaged` ends
-/// before the first entry that can't be read.
+/// Returns the end of this replica's log, or `None` if the replica is empty. If `is_damaged`, the log ends before the
+/// first entry that can't be read.
 pub fn reached(state: &ShardState, is_damaged: bool) -> Result<Option<Reached>, ConsensusError> {
     let (store, shard) = (state.rows().store(), state.shard());
     let applied = visit_log(store, shard, is_damaged, applied(state)?, |_, _| Ok(()))?;
@@ -42,8 +41,8 @@ pub fn reached(state: &ShardState, is_damaged: bool) -> Result<Option<Reached>, 
     Ok(applied.log_id.map(|last| Reached { last: term_and_index(&last), voters, wall_ms }))
 }
 
-/// Applies the rest of the log in the store `from` to a copy of its rows. That includes the entries that are not known
-/// to be committed, because a lost leader may have acknowledged them.
+/// Applies the unapplied entries of the log in `from` to `state`, which is a copy of that store's rows. That includes
+/// entries that are not known to be committed, because a lost leader may have acknowledged them.
 pub fn replay(
     from: &Arc<dyn Store>,
     state: &mut ShardState,
@@ -55,7 +54,7 @@ pub fn replay(
     visit_log(from, shard, is_damaged, applied(state)?, |entry, applied| {
         if let Payload::Normal(batch) = &entry.payload {
             machine.apply(state, &batch.decode().map_err(corrupt(shard))?).map_err(corrupt(shard))?;
-            // Nobody waits for these changes, and they would pile up.
+            // Discard the change notifications, which have no listener here and would pile up.
             drop((machine.take_moved(), machine.take_applied_limits()));
         }
         state.set_applied(applied.encode());
@@ -67,9 +66,10 @@ pub fn replay(
     Ok(state.flush()?)
 }
 
-/// Makes the rows the state of a new group whose only voter is `me`. The store must have no log of the shard.
+/// Bootstraps a new Raft group from these rows, with `me` as its only voter. The store must have no log of the shard.
 ///
-/// The terms go on, because rows name them. The log counts as purged, so every member that is added gets a snapshot.
+/// The term numbers continue from the old group, because rows refer to them. The log is marked as purged, so every
+/// member that is added gets a snapshot.
 pub fn found_alone(state: &mut ShardState, me: MemberId) -> Result<(), ConsensusError> {
     let (shard, id) = (state.shard(), me.to_u64());
     let (term, index) = applied(state)?.log_id.as_ref().map_or((0, 0), term_and_index);
@@ -84,7 +84,8 @@ pub fn found_alone(state: &mut ShardState, me: MemberId) -> Result<(), Consensus
     Ok(state.rows().store().write(&set)?)
 }
 
-/// Visits the entries behind the `applied` position, each with the position after it, and returns the last position.
+/// Calls `visit` for each entry after the `applied` position, together with the position that applying it leads to.
+/// Returns the last position.
 fn visit_log(
     store: &Arc<dyn Store>,
     shard: ShardId,

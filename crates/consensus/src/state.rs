@@ -1,5 +1,5 @@
-//! This module implements openraft's state machine for a shard. It applies committed entries, returns their replies,
-//! and builds and installs snapshots.
+//! openraft's state machine for a shard. It applies committed entries, returns their replies, and builds and installs
+//! snapshots.
 //!
 //! An entry is applied only once it is on this member's disk, so the state can't get ahead of the log. Applied rows are
 //! flushed later, together with their position. A read sees the rows as they were after some entry. Reads wait neither
@@ -49,10 +49,10 @@ use crate::{
     types::{Entry, LogId, Payload, SnapshotMeta, StoredMembers, Types},
 };
 
-/// This says where the rows of a snapshot are.
+/// The source of a snapshot's rows.
 pub(crate) enum SnapshotRows {
-    /// The rows are in a live state, which keeps applying entries. They are written to a file only when a member needs
-    /// them, so the file may hold a later position than the snapshot names.
+    /// The rows are in a live state, which keeps applying entries. They are read only when a member needs them, so they
+    /// may be at a later position than the snapshot's metadata says.
     In(Arc<ReplicaState>),
     /// The rows came from another member and are loaded beside the current state.
     Loaded(LoadedState),
@@ -60,50 +60,50 @@ pub(crate) enum SnapshotRows {
 
 pub(crate) type RaftSnapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotRows>;
 
-/// This is a shard's state on this member.
+/// A shard's replicated state on this member.
 pub(crate) struct ReplicaState {
     shard: ShardId,
     data_shards: u16,
     rows: Arc<ShardRows>,
-    /// This lock is held while an entry is applied or a snapshot replaces the state. Readers don't take it.
+    /// Locked while an entry is applied or a snapshot replaces the state. Readers don't take this lock.
     applying: Mutex<Applying>,
     applied: Mutex<Applied>,
-    /// This is set when an operation failed half-way. From then on, the rows in memory must not reach the disk.
+    /// Set when an operation has failed halfway. From then on, the rows in memory must not reach the disk.
     broken: AtomicBool,
-    /// This is true while the rows have [`Format::ONE`].
+    /// Whether the rows have [`Format::ONE`].
     is_converted: AtomicBool,
     work: Work,
-    /// This limits how much disk space snapshots may take.
+    /// The check for free disk space, which limits incoming snapshots.
     room: Room,
     flush_rows: usize,
     flush_bytes: usize,
-    /// This lock is held to flush rows or to replace them all, so that only one of these runs at a time.
+    /// Locked to flush rows or to replace them all, so that only one of these runs at a time.
     writing: Mutex<()>,
-    /// This is notified when there are rows to flush.
+    /// Notified when there are rows to flush.
     dirty: Notify,
-    /// This is notified when there are so many rows to flush that the flush should start now.
+    /// Notified when there are so many rows to flush that the flush should start at once.
     full: Notify,
-    /// This publishes the term of the last applied entry.
+    /// Publishes the term of the last applied entry.
     applied_term: watch::Sender<u64>,
-    /// This publishes the index of the last applied entry.
+    /// Publishes the index of the last applied entry.
     applied_index: watch::Sender<u64>,
     on_moved: OnceLock<OnMoved>,
 }
 
-/// This describes a change that this replica has applied and that other tasks may be waiting for.
+/// A change that this replica has applied and that other tasks may be waiting for.
 #[derive(Debug)]
 pub enum Moved {
-    /// These are the keys of the idempotency records whose attempt ended, and of the state rows of endpoints that have
-    /// new work or were changed.
+    /// The keys of the idempotency records whose attempt ended, and of the state rows of endpoints that have new work
+    /// or were changed.
     Rows(Vec<Bytes>),
-    /// This says how an entry of `term` changed the limits. It is reported for every entry with commands.
+    /// The effects of an entry of `term` on the rate limits. This is reported for every entry with commands.
     Limits { term: u64, applied: AppliedLimits },
     /// A snapshot was installed: anything may have changed.
     All,
 }
 
-/// This listener is called after each entry that caused a [`Moved`], in log order, and before the entry's proposer gets
-/// its replies. It must return quickly.
+/// A callback that runs after each entry that caused a [`StateChange`], in log order, and before the entry's proposer
+/// gets its replies. It must return quickly.
 pub type OnMoved = Box<dyn Fn(Moved) + Send + Sync>;
 
 struct Applying {
@@ -111,7 +111,7 @@ struct Applying {
     machine: Machine,
 }
 
-/// These counters hold the cost of applying entries since the process started.
+/// The counters behind [`ApplyStats`].
 #[derive(Debug, Default)]
 struct Work {
     us: AtomicU64,
@@ -119,13 +119,13 @@ struct Work {
     engine_reads: AtomicU64,
 }
 
-/// This is the cost of applying entries since the process started.
+/// The total cost of applying entries since the process started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ApplyStats {
     pub time: Duration,
-    /// This is the part of that time that `Expire` commands have taken.
+    /// The part of `time` that `Expire` commands have taken.
     pub expiry_time: Duration,
-    /// This counts the reads that missed the shard's own memory and went to the engine, and possibly to the disk.
+    /// The number of reads that missed the shard's own caches and went to RocksDB, and possibly to the disk.
     pub engine_reads: u64,
 }
 
@@ -211,7 +211,7 @@ impl ReplicaState {
         self.rows.bytes_on_disk()
     }
 
-    /// Sets the listener. Call it once, before the group runs.
+    /// Sets the callback for applied changes. Call this once, before the group runs.
     pub(crate) fn set_on_moved(&self, on_moved: OnMoved) {
         if self.on_moved.set(on_moved).is_err() {
             unreachable!("a group is given one listener");
@@ -258,7 +258,7 @@ impl ReplicaState {
         Ok(())
     }
 
-    /// Flushes the applied rows and returns a fixed view of the state in the store.
+    /// Flushes the applied rows and returns an immutable view of the state in the store.
     fn freeze(&self) -> Result<FrozenState<'_>, StorageError> {
         let writing = self.writing();
         self.flush_under(&writing)?;
@@ -381,12 +381,12 @@ impl ReplicaState {
         self.applied().snapshot_meta()
     }
 
-    /// Returns a snapshot of the current rows. It blocks while it flushes them.
+    /// Returns a snapshot of the current rows, as an iterator of chunks. It blocks while it flushes the rows.
     pub(crate) fn pieces(&self) -> Result<Pieces<'_>, StorageError> {
         Ok(self.freeze()?.pieces())
     }
 
-    /// Begins to load a snapshot beside the state.
+    /// Begins to load a snapshot into the store, beside the current state.
     pub(crate) fn begin_install(&self) -> Install {
         self.applying().rows.begin_install(self.room.clone())
     }
@@ -443,13 +443,14 @@ impl ReplicaState {
     }
 }
 
-/// An entry that takes this long to apply has read from a slow disk or had much to do. See [`StateMachine::is_slow`].
+/// An entry that takes this long to apply counts as slow: it has read from a slow disk or did a lot of work. See
+/// [`StateMachine::is_slow`].
 const SLOW_APPLY: Duration = Duration::from_millis(1);
 
-/// This is the result of applying an entry.
+/// The result of applying an entry.
 pub(crate) struct AppliedEntry {
     replies: Vec<Reply>,
-    /// This is true if flushing doesn't keep up, so the next entry has to wait for a flush.
+    /// Whether too many rows are waiting to be flushed, so that the next entry has to wait for a flush.
     is_too_full: bool,
     was_slow: bool,
 }
@@ -477,16 +478,16 @@ async fn aside<T: Send + 'static>(
     }
 }
 
-/// This is openraft's handle to a group that applies its entries to a [`StateMachine`].
+/// openraft's handle to a group that applies its entries to a [`StateMachine`].
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
 
-/// This is the state machine that openraft drives.
+/// The state machine that openraft drives.
 pub(crate) struct StateMachine {
     state: Arc<ReplicaState>,
     log: Log,
     on_fatal: Arc<dyn Fn(String) + Send + Sync>,
-    /// This is true if the last entry was slow to apply. The next one may be slow too, so it is applied on the blocking
-    /// pool, where it doesn't occupy one of the few threads that serve everything else.
+    /// Whether the last entry was slow to apply. The next one may be slow too, so it is applied on the blocking pool,
+    /// where it doesn't occupy one of the runtime's few worker threads.
     is_slow: bool,
 }
 
@@ -537,7 +538,7 @@ impl RaftStateMachine<Types> for StateMachine {
             if applied.is_too_full {
                 aside(&self.state, |state| Ok(state.flush()?)).await?;
             }
-            // A long catch-up must not starve the other groups' heartbeats of this thread.
+            // Yield, so that a long catch-up doesn't starve the other groups' heartbeats on this thread.
             yield_now().await;
         }
         if let Some(last) = last {

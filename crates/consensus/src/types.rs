@@ -1,4 +1,4 @@
-//! This module fills in openraft's type parameters for shards, and defines what an entry carries.
+//! openraft's type parameters for shards, and the payload of a log entry.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use onceward_core::{
 use openraft::{EntryPayload, OptionalSend, raft::responder::Responder, vote::RaftLeaderId};
 use tokio::sync::oneshot;
 
-/// This is openraft's type configuration for a shard's group.
+/// openraft's type configuration for a shard's group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
@@ -42,7 +42,7 @@ impl openraft::RaftTypeConfig for Types {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// This leader id allows at most one leader per term, as in the Raft paper.
+/// The variant of openraft's leader id that allows at most one leader per term, as in the Raft paper.
 pub(crate) type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
 type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
@@ -75,8 +75,8 @@ pub(crate) fn member(id: u64) -> MemberId {
     MemberId::from_u64(id)
 }
 
-/// This is an encoded [`EntryBatch`]. The proposer encodes it once, and each member that applies it decodes it once.
-/// The stamp is kept beside the bytes, so that setting the clock needs no decoding.
+/// An encoded [`EntryBatch`]. The proposer encodes it once, and each member that applies it decodes it once. The
+/// timestamp is kept beside the bytes, so that setting the clock needs no decoding.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) stamp: ShardTime,
@@ -105,7 +105,8 @@ impl fmt::Display for Batch {
     }
 }
 
-/// openraft sends the outcome of a proposal through this port. If it drops the port instead, the outcome stays unknown.
+/// The channel through which openraft sends the result of a proposal. If openraft drops it instead, the outcome is
+/// unknown.
 pub(crate) struct ReplyPort<T>(oneshot::Sender<T>);
 
 impl<T> ReplyPort<T> {

@@ -6,23 +6,24 @@ use std::{
     task::{Context, Waker},
 };
 
-/// It is empty once the connection has ended.
+/// The future that performs a connection's I/O, polled by the task that uses the connection. It holds `None` once the
+/// connection has ended.
 pub struct Driver(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
 
 impl Driver {
-    /// The connection's result is dropped, because its requests report the same error.
+    /// Wraps a connection's future. Its result is dropped, because the connection's requests report the same error.
     pub fn new(connection: impl Future + Send + 'static) -> Driver {
         Driver(Some(Box::pin(async { drop(connection.await) })))
     }
 
-    /// Lets the connection do what it can do now.
+    /// Polls the connection once, so that it reads and writes whatever is ready.
     pub fn poll(&mut self, context: &mut Context<'_>) {
         if self.0.as_mut().is_some_and(|connection| connection.as_mut().poll(context).is_ready()) {
             self.0 = None;
         }
     }
 
-    /// Runs `work`, and at the same time the connection that it depends on.
+    /// Runs `work` to completion, while also polling the connection that it depends on.
     pub async fn run<T>(&mut self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|context| {
@@ -32,13 +33,14 @@ impl Driver {
         .await
     }
 
-    /// This also notices whether the server has closed the connection.
+    /// Returns whether the connection is still open. It polls the connection first, to notice if the server has closed
+    /// it.
     pub fn is_open(&mut self) -> bool {
         self.poll(&mut Context::from_waker(Waker::noop()));
         self.0.is_some()
     }
 
-    /// Lets the connection run to its end in a task of its own.
+    /// Spawns a task that runs the connection until it ends.
     pub fn detach(&mut self) {
         self.0.take().map(tokio::spawn);
     }

@@ -1,7 +1,7 @@
 //! Idle connections, kept for the next request to the same server.
 //!
-//! If there are too many, the owner that has the most idle connections loses its oldest one. So an application with a
-//! hundred receivers doesn't force others to dial again each time.
+//! When the pool is full, the oldest connection of the owner with the most idle connections is evicted. So an
+//! application with a hundred webhook receivers doesn't force the others to reconnect each time.
 
 use std::{
     borrow::Borrow,
@@ -22,12 +22,12 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// A connection that a [`Pool`] can keep.
 pub trait Reusable: Send + 'static {
-    /// Names the server at the other end.
+    /// The key that identifies the server at the other end.
     type Server: Clone + Eq + Hash + Send;
-    /// Names the user of a connection. Owners share the pool fairly.
+    /// The key that identifies the user of a connection. The pool's capacity is shared fairly among owners.
     type Owner: Copy + Eq + Hash + Send;
 
-    /// Whether another request may be sent on it.
+    /// Returns whether another request may be sent on this connection.
     fn is_reusable(&mut self) -> bool;
 }
 
@@ -38,7 +38,8 @@ pub struct Pool<C: Reusable> {
 }
 
 struct Idle<C: Reusable> {
-    /// The one that was used last is at the end of each list. The sweep removes empty lists.
+    /// The idle connections to each server, with the most recently used one last. The periodic sweep removes empty
+    /// lists.
     by_server: HashMap<C::Server, Vec<Kept<C>>>,
     count: usize,
     /// The number of idle connections of each owner that has any.
@@ -48,7 +49,7 @@ struct Idle<C: Reusable> {
 
 struct Kept<C: Reusable> {
     since: Instant,
-    /// The owner that used it last.
+    /// The owner that used the connection last.
     owner: C::Owner,
     connection: C,
 }
@@ -70,7 +71,8 @@ impl<C: Reusable> Idle<C> {
         }
     }
 
-    /// Makes room for a connection of `owner`. Returns false if nobody has more idle connections than `owner` itself.
+    /// Evicts the oldest connection of the owner that has the most, to free a slot for `owner`. Returns `false` and
+    /// evicts nothing if no other owner has more idle connections than `owner`.
     fn make_room(&mut self, owner: C::Owner) -> bool {
         let own = self.by_owner.get(&owner).copied().unwrap_or_default();
         let most = self.by_owner.iter().max_by_key(|(_, count)| **count).filter(|(_, count)| **count > own);
@@ -87,13 +89,13 @@ impl<C: Reusable> Idle<C> {
 }
 
 impl<C: Reusable> Pool<C> {
-    /// The pool keeps at most `idle_max` connections, each for at most `idle_timeout`.
+    /// Creates a pool that keeps at most `idle_max` connections, each for at most `idle_timeout`.
     pub fn new(idle_timeout: Duration, idle_max: usize) -> Arc<Pool<C>> {
         let idle = Idle { by_server: HashMap::new(), count: 0, by_owner: HashMap::new(), is_swept: false };
         Arc::new(Pool { idle: Mutex::new(idle), idle_timeout, idle_max })
     }
 
-    /// The connection to this server that was used last, if it is still open.
+    /// Takes the most recently used connection to `server` that is still reusable.
     pub fn take<S: Eq + Hash + ?Sized>(&self, server: &S) -> Option<C>
     where
         C::Server: Borrow<S>,
@@ -109,7 +111,8 @@ impl<C: Reusable> Pool<C> {
         }
     }
 
-    /// Keeps a connection whose last answer was read completely, if it may be used again and there is room.
+    /// Returns a connection to the pool, after its last response was read completely. It is dropped instead if it isn't
+    /// reusable, or if the pool is full and nothing can be evicted.
     pub fn put(self: &Arc<Self>, owner: C::Owner, server: C::Server, mut connection: C) {
         if !connection.is_reusable() {
             return;
@@ -119,7 +122,7 @@ impl<C: Reusable> Pool<C> {
             return;
         }
         idle.add(server, Kept { since: Instant::now(), owner, connection });
-        // Without a runtime, the process is ending.
+        // Start the sweep task if it isn't running. Without a runtime, the process is exiting and needs none.
         if !idle.is_swept
             && let Ok(runtime) = Handle::try_current()
         {
@@ -128,7 +131,7 @@ impl<C: Reusable> Pool<C> {
         }
     }
 
-    /// Closes connections that were idle for too long. Returns whether none is left.
+    /// Closes the connections that have been idle for too long. Returns whether the pool is now empty.
     fn drop_old(&self) -> bool {
         let mut idle = self.idle.lock();
         let mut old = Vec::new();
@@ -142,7 +145,7 @@ impl<C: Reusable> Pool<C> {
     }
 }
 
-/// Runs while there are idle connections.
+/// Periodically closes expired connections, until the pool is empty or dropped.
 async fn sweep<C: Reusable>(pool: Weak<Pool<C>>) {
     loop {
         sleep(SWEEP_EVERY).await;
@@ -156,7 +159,7 @@ async fn sweep<C: Reusable>(pool: Weak<Pool<C>>) {
 mod tests {
     use super::*;
 
-    /// Odd numbers are closed.
+    /// In these tests a connection is a number, and an odd number is a closed connection.
     impl Reusable for u32 {
         type Server = &'static str;
         type Owner = char;

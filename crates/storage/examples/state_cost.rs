@@ -1,5 +1,5 @@
-//! This example measures what a row costs: the time to get and put it through a shard's state, including flushes, and
-//! the disk space and memory that it takes.
+//! Measures what a row costs: the time to get and put it through a shard's state, including flushes, and the disk space
+//! and memory that it takes.
 //!
 //! `cargo run --release -p onceward-storage --example state_cost -- [ROWS]`
 
@@ -13,7 +13,7 @@ use onceward_core::rows::{ReadRows, Rows, Table};
 use onceward_storage::{RocksStore, ShardState, Store, StoreOptions};
 
 const FLUSH_ROWS: usize = 2000;
-/// One log entry holds this many checks.
+/// The number of rate-limit checks in one log entry.
 const ENTRY_CHECKS: u64 = 16;
 
 fn key(number: u64) -> Bytes {
@@ -29,8 +29,8 @@ fn value(number: u64) -> Bytes {
     Bytes::copy_from_slice(&value)
 }
 
-/// Simulates `operations` checks. Each reads a bucket, changes it and, if `due` is set, stores a new due time. Returns
-/// the total time without the flushes and with them.
+/// Simulates `operations` rate-limit checks. Each reads a bucket, changes it and, if `due` is set, adds a row to the
+/// expiry table. Returns the total time without the flushes and with them.
 fn run(state: &mut ShardState, operations: u64, pick: impl Fn(u64) -> u64, due: bool) -> (Duration, Duration) {
     let mut flushing = Duration::ZERO;
     let started = Instant::now();
@@ -104,7 +104,7 @@ fn main() {
     }
     println!("a view and an absent row in it {:21} ns", started.elapsed().as_nanos() as u64 / operations);
 
-    // This deletes due rows from the front of the table and then looks for the next one, as the state machine does.
+    // Delete rows from the front of the expiry table and then look for the next one, as the state machine does.
     let started = Instant::now();
     let expiring = rows.min(200_000);
     for _ in 0..expiring / 100 {

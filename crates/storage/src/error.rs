@@ -1,10 +1,11 @@
-//! The errors of this crate are grouped by what the caller can do about them.
+//! The errors of this crate, grouped by what the caller can do about them.
 
 use std::path::{Path, PathBuf};
 use std::{io, sync::Arc};
 
-/// Every error except [`StorageError::Snapshot`] and [`StorageError::NoRoom`] is fatal to the process, unless it is
-/// damage that only a copy or a verification has met. This crate never retries or skips a failed operation.
+/// A storage error. All but [`StorageError::Snapshot`] and [`StorageError::NoSpace`] are fatal to the process, except
+/// for corruption that is found only while copying or verifying data. This crate never retries or skips a failed
+/// operation.
 ///
 /// The type is `Clone` because a failed write is reported to every caller whose data was in it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,14 +24,14 @@ pub enum StorageError {
         onceward_core::format::Format::NEWEST
     )]
     OtherVersion { dir: PathBuf, found: String, own: &'static str },
-    /// The data that was read differs from what was written. The detail names the file if the engine knows it.
+    /// The data that was read differs from what was written. The detail names the file if RocksDB knows it.
     #[error(
         "corrupt data in {place}: {detail}. The node doesn't go on with damaged data: check the disk, then bring \
          the node back with an empty data directory through `onceward replace`. If most nodes are damaged, \
          restore a backup, or let `onceward recover` make a new cluster from what is left"
     )]
     Corrupt { place: String, detail: String },
-    /// The disk, the file system or the engine failed.
+    /// The disk, the file system or RocksDB failed.
     #[error("{place}: {detail}")]
     Failed { place: String, detail: String },
     /// The log writer accepts no more writes, because it was stopped or an earlier write failed.
@@ -40,14 +41,14 @@ pub enum StorageError {
     /// another.
     #[error("a snapshot is refused: {detail}")]
     Snapshot { detail: String },
-    /// A snapshot would take disk space that something else needs. The caller should retry later.
+    /// There is not enough free disk space for a snapshot. The caller should retry later.
     #[error("{place} has no room for a snapshot: {free_bytes} bytes are free, and it takes {wanted_bytes}")]
     NoRoom { place: String, free_bytes: u64, wanted_bytes: u64 },
 }
 
 impl StorageError {
-    /// Returns whether a file that should be there is missing or can't be read from its disk. A lack of rights, memory
-    /// or descriptors is no damage.
+    /// Returns whether an I/O error means that an expected file is missing or unreadable on its disk. A lack of
+    /// permissions, memory or file descriptors doesn't count as damage.
     pub(crate) fn is_damage(error: &io::Error) -> bool {
         use io::ErrorKind::{InvalidData, InvalidFilename, InvalidInput, IsADirectory, NotADirectory, NotFound};
         matches!(error.kind(), InvalidData | InvalidFilename | InvalidInput | IsADirectory | NotADirectory | NotFound)

@@ -1,5 +1,5 @@
-//! This module, which is only for tests, wraps a store so that its disk can be made slow, failing or full. The faults
-//! can be changed while the store is in use.
+//! Fault injection for tests: wraps a store so that its disk can be made slow, failing or full. The faults can be
+//! changed while the store is in use.
 
 use std::{sync::Arc, thread, time::Duration};
 
@@ -10,17 +10,17 @@ use parking_lot::Mutex;
 
 use crate::{Family, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet};
 
-/// These are the faults to inject into a disk.
+/// The faults to inject into a disk.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DiskFaults {
     /// Every sync is delayed by this long.
     pub sync_delay: Duration,
     pub sync_fails: bool,
-    /// If this is set, the disk reports it instead of its real free space.
+    /// The free space to report instead of the disk's real free space.
     pub free_bytes: Option<u64>,
 }
 
-/// This store passes calls on to another store and injects [`DiskFaults`].
+/// A store that forwards calls to another store and injects [`DiskFaults`].
 pub struct FailingStore {
     store: Arc<dyn Store>,
     faults: Arc<Mutex<DiskFaults>>,

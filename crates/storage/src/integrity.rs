@@ -1,23 +1,23 @@
-//! What a store knows of damage to its files, and the steps by which its node gets rid of them.
+//! The interface through which a node detects damaged files in its store, and quarantines them in order to heal itself.
 
 use crate::StorageError;
 
 pub trait Integrity: Send + Sync {
-    /// Returns a file in which damage was found, by this process or an earlier one.
+    /// Returns the name of a file in which this process or an earlier one has found damage.
     fn damaged_file(&self) -> Option<String>;
 
-    /// Begins to verify all files without delay. Returns the number of that round.
+    /// Starts a verification pass over all files at once. Returns the number of that pass.
     fn begin_verifying(&self) -> u64;
 
-    /// Returns whether this round or a later one has ended without finding damage.
+    /// Returns whether the verification pass `round`, or a later one, has finished without finding damage.
     fn has_verified(&self, round: u64) -> bool;
 
-    /// Fails unless the disk can hold a second copy of the store.
+    /// Checks that the disk has free space for a second copy of the store.
     fn expect_room_for_copy(&self) -> Result<(), StorageError>;
 
-    /// Durably decides that the files are set aside when the store is next opened. It is empty then.
+    /// Durably marks the store's files for quarantine. The next open moves them away, and starts with an empty store.
     fn set_aside(&self) -> Result<(), StorageError>;
 
-    /// Deletes all files that were set aside.
+    /// Deletes all quarantined files.
     fn delete_set_aside(&self) -> Result<(), StorageError>;
 }

@@ -1,4 +1,4 @@
-//! This module builds the keys of every family. Other code calls these functions and never assembles a key itself.
+//! Builds the keys of every column family. Other code calls these functions and never assembles a key itself.
 //!
 //! Every key begins with the shard id, so that a shard's rows are adjacent. All numbers are big-endian, so that keys
 //! sort in numeric order.
@@ -12,7 +12,7 @@ pub type MetaKey = [u8; 3];
 /// The key of a state row starts with the shard (u16) and the generation (u32).
 pub type StatePrefix = [u8; 6];
 
-/// This replaces the shard in the [`MetaKey`] of a row that belongs to the whole node.
+/// Takes the place of the shard id in the [`MetaKey`] of a row that belongs to the whole node.
 const NODE: ShardId = ShardId(u16::MAX);
 
 const _: () = assert!(DATA_SHARDS_MAX < NODE.0, "no shard may have the node's own prefix, or be the last of all");
@@ -20,14 +20,14 @@ const _: () = assert!(size_of::<LogKey>() == size_of::<u16>() + size_of::<u64>()
 const _: () = assert!(size_of::<MetaKey>() == size_of::<u16>() + size_of::<u8>());
 const _: () = assert!(size_of::<StatePrefix>() == size_of::<u16>() + size_of::<u32>());
 
-/// The range includes `from` and excludes `to`.
+/// A range of keys that includes `from` and excludes `to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyRange<const N: usize> {
     pub from: [u8; N],
     pub to: [u8; N],
 }
 
-/// These are the kinds of metadata rows. The numbers are part of the disk format, so never reuse one.
+/// The kinds of metadata rows. The numbers are part of the disk format, so never reuse one.
 #[repr(u8)]
 enum Kind {
     Vote = 1,
@@ -92,7 +92,8 @@ pub const fn purged(shard: ShardId) -> MetaKey {
     meta(shard, Kind::Purged)
 }
 
-/// Returns the key of the clock pair, a periodic record of the shard time and this node's wall time at one instant.
+/// Returns the key of the clock pair, a periodic record of the shard time and this node's wall-clock time at one
+/// instant.
 pub const fn clock_pair(shard: ShardId) -> MetaKey {
     meta(shard, Kind::ClockPair)
 }
@@ -108,13 +109,13 @@ pub(crate) const fn state_head(shard: ShardId) -> MetaKey {
     meta(shard, Kind::StateHead)
 }
 
-/// Returns the key of the row that says which replica of the shard this node has. Without it, that is the one of the
-/// founding.
+/// Returns the key of the row that identifies this node's replica of the shard. Without that row, the node has the
+/// replica that it got when the cluster was bootstrapped.
 pub const fn replica(shard: ShardId) -> MetaKey {
     meta(shard, Kind::Replica)
 }
 
-/// Returns the key of the newest layout that this node has seen.
+/// Returns the key of the newest cluster layout that this node has seen.
 pub const fn layout() -> MetaKey {
     meta(NODE, Kind::Layout)
 }
@@ -124,17 +125,18 @@ pub const fn identity() -> MetaKey {
     meta(NODE, Kind::Identity)
 }
 
-/// Returns the key of the manifest with which the cluster was founded.
+/// Returns the key of the manifest with which the cluster was bootstrapped.
 pub const fn manifest() -> MetaKey {
     meta(NODE, Kind::Manifest)
 }
 
-/// Returns the key of the row that lists this node's starts, and the latest one that it has seen of each other node.
+/// Returns the key of the row that lists this node's process starts, and the latest start that it has seen of each
+/// other node.
 pub const fn starts() -> MetaKey {
     meta(NODE, Kind::Starts)
 }
 
-/// Returns a key that no row has. Deleting it gives a sync something to write.
+/// Returns a key that no row has. A disk probe deletes it, so that its sync has something to write.
 pub const fn probe() -> MetaKey {
     meta(NODE, Kind::Probe)
 }

@@ -1,7 +1,6 @@
-//! This module simulates a disk with an in-memory store. A crash loses what was not synced, and operations fail on
-//! request.
+//! A simulated disk in memory. A crash loses what was not synced, and operations can be made to fail.
 //!
-//! It guarantees exactly what [`Store`] promises, so that code which relies on more fails in a test.
+//! It guarantees no more than [`Store`] does, so that code which relies on more fails in a test.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,13 +13,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Family, Integrity, Op, StorageError, Store, StoreStats, StoreView, Visitor, WriteSet};
 
-/// These are the rows of one family. Views share them, so a write copies them while a view exists.
+/// The rows of one column family. Views share them, so a write copies them while a view exists.
 type Rows = Arc<BTreeMap<Bytes, Bytes>>;
 
 #[derive(Clone, Default)]
 struct Families([Rows; 4]);
 
-/// This is a simulated disk in memory. Clones are handles to the same disk.
+/// A simulated disk in memory. Clones are handles to the same disk.
 #[derive(Clone, Default)]
 pub struct MemoryStore {
     disk: Arc<Mutex<Disk>>,
@@ -28,13 +27,13 @@ pub struct MemoryStore {
 
 #[derive(Default)]
 struct Disk {
-    /// Reads see these rows.
+    /// The rows that reads see.
     rows: Families,
-    /// These rows survive any crash.
+    /// The rows that survive any crash.
     durable: Families,
-    /// These sets were written since the last sync, in this order.
+    /// The sets that were written since the last sync, in order.
     unsynced: Vec<WriteSet>,
-    /// This many more writes and syncs succeed. `None` means that there is no limit.
+    /// How many more writes and syncs will succeed. `None` means that there is no limit.
     operations_left: Option<u64>,
     fail_sync: bool,
     is_damaged: bool,
@@ -75,7 +74,7 @@ impl MemoryStore {
         self.lock().is_damaged = true;
     }
 
-    /// Returns whether the next process should get an empty disk.
+    /// Returns whether the disk is marked for quarantine, so that the next process should get an empty one.
     pub fn is_set_aside(&self) -> bool {
         self.lock().is_set_aside
     }

@@ -1,5 +1,5 @@
-//! Only its owner may access a data directory, because it holds signing secrets and stored responses. The process's
-//! umask makes new files private. This module restricts the files that already exist.
+//! Restricts a data directory to its owner, because it holds signing secrets and stored responses. The process's umask
+//! makes new files private, and this module fixes the permissions of files that already exist.
 
 use std::{
     fs::{self, DirBuilder, Permissions},
@@ -12,7 +12,7 @@ use crate::StorageError;
 
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
-/// These permission bits give access to the group and to all other users.
+/// The permission bits that give access to the group and to all other users.
 const OTHERS: u32 = 0o077;
 /// The sticky bit marks directories in which all users keep files, such as `/tmp`.
 const STICKY: u32 = 0o1000;
@@ -20,7 +20,7 @@ const STICKY: u32 = 0o1000;
 const DEPTH_MAX: usize = 2;
 
 /// Creates the directory if necessary, and removes other users' access to it and its contents. It logs a warning
-/// instead if that fails, or if others can access a directory that also holds foreign files.
+/// instead if that fails, or if others can access a directory that also holds unrelated files.
 pub(crate) fn open(dir: &Path) -> Result<(), StorageError> {
     let failed = |action| move |error| StorageError::io(dir, action, &error);
     DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir).map_err(failed("creating the data directory"))?;
@@ -50,8 +50,8 @@ fn tighten(path: &Path, depth: usize) -> io::Result<()> {
                 continue;
             }
             match tighten(&entry.path(), depth - 1) {
-                // Another process that has the directory open removed the file. Its lock will stop this process in a
-                // moment.
+                // Another process that has the directory open removed the file. This process will fail on that one's
+                // lock in a moment.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 tightened => tightened?,
             }

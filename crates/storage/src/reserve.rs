@@ -1,5 +1,5 @@
-//! This module reserves disk space so that a node can start on a full disk. The engine has to write before it can free
-//! anything, and a node that can't start can't delete data either.
+//! Reserves disk space so that a node can start on a full disk. RocksDB has to write before it can free anything, and a
+//! node that can't start can't delete data either.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::StorageError;
 
-/// The reserve is a file whose only purpose is to occupy space.
+/// A ballast file, whose only purpose is to occupy space that can be freed when the disk is full.
 pub(crate) struct Reserve {
     dir: PathBuf,
     bytes: u64,
@@ -19,7 +19,7 @@ impl Reserve {
         Reserve { dir: dir.to_owned(), bytes }
     }
 
-    /// Deletes the reserve if the disk has less than the reserve's size free. Call it just before the engine opens.
+    /// Deletes the reserve if the disk has less than the reserve's size free. Call it just before RocksDB opens.
     pub(crate) fn release_if_needed(&self) -> Result<(), StorageError> {
         if self.bytes == 0 || free_bytes(&self.dir)? >= self.bytes || !self.path().exists() {
             return Ok(());

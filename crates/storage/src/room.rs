@@ -1,10 +1,10 @@
-//! This module keeps snapshots and old log entries from using the disk space that has to stay free.
+//! Keeps snapshots and old log entries from using the disk space that has to stay free.
 
 use std::sync::Arc;
 
 use crate::{StorageError, Store};
 
-/// `Room` says whether a store's disk has space for data that can be postponed or dropped.
+/// Checks whether a store's disk has enough free space for data that can be postponed or dropped.
 #[derive(Clone)]
 pub struct Room {
     store: Arc<dyn Store>,
@@ -28,8 +28,8 @@ impl Room {
         Err(StorageError::NoRoom { place: self.store.place(), free_bytes, wanted_bytes })
     }
 
-    /// Returns whether the free space is below the watermark. The node then refuses to grow, and drops data that it can
-    /// do without.
+    /// Returns whether the free space is below the watermark. The node then refuses requests that make its data grow,
+    /// and drops data that it can do without.
     pub fn is_short(&self) -> bool {
         self.store.free_bytes().is_ok_and(|free_bytes| free_bytes < self.min_free_bytes)
     }

@@ -1,9 +1,9 @@
-//! Moves the files of a damaged store into a subdirectory, so that its node starts empty and `recover` can still read
-//! them.
+//! Quarantines a damaged store: moves its files into a subdirectory, so that the node starts empty and `onceward
+//! recover` can still read them.
 //!
-//! [`begin`] creates the directory `damaged.moving`. Whoever opens the store next moves the files into it, and renames
-//! it to `damaged-N`. A crash at any point leaves `damaged.moving`, so the next start goes on. No store is ever opened
-//! with a part of its files.
+//! [`begin`] creates the directory `damaged.moving`. The next process that opens the store moves the files into it, and
+//! renames it to `damaged-N`. A crash at any point leaves `damaged.moving`, so the next start resumes the move. No
+//! store is ever opened with only some of its files.
 
 use std::{
     fs::{self, File},
@@ -17,17 +17,17 @@ use crate::{StorageError, reserve::free_bytes};
 
 pub(crate) const MOVING: &str = "damaged.moving";
 const MOVED_PREFIX: &str = "damaged-";
-/// The files of a store that have no number in their name. `LOCK` and the reserve stay where they are.
+/// The files of a store that have no number in their name. `LOCK` and the reserve file are not moved.
 const NAMED_FILES: [&str; 9] =
     ["CURRENT", "IDENTITY", "VERSION", "SYNCED", "LOST_WRITES", "DAMAGED", "DELETED", "BLOB_SIZES", "VERIFIED"];
 
-/// Decides that the store in `dir` is set aside. It may be open.
+/// Marks the store in `dir` for quarantine at its next open. The store may be open during this call.
 pub fn begin(dir: &Path) -> Result<(), StorageError> {
     fs::create_dir_all(dir.join(MOVING)).and_then(|()| sync(dir)).map_err(|error| failed(dir, &error))
 }
 
-/// Fails unless the disk can hold the store in `dir` a second time. A node takes a snapshot only while twice its
-/// watermark stays free.
+/// Checks that the disk has space for a second copy of the store in `dir`, plus twice the watermark. A node accepts a
+/// snapshot only while that margin stays free.
 pub fn expect_room(dir: &Path, min_free_bytes: u64) -> Result<(), StorageError> {
     let files = store_files(dir).map_err(|error| failed(dir, &error))?;
     let bytes: u64 = files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
@@ -40,7 +40,7 @@ pub fn expect_room(dir: &Path, min_free_bytes: u64) -> Result<(), StorageError> 
     Err(StorageError::Failed { place: dir.display().to_string(), detail })
 }
 
-/// Returns the subdirectories with stores that were set aside.
+/// Returns the subdirectories that hold quarantined stores.
 pub fn directories(dir: &Path) -> Vec<PathBuf> {
     let is_moved = |name: &str| name.strip_prefix(MOVED_PREFIX).is_some_and(is_number);
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -53,7 +53,7 @@ pub(crate) fn delete(dir: &Path) -> Result<(), StorageError> {
     directories(dir).iter().try_for_each(delete)
 }
 
-/// Moves the files if [`begin`] has asked for that.
+/// Moves the store's files into quarantine, if [`begin`] has marked it for that.
 pub(crate) fn finish(dir: &Path) -> Result<(), StorageError> {
     let moving = dir.join(MOVING);
     if !moving.exists() {
@@ -75,7 +75,7 @@ pub(crate) fn finish(dir: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// A data directory may also have files of other programs.
+/// Lists the files in `dir` that belong to the store. A data directory may also contain files of other programs.
 fn store_files(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
     let is_ours = |name: &str| match (name.split_once('.'), name.split_once('-')) {
         (_, Some(("MANIFEST" | "OPTIONS", _))) => true,

@@ -1,8 +1,8 @@
-//! This module reads the data directory of a stopped node without changing it.
+//! Reads the data directory of a stopped node without changing it.
 //!
-//! The engine writes whenever it opens a directory, and a power loss may have left logs that need a repair. So it opens
-//! a stand-in, which has links to the table and blob files, and copies of the rest. The engine never changes such a
-//! file, and deletes only the link.
+//! RocksDB writes whenever it opens a directory, and a power loss may have left logs that need a repair. So it opens a
+//! working copy, which has symbolic links to the table and blob files, and real copies of the rest. RocksDB never
+//! modifies a table or blob file, and a deletion removes only the link.
 
 use std::{
     fs::{self, File},
@@ -20,12 +20,12 @@ use crate::{
     wal::{mark, opening::LOSS_FILE},
 };
 
-/// While this exists, no node starts in the original directory.
+/// A lock that keeps nodes from starting in the original data directory until it is dropped.
 pub struct OriginalLock {
     _file: Option<File>,
 }
 
-/// Makes a stand-in for the data directory `original` in the new directory `dir`, and opens it.
+/// Creates a working copy of the data directory `original` in the new directory `dir`, and opens it.
 pub fn open_stand_in(
     original: &Path,
     dir: &Path,
@@ -48,15 +48,16 @@ pub fn open_stand_in(
     Ok((RocksStore::open_copy(dir, options)?, OriginalLock { _file: lock }))
 }
 
-/// Opens the sound table files of a stand-in alone, in the new directory `dir`. A damaged block hides the rows of its
-/// range in all files, and this shows them. They may be outdated.
+/// Opens only the undamaged table files of `working_copy`, in the new directory `dir`. A damaged block makes the rows
+/// of its key range unreadable in all files, and this store exposes those that other files have. They may be outdated.
 pub fn open_sound_tables(stand_in: &Path, dir: &Path) -> Result<RocksStore, StorageError> {
     let failed = |error| StorageError::io(dir, "linking table files", &error);
     let (stand_in, sound) = (stand_in.canonicalize().map_err(failed)?, dir.join("sound"));
     private::open(dir)?;
     private::open(&sound)?;
     fill(&stand_in, dir).and_then(|()| link(&stand_in, &sound, false)).map_err(failed)?;
-    // A repair forgets the blob files, so it only serves to find the damage.
+    // RocksDB's repair drops the references to blob files, so it is used only to find out which table files are
+    // damaged.
     RocksStore::repair(&sound)?;
     let open = || RocksStore::open_copy(dir, &StoreOptions { accepts_loss: true, ..StoreOptions::default() });
     let tables = open()?.table_files()?;
@@ -66,7 +67,8 @@ pub fn open_sound_tables(stand_in: &Path, dir: &Path) -> Result<RocksStore, Stor
     open()
 }
 
-/// Returns the manifest that `CURRENT` names, or else the newest one. `None` means that the directory has neither.
+/// Returns the name of the RocksDB manifest that `CURRENT` points to, or else of the newest one. `None` means that the
+/// directory has neither.
 fn manifest(dir: &Path) -> io::Result<Option<String>> {
     let entries = entries(dir)?;
     let current = entries.iter().find(|entry| entry.file_name() == "CURRENT");
@@ -76,24 +78,25 @@ fn manifest(dir: &Path) -> io::Result<Option<String>> {
     Ok(names.filter(|name| name.starts_with("MANIFEST-")).max_by_key(rank).or(current))
 }
 
-/// Lists a data directory, with the files that an interrupted start has set aside.
+/// Lists a data directory, including the files that an interrupted quarantine has already moved.
 fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
     fs::read_dir(dir)?.chain(fs::read_dir(dir.join(set_aside::MOVING)).into_iter().flatten()).collect()
 }
 
-/// Makes `dir` a store with the contents of `original`.
+/// Populates `dir` as a working copy of the store in `original`.
 fn fill(original: &Path, dir: &Path) -> io::Result<()> {
     link(original, dir, true)?;
     fs::write(dir.join("CURRENT"), manifest(original)?.unwrap_or_default() + "\n")
 }
 
-/// Links the data files. With `is_whole`, it also copies the logs and the manifests.
+/// Links the table and blob files into `dir`. With `with_logs`, it also copies the write-ahead logs and the manifests.
 fn link(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
     for entry in entries(original)? {
         let (from, to, name) = (entry.path(), dir.join(entry.file_name()), entry.file_name());
         let name = name.to_string_lossy();
         if is_data_file(&name) {
-            // After an error, a partial copy or else the link fails only the reads that need more.
+            // If copying a blob file fails, use the partial copy, or a link if there is none. Then only the reads that
+            // need the unreadable part fail.
             if !(name.ends_with(".blob") && copy_with_new_frame(&from, &to).unwrap_or_else(|_| to.exists())) {
                 symlink(from, to)?;
             }
@@ -103,7 +106,7 @@ fn link(original: &Path, dir: &Path, is_whole: bool) -> io::Result<()> {
                     || name.starts_with("MANIFEST-")
                     || [mark::FILE, LOSS_FILE].contains(&&*name))
         {
-            // This takes no permissions along, because the original may be read-only.
+            // Unlike `fs::copy`, this doesn't copy the permissions, which may be read-only.
             io::copy(&mut File::open(from)?, &mut File::create(to)?)?;
         }
     }

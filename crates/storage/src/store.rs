@@ -1,6 +1,7 @@
-//! This module defines the engine's interface: what the crates above need from an ordered, crash-safe store.
+//! The storage engine's interface: what the other crates need from an ordered, crash-safe key-value store.
 //!
-//! [`crate::RocksStore`] is the engine; [`crate::MemoryStore`] is a simulated disk that forgets what was not synced.
+//! [`crate::RocksStore`] implements it on RocksDB. [`crate::MemoryStore`] is a simulated disk that loses what was not
+//! synced.
 
 use bytes::Bytes;
 use onceward_core::format::Format;
@@ -8,18 +9,17 @@ use onceward_core::rows::{Row, Table};
 
 use crate::{Integrity, StorageError, WriteSet};
 
-/// A family is one of the separate key spaces of a node's store.
+/// A column family: one of the separate key spaces of a node's store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Family {
-    /// This family holds log entries, keyed by shard and index.
+    /// Log entries, keyed by shard and index.
     RaftLog = 0,
-    /// This family holds small metadata rows: votes, positions, each shard's state head, and the node's identity and
-    /// manifest.
+    /// Small metadata rows: votes, log positions, each shard's state head, and the node's identity and manifest.
     RaftMeta = 1,
-    /// This family holds the rows of the shards' states, keyed by shard, generation and row key.
+    /// The rows of the shards' states, keyed by shard, generation and row key.
     State = 2,
-    /// This family holds the due times of the shards' states, also keyed by shard, generation and row key.
+    /// The shards' expiry indexes, also keyed by shard, generation and row key.
     Expiry = 3,
 }
 
@@ -44,7 +44,7 @@ impl Family {
         }
     }
 
-    /// Returns the number that RocksDB gave the family when it created them all.
+    /// Returns the column family id that RocksDB assigned when it created the families.
     pub(crate) const fn id(self) -> u32 {
         self as u32 + 1
     }
@@ -54,7 +54,7 @@ impl Family {
     }
 }
 
-/// A store keeps rows in key order, applies write sets atomically, and syncs only on request.
+/// An ordered key-value store that applies write sets atomically, and syncs only on request.
 ///
 /// Writes become durable in the order in which they were made. A crash leaves a prefix of them, which reaches at least
 /// to the last [`Store::sync`] that returned and never includes only part of a set. All calls block.
@@ -103,8 +103,8 @@ pub trait Store: Send + Sync + 'static {
     /// so the caller must not retry.
     fn sync(&self) -> Result<(), StorageError>;
 
-    /// Takes a view of the store that later writes don't change. Keep it for minutes at most, because old data can't be
-    /// removed while it exists.
+    /// Takes a snapshot view of the store, which later writes don't change. Keep it for minutes at most, because old
+    /// data can't be removed while it exists.
     fn view(&self) -> Box<dyn StoreView + '_>;
 
     /// Returns the store's location, for use in messages.
@@ -112,17 +112,18 @@ pub trait Store: Send + Sync + 'static {
         "the store".to_owned()
     }
 
-    /// Returns the format that a build must support to open the store.
+    /// Returns the storage format that a build must support to open the store.
     fn format(&self) -> Format {
         Format::TWO
     }
 
-    /// Durably makes builds that don't support this format refuse the store. It never lowers the format.
+    /// Durably upgrades the store's format, so that builds that don't support it refuse to open the store. It never
+    /// lowers the format.
     fn raise_format(&self, _to: Format) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Records that the store has lost acknowledged writes, so that it doesn't open again.
+    /// Records that the store has lost acknowledged writes, so that it refuses to open again.
     fn record_loss(&self, _detail: &str) -> Result<(), StorageError> {
         Ok(())
     }
@@ -139,7 +140,8 @@ pub trait Store: Send + Sync + 'static {
         Ok(u64::MAX)
     }
 
-    /// Reserves some space if the disk has plenty, so that the next start succeeds even if the disk is full by then.
+    /// Creates the reserve file if the disk has plenty of space, so that the next start succeeds even if the disk is
+    /// full by then.
     fn keep_reserve(&self) -> Result<(), StorageError> {
         Ok(())
     }
@@ -147,10 +149,10 @@ pub trait Store: Send + Sync + 'static {
     fn stats(&self) -> StoreStats;
 }
 
-/// A visitor is called with each row's key and value.
+/// A callback that gets each row's key and value.
 pub type Visitor<'v> = dyn FnMut(&[u8], &[u8]) -> Result<(), StorageError> + 'v;
 
-/// A view shows a store as it was at one instant.
+/// A read-only view of a store as it was at one instant.
 pub trait StoreView: Send {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
@@ -174,28 +176,29 @@ pub trait StoreView: Send {
         bytes_max: usize,
     ) -> Result<Vec<Row>, StorageError>;
 
-    /// Visits the rows of `from..to` in key order, until the first error of `visit`, which is returned. This is for
-    /// copies of a whole shard. Damage fails it and marks the store, but is not fatal.
+    /// Calls `visit` for the rows of `from..to` in key order, and stops at its first error, which is returned. This is
+    /// meant for copying a whole shard. Corrupt data fails the call and marks the store as damaged, but is not fatal to
+    /// the process.
     fn visit(&self, family: Family, from: &[u8], to: &[u8], visit: &mut Visitor<'_>) -> Result<(), StorageError>;
 }
 
-/// These numbers feed the metrics. The counters start at zero with the process, and the sizes are the engine's
+/// A store's statistics, for the metrics. The counters start at zero with the process, and the sizes are RocksDB's
 /// estimates.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StoreStats {
     pub writes: u64,
     pub syncs: u64,
-    /// This counts the bytes of the keys and values that were passed to [`Store::write`].
+    /// The total size of the keys and values that were passed to [`Store::write`].
     pub bytes_written: u64,
     pub memtable_bytes: u64,
     pub block_cache_bytes: u64,
-    /// This has one element per [`Family`], in the order of [`Family::ALL`].
+    /// One element per [`Family`], in the order of [`Family::ALL`].
     pub families: [FamilyStats; 4],
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FamilyStats {
-    /// This is the size of the live data in table and blob files. It excludes data that is still only in memtables and the
+    /// The size of the live data in table and blob files. It excludes data that is still only in memtables and the
     /// write-ahead log.
     pub live_bytes: u64,
     pub rows_estimate: u64,

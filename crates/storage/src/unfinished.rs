@@ -1,5 +1,5 @@
-//! This module guards a data directory while a restore fills it. A marker file keeps nodes from opening the directory,
-//! and tells the next restore that everything in it may be deleted.
+//! Guards a data directory while a restore fills it. A marker file keeps nodes from opening the directory, and shows
+//! the next restore that everything in it may be deleted.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -10,23 +10,23 @@ use std::{
 use crate::{RocksStore, StorageError, StoreOptions, private};
 
 const MARKER: &str = "RESTORING";
-/// The root of a new file system has this directory.
+/// A directory that exists in the root of a new file system, and so doesn't count as content.
 const LOST_AND_FOUND: &str = "lost+found";
 const SCRATCH: &str = "scratch";
 
-/// This is a data directory that no node can open yet. Dropping it deletes what it holds, so its stores must be dropped
-/// first.
+/// A data directory that a restore is filling, and that no node can open yet. Dropping it unfinished deletes its
+/// contents, so its stores must be dropped first.
 pub struct Unfinished {
     dir: PathBuf,
-    /// This handle of the directory holds the lock against a second restore.
+    /// The open directory, which holds the lock against a second restore.
     handle: File,
     was_absent: bool,
     is_finished: bool,
 }
 
 impl Unfinished {
-    /// Takes a directory that is absent or empty, or that an interrupted restore has left. Returns `None` if it holds
-    /// anything else.
+    /// Locks and empties a directory that is absent, empty, or left over from an interrupted restore. Returns `None` if
+    /// it contains anything else.
     pub fn claim(dir: &Path) -> Result<Option<Unfinished>, StorageError> {
         let failed = |error| StorageError::io(dir, "preparing the data directory", &error);
         let was_absent = !dir.exists();
@@ -49,7 +49,7 @@ impl Unfinished {
         Ok(Some(Unfinished { dir: dir.to_owned(), handle, was_absent, is_finished: false }))
     }
 
-    /// Removes a directory if an interrupted restore has left it.
+    /// Removes `dir` if it is left over from an interrupted restore.
     pub fn remove_left(dir: &Path) {
         if dir.join(MARKER).exists()
             && let Ok(Some(mut left)) = Unfinished::claim(dir)
@@ -62,12 +62,13 @@ impl Unfinished {
         RocksStore::open_unguarded(&self.dir, options)
     }
 
-    /// Returns a place for temporary files, which doesn't exist yet. It is deleted in the end.
+    /// Returns the path of a directory for temporary files, which doesn't exist yet. It is deleted when the restore
+    /// ends.
     pub fn scratch(&self) -> PathBuf {
         self.dir.join(SCRATCH)
     }
 
-    /// Lets nodes open the directory. Its store must be synced.
+    /// Completes the restore, so that nodes can open the directory. Its store must have been synced.
     pub fn finish(mut self) -> Result<(), StorageError> {
         let scratch = self.scratch();
         let removed = if scratch.exists() { fs::remove_dir_all(scratch) } else { Ok(()) };
@@ -78,7 +79,8 @@ impl Unfinished {
         Ok(())
     }
 
-    /// The marker must outlast every other change of the directory, even if the power fails.
+    /// Removes the marker. The directory is synced first, so that even after a power failure the marker is gone only if
+    /// all other changes are durable.
     fn unmark(&self) -> io::Result<()> {
         self.handle.sync_all()?;
         fs::remove_file(self.dir.join(MARKER))?;
@@ -95,7 +97,7 @@ impl Drop for Unfinished {
     }
 }
 
-/// Refuses a directory whose restore has not finished.
+/// Fails if `dir` holds a restore that has not finished.
 pub(crate) fn refuse(dir: &Path) -> Result<(), StorageError> {
     if !dir.join(MARKER).exists() {
         return Ok(());

@@ -1,5 +1,4 @@
-//! This module records the format of a data directory in the file `VERSION`. A build refuses a newer format than its
-//! own.
+//! Records the storage format of a data directory in the file `VERSION`. A build refuses a newer format than its own.
 
 use std::{
     fs::{self, File},
@@ -15,12 +14,14 @@ const FILE: &str = "VERSION";
 /// The file is written under this name and then renamed, so that a crash never leaves a partial version file.
 const NEW_FILE: &str = "VERSION.new";
 const OWN: &str = env!("CARGO_PKG_VERSION");
-/// The release of format 2 opens a directory only if the file has exactly this text.
+/// The content of the file in format 2. The release that introduced format 2 opens a directory only if the file has
+/// exactly this text.
 const FORMAT_2: &str = "0.1.0";
-/// RocksDB has this file in every directory that it uses.
+/// A file that exists in every directory that RocksDB uses.
 const ROCKSDB: &str = "CURRENT";
 
-/// Returns the format of a directory. A new one gets format 2, because its node may join a cluster of that format.
+/// Returns the storage format of a directory. A new directory gets format 2, because its node may join a cluster of
+/// that format.
 pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
     let text = match fs::read(dir.join(FILE)) {
         Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -32,7 +33,7 @@ pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
         FORMAT_2 => Some(Format::TWO),
         text => text.rsplit_once(", format ").and_then(|(_, number)| number.parse().ok()).map(Format),
     };
-    // Every release writes either a format or only its version.
+    // Every release writes either a format or a bare version number, so anything else is corruption.
     if format.is_none() && !text.trim().split('.').all(|part| part.parse::<u16>().is_ok()) {
         let detail = format!("it is marked \"{}\", which no version writes", text.trim().escape_debug());
         return Err(StorageError::Corrupt { place: dir.join(FILE).display().to_string(), detail });
@@ -42,7 +43,8 @@ pub(crate) fn open(dir: &Path) -> Result<Format, StorageError> {
     format.filter(|format| (Format::TWO..=Format::NEWEST).contains(format)).ok_or_else(other)
 }
 
-/// The text names this version too, so that an older build can say which one is needed.
+/// Writes the version file. After format 2, it includes this build's version, so that an older build can report which
+/// one is needed.
 pub(crate) fn write(dir: &Path, format: Format) -> Result<(), StorageError> {
     let text = if format == Format::TWO { FORMAT_2.to_owned() } else { format!("{OWN}, format {format}") };
     replace(dir, &text).map_err(|error| StorageError::io(dir, "writing the version", &error))

@@ -1,4 +1,4 @@
-//! The watchdog ends the process when its disk hangs, which means that a write or a sync neither returns nor fails.
+//! The watchdog aborts the process when its disk hangs, which means that a write or a sync neither returns nor fails.
 //!
 //! Such a node does more harm than one that is down. The shards that it leads still commit on their followers' disks,
 //! and its heartbeats continue, so no other node takes over although no request is answered. It can't shut down cleanly
@@ -14,21 +14,20 @@ use crate::StorageError;
 use crate::error::OnFatal;
 use crate::limits::{ROUND_LOOKS_MAX, TELLING_MAX};
 
-/// This watches a log writer's rounds from a separate thread. The thread ends with the writer and sleeps while nothing
-/// is written.
+/// Watches a log writer's rounds from a separate thread. The thread exits with the writer, and sleeps while nothing is
+/// written.
 pub(crate) struct Watchdog {
-    /// This counter goes up when a round begins and when it ends, so it is odd while a round is under way.
+    /// Incremented when a round begins and when it ends, so it is odd while a round is running.
     turns: Arc<AtomicU64>,
-    /// This wakes the watchdog's thread when a round begins. It holds at most one signal, however many rounds have
-    /// begun.
+    /// Wakes the watchdog's thread when a round begins. It holds at most one signal, however many rounds have begun.
     begun: SyncSender<()>,
 }
 
-/// The round counts as under way until this guard is dropped.
+/// A guard that marks a round of the log writer as running until it is dropped.
 pub(crate) struct Round<'w>(&'w AtomicU64);
 
 impl Watchdog {
-    /// Starts the watchdog, which checks a running round every `look_every`. `place` names the disk in the error
+    /// Starts the watchdog, which checks a running round once per `interval`. `place` names the disk in the error
     /// message.
     pub(crate) fn start(place: String, on_fatal: OnFatal, look_every: Duration) -> Watchdog {
         let turns = Arc::<AtomicU64>::default();
@@ -58,7 +57,7 @@ impl Drop for Round<'_> {
     }
 }
 
-/// Blocks until the disk hangs and returns true, or until the log writer has ended and returns false.
+/// Blocks until the disk hangs and returns `true`, or until the log writer has exited and returns `false`.
 fn hangs(turns: &AtomicU64, begun: &Receiver<()>, look_every: Duration) -> bool {
     while begun.recv().is_ok() {
         let mut looks = Looks::default();
@@ -76,8 +75,8 @@ fn hangs(turns: &AtomicU64, begun: &Receiver<()>, look_every: Duration) -> bool 
     false
 }
 
-/// This counts the checks that found the same round running. The watchdog counts checks instead of reading a clock,
-/// because after the process or the machine was suspended, a round looks old although the disk works.
+/// Counts the consecutive checks that found the same round running. The watchdog counts checks instead of reading a
+/// clock, because after the process or the machine was suspended, a round looks old although the disk works.
 #[derive(Default)]
 struct Looks {
     turn: u64,

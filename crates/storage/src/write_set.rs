@@ -1,11 +1,11 @@
 //! A write set is an ordered list of changes that the store applies atomically.
 //!
-//! The changes lie back to back in one buffer, so that merging the sets of many shards takes one copy each and a row
-//! needs no allocation of its own.
+//! The changes are packed into one buffer, so that merging the sets of many shards takes one copy each and a row needs
+//! no allocation of its own.
 
 use crate::Family;
 
-/// This is one change of a write set. A set yields its changes in the order in which they were added.
+/// One change of a write set. A set yields its changes in the order in which they were added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Op<'a> {
     Put {
@@ -17,7 +17,7 @@ pub enum Op<'a> {
         family: Family,
         key: &'a [u8],
     },
-    /// This deletes all keys from `from` (included) to `to` (excluded).
+    /// Deletes all keys from `from` (included) to `to` (excluded).
     DeleteRange {
         family: Family,
         from: &'a [u8],
@@ -25,7 +25,7 @@ pub enum Op<'a> {
     },
 }
 
-/// A set may change several families. The store applies its changes atomically and in order.
+/// A batch of changes, possibly to several column families, that the store applies atomically and in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteSet {
     /// Each change is stored as its kind, its family, two lengths and two fields. The lengths are u32 in native byte
@@ -59,7 +59,7 @@ impl WriteSet {
 
     /// Deletes all keys from `from` (included) to `to` (excluded). An empty range adds no change.
     pub fn delete_range(&mut self, family: Family, from: impl AsRef<[u8]>, to: impl AsRef<[u8]>) {
-        // The engine treats a range that ends before it starts as an error of the whole batch.
+        // RocksDB fails the whole batch if a range ends before it starts.
         if from.as_ref() < to.as_ref() {
             self.push(DELETE_RANGE, family, from.as_ref(), to.as_ref());
         }

@@ -9,8 +9,8 @@
 //! asked for a sync runs only after it. After any error, nothing more is written, because a failed sync may have
 //! dropped data that a retry would report as written.
 //!
-//! If a round never ends, the [`watchdog`](crate::watchdog) ends the process. The simulation has no threads, and does
-//! the same work step by step through [`Rounds`].
+//! If a round never ends, the [`watchdog`](crate::watchdog) aborts the process. The simulation has no threads, and does
+//! the same work step by step through [`StepwiseWriter`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -129,7 +129,7 @@ impl LogWriter {
     }
 
     /// Creates a writer without a thread, for the deterministic simulation. The caller performs the queued writes
-    /// through the returned [`Rounds`]. `on_queued` is called after each submission, on the submitting thread.
+    /// through the returned [`StepwiseWriter`]. `on_queued` is called after each submission, on the submitting thread.
     pub fn stepwise(store: Arc<dyn Store>, on_fatal: OnFatal, on_queued: OnQueued) -> (LogWriter, Rounds) {
         let (queue, worker) = Worker::new(store, on_fatal);
         let counters = Arc::clone(&worker.counters);
@@ -220,7 +220,7 @@ pub struct Rounds {
 
 impl Rounds {
     /// Writes the queued changes as one batch, up to a size limit, without syncing them. Returns false if nothing was
-    /// queued. Otherwise [`Rounds::finish`] must follow.
+    /// queued. Otherwise [`StepwiseWriter::finish`] must follow.
     pub fn begin(&mut self) -> bool {
         let Ok(first) = self.worker.submissions.try_recv() else { return false };
         self.next = self.worker.gather(first, &mut self.round);
@@ -228,8 +228,8 @@ impl Rounds {
         true
     }
 
-    /// Syncs the batch that [`Rounds::begin`] wrote if it needs a sync, and calls its callbacks. Returns false if the
-    /// writer has been stopped, so that no batch will follow.
+    /// Syncs the batch that [`StepwiseWriter::begin`] wrote if it needs a sync, and calls its callbacks. Returns false
+    /// if the writer has been stopped, so that no batch will follow.
     pub fn finish(&mut self) -> bool {
         self.worker.finish(&mut self.round, &self.joined, self.next);
         self.next == Next::Round

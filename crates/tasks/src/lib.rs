@@ -1,7 +1,8 @@
-//! Tasks that a node can't do without.
+//! Process-level support: aborting when an essential task panics, non-blocking writes to standard error, and
+//! OS-specific calls.
 //!
-//! Tokio catches the panic of a task, and goes on. A node would then serve with old policies, or without a listener,
-//! and look healthy. So every task that lasts and has no supervisor is [`vital`].
+//! Tokio catches a task's panic and keeps running. A node would then serve with outdated policies, or without a
+//! listener, and still look healthy. So every long-lived task that has no supervisor is wrapped in [`abort_on_panic`].
 
 pub mod os;
 pub mod stderr;

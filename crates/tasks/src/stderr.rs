@@ -1,4 +1,4 @@
-//! Writes to standard error from a thread of its own, so that a reader that stalls can't stop the node.
+//! Writes to standard error from a separate thread, so that a stalled reader of it can't block the node.
 
 use std::{
     collections::VecDeque,
@@ -10,19 +10,19 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-/// Lines are dropped while this many bytes wait.
+/// New lines are dropped while this many bytes are queued.
 const WAITING_BYTES_MAX: usize = 1 << 20;
-/// How long anybody waits for lines to be written.
+/// How long [`flush`] waits for the queued lines. A write that takes longer counts as stalled.
 pub const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 struct Queue {
     lines: VecDeque<Vec<u8>>,
-    /// The size of these lines, and of the one that is being written.
+    /// The total size of the queued lines and of the one that is being written.
     bytes: usize,
     dropped: u64,
-    /// How many of the dropped lines the log has been told of.
+    /// How many of the dropped lines have already been reported in a warning.
     reported: u64,
-    /// When the write began that is under way.
+    /// When the write in progress began.
     writing_since: Option<Instant>,
 }
 
@@ -31,10 +31,10 @@ static QUEUE: Mutex<Queue> =
 static FILLED: Condvar = Condvar::new();
 static EMPTIED: Condvar = Condvar::new();
 
-/// Queues a line that ends with a newline, or drops it. It never waits.
+/// Queues a line, which must end with a newline, or drops it if the queue is full. It never blocks.
 pub fn write(line: impl Into<Vec<u8>>) {
     static STARTED: Once = Once::new();
-    // Without the thread, all lines are dropped and counted.
+    // If the thread can't be started, lines are dropped and counted once the queue is full.
     STARTED.call_once(|| drop(thread::Builder::new().name("stderr".to_owned()).spawn(drain)));
     let (line, mut queue) = (line.into(), QUEUE.lock());
     if queue.bytes >= WAITING_BYTES_MAX {
@@ -51,7 +51,7 @@ pub fn flush() {
     EMPTIED.wait_while_for(&mut QUEUE.lock(), |queue| queue.bytes > 0, FLUSH_MAX);
 }
 
-/// Returns whether lines wait, and standard error takes them.
+/// Returns whether lines are queued and standard error is accepting them.
 pub fn is_writing() -> bool {
     !is_stalled() && QUEUE.lock().bytes > 0
 }

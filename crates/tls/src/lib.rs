@@ -1,7 +1,7 @@
-//! The TLS client for all servers but peers: receivers, upstreams, object stores, collectors, and the nodes that the
-//! command line asks.
+//! The TLS client configuration for all servers but peers: webhook receivers, upstreams, object stores, trace
+//! collectors, and the nodes that the command line calls.
 //!
-//! The **usual CAs** are the public ones that are built in, those of the system, and those that `SSL_CERT_FILE` and
+//! The **default CAs** are the public ones that are built in, those of the system, and those that `SSL_CERT_FILE` and
 //! `SSL_CERT_DIR` name. A process reads them once.
 
 use std::{
@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, pem::PemObject},
 };
 
-/// The usual CAs, and what could not be read of them.
+/// The default CAs, and warnings about those that could not be loaded.
 static USUAL: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| {
     let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
     let mut warnings = Vec::new();
@@ -38,7 +38,8 @@ static USUAL: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| {
     if file.is_none() && dirs.is_none() {
         roots.add_parsable_certificates(load_native_certs().certs);
     } else {
-        // With one of these variables, the library would leave the system's CAs out.
+        // With either variable set, `load_native_certs` would skip the system's CAs, so load their directories
+        // directly.
         for dir in openssl_probe::candidate_cert_dirs() {
             roots.add_parsable_certificates(load_certs_from_paths(None, Some(dir)).certs);
         }
@@ -46,20 +47,20 @@ static USUAL: LazyLock<(RootCertStore, Vec<String>)> = LazyLock::new(|| {
     (roots, warnings)
 });
 
-/// Reads the usual CAs, and says what is wrong with the files that the environment names. That is no error, because
-/// the variables may be meant for another program.
+/// Loads the default CAs, and returns warnings about the files that `SSL_CERT_FILE` and `SSL_CERT_DIR` name. These are
+/// not errors, because the variables may be meant for another program.
 pub fn warnings() -> &'static [String] {
     &USUAL.1
 }
 
-/// Returns the cryptography of all TLS connections, also those of listeners and peers. It has no post-quantum key
-/// exchange.
+/// Returns the crypto provider for all TLS connections, including those of listeners and peers. It has no post-quantum
+/// key exchange.
 #[allow(deprecated, reason = "the alternative, aws-lc, would be a second library for cryptography in every build")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-/// Which CAs a client trusts beside those that it is given.
+/// Whether a TLS client trusts the default CAs in addition to those that it is given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
     Usual,
@@ -67,7 +68,7 @@ pub enum Trust {
 }
 
 impl Trust {
-    /// Returns a client that trusts `given`, too.
+    /// Returns a client configuration that trusts the CAs in `given`, plus the default ones if `self` includes them.
     pub fn client(self, given: &[CertificateDer<'static>]) -> Result<ClientConfig, rustls::Error> {
         let mut roots = if self == Trust::Usual { USUAL.0.clone() } else { RootCertStore::empty() };
         given.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
@@ -77,14 +78,15 @@ impl Trust {
             .with_no_client_auth())
     }
 
-    /// Works like [`Trust::client`] with the CAs in the PEM file `ca`, which `setting` names.
+    /// Works like [`TrustRoots::client`] with the CAs in the PEM file `ca`. `setting` names the option in error
+    /// messages.
     pub fn client_with_file(self, setting: &str, ca: Option<&Path>) -> Result<ClientConfig, String> {
         let Some(ca) = ca else { return self.client(&[]).map_err(|error| error.to_string()) };
         self.client(&certificates(setting, ca)?).map_err(|error| format!("{setting}: {}: {error}", ca.display()))
     }
 }
 
-/// Reads a PEM file, which `setting` names. It must have a certificate.
+/// Reads the certificates in a PEM file, and fails if it has none. `setting` names the option in error messages.
 pub fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let error = |detail: String| format!("{setting}: {}: {detail}", path.display());
     let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).map_err(|e| error(e.to_string()))?.collect();

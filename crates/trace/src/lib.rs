@@ -1,8 +1,8 @@
-//! Spans of traced requests. Most requests are not traced: their spans are nothing, and cost a look at the memory of a
-//! thread.
+//! OpenTelemetry spans for traced requests. Most requests are not traced: their spans are no-ops, and cost only a
+//! thread-local lookup.
 //!
-//! The server decides which requests are traced, and where spans go. Everything else makes parts of the span that runs
-//! now.
+//! The server decides which requests are traced, and where spans are exported. All other code creates children of the
+//! current span.
 
 use std::{borrow::Cow, future::poll_fn, pin::pin, sync::OnceLock};
 
@@ -16,13 +16,13 @@ use opentelemetry::{
 
 static TRACER: OnceLock<BoxedTracer> = OnceLock::new();
 
-/// Sets who gets the spans of this process. Only the first call counts.
+/// Sets the tracer that gets the spans of this process. Only the first call has an effect.
 pub fn send_to(tracer: BoxedTracer) {
-    // A second one is dropped.
+    // A second tracer is dropped.
     let _ = TRACER.set(tracer);
 }
 
-/// The span that runs now, if it is traced.
+/// Returns the context of the current span, if it is traced.
 pub fn current() -> Option<TraceContext> {
     Context::map_current(context_of)
 }
@@ -36,17 +36,17 @@ fn context_of(context: &Context) -> Option<TraceContext> {
     })
 }
 
-/// A span, or nothing. It ends when it is dropped.
+/// A span, which is a no-op if the request isn't traced. It ends when it is dropped.
 #[derive(Debug, Clone, Default)]
 pub struct Span(Option<Context>);
 
 impl Span {
-    /// The first span of a trace.
+    /// Starts the root span of a new trace.
     pub fn first(name: &'static str, kind: SpanKind) -> Span {
         Span::start(&Context::new(), name, kind)
     }
 
-    /// A part of the span that runs now.
+    /// Starts a child of the current span, or a no-op span if that isn't traced.
     pub fn part(name: &'static str, kind: SpanKind) -> Span {
         Context::map_current(|now| match now.span().span_context().is_sampled() {
             true => Span::start(now, name, kind),
@@ -54,7 +54,7 @@ impl Span {
         })
     }
 
-    /// A part of a span on another node, or of an earlier one.
+    /// Starts a child of `parent`, which may be on another node or may have ended.
     pub fn part_of(parent: TraceContext, name: &'static str, kind: SpanKind) -> Span {
         let (trace, span) = (TraceId::from(parent.trace_id), SpanId::from(parent.span_id));
         let parent = SpanContext::new(trace, span, TraceFlags::SAMPLED, true, TraceState::default());
@@ -71,7 +71,7 @@ impl Span {
         self.0.is_some()
     }
 
-    /// Who continues the trace elsewhere needs this.
+    /// Returns the context that is needed to continue this trace elsewhere, or `None` for a no-op span.
     pub fn context(&self) -> Option<TraceContext> {
         self.0.as_ref().and_then(context_of)
     }
@@ -94,7 +94,7 @@ impl Span {
         }
     }
 
-    /// Does `work` as a part of this span.
+    /// Runs `work` with this span as the current span.
     pub async fn around<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         poll_fn(|task| {
@@ -111,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    /// A tracer that keeps nothing still passes the ids on.
+    /// The no-op tracer records nothing, but still propagates the ids.
     #[test]
     fn a_part_belongs_to_the_trace_that_runs_now_and_to_none_elsewhere() {
         let part = || Span::part("part", SpanKind::Internal);

@@ -1,7 +1,7 @@
 //! Resolves the address of a peer, and opens TCP connections to it.
 //!
-//! A lookup takes as long as the resolver needs: five seconds or more if its first name server is down. Only the first
-//! connection waits for that. Later ones use the last result while a slow lookup goes on.
+//! A DNS lookup takes as long as the resolver needs: five seconds or more if its first name server is down. Only the
+//! first connection waits for that. Later ones use the last result while a slow lookup continues.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,12 +14,13 @@ use parking_lot::Mutex;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{sleep, timeout};
 
-/// How long a lookup or one of its results is waited for before the next choice is tried, as in RFC 8305.
+/// How long to wait for a DNS lookup or a connection attempt before trying the next option, as in RFC 8305 (Happy
+/// Eyeballs).
 const NEXT_CHOICE_AFTER: Duration = Duration::from_millis(250);
 
 type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, Arc<io::Error>>>>;
 
-/// The `host:port` of a peer. All lanes share its lookups.
+/// The `host:port` of a peer, with its cached DNS result. The connections of all traffic classes share its lookups.
 pub(crate) struct Address {
     pub text: String,
     state: Mutex<State>,
@@ -36,7 +37,7 @@ impl Address {
         Arc::new(Address { text, state: Mutex::default() })
     }
 
-    /// Returns at least one socket address.
+    /// Resolves the host name, and returns at least one socket address.
     pub async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         let (lookup, last_found) = {
             let mut state = self.state.lock();
@@ -58,7 +59,8 @@ async fn look_up(text: String) -> Result<Vec<SocketAddr>, Arc<io::Error>> {
     if found.is_empty() { Err(io::Error::other("the name has no address").into()) } else { Ok(found) }
 }
 
-/// Connects to the first address that answers. One that is silent doesn't use up the time of the others.
+/// Connects to whichever address accepts first. The attempts are staggered, so an unresponsive address doesn't use up
+/// the time of the others.
 pub(crate) async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let attempts = (0..).zip(addresses).map(|(index, address)| {
         Box::pin(async move {

@@ -1,4 +1,4 @@
-//! What the tasks that dial and those that listen have in common.
+//! The state that the dialling tasks and the listening tasks share.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::links::{Doorkeeper, Handler, Hello, Lane};
 use crate::notices::Notices;
 use crate::security::Security;
 
-/// The times of the links. The defaults are in [`limits`].
+/// The timeouts and intervals of peer connections. The defaults are in [`limits`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     pub handshake: Duration,
@@ -39,7 +39,7 @@ impl Default for Timing {
     }
 }
 
-/// What all tasks of the links need.
+/// The configuration and state that all of a node's connection tasks share.
 pub(crate) struct LinkContext {
     pub security: Security,
     pub timing: Timing,
@@ -52,9 +52,9 @@ pub(crate) struct LinkContext {
 }
 
 impl LinkContext {
-    /// Whether the handshake of a connection that has just come up is still true. While it was under way, this node may
-    /// have changed its identity or its decision about the peer, and [`NodeLinks::drop_connections_of`] could not close
-    /// the connection yet.
+    /// Returns whether the result of a handshake that has just finished is still valid. During the handshake, this node
+    /// may have changed its identity or its decision about the peer, and [`NodeLinks::drop_connections_of`] could not
+    /// close the connection yet.
     pub fn still_holds(&self, own: &Hello, peer: &Hello) -> bool {
         self.doorkeeper.hello() == *own && self.doorkeeper.admit(peer).is_ok()
     }
@@ -65,15 +65,15 @@ impl LinkContext {
     }
 }
 
-/// The connections that are being served: the newest one for each peer and lane.
+/// The inbound connections: the newest one for each peer and traffic class.
 #[derive(Default)]
 pub(crate) struct ServedConnections {
     connections: Mutex<HashMap<(NodeId, Lane), CancellationToken>>,
 }
 
 impl ServedConnections {
-    /// Adds a connection and ends the one before it. The peer has given that one up, even if this side doesn't know it
-    /// yet.
+    /// Registers a connection, and closes the previous one of the same peer and traffic class. The peer has abandoned
+    /// that one, even if this side hasn't noticed yet.
     pub fn enter(&self, node: NodeId, lane: Lane, token: CancellationToken) {
         let mut connections = self.connections.lock();
         if let Some(before) = connections.insert((node, lane), token) {

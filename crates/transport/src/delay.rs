@@ -1,15 +1,15 @@
-//! Measures how long a request was delayed on its connection, so that its timeout counts from its sending.
+//! Measures how long a request was delayed on its connection, so that its timeout counts from when it was sent.
 //!
 //! The caller stamps its requests with its monotonic clock. The listener keeps a lower bound of that clock: it starts
 //! at zero, moves up to each stamp that is ahead of it, and runs 1 % slow in between, which allows for drift. A request
 //! whose stamp is behind that bound was delayed by at least the difference. No wall clock is read, and the link's
 //! usual latency never counts. A peer that sends no stamps is never late.
 //!
-//! The bound is wrong if the caller's clock has stood still, as in a paused virtual machine. So the listener reports
-//! its bound whenever it sees a delay, and a caller that is behind moves up to it, as a Lamport clock does.
+//! The bound is wrong if the caller's clock has stopped for a while, as in a paused virtual machine. So the listener
+//! reports its bound whenever it sees a delay, and a caller that is behind advances to it, as a Lamport clock does.
 //!
 //! For example, the stamp 1000 arrives, and 3 s later the stamp 1200. The bound is 3970 by then, so the second request
-//! counts as 2760 ms late, after [`DELAY_IGNORED`].
+//! counts as 2760 ms late, after subtracting [`DELAY_TOLERANCE`].
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use tokio::time::Instant;
 
 use crate::limits::{CLOCK_DRIFT_DIVISOR, DELAY_IGNORED};
 
-/// The caller's clock, which stamps its requests.
+/// The caller's clock, from which its requests get their timestamps.
 #[derive(Debug)]
 pub(crate) struct Stamps {
-    /// The clock showed `time` at this instant.
+    /// The instant at which the clock showed `time`.
     at: Instant,
     time: Duration,
     last_ms: u64,
@@ -36,22 +36,23 @@ impl Stamps {
         self.time.saturating_add(now - self.at)
     }
 
-    /// Returns the stamp for requests that are sent now, unless the last one still holds. A stamp is never 0.
+    /// Returns the timestamp for requests that are sent now, or `None` if it equals the last one. A timestamp is never
+    /// 0.
     pub fn next(&mut self, now: Instant) -> Option<u64> {
         let ms = millis(self.read(now)).max(1);
         (std::mem::replace(&mut self.last_ms, ms) != ms).then_some(ms)
     }
 
-    /// Moves up to the bound that the listener has reported.
+    /// Advances the clock to the lower bound that the listener has reported, if it is behind that.
     pub fn catch_up(&mut self, bound_ms: u64, now: Instant) {
         (self.time, self.at) = (self.read(now).max(Duration::from_millis(bound_ms)), now);
     }
 }
 
-/// What the listener knows of the caller's clock.
+/// The listener's lower bound of the caller's clock, from which it estimates the delay of requests.
 #[derive(Debug)]
 pub(crate) struct Delays {
-    /// The caller's clock had reached `time` at this instant.
+    /// An instant by which the caller's clock had reached `time`.
     at: Instant,
     time: Duration,
     last_stamp: Option<Duration>,
@@ -67,14 +68,14 @@ impl Delays {
         self.time.saturating_add(passed - passed / CLOCK_DRIFT_DIVISOR)
     }
 
-    /// Notes the stamp of the requests that follow. If it is late, returns the bound to report.
+    /// Records the timestamp of the requests that follow. If it is late, returns the bound to report to the caller.
     pub fn note(&mut self, stamp_ms: u64, now: Instant) -> Option<u64> {
         let stamp = Duration::from_millis(stamp_ms);
         *self = Delays { at: now, time: self.bound(now).max(stamp), last_stamp: Some(stamp) };
         (!self.delay(now).is_zero()).then(|| millis(self.time))
     }
 
-    /// Returns how long a request that arrives now has been under way at least.
+    /// Returns a lower bound on the delay of a request that arrives now.
     pub fn delay(&self, now: Instant) -> Duration {
         self.last_stamp
             .map_or(Duration::ZERO, |stamp| self.bound(now).saturating_sub(stamp))

@@ -1,7 +1,8 @@
-//! The connections that this node dials for its own calls. For each peer and lane, one task keeps a connection up.
+//! The outbound connections, which carry this node's own calls. For each peer and traffic class, one task keeps a
+//! connection up.
 //!
-//! A connection that ends is dialled again after a pause, which grows with each failure. The snapshot lane is dialled
-//! only when a call needs it.
+//! A connection that ends is dialled again with exponential backoff. The snapshot connection is dialled only when a
+//! call needs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,16 +31,16 @@ pub(crate) struct PeerLinks {
     node: NodeId,
     address: Mutex<Arc<Address>>,
     lanes: [LaneLink; 4],
-    /// What the peer said when it last refused this node. `None` once it has admitted it.
+    /// The reason that the peer gave when it last refused this node. It is reset once the peer admits this node.
     refusal: Mutex<Option<String>>,
-    /// It ends the tasks that dial.
+    /// Cancelled when the peer is removed, which stops its dialling tasks.
     pub forgotten: CancellationToken,
 }
 
 struct LaneLink {
     lane: Lane,
     state: watch::Sender<LinkState>,
-    /// Notified by calls that find the snapshot lane down.
+    /// Notified by calls that find the snapshot connection down.
     wanted: Notify,
 }
 
@@ -101,7 +102,7 @@ impl PeerLinks {
         self.address.lock().clone()
     }
 
-    /// Dials another address from now on.
+    /// Changes the peer's address, and reconnects if it differs from the current one.
     pub fn set_address(&self, address: String) {
         if address != self.address().text {
             *self.address.lock() = Address::new(address);
@@ -143,12 +144,12 @@ impl LaneLink {
         }
     }
 
-    /// Makes sure that the lane is dialled if it is down, and waits for that attempt.
+    /// Returns the connection's call queue. If the connection is down, this triggers a dial and waits for that attempt.
     async fn calls_on_demand(&self, deadline: Instant) -> Result<Arc<Calls>, Arc<str>> {
         let mut state = self.state.subscribe();
         let failures_before = match &*state.borrow_and_update() {
             LinkState::Up { calls, .. } if calls.is_open() => return Ok(calls.clone()),
-            // It is about to go down, and then it counts failures from zero.
+            // The connection is about to go down, and its failure count then starts from zero.
             LinkState::Up { .. } => 0,
             LinkState::Down { failures, .. } => *failures,
         };
@@ -176,7 +177,7 @@ impl LaneLink {
     }
 }
 
-/// Keeps one lane to a peer up as long as it is polled.
+/// Keeps the connection of one traffic class to a peer up, redialling it for as long as this future is polled.
 pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: Lane) {
     let link = peer.link(lane);
     let timing = shared.timing;
@@ -195,7 +196,7 @@ pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: L
             }
             Err(error) => failed(&shared, &peer, link, &error),
         }
-        // A connection that has held resets the pause. One that ended at once counts as a failure.
+        // A connection that has lasted resets the backoff. One that ended at once counts as a failure.
         if began.elapsed() > timing.backoff_max + timing.handshake {
             backoff = timing.backoff_min;
         }
@@ -265,13 +266,13 @@ async fn run(
     reader: FrameReader,
     half: WriteHalf,
 ) -> String {
-    // Raft's messages are of use however late they are, and harm nothing.
+    // Only the data class gets timestamps. Raft's messages are useful however late they are, and do no harm.
     let calls = Arc::new(Calls::new((link.lane == Lane::Data).then(|| Stamps::new(dialled))));
     let timing = shared.timing;
     let writer =
         FrameWriter { half, outbox: calls.clone(), ping_every: Some(timing.ping_every), dead_after: timing.dead_after };
     let mut writer = shared.tasks.spawn(writer.run());
-    // Even if this future is dropped, no call may go on waiting.
+    // This guard fails the pending calls even if this future is dropped.
     let up = Up { link, calls: &calls };
     link.state.send_replace(LinkState::Up { peer, calls: calls.clone() });
     if !shared.still_holds(own, &peer) {
@@ -312,7 +313,7 @@ impl Drop for Up<'_> {
     }
 }
 
-/// Delivers what the peer answers until the connection ends. Returns why it ended.
+/// Reads the peer's responses and completes the matching calls, until the connection ends. Returns why it ended.
 async fn read(mut reader: FrameReader, calls: &Calls) -> String {
     loop {
         match reader.next().await {
@@ -337,7 +338,7 @@ fn text(message: &[u8]) -> String {
     clean(&String::from_utf8_lossy(message))
 }
 
-/// Returns when there was no call for this long. Without a limit it never returns.
+/// Closes the connection and returns once it has had no call for `limit`. Without a limit, it never returns.
 async fn idle_for(limit: Option<Duration>, calls: &Calls) {
     let Some(limit) = limit else { return std::future::pending().await };
     let mut count = calls.count();
@@ -351,9 +352,9 @@ async fn idle_for(limit: Option<Duration>, calls: &Calls) {
     }
 }
 
-/// A random part of `most`, so that peers that lost each other don't dial at the same moments.
+/// Returns a random duration of up to `most`, so that peers that lost each other don't redial at the same moments.
 fn jitter(most: Duration) -> Duration {
-    // Without randomness the pauses are just less even.
+    // If no random number is available, the backoff just has no jitter.
     let random = getrandom::u32().unwrap_or_default();
     most.mul_f64(f64::from(random) / f64::from(u32::MAX))
 }

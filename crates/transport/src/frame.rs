@@ -1,12 +1,12 @@
-//! What a connection carries after the handshake: frames, each with a length, a head and a raw body.
+//! The wire format after the handshake: frames, each with a length, a head and a raw body.
 //!
 //! `length u32 BE | CRC-32C of it u32 BE | CRC-32C u32 BE | head: MessagePack array [id, kind, detail, shard,
 //! timeout_ms] | body`
 //!
 //! The length counts what follows its own checksum. The second checksum covers head and body: TCP's 16-bit checksum
 //! sometimes misses a flipped bit, and a wrong entry that a replica has applied stays wrong. The length has its own
-//! checksum, because a reader that trusts a wrong length waits for a frame that never ends. Both protect against
-//! accidents. Against people there is mTLS.
+//! checksum, because a reader that trusts a wrong length waits for a frame that never ends. Both checksums detect only
+//! accidental corruption. Protection against tampering needs mTLS.
 //!
 //! Decoding is a pure function of arbitrary bytes. It returns an error and never panics, and it allocates no more than
 //! the frame limit of the connection. Bodies are slices of the received bytes, not copies, and nothing here knows their
@@ -19,7 +19,7 @@ use serde::Deserialize;
 use crate::limits::{BODY_BYTES_MAX, CONTROL_BODY_BYTES_MAX, HEAD_BYTES_MAX};
 use crate::links::{Lane, RefusalCode};
 
-/// Why bytes are not a frame. The connection is then closed, because nothing after these bytes can be trusted.
+/// An error in decoding a frame. The connection is then closed, because nothing after these bytes can be trusted.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     #[error("a frame longer than {max} bytes")]
@@ -34,7 +34,7 @@ pub enum FrameError {
     Refusal(u8),
 }
 
-/// One message. `id` is the number of a call on its connection.
+/// One message on a connection. `id` identifies a call within that connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
     Request {
@@ -48,18 +48,18 @@ pub enum Frame {
         id: u64,
         body: Bytes,
     },
-    /// A part of the answer that is ready before the rest. The last part is an [`Frame::Answer`].
+    /// A part of the response that is ready before the rest. The last part is a [`Frame::Response`].
     Part {
         id: u64,
         body: Bytes,
     },
-    /// The call was not carried out. The message is UTF-8 for a log.
+    /// The call was not executed. The message is UTF-8 text for a log.
     Refused {
         id: u64,
         code: RefusalCode,
         message: Bytes,
     },
-    /// The call may have been carried out, but there will be no answer. The message is UTF-8 for a log.
+    /// The call may have been executed, but there will be no response. The message is UTF-8 text for a log.
     Lost {
         id: u64,
         message: Bytes,
@@ -71,7 +71,7 @@ pub enum Frame {
     Stamp {
         ms: u64,
     },
-    /// The listener's lower bound of that clock, after a stamp that was late. It is never 0.
+    /// The listener's lower bound of the caller's clock, sent after a [`Frame::Stamp`] that was late. It is never 0.
     Late {
         bound_ms: u64,
     },
@@ -87,11 +87,12 @@ const PART: u8 = 7;
 
 const LENGTH_BYTES: usize = 4;
 const CHECKSUM_BYTES: usize = 4;
-/// A length and its checksum. They must have arrived before the decoder waits for a frame.
+/// The size of a frame's length and its checksum. The decoder verifies them before it waits for the rest of the frame.
 const PREFIX_BYTES: usize = LENGTH_BYTES + CHECKSUM_BYTES;
 
-/// `id, kind, detail, shard, timeout_ms`. `detail` is the method of a request or the code of a refusal. A ping or a
-/// pong with a time has that in place of `id`. Numbers that a kind doesn't use are 0.
+/// A frame's head: `id, kind, detail, shard, timeout_ms`. `detail` is the method of a request or the code of a refusal.
+/// `Stamp` and `Late` are encoded as a ping and a pong with their time in place of `id`. Numbers that a kind doesn't
+/// use are 0.
 type Head = (u64, u8, u8, u16, u32);
 
 impl Frame {
@@ -117,7 +118,8 @@ impl Frame {
         }
     }
 
-    /// Writes length, checksums and head. The body must follow, and must be within the limit of its lane.
+    /// Writes the length, the checksums and the head. The body must follow, and must be within the limit of its traffic
+    /// class.
     pub fn encode_head(&self, out: &mut BytesMut) {
         let start = out.len();
         out.put_bytes(0, PREFIX_BYTES + CHECKSUM_BYTES);
@@ -131,7 +133,7 @@ impl Frame {
         checksum.copy_from_slice(&crc32c::crc32c_append(crc32c::crc32c(head), self.body()).to_be_bytes());
     }
 
-    /// Reads a frame from its head and body.
+    /// Decodes a frame from its head and body.
     pub fn decode(bytes: Bytes) -> Result<Frame, FrameError> {
         let mut rest = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
         let head_room = rest.len();
@@ -156,7 +158,7 @@ impl Frame {
     }
 }
 
-/// The largest body on a lane, in bytes.
+/// Returns the largest body size in bytes that a traffic class allows.
 pub const fn body_bytes_max(lane: Lane) -> usize {
     match lane {
         Lane::Control => CONTROL_BODY_BYTES_MAX,
@@ -164,7 +166,7 @@ pub const fn body_bytes_max(lane: Lane) -> usize {
     }
 }
 
-/// Cuts a stream of bytes into frames.
+/// Splits a stream of bytes into frames.
 #[derive(Debug)]
 pub struct FrameDecoder {
     frame_bytes_max: usize,
@@ -175,8 +177,8 @@ impl FrameDecoder {
         FrameDecoder { frame_bytes_max: CHECKSUM_BYTES + HEAD_BYTES_MAX + body_bytes_max(lane) }
     }
 
-    /// The next frame, or `None` until more bytes are appended to `received`. After an error the stream cannot be read
-    /// any further.
+    /// Takes the next frame from `received`, or returns `None` until more bytes are appended. After an error the stream
+    /// cannot be read any further.
     pub fn next(&self, received: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let Some(mut prefix) = received.get(..PREFIX_BYTES) else { return Ok(None) };
         let computed = crc32c::crc32c(&prefix[..LENGTH_BYTES]);
@@ -199,7 +201,7 @@ impl FrameDecoder {
 }
 
 fn check(computed: u32, told: u32) -> Result<(), FrameError> {
-    // With checksums, a fuzzer would never get past this comparison.
+    // Skip the check when fuzzing, because a fuzzer would never produce valid checksums.
     if cfg!(fuzzing) || computed == told { Ok(()) } else { Err(FrameError::Checksum) }
 }
 

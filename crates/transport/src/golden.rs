@@ -1,6 +1,6 @@
-//! Reads the file that pins the wire format, for tests.
+//! Reads the golden file that pins the wire format, for tests.
 
-/// Asserts that these are the bytes that the file has for `name`.
+/// Asserts that `bytes` match the golden file's entry for `name`.
 pub(crate) fn assert_wire(name: &str, bytes: &[u8]) {
     let golden = include_str!("../tests/golden/wire.txt")
         .lines()

@@ -1,8 +1,8 @@
-//! The beginning of every connection: who is at the other end, and whether both sides want to talk.
+//! The handshake that begins every connection: both sides authenticate, and decide whether to admit each other.
 //!
-//! The input is a new stream, and the result is the peer's [`Hello`], authenticated and admitted, or the reason why
-//! not. All frames here are small, and the caller limits the time to a few seconds. Nothing is read beyond the last
-//! byte of the handshake.
+//! The input is a new stream, and the result is the peer's [`Hello`], authenticated and admitted, or an error. All
+//! frames here are small, and the caller limits the time to a few seconds. Nothing is read beyond the last byte of the
+//! handshake.
 //!
 //! ```text
 //! dialler → listener   preamble: "1WRD", protocol version u16 BE, kind of security u8, 0
@@ -42,10 +42,10 @@ pub(crate) enum HandshakeError {
     Io(#[from] io::Error),
     #[error("no handshake within its time")]
     TimedOut,
-    /// The other side speaks another protocol, or another version or setting of this one.
+    /// The other side speaks another protocol, or another version or security mode of this one.
     #[error("{0}")]
     Foreign(String),
-    /// The peer could not prove who it is.
+    /// The peer failed to authenticate.
     #[error("{0}")]
     Unproven(String),
     #[error("it refused this node: {0}")]
@@ -54,9 +54,9 @@ pub(crate) enum HandshakeError {
     RefusedHere { node: NodeId, reason: String },
 }
 
-/// How the sides of this connection prove who they are.
+/// The credentials with which the two sides of a connection authenticate.
 pub(crate) enum Proofs<'a> {
-    /// This side proves that it knows `secret`. The peer may prove `accepted` instead.
+    /// This side proves that it knows `secret`. The peer may prove `secret` or `accepted`.
     Secret { secret: &'a [u8], accepted: Option<&'a [u8]> },
     /// TLS has verified the peer's certificate. It must still be compared with the peer's Hello.
     Certificate(CertificateDer<'static>),
@@ -127,7 +127,7 @@ fn compare(theirs: [u8; PREAMBLE_BYTES], ours: [u8; PREAMBLE_BYTES]) -> Result<(
     Ok(())
 }
 
-/// The dialler's part of the preamble.
+/// Exchanges the protocol preamble, as the dialler.
 pub(crate) async fn preamble_dialling(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     security: &Security,
@@ -137,7 +137,8 @@ pub(crate) async fn preamble_dialling(
     compare(read_magic(stream).await?, ours)
 }
 
-/// The listener's part of the preamble. A stranger gets no answer. A peer with another version or setting is told ours.
+/// Exchanges the protocol preamble, as the listener. A client of another protocol gets no response. A peer with another
+/// version or security mode gets this node's preamble, so that it can report the mismatch.
 pub(crate) async fn preamble_listening(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     security: &Security,
@@ -148,7 +149,7 @@ pub(crate) async fn preamble_listening(
     compare(theirs, ours)
 }
 
-/// The peer's own certificate, which TLS has verified.
+/// Returns the peer's leaf certificate from the chain that TLS has verified.
 pub(crate) fn certificate(
     chain: Option<&[CertificateDer<'static>]>,
 ) -> Result<CertificateDer<'static>, HandshakeError> {
@@ -156,7 +157,7 @@ pub(crate) fn certificate(
     own.cloned().ok_or_else(|| HandshakeError::Unproven("it showed no certificate".to_owned()))
 }
 
-/// The dialler's part of the handshake after the preamble (and TLS).
+/// Performs the dialler's side of the handshake, after the preamble and any TLS handshake.
 pub(crate) async fn dial(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     proofs: &Proofs<'_>,
@@ -177,7 +178,8 @@ pub(crate) async fn dial(
     let refusal = verdict.refusal.as_deref().map(clean);
     let proven = transcript.verify(proofs, LISTENER, verdict.refusal.as_deref(), verdict.mac, challenge.hello.node);
     match (proven, refusal) {
-        // Report a refusal even if it is unproven, because a wrong secret looks like that. It admits nobody.
+        // Report a refusal even if it is not authenticated, because that is what a wrong secret looks like. This is
+        // safe, because it admits no peer.
         (_, Some(text)) => return Err(HandshakeError::RefusedByPeer(text)),
         (Err(error), None) => return Err(error),
         (Ok(()), None) => {}
@@ -195,7 +197,7 @@ pub(crate) async fn dial(
     Ok(challenge.hello)
 }
 
-/// The listener's part of the handshake after the preamble (and TLS).
+/// Performs the listener's side of the handshake, after the preamble and any TLS handshake.
 pub(crate) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     proofs: &Proofs<'_>,
@@ -242,7 +244,7 @@ fn admit(peer: &Hello, doorkeeper: &dyn Doorkeeper) -> Result<(), String> {
     doorkeeper.admit(peer)
 }
 
-/// Tells the peer the decision of this side, with a proof.
+/// Sends this side's decision to the peer, authenticated by a MAC. Returns an error if the decision is a refusal.
 async fn decide(
     stream: &mut (impl AsyncWrite + Unpin),
     transcript: &Transcript<'_>,
@@ -260,7 +262,7 @@ async fn decide(
     }
 }
 
-/// What the proofs of both sides cover: the bytes exactly as they were sent.
+/// The handshake messages that the MACs of both sides cover, exactly as they were sent.
 struct Transcript<'a> {
     opening: &'a [u8],
     challenge: &'a [u8],
@@ -283,7 +285,7 @@ impl Transcript<'_> {
         }
     }
 
-    /// Compares in constant time.
+    /// Verifies the peer's MAC in constant time, or checks that its certificate belongs to the node `peer`.
     fn verify(
         &self,
         proofs: &Proofs<'_>,

@@ -1,8 +1,8 @@
-//! The seam between the callers of other nodes and whatever carries the calls: TCP in a cluster, memory in a
+//! The interface between code that calls other nodes and whatever carries the calls: TCP in a cluster, memory in a
 //! simulation.
 //!
-//! It has only the common types: a peer, a request and its outcome, who handles requests and who admits peers. It has
-//! no sockets.
+//! It has only the shared types and traits: a peer, a request and its result, the request handler and the peer
+//! authorizer. It has no sockets.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -21,58 +21,60 @@ use crate::error::TransportError;
 /// Nodes with different versions refuse each other.
 pub const PROTOCOL_VERSION: u16 = 5;
 
-/// What a node says about itself when a connection begins. Both sides send theirs, and the handshake authenticates it.
+/// The identity that a node presents when a connection begins. Both sides send theirs, and the handshake authenticates
+/// it.
 ///
 /// It is serialised by position, so the order of the fields is the wire format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Hello {
     /// [`PROTOCOL_VERSION`] of the sender.
     pub version: u16,
-    /// `None` while the node stands by and belongs to no cluster yet.
+    /// The id of the node's cluster, or `None` while the node is on standby and belongs to none yet.
     pub cluster_id: Option<u128>,
     pub node: NodeId,
     pub generation: Generation,
-    /// The incarnation of the node's data directory.
+    /// The random number that identifies the node's data directory.
     pub incarnation: u128,
-    /// It travels behind the message that has the Hello. The release of format 2 sends none, and ignores it.
+    /// The node's build and start. On the wire it follows the message that contains the `Hello`. The release of format
+    /// 2 sends none, and ignores it.
     #[serde(skip)]
     pub introduction: Option<Introduction>,
 }
 
-/// What a node says about its build and its starts.
+/// An extension of [`Hello`] with the node's build, and the process starts that it knows of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Introduction {
     pub build: Build,
-    /// A random number that names this start of the sender.
+    /// A random number that identifies the sender's current process start.
     pub start: u64,
-    /// The latest start of the receiver that the sender has seen. The handshake fills it in.
+    /// The latest process start of the receiver that the sender has seen. The handshake fills it in.
     pub start_seen: Option<Start>,
 }
 
-/// One start of a node with a data directory.
+/// Identifies one process start of a node on a particular data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Start {
     pub incarnation: u128,
     pub number: u64,
 }
 
-/// The program that a node runs.
+/// The version of the program that a node runs, and the storage formats that it supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Build {
     /// Major, minor and patch.
     pub version: [u16; 3],
-    /// The node supports all formats up to this one.
+    /// The newest storage format that the node supports.
     pub max_format: Format,
 }
 
 impl Build {
-    /// Returns this program, as it is held to `max_format`.
+    /// Returns this program's version, with its supported formats limited to `max_format`.
     pub fn own(max_format: Format) -> Build {
         let parts = [env!("CARGO_PKG_VERSION_MAJOR"), env!("CARGO_PKG_VERSION_MINOR"), env!("CARGO_PKG_VERSION_PATCH")];
         Build { version: parts.map(|part| part.parse().expect("a version has small numbers")), max_format }
     }
 
-    /// Returns the version as people write it.
+    /// Formats the version as `major.minor.patch`.
     pub fn name(&self) -> String {
         let [major, minor, patch] = self.version;
         format!("{major}.{minor}.{patch}")
@@ -80,36 +82,37 @@ impl Build {
 }
 
 impl Hello {
-    /// Only the release of format 2 speaks this protocol without an introduction.
+    /// Returns the sender's build. A `Hello` without an introduction can only come from 0.1.0, the release of format 2.
     pub fn build(&self) -> Build {
         self.introduction
             .map_or(Build { version: [0, 1, 0], max_format: Format::TWO }, |introduction| introduction.build)
     }
 }
 
-/// Who is at the other end of a connection.
+/// The node at the other end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
-    /// It is authenticated, and the [`Doorkeeper`] has admitted it.
+    /// The peer's identity, which is authenticated and was admitted by the [`PeerAuthorizer`].
     pub hello: Hello,
     /// The address of the peer's end of the connection.
     pub address: SocketAddr,
 }
 
-/// The connection to a peer that carries a request. Lanes never wait for each other.
+/// A kind of traffic between nodes. Each class has its own connection to a peer, so that none waits behind another. Log
+/// messages call it a lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
 #[repr(u8)]
 pub enum Lane {
-    /// Forwarded commands and reads. One that clearly arrives after its timeout is refused.
+    /// Forwarded commands and reads. A request that provably arrives after its timeout is refused.
     Data = 1,
     /// Heartbeats and votes. They are small and never wait behind data. Bodies may have up to
     /// [`CONTROL_BODY_BYTES_MAX`](crate::limits::CONTROL_BODY_BYTES_MAX).
     Control = 2,
-    /// Snapshot chunks. This lane is dialled for the first call, and closed when it is idle.
+    /// Snapshot chunks. The connection is dialled for the first call, and closed when it is idle.
     Snapshot = 3,
-    /// Log entries. Replication doesn't share the limits of the data lane, because clients can make that one as busy as
-    /// they like.
+    /// Raft log entries. Replication doesn't share the limits of the data class, because clients can make that one
+    /// arbitrarily busy.
     Log = 4,
 }
 
@@ -146,13 +149,13 @@ impl fmt::Display for Lane {
 #[derive(Debug, Clone)]
 pub struct Request {
     pub lane: Lane,
-    /// The caller's crate chooses it, and the transport only carries it.
+    /// The RPC method number, which is opaque to the transport.
     pub method: u8,
     pub shard: ShardId,
-    /// At most [`BODY_BYTES_MAX`](crate::limits::BODY_BYTES_MAX), and less on [`Lane::Control`].
+    /// The payload, of at most [`BODY_BYTES_MAX`](crate::limits::BODY_BYTES_MAX), and less for
+    /// [`TrafficClass::Control`].
     pub body: Bytes,
-    /// The time from the call to its answer. A longer one is cut to
-    /// [`CALL_TIMEOUT_MAX`](crate::limits::CALL_TIMEOUT_MAX).
+    /// How long to wait for the response. It is capped at [`CALL_TIMEOUT_MAX`](crate::limits::CALL_TIMEOUT_MAX).
     pub timeout: Duration,
 }
 
@@ -164,55 +167,57 @@ pub struct Inbound {
     pub method: u8,
     pub shard: ShardId,
     pub body: Bytes,
-    /// When the caller stops waiting: its timeout, counted from the arrival on this node. On [`Lane::Data`], it is
-    /// earlier by the time for which the request was clearly delayed.
+    /// When the caller stops waiting: its timeout, counted from the arrival on this node. For [`TrafficClass::Data`],
+    /// the request's provable delay in transit is subtracted.
     pub deadline: tokio::time::Instant,
     pub caller: Arc<dyn Caller>,
 }
 
-/// The one who waits for the answer to an [`Inbound`]. A handler uses it before it has the answer.
+/// A handle to the caller of an [`InboundRequest`], which a handler can use before its final response is ready.
 pub trait Caller: Send + Sync {
-    /// Sends a part of the answer before the rest. Only [`NodeLinks::call_in_parts`] receives such parts.
+    /// Sends a part of the response before the rest. Only [`NodeLinks::call_in_parts`] receives such parts.
     fn send_part(&self, body: Bytes);
 
-    /// Frees the place that the request has among those that its connection may have handled at once. This is for a
-    /// handler that now only waits for something with limits of its own.
+    /// Releases the request's permit, so that it no longer counts toward its connection's limit on concurrent requests.
+    /// This is for a handler that from then on only waits for something with limits of its own.
     fn free_place(&self);
 }
 
-/// Called with each part of an answer as it arrives. It runs in the task that reads the connection, so it must be
+/// A callback for each part of a response as it arrives. It runs in the task that reads the connection, so it must be
 /// quick.
 pub type OnPart = Arc<dyn Fn(Bytes) + Send + Sync>;
 
-/// Why a call has no answer. The first two are a definite no. With the others, the outcome is unknown.
+/// The reason why a call got no response. With `NotSent` and `Refused`, the request was definitely not executed. With
+/// the others, the outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// No byte of it was given to the socket, so the peer never sees it.
+    /// No byte of the request was written to the socket, so the peer never sees it.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// The peer's transport or [`Handler`] refused it, so it was not carried out.
+    /// The peer's transport or [`RequestHandler`] refused the request, so it was not executed.
     #[error("refused ({code}): {message}")]
     Refused { code: RefusalCode, message: String },
-    /// It was sent, and then the connection or the peer's handler was gone. It may have been carried out.
+    /// The request was sent, and then the connection or the peer's handler failed. It may have been executed.
     #[error("lost: {0}")]
     Lost(String),
-    /// It was sent, but not answered in time. It may have been carried out, or may still be.
+    /// The request was sent, but no response came in time. It may have been executed, or may still be.
     #[error("timed out")]
     TimedOut,
 }
 
 impl CallError {
-    /// Whether the request was certainly not carried out, and never will be.
+    /// Returns whether the request was certainly not executed, and never will be.
     pub fn is_definite(&self) -> bool {
         matches!(self, CallError::NotSent(_) | CallError::Refused { .. })
     }
 }
 
-/// A definite no to a request: nothing was done, and nothing will be. Any other outcome belongs into an answer.
+/// A handler's refusal of a request, which guarantees that nothing was done and nothing will be. Any other outcome must
+/// be encoded in a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     pub code: RefusalCode,
-    /// A text for the log. It is cut to [`REFUSAL_TEXT_BYTES_MAX`](crate::limits::REFUSAL_TEXT_BYTES_MAX).
+    /// A description for the log. It is truncated to [`REFUSAL_TEXT_BYTES_MAX`](crate::limits::REFUSAL_TEXT_BYTES_MAX).
     pub message: String,
 }
 
@@ -222,15 +227,15 @@ impl Refusal {
     }
 }
 
-/// The code tells the caller what to do about a [`Refusal`].
+/// The kind of a [`CallRefusal`], which tells the caller what to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum RefusalCode {
-    /// The node is handling too much already. Try again later.
+    /// The node is handling too many requests. Try again later.
     Overloaded = 1,
     /// The shard's group on this node isn't started, or is stopping. Try another node, or try again later.
     Unavailable = 2,
-    /// The request was meant for another member than the one that got it. Look up who is there now.
+    /// The request was meant for another Raft member than the one that got it. Look up the current member.
     WrongMember = 3,
     /// The method or the body can't be understood. That is a bug, and trying again won't help.
     Invalid = 4,
@@ -256,18 +261,20 @@ impl fmt::Display for RefusalCode {
     }
 }
 
-/// Carries calls to other nodes.
+/// The client side of the RPC between nodes.
 pub trait Links: Send + Sync + 'static {
-    /// Calls a node. Dropping the future gives up the call, but what was already sent may still be carried out.
+    /// Calls a node. Dropping the future cancels the call, but a request that was already sent may still be executed.
     fn call(&self, to: NodeId, request: Request) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
-    /// Whether a call would now be sent, on every lane that is always kept up.
+    /// Returns whether the connections to `to` are up in all traffic classes but the one for snapshots, which is
+    /// dialled on demand.
     fn connected(&self, to: NodeId) -> bool;
 }
 
-/// The links of one node, with what the node itself needs: which peers it talks to, and which no longer.
+/// Extends [`Links`] with the management of peers and connections, which only the node itself needs.
 pub trait NodeLinks: Links {
-    /// Like [`Links::call`], for an answer whose parts are ready at different times. It returns the last part.
+    /// Works like [`Links::call`], for a response whose parts are ready at different times. `on_part` gets the earlier
+    /// parts, and the last one is returned.
     fn call_in_parts(
         &self,
         to: NodeId,
@@ -275,33 +282,34 @@ pub trait NodeLinks: Links {
         on_part: OnPart,
     ) -> BoxFuture<'static, Result<Bytes, CallError>>;
 
-    /// The bytes of the answered calls on the present connection of a lane, with a fixed amount for each call. A lane
-    /// on which this grows quickly is busy, not broken.
+    /// Returns the bytes of the completed calls on the current connection of a traffic class, plus a fixed amount for
+    /// each call. A connection on which this grows quickly is busy, not broken.
     fn work_done(&self, _node: NodeId, _lane: Lane) -> u64 {
         0
     }
 
-    /// The Hello of the peer on the connection that now carries calls to this node.
+    /// Returns the `Hello` that `node` sent on the connection that currently carries calls to it.
     fn peer_hello(&self, node: NodeId) -> Option<Hello>;
 
-    /// Why this node refused to talk to us when we last dialled it. `None` if it admitted us, or was never dialled.
+    /// Returns why `node` refused the last connection attempt. Returns `None` if it admitted this node, or was never
+    /// dialled.
     fn last_refusal(&self, node: NodeId) -> Option<String>;
 
-    /// Begins to dial a node at `host:port`, or changes its address. It does nothing for this node itself.
+    /// Begins to dial a node at `host:port`, or changes its address. It does nothing if `node` is the local node.
     fn set_peer(&self, node: NodeId, address: String);
 
     /// Closes all connections with a node, and stops dialling it.
     fn forget_peer(&self, node: NodeId);
 
-    /// Closes all connections with a node. New ones must pass the [`Doorkeeper`] again.
+    /// Closes all connections with a node. New ones must pass the [`PeerAuthorizer`] again.
     fn drop_connections_of(&self, node: NodeId);
 
-    /// Stops listening and dialling, gives finished answers to their connections, and closes all connections. Calls
-    /// under way end as lost or not sent.
+    /// Stops listening and dialling, flushes the responses that are ready, and closes all connections. Pending calls
+    /// fail as lost or not sent.
     fn stop(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Opens the links of a node.
+/// A factory for a node's links, over TCP or in a simulation.
 pub trait Network: Send + Sync + 'static {
     /// Begins to listen, and to dial all peers.
     fn open(
@@ -311,41 +319,44 @@ pub trait Network: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Arc<dyn NodeLinks>, TransportError>>;
 }
 
-/// Answers the calls of other nodes. Calls of one connection are handled concurrently and in no particular order.
+/// The server side of the RPC between nodes. Calls of one connection are handled concurrently and in no particular
+/// order.
 pub trait Handler: Send + Sync + 'static {
-    /// The answer to a request that needs no waiting; `None` if [`Handler::handle`] has to answer it. This runs in the
-    /// task that reads the connection, so it must be quick.
+    /// Returns the response to a request that needs no waiting, or `None` to pass the request to
+    /// [`RequestHandler::handle`]. This runs in the task that reads the connection, so it must be quick.
     fn answer_at_once(&self, _method: u8, _shard: ShardId, _body: &Bytes) -> Option<Bytes> {
         None
     }
 
-    /// The future is dropped at [`Inbound::deadline`], when nobody waits for it any longer. Work that must not stop
-    /// half-way needs its own task.
+    /// Handles a request. The future is dropped at [`InboundRequest::deadline`], when the caller has stopped waiting.
+    /// Work that must not stop halfway needs its own task.
     fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>>;
 }
 
-/// Knows who this node is, and decides which peers may connect, by their cluster, incarnation and generation.
+/// Provides this node's identity, and decides which peers may connect, by their cluster, incarnation and generation.
 ///
-/// It is asked in every handshake. So if its decision changes, a refused peer is admitted at its next attempt, at most
-/// a second later. To ask it again about admitted peers, call [`NodeLinks::drop_connections_of`]. Before it is asked,
-/// the handshake has checked that both nodes have the same version, and that the dialler reached the node that it
-/// meant.
+/// It is consulted in every handshake. So if its decision changes, a refused peer is admitted at its next attempt, at
+/// most a second later. To re-check peers that are already connected, call [`NodeLinks::drop_connections_of`]. Before
+/// it is consulted, the handshake has checked that both nodes have the same protocol version, and that the dialler
+/// reached the node that it meant.
 pub trait Doorkeeper: Send + Sync + 'static {
-    /// What this node says about itself. Its `node` never changes while the process runs.
+    /// Returns the identity that this node presents. Its `node` never changes while the process runs.
     fn hello(&self) -> Hello;
 
-    /// Whether to talk to an authenticated peer. The text of a refusal is sent to the peer, and both sides log it.
+    /// Decides whether to admit an authenticated peer. The text of a refusal is sent to the peer, and both sides log
+    /// it.
     fn admit(&self, peer: &Hello) -> Result<(), String>;
 
-    /// This authenticated peer has answered at the address of its node. It is told before [`Doorkeeper::admit`] is asked.
+    /// Called when a dialled peer has authenticated as the node that was expected at its address, before
+    /// [`PeerAuthorizer::admit`].
     fn answered(&self, _peer: &Hello) {}
 
-    /// The latest start of a peer that this node has seen.
+    /// Returns the latest process start of a peer that this node has seen.
     fn start_seen(&self, _of: NodeId) -> Option<Start> {
         None
     }
 
-    /// Both sides have admitted each other. The connection is used only after this has succeeded.
+    /// Called once both sides have admitted each other. The connection is used only after this has succeeded.
     fn welcome(&self, _peer: &Hello) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }

@@ -1,7 +1,7 @@
-//! The connections that other nodes dial. Their requests go to the handler, and its answers go back.
+//! The inbound connections, which other nodes dial. Their requests go to the handler, and its responses go back.
 //!
-//! Everything that a peer can make this node keep in memory is limited: strangers, connections, requests and their
-//! bytes, and answers that the peer doesn't read.
+//! Everything that a peer can make this node keep in memory is limited: unauthenticated connections, established ones,
+//! requests and their bytes, and responses that the peer doesn't read.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,10 +25,10 @@ use crate::outbox::{Answers, Held};
 use crate::security::Security;
 use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 
-/// The pause after the system could not accept a connection, for example without free file descriptors.
+/// The backoff after a failure to accept a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepts connections as long as it is polled.
+/// Accepts peer connections for as long as this future is polled.
 pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
     let strangers = Arc::new(Semaphore::new(UNAUTHENTICATED_MAX));
     loop {
@@ -130,7 +130,7 @@ async fn serve(
         },
         () = token.cancelled() => "replaced by a newer one, or closed by this node".to_owned(),
     };
-    // Finished answers are still sent, within a time limit of their own.
+    // Responses that are already queued are still sent, within a time limit of their own.
     answers.close();
     token.cancel();
     reason
@@ -155,7 +155,7 @@ impl Service {
                     let (now, timeout) = (Instant::now(), Duration::from_millis(timeout_ms.into()));
                     match timeout.min(CALL_TIMEOUT_MAX).checked_sub(delays.delay(now)) {
                         Some(left) => self.take(id, method, shard, now + left, body),
-                        // If the caller still waits, its clock has stood still, and it can retry.
+                        // If the caller is still waiting, its clock was paused, and the refusal lets it retry.
                         None => self.refuse(id, RefusalCode::Unavailable, "it arrived after its deadline"),
                     }
                 }
@@ -215,12 +215,12 @@ async fn handle(handler: Arc<dyn Handler>, inbound: Inbound, reply: Reply) {
     }
 }
 
-/// The caller of a request.
+/// The [`CallerHandle`] of a request that arrived over a TCP connection.
 struct RemoteCaller {
     id: u64,
     lane: Lane,
     answers: Arc<Answers>,
-    /// The request's part of the connection's limits. It is held until a writer takes the answer.
+    /// The request's permits under the connection's limits. They are held until the writer takes the response.
     held: Mutex<Option<Held>>,
 }
 
@@ -240,7 +240,7 @@ impl RemoteCaller {
 
 impl Caller for RemoteCaller {
     fn send_part(&self, body: Bytes) {
-        // If this part is missing, the caller doesn't know what it was about, as after a lost answer.
+        // An oversized part is dropped. The caller then doesn't learn its outcome, as after a lost response.
         if self.fits(&body) {
             self.answers.push(Frame::Part { id: self.id, body }, None);
         }
@@ -251,7 +251,7 @@ impl Caller for RemoteCaller {
     }
 }
 
-/// The duty to answer a request.
+/// A guard that responds to one request. If it is dropped without a response, it reports the call as lost.
 struct Reply {
     caller: Arc<RemoteCaller>,
     said: bool,
@@ -272,7 +272,7 @@ impl Reply {
         self.say(Frame::Refused { id: self.caller.id, code: refusal.code, message });
     }
 
-    /// Doesn't answer, because nobody waits any longer.
+    /// Sends no response, because the caller has stopped waiting.
     fn forgo(mut self) {
         self.said = true;
         self.caller.free_place();

@@ -1,4 +1,4 @@
-//! What the log says about peers: how long a line may be, and how often it may come.
+//! Limits the length and the rate of log lines about peers.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use crate::limits::{LOG_EVERY, LOG_PEERS_MAX, REFUSAL_TEXT_BYTES_MAX};
 
-/// What a log line is about.
+/// The peer and the kind of event that a log line is about. Each is rate-limited separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Subject {
-    /// Somebody connected to this node.
+    /// An inbound connection from this address was rejected.
     Caller(IpAddr),
     /// This node could not reach another one.
     Unreachable(NodeId),
@@ -20,7 +20,7 @@ pub(crate) enum Subject {
     Refused(NodeId),
 }
 
-/// Decides which lines may be logged now: one for each subject in [`LOG_EVERY`].
+/// A rate limiter for log lines, which allows one per subject in each [`LOG_EVERY`].
 #[derive(Default)]
 pub(crate) struct Notices {
     last: Mutex<HashMap<Subject, Instant>>,
@@ -47,7 +47,7 @@ impl Notices {
     }
 }
 
-/// Makes a text from or for a peer fit into one log line: without control characters, and with at most
+/// Makes a text from or for a peer safe for one log line: replaces its control characters, and truncates it to
 /// [`REFUSAL_TEXT_BYTES_MAX`].
 pub(crate) fn clean(text: &str) -> String {
     let mut end = text.len().min(REFUSAL_TEXT_BYTES_MAX);

@@ -1,8 +1,8 @@
-//! Frames wait here for the socket of a connection, and it is decided here whether a call was ever sent.
+//! The queues in which frames wait for a connection's socket. They also decide whether a call counts as sent.
 //!
-//! [`Calls`] belongs to a connection that this node dialled, and [`Answers`] to one that it serves. A writer takes
-//! their frames in rounds. Neither knows about sockets. So every race is decided here, under one lock, and can be
-//! tested without sockets.
+//! [`CallQueue`] belongs to a connection that this node dialled, and [`ResponseQueue`] to one that it serves. A writer
+//! takes their frames in batches. Neither knows about sockets. So every race is decided here, under one lock, and can
+//! be tested without sockets.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -21,25 +21,25 @@ use crate::limits::{
 };
 use crate::links::{CallError, OnPart};
 
-/// The part of its connection's limits that a served request takes.
+/// The permits that an inbound request holds under its connection's limits on requests and bytes.
 pub(crate) struct Held {
     pub _request: OwnedSemaphorePermit,
     pub _bytes: OwnedSemaphorePermit,
 }
 
-/// Frames for a writer.
+/// A queue of frames that a connection's writer drains.
 pub(crate) trait Outbox: Send + Sync + 'static {
-    /// Moves frames into `round`: up to [`WRITE_ROUND_BYTES`], but at least one if there is any. From then on they
+    /// Moves frames into `batch`: up to [`WRITE_BATCH_BYTES`], but at least one if there is any. From then on they
     /// count as sent. Returns false once the outbox is closed and empty.
     fn drain(&self, round: &mut Vec<Frame>) -> bool;
 
-    /// Notified whenever there is a frame to take, or when the outbox is closed.
+    /// Returns the signal that is notified whenever there is a frame to take, or when the outbox is closed.
     fn wake(&self) -> &Notify;
 }
 
 type Outcome = Result<Bytes, CallError>;
 
-/// The calls of a connection that this node dialled.
+/// The queued and the sent calls of a connection that this node dialled.
 #[derive(Default)]
 pub(crate) struct Calls {
     state: Mutex<CallsState>,
@@ -49,13 +49,13 @@ pub(crate) struct Calls {
 #[derive(Default)]
 struct CallsState {
     next_id: u64,
-    /// Calls that were not given to the socket, by id. That is the order in which they were made.
+    /// The calls that the writer has not taken yet. Their ids are in the order in which they were made.
     waiting: BTreeMap<u64, QueuedCall>,
     waiting_bytes: usize,
-    /// Calls that were given to the socket and are not answered.
+    /// The calls that the writer has taken, and that await their response.
     sent: HashMap<u64, CallWaiter>,
     work_done: u64,
-    /// `None` if the requests get no stamps.
+    /// The clock for the requests' timestamps, or `None` if this traffic class has none.
     stamps: Option<Stamps>,
     /// Why the connection ended, once it has.
     closed: Option<String>,
@@ -69,7 +69,7 @@ struct QueuedCall {
     waiter: CallWaiter,
 }
 
-/// The one who waits for the outcome of a call.
+/// The channel and the callback through which a caller gets the result of its call.
 struct CallWaiter {
     outcome: oneshot::Sender<Outcome>,
     on_part: Option<OnPart>,
@@ -86,8 +86,8 @@ impl Calls {
         self.state.lock()
     }
 
-    /// Queues a call and waits for its outcome, until `deadline` at the latest. Dropping the future forgets the call,
-    /// and if the call was still waiting, it is never sent.
+    /// Queues a call and waits for its result, until `deadline` at the latest. Dropping the future cancels the call,
+    /// and if it was still queued, it is never sent.
     pub async fn call(
         self: Arc<Self>,
         method: u8,
@@ -108,7 +108,7 @@ impl Calls {
                 Err(CallError::NotSent("its time was over before the connection could take it".to_owned()))
             }
             Some(Forgotten::Sent) => Err(CallError::TimedOut),
-            // The outcome arrived between the timer and the lock.
+            // The result arrived after the timer fired, but before the lock was taken.
             None => receiver.try_recv().unwrap_or(Err(CallError::TimedOut)),
         }
     }
@@ -142,8 +142,7 @@ impl Calls {
         state.sent.remove(&id).map(|_| Forgotten::Sent)
     }
 
-    /// The peer's answer to a call. If nobody waits for the call any longer, or it was never sent, the answer is
-    /// ignored.
+    /// Completes a call with the peer's response or error. It is ignored if the call was cancelled or never sent.
     pub fn settle(&self, id: u64, outcome: Outcome) {
         let mut state = self.state();
         let waiter = state.sent.remove(&id);
@@ -151,12 +150,12 @@ impl Calls {
         state.work_done += (CALL_WORK_BYTES + bytes) as u64;
         drop(state);
         if let Some(waiter) = waiter {
-            // The caller may be gone by now. Then nobody needs the answer.
+            // The caller may have stopped waiting, in which case the result is dropped.
             let _ = waiter.outcome.send(outcome);
         }
     }
 
-    /// A part of the answer to a call. Parts that nobody asked for are ignored.
+    /// Delivers a part of a call's response. It is ignored if the caller has set no callback for parts.
     pub fn part(&self, id: u64, body: Bytes) {
         let mut state = self.state();
         let on_part = state.sent.get(&id).and_then(|waiter| waiter.on_part.clone());
@@ -167,14 +166,15 @@ impl Calls {
         }
     }
 
-    /// The peer has found a stamp late, by this bound of the clock.
+    /// Advances the clock for timestamps to `bound_ms`, which the peer has reported after a late timestamp.
     pub fn catch_up(&self, bound_ms: u64) {
         if let Some(stamps) = &mut self.state().stamps {
             stamps.catch_up(bound_ms, Instant::now());
         }
     }
 
-    /// The connection has ended: waiting calls were not sent, and sent ones are lost. The first reason stays.
+    /// Fails all calls because the connection has ended: queued ones as not sent, and sent ones as lost. Only the first
+    /// `reason` is kept.
     pub fn close(&self, reason: &str) {
         let mut state = self.state();
         if state.closed.is_some() {
@@ -198,17 +198,17 @@ impl Calls {
         self.state().closed.is_none()
     }
 
-    /// See [`NodeLinks::work_done`](crate::NodeLinks::work_done).
+    /// See [`NodeLinks::bytes_completed`](crate::NodeLinks::bytes_completed).
     pub fn work_done(&self) -> u64 {
         self.state().work_done
     }
 
-    /// The number of calls so far.
+    /// Returns the number of calls so far.
     pub fn count(&self) -> u64 {
         self.state().next_id
     }
 
-    /// Closes the connection, unless a call waits or is unanswered. Returns whether it did.
+    /// Closes the connection, unless a call is queued or awaits its response. Returns whether it was idle.
     pub fn close_if_idle(&self, reason: &str) -> bool {
         let mut state = self.state();
         let idle = state.waiting.is_empty() && state.sent.is_empty();
@@ -243,7 +243,7 @@ impl Outbox for Calls {
             }
             bytes += call.body.len();
             state.sent.insert(id, call.waiter);
-            // Rounded up, so that the peer doesn't give up before the caller does.
+            // Round up, so that the peer doesn't give up before the caller does.
             let timeout_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
             let (method, shard, body) = (call.method, call.shard, call.body);
             round.extend(state.stamps.as_mut().and_then(|stamps| stamps.next(now)).map(|ms| Frame::Stamp { ms }));
@@ -262,7 +262,7 @@ enum Forgotten {
     Sent,
 }
 
-/// The entry of a call in the state. It is removed when the future of the call is dropped.
+/// A guard that removes a call from the queue when the call's future is dropped.
 struct Slot<'a> {
     calls: &'a Calls,
     id: u64,
@@ -274,7 +274,7 @@ impl Drop for Slot<'_> {
     }
 }
 
-/// The answers of a connection that this node serves.
+/// The queue of responses on a connection that this node serves.
 #[derive(Default)]
 pub(crate) struct Answers {
     state: Mutex<AnswersState>,
@@ -285,8 +285,8 @@ pub(crate) struct Answers {
 
 #[derive(Default)]
 struct AnswersState {
-    /// Each answer has its part of the connection's limits. The part is free once a writer takes the answer, which is
-    /// before the peer can know.
+    /// The queued responses, each with its request's permits. Those are released when the writer takes the response, so
+    /// they are free before the peer can see it.
     waiting: VecDeque<(Frame, Option<Held>)>,
     waiting_bytes: usize,
     closed: bool,
@@ -295,7 +295,7 @@ struct AnswersState {
 
 impl Answers {
     fn state(&self) -> MutexGuard<'_, AnswersState> {
-        // See `Calls::state`.
+        // See `CallQueue::state`.
         self.state.lock()
     }
 
@@ -306,7 +306,7 @@ impl Answers {
         }
         if state.waiting_bytes + frame.body().len() > WAITING_ANSWER_BYTES_MAX {
             // It is too late to refuse the request instead. The connection must end, and the caller then knows that the
-            // answer is lost.
+            // response is lost.
             state.overflowed = true;
             state.closed = true;
             state.waiting.clear();
@@ -318,7 +318,8 @@ impl Answers {
         self.wake.notify_one();
     }
 
-    /// Waits until fewer than [`WAITING_ANSWERS_MAX`] frames wait. Only the reader of the connection may wait here.
+    /// Waits until fewer than [`QUEUED_RESPONSES_MAX`] frames are queued. Only the reader of the connection may wait
+    /// here.
     pub async fn room(&self) {
         while self.is_full() {
             self.room.notified().await;
@@ -330,7 +331,7 @@ impl Answers {
         state.waiting.len() >= WAITING_ANSWERS_MAX && !state.closed
     }
 
-    /// Accepts no more frames. Waiting ones may still be written.
+    /// Stops accepting frames. Those that are queued may still be written.
     pub fn close(&self) {
         self.state().closed = true;
         self.wake.notify_one();

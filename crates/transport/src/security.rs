@@ -1,4 +1,4 @@
-//! How peers prove who they are: with a shared secret, or with certificates of a common authority.
+//! How peers authenticate: with a shared secret, or with certificates from a common CA.
 //!
 //! The input is a secret or PEM texts, and the result is what the handshake needs. Which nodes may join is decided
 //! elsewhere.
@@ -22,12 +22,12 @@ use crate::limits::SECRET_BYTES_MIN;
 #[derive(Clone)]
 pub enum Security {
     /// Both sides prove that they know the secret, with HMAC-SHA256 over new nonces and both Hellos. Connections are
-    /// not encrypted, and not protected against somebody who can change packets on their way. Use it on loopback and in
-    /// trusted networks.
+    /// not encrypted, and not protected against an attacker who can modify packets in transit. Use it on loopback and
+    /// in trusted networks.
     Hmac {
-        /// At least [`SECRET_BYTES_MIN`] bytes.
+        /// The shared secret, of at least [`SECRET_BYTES_MIN`] bytes.
         secret: Vec<u8>,
-        /// Peers may prove this secret instead, so that the secret can be changed node by node.
+        /// A second secret that peers may use instead, so that the secret can be rotated one node at a time.
         accepted: Option<Vec<u8>>,
     },
     /// TLS 1.3 with certificates on both sides.
@@ -54,12 +54,12 @@ impl fmt::Debug for Security {
     }
 }
 
-/// The certificate of a node, and the authority that it trusts.
+/// The mutual TLS configuration of a node: its certificate, and the CA that it trusts.
 ///
-/// Each side verifies the other. The peer's chain must lead to the authority. It must be valid now and for this use
-/// (extended key usage, if present, must allow server *and* client authentication). The certificate must have the DNS
-/// name `node-N.onceward`, where N is the node in the peer's Hello. Revocation lists are not read: to revoke a
-/// certificate, replace the authority.
+/// Each side verifies the other. The peer's chain must lead to the CA. It must be valid now and for this use (extended
+/// key usage, if present, must allow server *and* client authentication). The certificate must have the DNS name
+/// `node-N.onceward`, where N is the node in the peer's Hello. Revocation lists are not read: to revoke a certificate,
+/// replace the CA.
 #[derive(Clone)]
 pub struct Tls(Arc<ArcSwap<Sides>>);
 
@@ -69,8 +69,8 @@ struct Sides {
 }
 
 impl Tls {
-    /// Takes PEM texts: this node's certificate chain (with its own certificate first), its private key, and the
-    /// authority or authorities that sign the nodes' certificates.
+    /// Builds the configuration from PEM texts: this node's certificate chain (with its own certificate first), its
+    /// private key, and the CAs that sign the nodes' certificates.
     pub fn from_pem(chain: &[u8], key: &[u8], authority: &[u8]) -> Result<Tls, TransportError> {
         let chain = certificates(chain, "certificate chain")?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| tls(format!("private key: {error}")))?;
@@ -86,7 +86,7 @@ impl Tls {
         }))))
     }
 
-    /// Makes this and its clones use the certificates of `newer` for all further connections.
+    /// Makes this configuration and its clones use the certificates of `newer` for all further connections.
     pub fn replace(&self, newer: &Tls) {
         self.0.store(newer.0.load_full());
     }
@@ -144,12 +144,12 @@ fn tls(error: impl fmt::Display) -> TransportError {
     TransportError::Tls(error.to_string())
 }
 
-/// The DNS name that a node's certificate must have.
+/// Returns the DNS name that a node's certificate must have.
 pub(crate) fn certificate_name(node: NodeId) -> ServerName<'static> {
     ServerName::try_from(format!("node-{node}.onceward")).expect("letters, digits and hyphens make a DNS name")
 }
 
-/// Whether a verified certificate belongs to this node.
+/// Checks that a verified certificate has the DNS name of `node`.
 pub(crate) fn certificate_is_of(certificate: &CertificateDer<'_>, node: NodeId) -> Result<(), rustls::Error> {
     rustls::client::verify_server_name(&ParsedCertificate::try_from(certificate)?, &certificate_name(node))
 }

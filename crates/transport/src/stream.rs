@@ -1,7 +1,7 @@
-//! The two ends of an established connection: a reader that cuts bytes into frames, and a writer that empties an
+//! The two halves of an established connection: a reader that splits bytes into frames, and a writer that drains an
 //! outbox.
 //!
-//! Both return a sentence that says why they ended. Neither knows what the frames mean.
+//! When they stop, both return the reason as text. Neither knows what the frames mean.
 
 use std::io;
 use std::pin::Pin;
@@ -20,14 +20,15 @@ use crate::outbox::Outbox;
 pub(crate) type ReadHalf = Box<dyn AsyncRead + Send + Unpin>;
 pub(crate) type WriteHalf = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// Reads frames. A peer that sends nothing for `dead_after` is dead.
+/// Reads frames from a connection. It fails if the peer sends nothing for `dead_after`.
 pub(crate) struct FrameReader {
     half: ReadHalf,
     received: BytesMut,
     decoder: FrameDecoder,
     heard: Instant,
     dead_after: Duration,
-    /// Fires at `heard + dead_after` or before. It is only moved when it fires, so that a frame costs no timer.
+    /// A timer that fires at `last_received + dead_after` or earlier. It is reset only when it fires, so that a frame
+    /// costs no timer operation.
     watch: Pin<Box<Sleep>>,
 }
 
@@ -43,7 +44,7 @@ impl FrameReader {
         }
     }
 
-    /// The next frame, or the reason why there are no more. Dropping the future loses nothing.
+    /// Returns the next frame, or the reason why the connection ended. This is cancel-safe.
     pub async fn next(&mut self) -> Result<Frame, String> {
         loop {
             if let Some(frame) = self.decoder.next(&mut self.received).map_err(|error| format!("it sent {error}"))? {
@@ -71,11 +72,11 @@ impl FrameReader {
     }
 }
 
-/// Writes the frames of the outbox until that is closed and empty. Each round ends with one flush.
+/// Writes the frames of the outbox until that is closed and empty. Each batch ends with one flush.
 pub(crate) struct FrameWriter<O> {
     pub half: WriteHalf,
     pub outbox: Arc<O>,
-    /// How often to ask for a sign of life, on the side that does so.
+    /// The interval of keep-alive pings, which only the dialling side sends.
     pub ping_every: Option<Duration>,
     pub dead_after: Duration,
 }
@@ -107,9 +108,9 @@ impl<O: Outbox> FrameWriter<O> {
             }
             tokio::select! {
                 biased;
-                // Let other tasks that are ready to call go first, so that a round can take more than one frame. With
-                // echoing handlers and 16 or more callers, this cut the CPU time of a call to a third. A single caller
-                // takes 8 µs more.
+                // Yield to other tasks that are about to make a call, so that a batch can take more than one frame.
+                // With echoing handlers and 16 or more callers, this reduces the CPU time of a call to a third. A
+                // single caller takes 8 µs more.
                 () = self.outbox.wake().notified() => tokio::task::yield_now().await,
                 () = tick(ping.as_mut()) => round.push(Frame::Ping),
             }
@@ -124,8 +125,8 @@ async fn tick(interval: Option<&mut Interval>) {
     }
 }
 
-/// Writes one round: heads and small bodies together from `buffer`, and large bodies from where they are. Then it
-/// flushes once.
+/// Writes one batch of frames and flushes once. Heads and small bodies are copied into `buffer`, and large bodies are
+/// written directly.
 async fn write(half: &mut WriteHalf, buffer: &mut BytesMut, round: &mut Vec<Frame>) -> io::Result<()> {
     for frame in round.iter() {
         frame.encode_head(buffer);

@@ -22,10 +22,10 @@ use crate::listen;
 use crate::notices::Notices;
 use crate::security::Security;
 
-/// How to reach the other nodes, and how they reach this one.
+/// The configuration of a node's TCP links: its listen address, its peers, and how they authenticate.
 #[derive(Clone)]
 pub struct TcpConfig {
-    /// Port 0 takes a free port. See [`TcpLinks::local_addr`].
+    /// The address to listen on. Port 0 picks a free port: see [`TcpLinks::local_addr`].
     pub listen: SocketAddr,
     /// `host:port` of each node. An entry for this node itself is ignored.
     pub peers: BTreeMap<NodeId, String>,
@@ -33,7 +33,7 @@ pub struct TcpConfig {
     pub timing: Timing,
 }
 
-/// The links of one node. Dropping this stops them at once, without the orderly end of [`NodeLinks::stop`].
+/// The TCP links of one node. Dropping this stops them at once, without the graceful shutdown of [`NodeLinks::stop`].
 pub struct TcpLinks {
     shared: Arc<LinkContext>,
     local: SocketAddr,
@@ -71,7 +71,7 @@ impl TcpLinks {
         Ok(links)
     }
 
-    /// The address at which peers can reach this node.
+    /// Returns the address on which this node listens for peers.
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }

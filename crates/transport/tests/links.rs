@@ -1,4 +1,4 @@
-//! The links of whole nodes over loopback, as a caller, a handler and a doorkeeper see them.
+//! Tests of complete nodes' links over loopback, as a caller, a handler and an authorizer see them.
 
 // clippy.toml allows unwrap only in test functions, and everything here is for tests.
 #![allow(clippy::unwrap_used)]
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Admits peers with the same cluster id, if `also` allows it, too.
+/// An authorizer that admits peers with the same cluster id, unless `also` holds a refusal.
 struct Door {
     hello: Hello,
     also: Mutex<Result<(), String>>,
@@ -59,7 +59,7 @@ impl Doorkeeper for Door {
     }
 }
 
-/// Becomes the next generation during its first handshake.
+/// An authorizer whose node changes to the next generation during its first handshake.
 struct Changing(Mutex<Hello>);
 
 impl Changing {
@@ -84,7 +84,8 @@ const REFUSE: u8 = 2;
 const PANIC: u8 = 3;
 const NEVER: u8 = 4;
 const HOLD: u8 = 5;
-/// Answers the first byte at once, and the rest when it is told to. It holds no place meanwhile.
+/// A method that sends the first byte as a part at once, and the rest when the test releases it. It holds no permit
+/// meanwhile.
 const PARTS: u8 = 6;
 
 #[derive(Default)]
@@ -148,7 +149,7 @@ fn any_port() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-/// Node 1 dials node 2, which serves.
+/// Two test nodes, of which node 1 dials and node 2 serves.
 struct Pair {
     one: Arc<TcpLinks>,
     two: Arc<TcpLinks>,
@@ -260,7 +261,7 @@ async fn a_part_comes_before_the_rest_and_what_waits_without_a_place_refuses_nob
     let pair = connected_pair().await;
     let parts = Arc::new(Mutex::new(Vec::new()));
     let mut calls = Vec::new();
-    // A call has a place until its handler runs, so all at once could be too many.
+    // A call holds a permit until its handler runs, so sending all at once could exceed the limit.
     while calls.len() < CALLS {
         calls.extend((calls.len()..CALLS).take(INBOUND_REQUESTS_MAX / 2).map(|_| {
             let parts = parts.clone();
@@ -312,7 +313,7 @@ async fn a_node_of_another_cluster_is_told_why_it_is_kept_out() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_doorkeeper_may_change_its_mind_in_both_directions() {
     let pair = connected_pair().await;
-    // The listener asks its doorkeeper once more before it serves, and an answer shows that it has.
+    // The listener consults its authorizer once more before it serves, and a response shows that it has.
     assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()));
     *pair.door_two.also.lock().unwrap() = Err("replaced".to_owned());
     assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()), "who is in stays in until dropped");
@@ -331,7 +332,7 @@ async fn calls_resume_when_a_peer_restarts_and_when_it_moves() {
     let pair = connected_pair().await;
     let address = pair.two.local_addr();
     pair.two.stop().await;
-    // Check the data lane: `connected` is already false if only the other lane is down.
+    // Check the data connection, because `connected` is already false if only another one is down.
     eventually("gone", || pair.one.peer_hello(NodeId(2)).is_none()).await;
     let gone = pair.call(Lane::Data, ECHO, b"").await;
     assert!(matches!(gone, Err(CallError::NotSent(_))), "{gone:?}");
@@ -351,7 +352,7 @@ async fn calls_resume_when_a_peer_restarts_and_when_it_moves() {
     pair.stop().await;
 }
 
-/// An authority for certificates of nodes.
+/// A CA that issues node certificates.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -362,7 +363,7 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// The security of a node whose certificate is from this authority, and which trusts `trusted`.
+    /// Returns the mTLS setting of a node whose certificate is from this CA, and which trusts `trusted`.
     fn node(&self, node: u16, trusted: &Authority) -> Security {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new([format!("node-{node}.onceward")]).unwrap();
@@ -439,7 +440,7 @@ async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
     }
 }
 
-/// Forwards connections to `target`. What their diallers send waits while the returned lock is held for writing.
+/// Starts a TCP proxy to `target`. It delays what the diallers send while the returned lock is held for writing.
 async fn proxy(target: SocketAddr) -> (SocketAddr, Arc<RwLock<()>>) {
     let (listener, lock) = (TcpListener::bind(any_port()).await.unwrap(), Arc::new(RwLock::new(())));
     let (address, hold) = (listener.local_addr().unwrap(), lock.clone());
@@ -467,7 +468,7 @@ async fn a_delay_counts_against_the_timeout_of_a_call_but_not_on_the_lanes_of_ra
     let (address, hold) = proxy(two.local_addr()).await;
     let one = start(&Door::new(1, 9, 1), &Arc::default(), secret(SECRET), any_port(), &[(2, address)]).await;
     eventually("connected", || one.connected(NodeId(2))).await;
-    // The listener can't see a delay that is shorter than its handshake was.
+    // The listener can't detect a delay that is shorter than its handshake took.
     let unseen = began.elapsed();
 
     let held = hold.write().await;

@@ -25,32 +25,34 @@ use url::Url;
 use super::{Contents, Files, NewFile, Parts, http::Connector};
 use crate::Error;
 
-/// Files are sent in parts of this size, one at a time. S3 takes 10,000 parts, so a shard's file may have 156 GiB.
+/// Files are uploaded in parts of this size, one at a time. S3 allows 10,000 parts, so a shard's file can have up to
+/// 156 GiB.
 const PART_BYTES: usize = 16 << 20;
-/// A request that fails is repeated until this time is over, so a store can restart meanwhile.
+/// A failed request is retried for this long, which gives the S3 server time to restart.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How to reach an S3 store. This has no `Debug`, because it contains a secret.
+/// The connection settings for S3. They don't implement `Debug`, because they contain a secret.
 #[derive(Clone, Default)]
 pub struct S3 {
-    /// The default is Amazon's.
+    /// The URL of the S3 server. The default is Amazon's.
     pub endpoint: Option<String>,
     pub region: Option<String>,
-    /// A PEM file with CAs besides the public and the system's ones.
+    /// A PEM file with CAs to trust in addition to the public ones and the system's.
     pub ca: Option<PathBuf>,
     pub access_key_id: Option<String>,
     pub secret_access_key: Option<String>,
     pub session_token: Option<String>,
-    /// Without keys, the role of the pod, container or machine is used. Nothing else leads to a metadata service.
+    /// Whether to use the role of the pod, container or machine if no keys are set. A metadata service is contacted
+    /// only in that case.
     pub role: bool,
     /// The URL of an HTTP or SOCKS5 proxy.
     pub proxy: Option<String>,
-    /// The bucket's name is in the host instead of the path.
+    /// Whether the bucket's name goes into the host name instead of the path.
     pub virtual_hosted: bool,
 }
 
 impl S3 {
-    /// Reads the variables of the settings `backup.s3_*`, or else those that Amazon's tools read.
+    /// Reads the environment variables of the `backup.s3_*` settings, and falls back to the standard `AWS_*` variables.
     pub fn from_env() -> S3 {
         // A value that comes from a file often ends with a line break.
         let read = |name: &&str| env::var(name).ok().map(|value| value.trim().to_owned()).filter(|it| !it.is_empty());
@@ -68,7 +70,8 @@ impl S3 {
         }
     }
 
-    /// The library panics on values that don't fit into a URL or a header, so they are checked here.
+    /// Validates the settings and returns a client builder. `object_store` would panic on values that are invalid in a
+    /// URL or a header.
     fn builder(&self, bucket: &str) -> Result<AmazonS3Builder, &'static str> {
         let is_printable = |text: &String| text.bytes().all(|byte| byte.is_ascii_graphic());
         if !self.access_key_id.iter().chain(&self.session_token).all(is_printable) {
@@ -77,7 +80,7 @@ impl S3 {
         let mut builder = match (&self.access_key_id, &self.secret_access_key) {
             (Some(id), Some(secret)) => AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(secret),
             (None, None) if self.role => AmazonS3Builder::from_env(),
-            // Without this, the library would ask the machine's metadata service.
+            // Without this error, `object_store` would query the machine's metadata service.
             _ => {
                 return Err("there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
                             ONCEWARD_BACKUP__S3_ROLE=true for the role of this pod or machine");
@@ -112,7 +115,7 @@ fn is_name(text: &str) -> bool {
 #[derive(Clone)]
 pub(super) struct Bucket {
     store: AmazonS3,
-    /// It sends a checksum with each upload, which a bucket with Object Lock demands.
+    /// A client that sends a checksum with each upload, which a bucket with Object Lock requires.
     summing: AmazonS3,
     refuses_checksums: Arc<AtomicBool>,
     name: String,
@@ -120,7 +123,7 @@ pub(super) struct Bucket {
 }
 
 impl Bucket {
-    /// `location` is `bucket` or `bucket/prefix`.
+    /// Creates the clients for `location`, which is `bucket` or `bucket/prefix`.
     pub(super) fn open(location: &str, s3: &S3) -> Result<Bucket, Error> {
         let refused = |why: &dyn std::fmt::Display| Error::Refused(format!("s3://{location}: {why}"));
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
@@ -133,7 +136,7 @@ impl Bucket {
         let proxy = s3.proxy.as_deref().map(|url| Proxy::parse(url).ok_or_else(no_proxy)).transpose()?;
         let connector = Connector::new(s3.ca.as_deref(), proxy).map_err(|why| refused(&why))?;
         let retry = RetryConfig { max_retries: 1_000, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-        // Not every store has the call that deletes several objects.
+        // Not every S3 server supports bulk deletes.
         let builder = builder.with_http_connector(connector).with_retry(retry).with_disable_bulk_delete(true);
         let summing =
             builder.clone().with_checksum_algorithm(Checksum::SHA256).build().map_err(|error| refused(&error))?;
@@ -141,7 +144,8 @@ impl Bucket {
         Ok(Bucket { store, summing, refuses_checksums: Arc::default(), name: name.to_owned(), prefix })
     }
 
-    /// Sends the first part of a file, with a checksum unless the store has refused those.
+    /// Sends the first request of an upload with a checksum. If the server rejects checksums, it retries without one,
+    /// and later uploads omit it too.
     async fn begin_upload<T, F: Future<Output = object_store::Result<T>>>(
         &self,
         send: impl Fn(AmazonS3) -> F,
@@ -161,7 +165,7 @@ impl Bucket {
         }
     }
 
-    /// Returns the parts of a file from an offset on, or `None` if there is no such file.
+    /// Streams a file from the byte offset `from`. Returns `None` if the file doesn't exist.
     async fn download(&self, path: &Path, from: u64) -> Result<Option<Parts>, Error> {
         let options = GetOptions { range: (from > 0).then_some(GetRange::Offset(from)), ..GetOptions::default() };
         let (bucket, path) = (self.clone(), path.clone());
@@ -220,13 +224,14 @@ impl Files for Bucket {
     }
 }
 
-/// The library resumes a download only within [`RETRY_TIMEOUT`] of its start. This does so at any time.
+/// A download that resumes after a broken connection at any time. `object_store` itself resumes only within
+/// [`RETRY_TIMEOUT`] of the start.
 struct Download {
     bucket: Bucket,
     path: Path,
     parts: Parts,
     offset: u64,
-    /// How often the connection has broken since the last byte.
+    /// The number of connection failures since the last byte arrived.
     breaks: u8,
 }
 
@@ -256,11 +261,11 @@ struct Upload {
     path: Path,
     unsent: Vec<Bytes>,
     unsent_bytes: usize,
-    /// A file that is smaller than a part needs none.
+    /// The multipart upload, which is started only once the file fills a part.
     multipart: Multipart,
 }
 
-/// An upload in parts, while it is open.
+/// A multipart upload in progress, if there is one. It is aborted on drop.
 struct Multipart(Option<Box<dyn MultipartUpload>>);
 
 impl Upload {
@@ -306,7 +311,7 @@ impl Upload {
 impl NewFile for Upload {
     async fn write(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         while !bytes.is_empty() {
-            // Some stores want all parts but the last to have the same size.
+            // Some S3 servers require all parts but the last to have the same size.
             let fitting = bytes.split_to(bytes.len().min(PART_BYTES - self.unsent_bytes));
             self.unsent_bytes += fitting.len();
             self.unsent.push(fitting);
@@ -323,7 +328,7 @@ impl NewFile for Upload {
 }
 
 impl Drop for Multipart {
-    /// A store keeps the parts of an upload until it is completed or aborted.
+    /// Aborts an unfinished upload, because S3 keeps its parts until it is completed or aborted.
     fn drop(&mut self) {
         if let (Some(mut multipart), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
             runtime.spawn(async move { multipart.abort().await });

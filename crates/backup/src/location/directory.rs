@@ -1,4 +1,4 @@
-//! Backups in a directory. Only their owner may read them.
+//! Backups in a local directory. Their files are readable only by the owner.
 
 use std::{
     io::{self, ErrorKind},
@@ -26,7 +26,7 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Error + '_ {
     move |error| Error::Store { location: path.display().to_string(), detail: error.to_string() }
 }
 
-/// A backup may be deleted while somebody looks at it.
+/// Turns a `NotFound` error into `None`, because a backup may be deleted while it is being read.
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -38,7 +38,7 @@ async fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(if path.as_os_str().is_empty() { Path::new(".") } else { path }).await?.sync_all().await
 }
 
-/// Makes a directory and those above it, durably.
+/// Creates a directory and its missing parents, and syncs them to disk.
 async fn make_directory(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|above| !above.as_os_str().is_empty() && !above.exists()).count();
     DirBuilder::new().recursive(true).mode(0o700).create(path).await?;
@@ -91,7 +91,7 @@ impl Files for Directory {
         let folder = self.0.join(folder);
         let path = folder.join(name);
         if_found(fs::remove_file(&path).await).map_err(failed(&path))?;
-        // This fails while the folder has other files.
+        // Removing the folder fails as long as it contains other files.
         if fs::remove_dir(&folder).await.is_err() {
             if_found(sync_directory(&folder).await).map_err(failed(&folder))?;
         }
@@ -102,7 +102,7 @@ impl Files for Directory {
 struct PartFile {
     file: File,
     folder: PathBuf,
-    /// The file has this name until it is finished.
+    /// The temporary path of the file until it is finished.
     part: PathBuf,
     path: PathBuf,
     unsynced_bytes: usize,

@@ -32,14 +32,14 @@ use tokio::{net::TcpStream, time::timeout};
 use tower::Service;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A store has this long to take a request and begin its answer, and again for each further part of the answer.
+/// The timeout for sending a request and receiving the response headers, and again for each frame of the response body.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
 pub(super) struct Connector(Client<HttpsConnector<Dialer>, HttpRequestBody>);
 
 impl Connector {
-    /// The client trusts the usual CAs, and those in the file `ca`.
+    /// Creates a client that trusts the default CAs and those in the file `ca`.
     pub(super) fn new(ca: Option<&Path>, proxy: Option<Proxy>) -> Result<Connector, String> {
         let tls = Trust::Usual.client_with_file("its CAs", ca)?;
         let mut tcp = connect::HttpConnector::new();
@@ -69,7 +69,7 @@ impl Service<Uri> for Dialer {
         let (Dialer { mut tcp, proxy }, host) = (self.clone(), to.host().unwrap_or_default().to_owned());
         Box::pin(async move {
             let Some(proxy) = proxy.filter(|_| !is_of_this_machine(&host)) else { return Ok(tcp.call(to).await?) };
-            // A tunnel without a port leads to 443.
+            // Give the port explicitly, because a tunnel defaults to 443.
             let port = to.port_u16().unwrap_or(if to.scheme_str() == Some("http") { 80 } else { 443 });
             let tunnel = timeout(CONNECT_TIMEOUT, proxy.tunnel(format!("https://{host}:{port}").parse()?)).await?;
             Ok(TokioIo::new(tunnel.map_err(|error| format!("the proxy {proxy:?}: {error}"))?))
@@ -77,7 +77,8 @@ impl Service<Uri> for Dialer {
     }
 }
 
-/// The services that know a machine's role have such addresses. A proxy would get its own role from them.
+/// Returns whether `host` is in an address range of the cloud metadata services. These requests must bypass the proxy,
+/// which would get the credentials of its own machine.
 fn is_of_this_machine(host: &str) -> bool {
     match host.trim_matches(['[', ']']).parse() {
         Ok(IpAddr::V4(address)) => address.is_link_local(),
@@ -97,7 +98,7 @@ impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let answer = timeout(SILENCE_MAX, self.0.request(request)).await;
         let answer = answer.map_err(|error| failure(HttpErrorKind::Timeout, &error))?;
-        // The library repeats requests after errors of both kinds, and all of ours are safe to repeat.
+        // `object_store` retries after both kinds of error, and all our requests are safe to retry.
         let answer = answer.map_err(|error| {
             failure(if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request }, &error)
         })?;
@@ -114,7 +115,7 @@ fn timed(body: Incoming) -> HttpResponseBody {
     })))
 }
 
-/// The client's own message lacks the causes.
+/// Converts an error, and appends its chain of causes, which the HTTP client's own message omits.
 fn failure(kind: HttpErrorKind, error: &(dyn Error + 'static)) -> HttpError {
     let causes: Vec<String> = successors(Some(error), |&error| error.source()).map(ToString::to_string).collect();
     HttpError::new(kind, io::Error::other(causes.join(": ")))

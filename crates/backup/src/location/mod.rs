@@ -1,4 +1,4 @@
-//! A location keeps backups, each in a folder of its own. It is a directory, or a prefix in an S3 bucket.
+//! A backup location is a directory, or a prefix in an S3 bucket. It holds each backup in a separate folder.
 
 mod bucket;
 mod directory;
@@ -19,26 +19,27 @@ pub struct Location {
     pub(crate) files: Arc<dyn Files>,
 }
 
-/// The parts of a file, in order.
+/// A file's contents as a stream of byte chunks.
 pub(crate) type Parts = BoxStream<'static, Result<Bytes, Error>>;
 
-/// What a folder contains.
+/// The subfolders and files of a folder.
 #[derive(Default)]
 pub(crate) struct Contents {
     pub folders: Vec<String>,
-    /// The size of each file.
+    /// The size in bytes of each file, by name.
     pub files: BTreeMap<String, u64>,
 }
 
-/// The empty name of a folder means the location itself.
+/// The file operations that backups need from a directory or a bucket. An empty folder name means the root of the
+/// location.
 #[async_trait]
 pub(crate) trait Files: Send + Sync {
-    /// A folder that doesn't exist is empty.
+    /// Lists a folder. One that doesn't exist is listed as empty.
     async fn list(&self, folder: &str) -> Result<Contents, Error>;
-    /// Returns `None` if there is no such file.
+    /// Opens a file for reading. Returns `None` if it doesn't exist.
     async fn read(&self, folder: &str, name: &str) -> Result<Option<Parts>, Error>;
     async fn create(&self, folder: &str, name: &str) -> Result<Box<dyn NewFile>, Error>;
-    /// A file that is gone already is no error. The folder goes with its last file.
+    /// Deletes a file, and succeeds if it doesn't exist. Deleting a folder's last file also deletes the folder.
     async fn remove(&self, folder: &str, name: &str) -> Result<(), Error>;
 }
 
@@ -51,7 +52,7 @@ pub(crate) trait NewFile: Send {
 }
 
 impl Location {
-    /// Takes a directory or `s3://bucket/prefix`. Nothing is read or written yet.
+    /// Opens the location `to`, which is a directory path or `s3://bucket/prefix`. Nothing is read or written yet.
     pub fn open(to: &str, s3: &S3) -> Result<Location, Error> {
         let files: Arc<dyn Files> = match to.strip_prefix("s3://") {
             Some(rest) => Arc::new(bucket::Bucket::open(rest, s3)?),
@@ -63,7 +64,7 @@ impl Location {
         Ok(Location { shown: to.to_owned(), files })
     }
 
-    /// Returns the location of a folder, for messages.
+    /// Returns the full path or URL of a folder, for messages.
     pub fn show(&self, folder: &str) -> String {
         if folder.is_empty() { self.shown.clone() } else { format!("{}/{folder}", self.shown.trim_end_matches('/')) }
     }

@@ -94,9 +94,9 @@ impl Group {
         Ok(AppendResponse::of(self.inner.raft.append_entries(rpc).await.map_err(text)?, last))
     }
 
-    /// Handles the discovery that this replica lacks an entry that it had acknowledged. It ends the process, and marks
-    /// the data directory so that it won't start again: it may have lost votes too, and a later leader couldn't detect
-    /// the loss.
+    /// Handles the discovery that this replica lacks an entry that it had acknowledged. It makes the process exit, and
+    /// marks the data directory so that it won't start again: the replica may have lost votes too, and a later leader
+    /// couldn't detect the loss.
     fn report_loss(&self, entry: LogId, leader: MemberId) -> String {
         let Inner { shard, store, on_fatal, .. } = &*self.inner;
         let detail = format!(

@@ -19,11 +19,11 @@
 //!
 //! # Invariants
 //!
-//! - An entry is proposed only in the term for which it was built, so a former leader's timestamp never lands among a
+//! - An entry is proposed only in the term for which it was built, so a previous leader's timestamp never lands among a
 //!   successor's entries.
 //! - A proposal is reported as refused only if it can never be applied. Otherwise its outcome is reported as unknown.
-//! - A replica that finds that it has lost acknowledged entries ends its process, and marks its data directory so that
-//!   it can't start and vote again ([`answering`]). An operator can turn that off with `node.accept_old_copy`.
+//! - A replica that finds that it has lost acknowledged entries exits the process, and marks its data directory so that
+//!   it can't start and vote again ([`handlers`]). An operator can turn that off with `node.accept_old_copy`.
 
 mod answering;
 
@@ -248,8 +248,8 @@ impl Group {
         })
     }
 
-    /// Sets the callback that is told of the applied changes that other tasks may be waiting for, which
-    /// [`Moved`](crate::Moved) lists. Call this once, before the group runs.
+    /// Sets the callback for applied changes that other tasks may be waiting for, which
+    /// [`StateChange`](crate::StateChange) lists. Call this once, before the group runs.
     pub fn set_on_moved(&self, on_moved: OnMoved) {
         self.inner.state.set_on_moved(on_moved);
     }
@@ -262,7 +262,7 @@ impl Group {
         self.inner.me
     }
 
-    /// Starts Raft and the group's background tasks. From now on, this replica answers its peers and may stand for
+    /// Starts Raft and the group's background tasks. From then on, this replica responds to its peers and may stand for
     /// election.
     pub fn run(&self) {
         let inner = &self.inner;
@@ -404,7 +404,8 @@ impl Group {
     }
 
     /// Calls `f` with this replica's current rows, which may be stale unless [`Group::read_index`] was called first. It
-    /// doesn't delay the applying of entries, but it blocks its thread, so run a long read through [`aside`].
+    /// doesn't delay the applying of entries, but it blocks its thread, so run a long read through
+    /// [`spawn_blocking_or_inline`].
     pub fn read<R>(&self, f: impl FnOnce(&dyn ReadRows) -> R) -> R {
         self.inner.state.read(f)
     }
@@ -508,15 +509,15 @@ impl Group {
     }
 
     /// Returns this replica's best estimate of the shard time, which is normally its running clock. After a restart, or
-    /// while it catches up from a snapshot or from entries of former leaders, it estimates from the shard time and
+    /// while it catches up from a snapshot or from entries of previous leaders, it estimates from the shard time and
     /// wall-clock time that it had stored before. A clock set from old entries would lack the time since they were
     /// written.
     pub fn clock_guess(&self) -> ShardTime {
         self.inner.clock.guess()
     }
 
-    /// Returns the stored and the current times behind [`Group::clock_guess`], if that estimate rests on the wall clock
-    /// alone. That is so if it comes from stored times, and the machine may have rebooted since they were stored.
+    /// Returns the stored and the current times behind [`Group::estimate_clock`], if that estimate rests on the wall
+    /// clock alone. That is so if it comes from stored times, and the machine may have rebooted since they were stored.
     pub fn downtime(&self) -> Option<Downtime> {
         self.inner.clock.downtime()
     }
@@ -571,9 +572,9 @@ impl Group {
         leader == Some(self.inner.me) && !self.inner.network.campaigns.has_resigned(term)
     }
 
-    /// Gives up the leadership, even if no follower can take over at once. It passes to the first of `heirs` whose
+    /// Gives up the leadership, even if no follower can take over at once. It passes to the first of `successors` whose
     /// replica is up to date. If there is none, the other replicas hold an election. It does nothing if this replica
-    /// isn't the leader, or if none of `heirs` is a voter.
+    /// isn't the leader, or if none of `successors` is a voter.
     pub fn resign<'a>(&'a self, heirs: &'a [NodeId]) -> Operation<'a, ()> {
         let Inner { raft, network, .. } = &*self.inner;
         Box::pin(membership::resign(raft, &network.campaigns, network.timing.election_max, heirs))

@@ -1,8 +1,8 @@
-//! This module implements openraft's log storage for one group, on top of the node's single log writer.
+//! openraft's log storage for one group, on top of the node's single log writer.
 //!
 //! A new entry goes into the in-memory tail, where it can be read at once, and into the writer's queue, whose callback
-//! says when it is durable. Every change to the log goes through that queue, so the disk sees the changes in the order
-//! in which they were made. Before `apply` applies an entry, it waits here until the entry is on disk.
+//! reports when it is durable. Every change to the log goes through that queue, so the disk sees the changes in the
+//! order in which they were made. Before the state machine applies an entry, it waits here until the entry is on disk.
 
 mod reader;
 mod tail;
@@ -35,11 +35,10 @@ use crate::{
     types::{Entry, LogId, Payload, Types, Vote},
 };
 
-/// Appends wait while more than this many bytes are on their way to the disk. This limits the memory that a slow disk
-/// costs.
+/// Appends wait while more than this many bytes are not yet durable. This limits the memory that a slow disk costs.
 const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 
-/// An extent marks a position in the log by an entry's index and by the bytes of all entries ever appended up to it.
+/// A position in the log: an entry's index, and the total size of all entries ever appended up to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) bytes: u64,
@@ -50,7 +49,7 @@ fn extent(at: &Positions) -> Extent {
     Extent { bytes: at.last_bytes, index: at.last.map_or(0, |last| last.index) }
 }
 
-/// This is a handle to the log of one group. Clones share the same log.
+/// A handle to the log of one group. Clones share the same log.
 #[derive(Clone)]
 pub(crate) struct Log {
     shared: Arc<Shared>,
@@ -63,15 +62,15 @@ struct Shared {
     writer: LogWriter,
     clock: Arc<GroupClock>,
     state: Mutex<LogMemory>,
-    /// This changes whenever an append becomes durable or fails.
+    /// Changes whenever an append becomes durable or fails. It holds the number of durable appends, or the error.
     progress: watch::Sender<Result<u64, String>>,
-    /// This publishes the end of the log to the task that purges it.
+    /// Publishes the end of the log to the task that purges it.
     grown: watch::Sender<Extent>,
 }
 
 struct LogMemory {
     at: Positions,
-    /// This is true if `at.committed` has changed and has not been handed to the writer yet.
+    /// Whether `positions.committed` has changed and has not been submitted to the writer yet.
     committed_changed: bool,
     tail: Tail,
 }
@@ -101,8 +100,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Tells the clock the stamp of the last batch, if one is among the last few entries. If none is, the clock may
-    /// start from an earlier time, which is safe.
+    /// Passes the timestamps of the last few entries to the shard clock. If none of them has one, the clock may start
+    /// from an earlier time, which is safe.
     fn find_last_stamp(&self) -> Result<(), ConsensusError> {
         const ENTRIES: u64 = 16;
         let Some(last) = self.shared.lock().at.last else { return Ok(()) };
@@ -135,8 +134,8 @@ impl Log {
         state.at.last_bytes - state.at.purged_bytes
     }
 
-    /// Returns the bytes of all entries ever appended up to and including `index`. If the log doesn't have that entry,
-    /// it returns the bytes up to the beginning of the log.
+    /// Returns the total size of all entries ever appended up to and including `index`. If the log doesn't have that
+    /// entry, it returns the total up to the last purged entry.
     pub(crate) fn bytes_through(&self, index: Option<u64>) -> io::Result<u64> {
         let found = index.map(|index| self.shared.find(index)).transpose()?.flatten();
         Ok(found.map_or_else(|| self.shared.lock().at.purged_bytes, |(_, bytes)| bytes))
@@ -182,7 +181,7 @@ impl Log {
         Ok(low.checked_sub(1).filter(|index| *index >= first))
     }
 
-    /// Returns the id of the last entry. A reading of the shard clock after this call takes that entry's stamp into
+    /// Returns the id of the last entry. A reading of the shard clock after this call takes that entry's timestamp into
     /// account.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.shared.lock().at.last
@@ -197,7 +196,7 @@ impl Log {
         self.shared.write(set, false).await
     }
 
-    /// Sets the clock from the stamp of a snapshot that was just installed, and stores a new clock pair.
+    /// Sets the clock from the timestamp of a snapshot that was just installed, and stores a new clock pair.
     pub(crate) async fn installed(&self, stamp: ShardTime) -> Result<(), StorageError> {
         self.shared.clock.received(stamp);
         self.sync().await
@@ -236,10 +235,10 @@ impl Shared {
         }
     }
 
-    /// Hands `set` to the writer and waits until it is written.
+    /// Submits `set` to the log writer and waits until it is written.
     async fn write(&self, set: WriteSet, synced: bool) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
-        // The receiver may be gone; the write is made all the same.
+        // The caller may have stopped waiting, which doesn't cancel the write.
         let done = Box::new(move |outcome| drop(sender.send(outcome)));
         self.writer.submit(LogWrite { set, synced, done: Some(done) });
         receiver.await.unwrap_or_else(|_| Err(StorageError::Stopped { reason: "the log writer is gone".to_owned() }))
@@ -252,7 +251,7 @@ impl Shared {
         }
     }
 
-    /// Records that the oldest append in flight has become durable or has failed.
+    /// Records that the oldest pending append has become durable or has failed.
     fn appended(&self, outcome: &Result<(), StorageError>) {
         match outcome {
             Ok(()) => {
@@ -378,8 +377,8 @@ impl RaftLogStorage<Types> for Log {
             set.delete_range(Family::RaftLog, cut.from, cut.to);
             set
         };
-        // This waits until the truncation is written, though not synced. A snapshot that replaces the removed entries
-        // writes the state without the log writer, and that write must come after the truncation.
+        // Wait until the truncation is written, though not synced. A snapshot that replaces the removed entries writes
+        // the state without the log writer, and that write must come after the truncation.
         self.shared.write(set, false).await.map_err(io_error)
     }
 

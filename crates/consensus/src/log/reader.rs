@@ -1,5 +1,4 @@
-//! This module reads a log in bounded batches. It takes entries from the in-memory tail if they are there, and
-//! otherwise from disk.
+//! Reads a log in batches of bounded size: from the in-memory tail if the entries are there, and otherwise from disk.
 
 use std::{
     collections::VecDeque,
@@ -33,7 +32,7 @@ impl LogReader {
     }
 }
 
-/// This says where the next entries of a read are.
+/// Where the next entries of a read come from.
 enum EntrySource {
     Nowhere,
     Memory,
@@ -97,8 +96,8 @@ impl Shared {
         Ok(Some(entries).filter(|entries| !entries.is_empty()))
     }
 
-    /// Checks that an entry that wasn't found on disk was purged or truncated in the meantime, so that the read can go
-    /// on. Otherwise the log has a hole, which is an error.
+    /// Checks that an entry that wasn't found on disk was purged or truncated in the meantime, so that the read can
+    /// continue. Otherwise the log has a gap, which is an error.
     fn expect_gone(&self, index: u64) -> io::Result<()> {
         let state = self.lock();
         let in_memory = state.tail.first().is_some_and(|first| first <= index);
@@ -108,7 +107,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Returns an entry's id and the bytes of all entries up to and including it. It also finds the last purged entry.
+    /// Returns an entry's id and the total size of all entries up to and including it. It also finds the last purged
+    /// entry.
     pub(super) fn find(&self, index: u64) -> io::Result<Option<(LogId, u64)>> {
         self.find_in(&self.lock(), index)
     }

@@ -1,7 +1,7 @@
-//! The tail keeps the end of a log in memory: the recent entries, and above all those that aren't on disk yet.
+//! The in-memory tail of a log: its most recent entries, including all that aren't on disk yet.
 //!
-//! Followers and `apply` nearly always need the entries that were just appended, so the tail keeps them as they came.
-//! It never evicts an entry that is on its way to the disk. It evicts the others, oldest first, once it exceeds its
+//! Replication and the state machine nearly always need the entries that were just appended, so the tail keeps them
+//! decoded. It never evicts an entry that isn't durable yet. It evicts the others, oldest first, once it exceeds its
 //! byte limit.
 
 use std::collections::VecDeque;
@@ -15,21 +15,20 @@ use crate::{
 /// few rounds.
 const TAIL_BYTES_MAX: usize = 2 << 20;
 
-/// An entry counts this many bytes on top of its payload, for its slot in the tail, the engine's structures and its
-/// key.
+/// The bytes that are added to an entry's payload size, for its slot in the tail, RocksDB's structures and its key.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// Returns the size that an entry counts toward every limit on log bytes.
+/// Returns the size of an entry, as all limits on log bytes count it.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     payload_bytes(&entry.payload) + ENTRY_OVERHEAD_BYTES
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
-    /// The entries are consecutive and end with the log's last entry.
+    /// Consecutive entries that end with the log's last entry.
     entries: VecDeque<Kept>,
     bytes: usize,
-    /// These appends are on their way to the disk, in the order in which they become durable.
+    /// The appends that are not yet durable, in the order in which they will be.
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
 }
@@ -47,8 +46,8 @@ struct InFlight {
 }
 
 impl Tail {
-    /// Notes that an append whose entries were pushed, starting at index `first`, is on its way to the disk. Call
-    /// [`Tail::flushed`] when it is durable.
+    /// Records that an append is being written to disk. Its entries, from index `first`, have been pushed already. Call
+    /// [`LogTail::mark_durable`] when it is durable.
     pub(crate) fn depart(&mut self, first: u64, bytes: usize) {
         self.in_flight.push_back(InFlight { first, bytes });
         self.in_flight_bytes += bytes;
@@ -59,7 +58,7 @@ impl Tail {
         self.entries.push_back(Kept { entry, bytes_through });
     }
 
-    /// Notes that the oldest append in flight is durable, and evicts entries that exceed the limit.
+    /// Records that the oldest pending append is durable, and evicts entries that exceed the limit.
     pub(crate) fn flushed(&mut self) {
         if let Some(append) = self.in_flight.pop_front() {
             self.in_flight_bytes -= append.bytes;
@@ -118,7 +117,7 @@ impl Tail {
         bytes
     }
 
-    /// Returns an entry's id and the bytes of all entries up to and including it.
+    /// Returns an entry's id and the total size of all entries up to and including it.
     pub(crate) fn find(&self, index: u64) -> Option<(LogId, u64)> {
         let kept = self.entries.get(usize::try_from(index.checked_sub(self.first()?)?).ok()?)?;
         Some((kept.entry.log_id, kept.bytes_through))

@@ -1,4 +1,4 @@
-//! This module defines how the log is stored: its entries, the vote, and the committed and purged positions.
+//! The on-disk format of a log: its entries, the vote, and the committed and purged positions.
 
 use bytes::{BufMut, Bytes};
 use onceward_core::cluster::ShardId;
@@ -10,12 +10,12 @@ use crate::{
     types::{Entry, LogId, Vote, log_id},
 };
 
-/// This is an entry as it is stored on disk.
+/// A log entry as it is stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) term: u64,
-    /// This is the total size of all entries ever appended up to and including this one. The difference between two
-    /// totals is the size of the log between their entries.
+    /// The total size of all entries ever appended up to and including this one. The difference between two totals is
+    /// the size of the log between their entries.
     pub(crate) bytes_through: u64,
     payload: Bytes,
 }
@@ -85,28 +85,28 @@ fn decode_purged(value: Bytes) -> Result<(LogId, u64), Malformed> {
 }
 
 /// A greater index means that the log is damaged: at a million entries a second, reaching this one takes over a hundred
-/// thousand years. Counting on from any accepted index doesn't overflow.
+/// thousand years. Incrementing any accepted index doesn't overflow.
 const INDEX_MAX: u64 = 1 << 62;
 
 fn expect_index(index: u64) -> Result<(), Malformed> {
     if index <= INDEX_MAX { Ok(()) } else { Err(Malformed("index")) }
 }
 
-/// These are a log's vote and positions. They are read from disk when the log is opened.
+/// A log's vote and positions, which are read from disk when the log is opened.
 #[derive(Debug, Default)]
 pub(crate) struct Positions {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
     pub(crate) purged_bytes: u64,
-    /// This is the index of the first entry or, if the log is empty, of the next one.
+    /// The index of the first entry or, if the log is empty, of the next one.
     pub(crate) first: u64,
-    /// This is the id of the last entry or, if the log is empty, the purged position.
+    /// The id of the last entry or, if the log is empty, the purged position.
     pub(crate) last: Option<LogId>,
     pub(crate) last_bytes: u64,
 }
 
-/// Reads the positions from disk, and refuses a log whose positions and entries don't fit together.
+/// Reads the positions from disk. Fails if they are inconsistent with the stored entries.
 pub(crate) fn read_positions(store: &dyn Store, shard: ShardId) -> Result<Positions, ConsensusError> {
     let corrupt =
         |what: &str, detail: String| ConsensusError::Corrupt { what: format!("{what} of shard {shard}"), detail };
@@ -202,7 +202,7 @@ mod tests {
             let stored = decode_entry(Bytes::from(value.clone())).unwrap();
             assert_eq!((stored.term, stored.bytes_through), (7, 0x0300));
             assert_eq!(stored.into_entry(11).unwrap(), entry);
-            // A batch extends to the end of its entry, so an extra byte becomes part of it. Other payloads refuse the
+            // A batch extends to the end of its entry, so an extra byte becomes part of it. Other payloads reject the
             // byte.
             let longer = decode_entry(Bytes::from([&value[..], &[0]].concat())).unwrap().into_entry(11);
             assert_eq!(longer.is_ok(), matches!(entry.payload, Payload::Normal(_)));

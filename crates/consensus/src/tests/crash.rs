@@ -19,7 +19,7 @@ use crate::{applied::Applied, log::positions_on_disk};
 /// A test runs this many rounds of load, and each ends with a power cut.
 const ROUNDS: u64 = 30;
 
-/// This is a small seeded random number generator.
+/// A small seeded random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -29,7 +29,7 @@ impl Dice {
     }
 }
 
-/// The state on a disk must not be ahead of the log on it.
+/// Asserts that the state on a disk is not ahead of the log on it.
 fn assert_state_behind_log(disk: &MemoryStore) {
     let last = positions_on_disk(disk, ShardId::SYSTEM).unwrap().last;
     let state = ShardState::open(Arc::new(disk.clone()), ShardId::SYSTEM).unwrap();
@@ -38,12 +38,13 @@ fn assert_state_behind_log(disk: &MemoryStore) {
     assert!(applied <= last, "the state is at {applied:?}, the log ends at {last:?}");
 }
 
-/// This records the acknowledgements that a cluster's clients received.
+/// The acknowledgements that a cluster's clients have received.
 #[derive(Default)]
 struct Told {
-    /// Every acknowledged write has its own revision. If a write is lost, a later one gets the same revision.
+    /// The revisions of all acknowledged writes, which must be unique. If a write is lost, a later one gets the same
+    /// revision.
     revisions: BTreeSet<u64>,
-    /// This maps each client's policy to the last burst that was acknowledged.
+    /// The last acknowledged `burst` of each client's policy.
     last: BTreeMap<String, u64>,
 }
 
@@ -98,7 +99,7 @@ async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
     }
 }
 
-/// Writes ever greater values until told to stop or until an outcome is unknown.
+/// Writes the policy `name` with increasing `burst` values, until `stop` is set or an outcome is unknown.
 async fn load(groups: &[crate::Group], name: &str, from: u64, stop: &AtomicBool, told: &Mutex<Told>) {
     for burst in from.. {
         let over = async {

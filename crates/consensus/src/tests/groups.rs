@@ -1,4 +1,4 @@
-//! These tests cover a group's basic promises: replication, reads, leadership, time, size limits and fatal errors.
+//! Tests of a group's basic guarantees: replication, reads, leadership, time, size limits and fatal errors.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -229,7 +229,7 @@ async fn of_an_entry_that_fails_half_way_nothing_reaches_the_disk() {
     assert!(write(&cluster.groups(), "before").await);
     let member = &cluster.members[&1];
     until("it is written behind", || async { (member.group.status().dirty_rows == 0).then_some(()) }).await;
-    // This writes a damaged row into the first generation of the system shard's state.
+    // Write a corrupt row into the first generation of the system shard's state.
     let mut damage = WriteSet::new();
     damage.put(Family::State, [&[0; 6][..], &keys::policy("damaged")].concat(), b"garbage");
     member.disk.write(&damage).unwrap();

@@ -1,4 +1,4 @@
-//! These tests cover members that join, leave or lag: snapshots, replacement, and requests for another generation.
+//! Tests of members that join, leave or lag: snapshots, replacement, and requests for another generation.
 
 use std::{
     ops::Range,
@@ -85,8 +85,8 @@ fn blank(index: u64) -> Entry {
     Entry { log_id: log_id(1, index), payload: Payload::Blank }
 }
 
-/// This is a member whose leaders are played by the test. Its log has twenty entries of the first term, of which three
-/// are applied.
+/// A follower to which the test sends requests in the role of its leaders. Its log has twenty entries of the first
+/// term, of which three are applied.
 struct Follower {
     group: Group,
     fatal: Arc<Mutex<Vec<String>>>,
@@ -334,7 +334,7 @@ async fn a_snapshot_brings_a_clock_that_ran_slow_meanwhile_and_is_followed() {
     let (followed, led) = (lagging.shard_clock().unwrap(), leader.shard_clock().unwrap());
     assert!(followed <= led, "as a leader it would run {} µs fast", followed.since_us(led));
 
-    // After a restart, the member's guess must not be ahead of the leader's clock either.
+    // After a restart, the member's estimate must not be ahead of the leader's clock either.
     let (me, disk) = cluster.kill(3, 0).await;
     cluster.start(me, disk).await;
     let group = &cluster.members[&3].group;

@@ -51,7 +51,7 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut cond
     }
 }
 
-/// This provides a machine's monotonic clock and wall clock, both driven by Tokio's time.
+/// A monotonic clock and a wall clock that both follow Tokio's time.
 pub(crate) struct RealClock(pub(crate) Instant);
 
 impl Clock for RealClock {
@@ -64,7 +64,7 @@ impl Clock for RealClock {
     }
 }
 
-/// This disk's syncs take a while, so that a power cut finds writes in flight.
+/// A simulated disk whose syncs take a while, so that a power cut catches unsynced writes.
 pub(crate) struct SlowDisk {
     disk: MemoryStore,
     sync: Duration,
@@ -72,7 +72,7 @@ pub(crate) struct SlowDisk {
     pub(crate) rows: Arc<RwLock<()>>,
     /// Holding the write lock stalls the reads of single rows, which applying an entry makes.
     pub(crate) reads: Arc<RwLock<()>>,
-    /// This counts the reads of single rows that have begun.
+    /// The number of single-row reads that have begun.
     pub(crate) reads_begun: Arc<AtomicUsize>,
     /// Writes of log entries wait while this is set.
     pub(crate) stall_log: Arc<AtomicBool>,
@@ -150,14 +150,14 @@ impl Store for SlowDisk {
     }
 }
 
-/// This is the simulated network. It knows which group answers at each node, and which links are cut.
+/// The simulated network: the group that runs on each node, and the links that are cut.
 #[derive(Default)]
 pub(crate) struct Wires {
     nodes: Mutex<BTreeMap<NodeId, Group>>,
     cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
-    /// Each append with entries to this node is delayed by this long.
+    /// A node to which appends with entries are delayed, and the delay.
     pub(crate) slow: Mutex<Option<(NodeId, Duration)>>,
-    /// This is the size of the largest body that an append with entries has had.
+    /// The largest body size of any append with entries so far.
     pub(crate) largest_append: AtomicUsize,
 }
 
@@ -234,7 +234,7 @@ pub(crate) fn config(me: MemberId) -> GroupConfig {
     config
 }
 
-/// This is one member with its disk, its configuration and the fatal errors that it has reported.
+/// One member of a test cluster, with its disk, its configuration and the fatal errors that it has reported.
 pub(crate) struct Member {
     pub(crate) me: MemberId,
     pub(crate) group: Group,
@@ -243,7 +243,7 @@ pub(crate) struct Member {
     pub(crate) fatal: Arc<Mutex<Vec<String>>>,
 }
 
-/// A cluster consists of the members of the system shard's group.
+/// A test cluster, which runs only the system shard's group.
 pub(crate) struct Cluster {
     pub(crate) wires: Arc<Wires>,
     pub(crate) members: BTreeMap<u16, Member>,
@@ -252,7 +252,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Founds a group of `nodes` members.
+    /// Bootstraps a group of `nodes` members.
     pub(crate) async fn found(nodes: u16, tune: fn(&mut GroupConfig)) -> Cluster {
         let mut cluster = Cluster {
             wires: Arc::default(),
@@ -299,7 +299,8 @@ impl Cluster {
         opened.unwrap_or_else(|error| panic!("member {me} doesn't start: {error}"))
     }
 
-    /// Cuts a member's power and returns its disk as it is at that moment. Nobody sees what the member does afterwards.
+    /// Cuts a member's power and returns its disk as it is at that moment. Nothing that the member does afterwards is
+    /// visible.
     pub(crate) async fn kill(&mut self, node: u16, seed: u64) -> (MemberId, MemoryStore) {
         let member = self.members.remove(&node).unwrap();
         assert_eq!(*member.fatal.lock().unwrap(), [""; 0], "of member {}", member.me);

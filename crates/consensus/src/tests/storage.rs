@@ -1,5 +1,5 @@
-//! These tests cover the storage beneath openraft. They run openraft's own storage suite on the engine and on the
-//! simulated disk, and check this crate's further promises about what is on disk when.
+//! Tests of the storage beneath openraft. They run openraft's own storage suite on RocksDB and on the simulated disk,
+//! and check this crate's further guarantees about when data is on disk.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -52,7 +52,7 @@ fn open(store: Arc<dyn Store>) -> (Log, StateMachine) {
 fn open_state(store: Arc<dyn Store>) -> (Log, Arc<ReplicaState>) {
     let writer = LogWriter::start(Arc::clone(&store), Arc::new(|error| panic!("{error}")));
     let clock = Arc::new(GroupClock::new(Arc::new(RealClock(Instant::now())), None));
-    // The suite calls its own node 0.
+    // openraft's suite uses the node id 0.
     let mut config = config(member(0, 0));
     config.shard = SHARD;
     let log = Log::open(SHARD, config.me, Arc::clone(&store), writer, clock).unwrap();
@@ -97,7 +97,7 @@ async fn an_entry_is_applied_only_when_it_is_on_disk_here() {
     assert_eq!(positions_on_disk(&disk.crash(), SHARD).unwrap().last, Some(log_id(1, 0)));
 }
 
-/// Returns an entry whose stamp equals its index.
+/// Returns an entry whose timestamp equals its index.
 fn stamped(index: u64, commands: Vec<Command>) -> Entry {
     let batch = EntryBatch { stamp: ShardTime(index), commands, term: 1 };
     Entry { log_id: log_id(1, index), payload: Payload::Normal(Batch::new(&batch)) }

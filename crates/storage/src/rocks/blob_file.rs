@@ -1,6 +1,7 @@
-//! Reads RocksDB's blob files (`db/blob/blob_log_format.h`), because it doesn't say which keys a file has.
+//! Parses RocksDB's blob files (`db/blob/blob_log_format.h`), because RocksDB has no API to list the keys in one.
 //!
-//! A file has a header, records in key order, and a footer. What is read here never becomes the value of a row.
+//! A file has a header, records in key order, and a footer. Values that are parsed here are never used as the value of
+//! a row.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -11,22 +12,23 @@ use std::path::{Path, PathBuf};
 use crate::wal::{manifest::varint, records::masked};
 use crate::{Family, StorageError};
 
-/// A file begins with this.
+/// The magic number at the start of a blob file.
 const MAGIC: [u8; 4] = 2_395_959_u32.to_le_bytes();
 const VERSION: [u8; 4] = 1_u32.to_le_bytes();
 const LZ4: u8 = rocksdb::DBCompressionType::Lz4 as u8;
 const HEADER_BYTES: usize = 30;
 const FOOTER_BYTES: usize = 32;
 const FRAME_BYTES: u64 = (HEADER_BYTES + FOOTER_BYTES) as u64;
-/// The lengths of key and value, an unused time, and the checksums of those three and of the rest.
+/// The size of a record's header: the lengths of key and value, an unused expiration time, a checksum of those three,
+/// and a checksum of key and value.
 const RECORD_HEAD_BYTES: usize = 32;
 const READ_BYTES: usize = 256 << 10;
 
-/// A blob file as the engine lists it.
+/// A blob file's metadata, as RocksDB lists it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct BlobFile {
     pub number: u64,
-    /// The size of all records.
+    /// The total size of the file's records.
     pub bytes: u64,
     /// The size of the records that no table file refers to.
     pub garbage_bytes: u64,
@@ -43,7 +45,7 @@ impl BlobFile {
         })
     }
 
-    /// Refuses a file that is missing or cut. The engine does that only for table files.
+    /// Fails if the file is missing or has the wrong size. RocksDB checks that only for table files.
     pub(super) fn expect_whole(&self, dir: &Path) -> Result<(), StorageError> {
         let (file, expected) = (path(dir, self.number), self.bytes + FRAME_BYTES);
         let detail = match fs::metadata(&file) {
@@ -69,7 +71,7 @@ pub(super) fn numbers(dir: &Path) -> io::Result<BTreeSet<u64>> {
     fs::read_dir(dir)?.filter_map(|entry| entry.map(|entry| number(&entry.path())).transpose()).collect()
 }
 
-/// Deletes an unused file that has no footer, as a crash leaves it. The engine would keep it for ever.
+/// Deletes an unused blob file if it has no valid footer, as after a crash. RocksDB would keep it forever.
 pub(super) fn remove_if_unfinished(dir: &Path, number: u64) {
     let path = path(dir, number);
     if File::open(&path).is_ok_and(|file| records_bytes(&file).is_err()) {
@@ -77,13 +79,14 @@ pub(super) fn remove_if_unfinished(dir: &Path, number: u64) {
     }
 }
 
-/// Copies a file whose header or footer is damaged, and gives the copy new ones. Returns false for any other file.
+/// If the header or footer of the blob file `from` is damaged, copies the file to `to` with new ones. Returns `false`,
+/// without copying, if both are intact.
 ///
-/// The engine reads nothing from such a file, although each record has its own checksums.
+/// RocksDB refuses to read anything from such a file, although each record has its own checksums.
 pub(crate) fn copy_with_new_frame(from: &Path, to: &Path) -> io::Result<bool> {
     let (mut file, mut found) = (File::open(from)?, [0; HEADER_BYTES]);
     file.read_exact(&mut found)?;
-    // Rows are always compressed. Entries may be, and one bit of the old header says so.
+    // Blob files of rows are always compressed. Those of log entries may be, which one bit of the old header shows.
     let (family, compression) = match found[8..12] == Family::RaftLog.id().to_le_bytes() {
         true => (Family::RaftLog, found[13] & LZ4),
         false => (Family::State, LZ4),
@@ -92,7 +95,7 @@ pub(crate) fn copy_with_new_frame(from: &Path, to: &Path) -> io::Result<bool> {
     if header == found && records_bytes(&file).is_ok() {
         return Ok(false);
     }
-    // The number of records is not checked.
+    // RocksDB doesn't check the footer's record count, so it is left at zero.
     let mut footer = [&MAGIC[..], &[0; 24]].concat();
     footer.extend(masked(crc32c::crc32c(&footer)).to_le_bytes());
     io::copy(&mut header.chain(file).chain(&footer[..]), &mut File::create(to)?)?;
@@ -107,7 +110,7 @@ fn records_bytes(file: &File) -> io::Result<u64> {
     verify(&footer[..28], &footer[28..]).map(|()| bytes)
 }
 
-/// A reader of the records in one file.
+/// A sequential reader of the records in one blob file.
 pub(super) struct Records {
     pub family: Family,
     is_compressed: bool,
@@ -122,7 +125,7 @@ pub(super) struct Record<'r> {
 }
 
 impl Records {
-    /// Fails if the file is damaged or still being written.
+    /// Opens a blob file. Fails if it is damaged or still being written.
     pub(super) fn open(dir: &Path, number: u64) -> io::Result<Records> {
         let (mut file, mut header) = (File::open(path(dir, number))?, [0; HEADER_BYTES]);
         let bytes = records_bytes(&file)?;
@@ -153,7 +156,7 @@ impl Records {
 }
 
 impl Record<'_> {
-    /// Returns its size in the file.
+    /// Returns the record's size in the file, including its header.
     pub(super) fn bytes(&self) -> u64 {
         (RECORD_HEAD_BYTES + self.key.len() + self.stored.len()) as u64
     }

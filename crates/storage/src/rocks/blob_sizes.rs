@@ -1,6 +1,6 @@
-//! Says how many bytes each shard's rows take in blob files. The engine knows that only for table files.
+//! Tracks how many bytes each shard's rows take in blob files. RocksDB can estimate that only for table files.
 //!
-//! Each blob file is read once, while it is still in the page cache. The file `BLOB_SIZES` keeps the results.
+//! Each blob file is read once, while it is still in the page cache. The results are saved in the file `BLOB_SIZES`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,14 +15,15 @@ use super::{
 use crate::{Family, keys::StatePrefix};
 
 const FILE: &str = "BLOB_SIZES";
-/// The results are saved when one in this many is new. A restart reads the files of the new ones again.
+/// The sizes are saved once more than one in this many is unsaved. After a restart, the blob files with unsaved sizes
+/// are read again.
 const SAVED_AT_ONE_IN: usize = 64;
 
 type Sizes = Vec<(StatePrefix, u64)>;
 
 pub(super) struct BlobSizes {
     files: Mutex<Files>,
-    /// The sums over all files. This lock is never held while the disk is read.
+    /// The total bytes of each shard generation over all files. This lock is never held during disk reads.
     totals: Mutex<BTreeMap<StatePrefix, u64>>,
 }
 
@@ -37,13 +38,13 @@ impl BlobSizes {
         BlobSizes { totals: Mutex::new(totals(&by_number)), files: Mutex::new(Files { by_number, unsaved: 0 }) }
     }
 
-    /// Returns the bytes of the generations that begin within `from..to`, including their garbage.
+    /// Returns the blob bytes, including garbage, of the shard generations whose key prefix is in `from..to`.
     pub(super) fn within(&self, from: &[u8], to: &[u8]) -> u64 {
         let totals = self.totals.lock();
         totals.iter().filter(|(prefix, _)| (from..to).contains(&&prefix[..])).map(|(_, bytes)| bytes).sum()
     }
 
-    /// Forgets the files that are gone, and reads new ones while `goes_on`.
+    /// Drops the sizes of deleted blob files, and measures new ones as long as `should_continue` returns true.
     pub(super) fn refresh(&self, dir: &Path, goes_on: impl Fn() -> bool) {
         let Ok(present) = blob_file::numbers(dir) else { return };
         let Files { by_number, unsaved } = &mut *self.files.lock();

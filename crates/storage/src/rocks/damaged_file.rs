@@ -1,5 +1,5 @@
-//! Finds the file in which the engine has met damage. The file `DAMAGED` keeps its name, because a restart doesn't
-//! repair it.
+//! Identifies the file in which RocksDB has found corruption. Its name is saved in the file `DAMAGED`, because the
+//! damage persists across restarts.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,11 +10,12 @@ use rocksdb::DB;
 use super::blob_file::{self, Records};
 
 const FILE: &str = "DAMAGED";
-/// The name of a blob file that was not found in time.
+/// The placeholder name for a damaged blob file that the search didn't identify in time.
 pub(super) const SOME_BLOB: &str = "*.blob";
-/// The name of a table file that the engine's error doesn't name.
+/// The placeholder name for a damaged table file that RocksDB's error doesn't name.
 const SOME_TABLE: &str = "*.sst";
-/// The node is about to exit, and one of its shards may wait meanwhile.
+/// The time limit for finding a damaged blob file after a failed read. It is short because the node is about to exit,
+/// and one of its shards may be blocked meanwhile.
 pub(super) const SEARCH_MAX: Duration = Duration::from_secs(2);
 
 /// Returns whether this is the name of a table file or a blob file.
@@ -22,17 +23,17 @@ pub(crate) fn is_data_file(name: &str) -> bool {
     name.ends_with(".sst") || name.ends_with(".blob")
 }
 
-/// Returns the data file that an error of the engine names.
+/// Returns the table or blob file that a RocksDB error message names.
 pub(super) fn named_in(detail: &str) -> Option<&str> {
     detail.split(['/', ' ', ':']).find(|word| is_data_file(word))
 }
 
-/// Returns the file that a corruption is in.
+/// Returns the path of the file that a corruption error names, or a placeholder if it names none.
 pub(super) fn blamed_by(dir: &Path, detail: &str) -> PathBuf {
     dir.join(named_in(detail).unwrap_or(SOME_TABLE))
 }
 
-/// Notes a file of the data directory, if the disk still works.
+/// Saves the name of a damaged file in `DAMAGED`. Errors are ignored, because the disk may have failed.
 pub(super) fn note(file: &Path) {
     drop(fs::write(file.with_file_name(FILE), file.file_name().unwrap_or_default().as_encoded_bytes()));
 }
@@ -45,8 +46,8 @@ pub(super) fn may_exist(file: &Path) -> bool {
     file.is_file() || file.ends_with(SOME_BLOB) || file.ends_with(SOME_TABLE)
 }
 
-/// Searches for a damaged blob file, which the engine doesn't name. The oldest files come first, because the newest may
-/// be incomplete.
+/// Searches for a damaged blob file, which RocksDB's errors don't name. The oldest files come first, because the newest
+/// may still be incomplete.
 pub(super) fn find_blob(dir: &Path, at_most: Duration) -> PathBuf {
     let read = |number| -> io::Result<()> {
         let mut records = Records::open(dir, number)?;
@@ -59,9 +60,11 @@ pub(super) fn find_blob(dir: &Path, at_most: Duration) -> PathBuf {
     found.map_or_else(|| dir.join(SOME_BLOB), |number| blob_file::path(dir, number))
 }
 
-/// Searches for the table file whose properties gave this error at a start. The engine blames the manifest for that.
+/// Searches for the table file whose properties caused the error `detail` at open. RocksDB's message blames the
+/// manifest instead.
 ///
-/// It offers each file to an empty database. That reads only the properties, and refuses a sound file in other words.
+/// It tries to ingest each file into an empty database. That reads only the properties, and rejects an intact file with
+/// a different message.
 pub(super) fn find_table(dir: &Path, detail: &str) -> Option<PathBuf> {
     let scratch = tempfile::tempdir().ok()?;
     let empty = DB::open_default(scratch.path()).ok()?;

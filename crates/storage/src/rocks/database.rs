@@ -1,4 +1,4 @@
-//! The open database, which the store shares with its background threads.
+//! The open RocksDB database, which the store shares with its background threads.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -18,7 +18,7 @@ pub(super) struct Database {
     pub blob_sizes: BlobSizes,
     damaged: Mutex<Option<PathBuf>>,
     damaged_blob: Mutex<Option<PathBuf>>,
-    /// Writes share this lock, and [`Database::rewrite`] holds it alone.
+    /// Ordinary writes take this lock shared, and [`Database::rewrite`] takes it exclusively.
     writing: RwLock<()>,
 }
 
@@ -40,7 +40,7 @@ impl Database {
         self.db.cf_handle(family.name()).expect("every family was opened with the store")
     }
 
-    /// Converts an error, and reports it.
+    /// Converts a RocksDB error. If an error handler is set, it also records any damage and calls the handler.
     pub(super) fn error(&self, error: &rocksdb::Error) -> StorageError {
         let error = self.describe(error);
         let Some(on_failure) = self.on_failure.get() else { return error };
@@ -49,14 +49,14 @@ impl Database {
         error
     }
 
-    /// Converts an error, and adds the name of a damaged blob file.
+    /// Converts a RocksDB error. For corruption in a blob file, it adds the file's name.
     pub(super) fn describe(&self, error: &rocksdb::Error) -> StorageError {
         let mut error = storage_error(&self.dir, error);
         if let StorageError::Corrupt { detail, .. } = &mut error
             && damaged_file::named_in(detail).is_none()
             && detail.to_lowercase().contains("blob")
         {
-            // The search is slow, so its result is kept.
+            // The search is slow, so its result is cached.
             let mut found = self.damaged_blob.lock();
             found.take_if(|file| !damaged_file::may_exist(file));
             let file = found.get_or_insert_with(|| damaged_file::find_blob(&self.dir, damaged_file::SEARCH_MAX));
@@ -65,7 +65,7 @@ impl Database {
         error
     }
 
-    /// Marks the store as damaged if that is what the error says.
+    /// Marks the store as damaged if `error` is a corruption error, and returns the error.
     pub(super) fn note_damage(&self, error: StorageError) -> StorageError {
         if let StorageError::Corrupt { detail, .. } = &error {
             self.mark_damaged(&damaged_file::blamed_by(&self.dir, detail));
@@ -78,7 +78,7 @@ impl Database {
         *self.damaged.lock() = Some(file.to_owned());
     }
 
-    /// Returns the last file in which damage was found, unless the engine has deleted it.
+    /// Returns the last file in which damage was found, unless RocksDB has deleted it since.
     pub(super) fn damaged_file(&self) -> Option<PathBuf> {
         let file = self.damaged.lock().clone();
         file.filter(|file| damaged_file::may_exist(file))
@@ -96,19 +96,20 @@ impl Database {
                     batch.delete_cf(families[family.index()], key);
                 }
                 Op::DeleteRange { family, from, to } => {
-                    // Any blob file of the log may have entries of the range.
+                    // Count all of the Raft log's blob files, because any of them may have entries of the range.
                     let of_log = if family == Family::RaftLog { self.blob_bytes(family) } else { 0 };
                     deleted[family.index()] += self.size_of(family, from, to) + of_log;
                     batch.delete_range_cf(families[family.index()], from, to);
                 }
             }
         }
-        // One row stands for its neighbours. The choice varies, so that no kind of row is always missed.
+        // Estimate the deleted bytes by reading one sample row from each group of deletions. The position of the sample
+        // varies, so that no kind of row is always missed.
         for neighbours in deletions.chunks(deletions.len().div_ceil(DELETIONS_SAMPLED).max(1)) {
             let (family, key) = neighbours[crc32c::crc32c(neighbours[0].1) as usize % neighbours.len()];
             let bytes = match self.get_uncached(family, key) {
                 Ok(value) => value.map_or(0, |value| key.len() + value.len()) as u64,
-                // A damaged row can still be deleted, and its file should go soon.
+                // A damaged row can still be deleted. Count it as large, so that a compaction removes its file soon.
                 Err(_) => RECLAIM_BYTES_MIN,
             };
             deleted[family.index()] += bytes * neighbours.len() as u64;
@@ -120,7 +121,7 @@ impl Database {
         Ok(())
     }
 
-    /// Writes these rows again with the values that they have. Other writes wait meanwhile.
+    /// Rewrites these rows with their current values. Other writes are blocked meanwhile.
     pub(super) fn rewrite(&self, family: Family, keys: &[Vec<u8>]) -> Result<(), rocksdb::Error> {
         let (_alone, mut batch) = (self.writing.write(), WriteBatch::default());
         for key in keys {
@@ -157,14 +158,15 @@ impl Database {
         through.map(|key| [&key[..], &[0]].concat())
     }
 
-    /// Stops compressing the log's blob files, whose entries are soon deleted. It does nothing if the log's table files
-    /// have many entries: a compaction moves those of an older format to blob files, where they would swell.
+    /// Turns off compression for the Raft log's blob files, whose entries are soon deleted. It does nothing if the
+    /// log's table files hold many entries: a compaction moves those of an older format to blob files, where they would
+    /// grow without compression.
     pub(super) fn stop_compressing_log(&self) {
         let log = self.family(Family::RaftLog);
         let sums = self.db.property_value_cf(log, properties::AGGREGATED_TABLE_PROPERTIES).ok().flatten();
         let plain_bytes = sums.and_then(|sums| sums.split_once("raw value size=")?.1.split(';').next()?.parse().ok());
         if plain_bytes.is_some_and(|bytes: u64| bytes <= LOG_SWELLING_BYTES_MAX) {
-            // This only saves time, so it may fail.
+            // This is only an optimization, so errors are ignored.
             drop(self.db.set_options_cf(log, &[("blob_compression_type", "kNoCompression")]));
         }
     }
@@ -175,7 +177,7 @@ impl Database {
         in_tables + if family == Family::State { self.blob_sizes.within(from, to) } else { 0 }
     }
 
-    /// Returns the value of a numeric property.
+    /// Returns the value of a numeric RocksDB property, or 0 if it is unavailable.
     pub(super) fn number(&self, family: Family, property: &properties::PropName) -> u64 {
         self.named_number(family, property.as_str())
     }
@@ -189,12 +191,12 @@ impl Database {
         self.named_number(family, "rocksdb.live-blob-file-size")
     }
 
-    /// Returns how much of that no table file refers to any more.
+    /// Returns how many bytes of a family's blob files no table file refers to any more.
     pub(super) fn blob_garbage_bytes(&self, family: Family) -> u64 {
         self.named_number(family, "rocksdb.live-blob-file-garbage-size")
     }
 
-    /// Returns whether a view exists that is older than the write with this sequence number.
+    /// Returns whether a RocksDB snapshot exists that is older than the write with this sequence number.
     pub(super) fn has_view_before(&self, sequence: u64) -> bool {
         (1..sequence).contains(&self.named_number(Family::State, "rocksdb.oldest-snapshot-sequence"))
     }
@@ -208,8 +210,8 @@ impl Database {
 
 impl Engine for Database {
     fn sync_log(&self) -> Result<(), StorageError> {
-        // This syncs the log separately, because a synced write would block all other writers of the database during
-        // the fsync.
+        // Sync the write-ahead log in a separate call, because a synced write would block all other writers of the
+        // database during the fsync.
         self.db.flush_wal(true).map_err(|error| self.error(&error))
     }
 

@@ -1,4 +1,4 @@
-//! Counts the bytes that were deleted from each family since it was last compacted as a whole. The file `DELETED` keeps
+//! Counts the bytes that were deleted from each column family since its last full compaction. The file `DELETED` keeps
 //! the counts across restarts.
 
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use crate::{Family, limits::RECLAIM_BYTES_MIN};
 
 type ByFamily = [u64; Family::ALL.len()];
 
-/// More than any store has. It stands for a count that is missing.
+/// The count that is assumed if the saved one is missing. It is larger than any store, so it forces a compaction.
 const UNKNOWN: u64 = 1 << 60;
 
 pub(super) struct Deleted {
@@ -44,7 +44,7 @@ impl Deleted {
         }
     }
 
-    /// Takes off what [`Deleted::of`] returned before a compaction.
+    /// Subtracts `freed`, the count that [`DeletedBytes::get`] returned before a compaction.
     pub(super) fn subtract(&self, family: Family, freed: u64) {
         let mut bytes = self.lock();
         bytes[family.index()] -= freed;

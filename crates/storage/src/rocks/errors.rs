@@ -1,4 +1,4 @@
-//! Converts RocksDB's errors, and passes its warnings on.
+//! Converts RocksDB's errors, and forwards its warnings to `tracing`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use rocksdb::{ErrorKind, InfoLogger, LogLevel};
 use super::damaged_file;
 use crate::StorageError;
 
-/// This holds the first warnings that the engine has logged since it began to open.
+/// The first warnings that RocksDB has logged since it began to open.
 pub(super) type Warnings = Arc<Mutex<Vec<String>>>;
 
-/// This many warnings are kept. A failed open logs two or three, and the first of them names the file.
+/// How many of RocksDB's warnings are kept. A failed open logs two or three, and the first of them names the file.
 const WARNINGS_MAX: usize = 4;
 
-/// The engine calls some files that it can't open corrupt. With these causes, nothing is wrong with their contents.
+/// Error messages that don't indicate damage, although RocksDB reports some files that it can't open as corrupt.
 const NO_DAMAGE: [&str; 6] = [
     "Permission denied",
     "Operation not permitted",
@@ -25,7 +25,7 @@ const NO_DAMAGE: [&str; 6] = [
     "Cannot allocate memory",
 ];
 
-/// Returns a logger that passes the engine's warnings on to `tracing` and keeps the first ones.
+/// Returns a logger that forwards RocksDB's warnings to `tracing`, and keeps the first ones in `warnings`.
 pub(super) fn logger(warnings: &Warnings) -> InfoLogger {
     let warnings = Arc::clone(warnings);
     InfoLogger::new_callback_logger(LogLevel::Warn, move |level, message| {
@@ -42,7 +42,8 @@ pub(super) fn logger(warnings: &Warnings) -> InfoLogger {
     })
 }
 
-/// If the write-ahead log is damaged, RocksDB names the file only in a warning that it gives before the error.
+/// Converts an error from opening RocksDB, and adds the logged warnings to a corruption error. If the write-ahead log
+/// is damaged, only such a warning names the file.
 pub(super) fn open_error(dir: &Path, error: &rocksdb::Error, warnings: &Warnings) -> StorageError {
     let warnings = warnings.lock();
     match storage_error(dir, error) {

@@ -1,4 +1,5 @@
-//! Watches the free space for the reclaimer. It sees the node's readings too, so it knows when the node refuses writes.
+//! Tracks whether the disk is low on space, for the reclaimer. The node's own readings go through here too, so this
+//! knows when the node refuses writes.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,13 +17,13 @@ impl FreeSpace {
         FreeSpace { dir: dir.to_owned(), watermark_bytes, is_short: AtomicBool::new(false) }
     }
 
-    /// Reads the free space, and remembers whether it was short.
+    /// Returns the free space, and updates whether it counts as low.
     pub(super) fn bytes(&self) -> Result<u64, StorageError> {
         free_bytes(&self.dir).inspect(|bytes| _ = self.note(*bytes))
     }
 
-    /// Returns true from below the watermark until a fifth above it. Any earlier, work that frees little would take
-    /// the disk below the watermark with its copies.
+    /// Returns true from the moment that the free space falls below the watermark until it is a fifth above it. If it
+    /// turned true any earlier, the copies made by work that frees little would push the disk below the watermark.
     pub(super) fn is_short(&self) -> bool {
         free_bytes(&self.dir).is_ok_and(|bytes| self.note(bytes))
     }

@@ -1,4 +1,5 @@
-//! Small files that only save work. They are never synced, and a store does without one that is missing or damaged.
+//! Hint files: small checksummed files that only save work. They are never synced, and the store works without one that
+//! is missing or damaged.
 
 use std::{fs, io::Write, path::Path};
 

@@ -1,5 +1,5 @@
-//! This module is the storage engine. Each node has one RocksDB database with four column families and one write-ahead
-//! log, which is synced only on request.
+//! The storage engine on RocksDB. Each node has one database with four column families and one write-ahead log, which
+//! is synced only on request.
 //!
 //! Callers exchange plain bytes through the [`Store`] trait, and no RocksDB type leaves this module.
 
@@ -55,15 +55,15 @@ use crate::{
     unfinished, version,
 };
 
-/// This is a [`Store`] in its own directory. Dropping it syncs and closes it.
+/// A [`Store`] on RocksDB, in its own directory. Dropping it syncs and closes it.
 pub struct RocksStore {
-    /// A copy has none.
+    /// The background thread that frees disk space. It is `None` for a read-only copy.
     reclaimer: Option<Reclaimer>,
     verifier: Option<Verifier>,
     marker: Marker,
     engine: Arc<Database>,
     loss: Option<StorageError>,
-    /// A read with these options fails if it needs the disk.
+    /// Read options that make a read fail if it needs the disk.
     cached_only: ReadOptions,
     format: Mutex<Format>,
     reserve: Reserve,
@@ -77,8 +77,8 @@ impl RocksStore {
     /// Opens the store in `dir`, and creates the directory if it doesn't exist. The store takes the directory's lock,
     /// so only one process can use it at a time.
     ///
-    /// If a power loss left holes in the unsynced end of the write-ahead logs, that end is cut off. Any other damage is
-    /// an error.
+    /// If a power loss left holes in the unsynced end of the write-ahead logs, that end is truncated. Any other damage
+    /// is an error.
     pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
         unfinished::refuse(dir)?;
         set_aside::finish(dir)?;
@@ -98,7 +98,8 @@ impl RocksStore {
         Ok(store)
     }
 
-    /// Opens a copy that is only read. A data file that is missing or cut fails only the reads that need it.
+    /// Opens a copy of a store that is only going to be read. A missing or truncated data file fails only the reads
+    /// that need it.
     pub(crate) fn open_copy(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
         RocksStore::open_with(dir, options, |options| {
             options.set_paranoid_checks(false);
@@ -106,7 +107,7 @@ impl RocksStore {
         })
     }
 
-    /// Moves the damaged table files of a directory away.
+    /// Runs RocksDB's repair on `dir`, which moves damaged table files away.
     pub(crate) fn repair(dir: &Path) -> Result<(), StorageError> {
         DB::repair(&Options::default(), dir).map_err(|error| storage_error(dir, &error))
     }
@@ -144,7 +145,7 @@ impl RocksStore {
             DB::open_cf_descriptors(&options, dir, families).map_err(|error| open_error(dir, &error, &warnings))
         };
         if loss.is_some() {
-            // This makes the manifest forget the logs that are lost.
+            // Opening once without the check of the write-ahead logs removes the lost ones from the manifest.
             drop(open(false)?);
         }
         let engine = Arc::new(Database::new(open(true)?, dir));
@@ -166,7 +167,7 @@ impl RocksStore {
         })
     }
 
-    /// Returns the damage that [`StoreOptions::accepts_loss`] has let pass.
+    /// Returns the data loss that was found at open and tolerated because of [`StoreOptions::accepts_loss`].
     pub fn loss(&self) -> Option<&StorageError> {
         self.loss.as_ref()
     }
@@ -176,16 +177,17 @@ impl RocksStore {
         std::iter::successors(Some(Vec::new()), |from| self.engine.compact_from(family, from)).for_each(drop);
     }
 
-    /// Reports every error of the engine to `on_failure`, whatever the caller that meets it does. Only the first call
-    /// counts.
+    /// Sets a callback that gets every RocksDB error, regardless of how the caller of the failed operation handles it.
+    /// Only the first call has an effect.
     pub fn report_to(&self, on_failure: OnFatal) {
         drop(self.engine.on_failure.set(on_failure));
     }
 
-    /// Refuses a missing or cut blob file. Of those `found` before the engine opened, it deletes what a crash has left.
+    /// Fails if a blob file that is in use is missing or truncated. `found` has the blob files that existed before
+    /// RocksDB opened, and those of them that a crash left unfinished are deleted.
     fn check_blob_files(&self, mut found: BTreeSet<u64>) -> Result<(), StorageError> {
         let Database { db, dir, .. } = &*self.engine;
-        // A compaction may be running already.
+        // Keep files from being deleted during the check, because a compaction may be running already.
         db.disable_file_deletions().map_err(|error| self.error(error))?;
         for file in WITH_BLOBS.into_iter().flat_map(|family| self.engine.blob_files(family)) {
             file.expect_whole(dir)?;
@@ -336,7 +338,7 @@ impl Store for RocksStore {
             writes: self.writes.load(Ordering::Relaxed),
             syncs: self.syncs.load(Ordering::Relaxed),
             bytes_written: self.bytes_written.load(Ordering::Relaxed),
-            // One cache serves all families, so any of them can say how full it is.
+            // One block cache serves all families, so any of them reports its usage.
             block_cache_bytes: self.engine.number(Family::State, properties::BLOCK_CACHE_USAGE),
             ..StoreStats::default()
         };
@@ -351,8 +353,8 @@ impl Store for RocksStore {
     }
 }
 
-/// Refuses a directory that holds data but lacks RocksDB's `CURRENT` file. RocksDB would take it for empty and create a
-/// new database, and the node would forget its votes and everything that it has acknowledged.
+/// Fails if a directory holds data but lacks RocksDB's `CURRENT` file. RocksDB would treat it as empty and create a new
+/// database, and the node would forget its votes and everything that it has acknowledged.
 fn refuse_headless(dir: &Path) -> Result<(), StorageError> {
     let current = dir.join("CURRENT");
     if current.exists() {

@@ -14,21 +14,21 @@ use crate::limits::{
 /// The families whose large values go to blob files, where compactions don't rewrite them.
 pub(super) const WITH_BLOBS: [Family; 2] = [Family::RaftLog, Family::State];
 
-/// These are the engine's settings that an operator may want to change.
+/// The RocksDB settings that an operator may want to change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreOptions {
-    /// This is the size of the cache for blocks of table files, including index and filter blocks.
+    /// The size of the cache for blocks of table files, including index and filter blocks.
     pub block_cache_bytes: usize,
-    /// When all memtables together reach this size, the engine flushes the largest one.
+    /// When all memtables together reach this size, RocksDB flushes the largest one.
     pub memtable_bytes: usize,
-    /// With less than this free, the node refuses requests that make its data grow, so the engine's own work has to fit
-    /// into this space. With 0, the engine doesn't adapt its file sizes to the disk and keeps no reserve.
+    /// The disk watermark. With less free space, the node refuses requests that make its data grow, so RocksDB's own
+    /// work has to fit into this space. With 0, file sizes are not adapted to the disk, and there is no reserve file.
     pub min_free_bytes: u64,
-    /// The engine keeps at most this many table files open.
+    /// The most table files that RocksDB keeps open.
     pub open_files_max: u32,
-    /// Whether to open a directory that has lost acknowledged writes. [`RocksStore::loss`] then says what it lacks.
+    /// Whether to open a directory that has lost acknowledged writes. [`RocksStore::loss`] then describes the loss.
     pub accepts_loss: bool,
-    /// How often the store verifies all its files. Without this, it never does.
+    /// How often the store verifies all its files. `None` turns verification off.
     pub verify_every: Option<Duration>,
 }
 
@@ -40,8 +40,8 @@ impl StoreOptions {
         }
     }
 
-    /// Returns how much the engine may write at startup before it frees anything: the table files that it makes from
-    /// the write-ahead logs, and a new log.
+    /// Returns how much RocksDB may write at startup before it frees anything: the table files that it makes from the
+    /// write-ahead logs, and a new log.
     pub(super) fn reserve_bytes(&self) -> u64 {
         if self.min_free_bytes == 0 { 0 } else { 2 * self.wal_bytes() }
     }
@@ -87,14 +87,15 @@ pub(super) fn database_options(sizes: &StoreOptions, warnings: &Warnings) -> Opt
     // A waiting writer sleeps instead of spinning, which leaves its core to the writer that it waits for.
     options.set_enable_write_thread_adaptive_yield(false);
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    // The table files of all families end at the same write, so they are a consistent state even if the logs are lost.
+    // Flush all families together, so that the table files are a consistent state even if the write-ahead logs are
+    // lost.
     options.set_atomic_flush(true);
     // Log files are not recycled, because old records in a recycled file could be mistaken for the tail of the new
     // ones.
     options.set_recycle_log_file_num(0);
     options.set_max_total_wal_size(sizes.wal_bytes());
     options.set_db_write_buffer_size(sizes.memtable_bytes());
-    // Without this, the engine would read from every table file at startup.
+    // Without this, RocksDB would read from every table file at startup.
     options.set_skip_stats_update_on_db_open(true);
     options.set_max_open_files(i32::try_from(sizes.open_files_max).unwrap_or(i32::MAX));
     options.set_max_background_jobs(sizes.background_jobs(available_parallelism().map_or(1, usize::from)));
@@ -124,7 +125,8 @@ pub(super) fn family_options(family: Family, cache: &Cache, sizes: &StoreOptions
     blocks.set_format_version(6);
     let mut options = Options::default();
     if family == Family::State {
-        // Most buckets that a limiter looks up don't exist, and a Bloom filter says so without reading a data block.
+        // Most buckets that a rate-limit check looks up don't exist, and a Bloom filter shows that without reading a
+        // data block.
         blocks.set_bloom_filter(10.0, false);
         options.set_memtable_prefix_bloom_ratio(0.05);
         options.set_memtable_whole_key_filtering(true);
@@ -142,7 +144,8 @@ pub(super) fn family_options(family: Family, cache: &Cache, sizes: &StoreOptions
     options.set_max_compaction_bytes(sizes.wal_bytes());
     options.set_max_bytes_for_level_base(sizes.wal_bytes() / 2);
     options.set_enable_blob_files(has_blobs && WITH_BLOBS.contains(&family));
-    // Most large values are compressed on arrival, but not the responses of receivers, nor the payloads of older formats.
+    // Most large values are already compressed, but the responses of webhook receivers and the payloads of older
+    // formats are not.
     options.set_blob_compression_type(DBCompressionType::Lz4);
     options.set_blob_file_size(sizes.wal_bytes() / 4);
     if family == Family::State {

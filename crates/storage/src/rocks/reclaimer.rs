@@ -1,7 +1,7 @@
-//! The thread that gives the space of deleted rows back to the disk.
+//! The background thread that frees the disk space of deleted rows.
 //!
-//! The engine compacts only as new rows arrive, so a store whose rows expire would keep its size. This thread compacts a
-//! family once enough of it was deleted to pay for that, and [empties](super::relocation) blob files. Until then, it
+//! RocksDB compacts only as new rows arrive, so a store whose rows expire would keep its size. This thread compacts a
+//! family once enough of it was deleted to be worth the cost, and [empties](super::blob_gc) blob files. Until then, it
 //! only reads counters.
 
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use crate::Family;
 use crate::limits::RECLAIM_BYTES_MIN;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The pause after a round of work. Each round flushes the memtables.
+/// The delay after a round of reclaiming, because each round flushes the memtables.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
-/// After a step, the thread rests this many times as long as the step took, unless the disk is nearly full.
+/// After each step, the thread sleeps this many times as long as the step took, unless the disk is nearly full.
 const REST_FACTOR: u32 = 4;
 
-/// A handle to the thread. Dropping it waits for the current step.
+/// A handle to the reclaimer thread. Dropping it stops the thread, after its current step.
 pub(super) struct Reclaimer(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Reclaimer {
@@ -48,12 +48,13 @@ impl Drop for Reclaimer {
     }
 }
 
-/// Its methods return `None` when the store closes or has failed.
+/// The state of the reclaimer thread. Its methods return `None` when the store closes or has failed.
 struct Worker {
     engine: Arc<Database>,
     space: Arc<FreeSpace>,
     closes: Receiver<()>,
-    /// The size of the rows' blob files at the last two looks. Files are deleted a moment after that size changes.
+    /// The total size of the rows' blob files at the last two polls. Two are kept because files are deleted a moment
+    /// after that size changes.
     blob_bytes: [u64; 2],
     relocations: [Relocation; Family::ALL.len()],
 }
@@ -64,13 +65,15 @@ impl Worker {
         loop {
             self.rest(std::mem::replace(&mut pause, LOOK_EVERY))?;
             let (is_short, damaged) = (self.space.is_short(), self.engine.damaged_file());
-            // Reading a damaged file would end the process. Compactions read no blob files.
+            // Don't compact while a table file is damaged, because reading it would make the process exit. Damaged blob
+            // files don't matter, because compactions don't read them.
             if damaged.as_ref().is_some_and(|file| file.extension() == Some("sst".as_ref())) && !is_short {
                 was_short = false;
                 continue;
             }
             for family in [Family::RaftLog, Family::State, Family::Expiry] {
-                // Overwritten rows are not counted, so a disk that fills up gets one compaction in any case.
+                // Overwritten rows are not counted as deleted, so always compact once when the disk becomes low on
+                // space.
                 if is_short && !was_short || self.pays_to_compact(family, is_short) {
                     pause = ROUND_PAUSE;
                     self.compact(family)?;
@@ -84,7 +87,8 @@ impl Worker {
         }
     }
 
-    /// A compaction rewrites the table files but no blob file, so it takes fewer deleted blobs to pay for it.
+    /// Returns whether enough was deleted from `family` to justify a compaction. Blob files weigh less than table
+    /// files, because a compaction doesn't rewrite them.
     fn pays_to_compact(&self, family: Family, is_short: bool) -> bool {
         let deleted = self.engine.deleted.of(family);
         deleted >= RECLAIM_BYTES_MIN && {
@@ -96,7 +100,8 @@ impl Worker {
 
     fn compact(&mut self, family: Family) -> Option<()> {
         let (deleted, mut next) = (self.engine.deleted.of(family), Some(Vec::new()));
-        // The rows that a backup still reads would survive the compaction.
+        // Wait for older snapshots, such as a backup's, because the rows that they still see would survive the
+        // compaction.
         let sequence = self.engine.db.latest_sequence_number();
         while self.engine.has_view_before(sequence) && !self.space.is_short() {
             self.rest(LOOK_EVERY)?;
@@ -117,15 +122,16 @@ impl Worker {
         }
     }
 
-    /// Returns whether it has emptied any blob file.
+    /// Moves the live rows out of blob files that have too much garbage. Returns whether any file was emptied.
     fn relocate(&mut self, family: Family, is_short: bool) -> Option<bool> {
         let garbage_percent = match family {
             _ if is_short => 0,
-            // Shards cut their logs at different times, so most of these files become empty by themselves.
+            // Shards purge their logs at different times, so most of these files become empty by themselves.
             Family::RaftLog => 66,
             _ => 25,
         };
-        // The copies must not take a disk below its watermark, nor fill one that is there.
+        // Limit the rewritten rows, so that they neither push the disk below its watermark nor fill a disk that is
+        // already below it.
         let kept_bytes = if is_short { 0 } else { self.space.watermark_bytes };
         let space_bytes = self.space.bytes().unwrap_or(0).saturating_sub(kept_bytes) / 4;
         let mut has_emptied = false;
@@ -142,7 +148,7 @@ impl Worker {
         Some(done)
     }
 
-    /// Sleeps, and keeps the sizes of shards up to date meanwhile.
+    /// Sleeps for `time`, and keeps the shards' blob sizes up to date meanwhile.
     fn rest(&mut self, mut time: Duration) -> Option<()> {
         let stays_open = |time| self.closes.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         loop {

@@ -1,7 +1,8 @@
-//! Empties blob files that have much garbage, by writing their live rows again. The next compaction deletes the files.
+//! Garbage collection of blob files: empties those with much garbage by rewriting their live rows. The next compaction
+//! deletes the files.
 //!
-//! RocksDB's own collector takes the oldest files, whatever they hold. It would rewrite rows that are about to expire,
-//! and on a nearly full disk it could not reach the garbage in newer files.
+//! RocksDB's own garbage collector takes the oldest files, whatever they hold. It would rewrite rows that are about to
+//! expire, and on a nearly full disk it could not reach the garbage in newer files.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,21 +14,24 @@ use super::{
 use crate::limits::{RECLAIM_BYTES_MIN, REWRITE_BYTES};
 use crate::{Family, StorageError, wal::marker::Engine};
 
-/// A file with less garbage is never emptied.
+/// A blob file with a smaller share of garbage is never emptied.
 const GARBAGE_PERCENT_MIN: u64 = 2;
 
-/// Chooses the files to empty in one family.
+/// Chooses the blob files of one family to garbage-collect.
 #[derive(Default)]
 pub(super) struct Relocation {
-    /// A file can outlast an attempt, as when a backup still reads it. It is tried again once it has more garbage.
+    /// The files that were already tried. A file can survive an attempt, for example if a backup still reads it. It is
+    /// tried again once it has more garbage.
     tried: BTreeSet<BlobFile>,
-    /// The garbage and its tolerated share when no file was left to try.
+    /// The garbage bytes and the tolerated percentage when no file was left to try. The search is skipped until one of
+    /// them changes.
     settled_at: (u64, u64),
 }
 
 impl Relocation {
-    /// Returns nothing while at most `percent` of all blob files is garbage. Otherwise it returns files with at least
-    /// that share, the emptiest first, whose live rows fit into `space_bytes`.
+    /// Returns the blob files to empty, or none while at most `percent` of the family's blob bytes is garbage. It picks
+    /// files with at least that share of garbage, highest share first, as long as their live rows fit into
+    /// `space_bytes`.
     pub(super) fn choose(
         &mut self,
         engine: &Database,
@@ -59,12 +63,12 @@ impl Relocation {
     }
 }
 
-/// Writes the live rows of a file again, and returns whether it did.
+/// Rewrites the live rows of a blob file, so that the file becomes all garbage. Returns whether it did.
 ///
-/// A row that was overwritten with an equal value looks live here, and writing it again would only make garbage in
-/// another file. So the file stays unless at least half of its garbage is certain.
+/// A row that was overwritten with an equal value looks live here, and rewriting it would only make garbage in another
+/// file. So the file is skipped unless at least half of its garbage is confirmed.
 pub(super) fn empty(engine: &Database, file: BlobFile) -> Result<bool, StorageError> {
-    // The engine may have deleted the file. Damage counts only when it reads a row.
+    // RocksDB may have deleted the file. Damage is reported only when RocksDB itself reads a row.
     let Ok(mut records) = Records::open(&engine.dir, file.number) else { return Ok(false) };
     let (family, failed) = (records.family, |error| engine.error(&error));
     let (mut batches, mut live_bytes) = (Vec::<Vec<Vec<u8>>>::new(), 0);
@@ -82,7 +86,7 @@ pub(super) fn empty(engine: &Database, file: BlobFile) -> Result<bool, StorageEr
     }
     for keys in batches.iter().filter(|keys| !keys.is_empty()) {
         engine.rewrite(family, keys).map_err(failed)?;
-        // Otherwise the next commit would wait for all of them.
+        // Sync after each batch, or the next commit would have to wait for all of them.
         engine.sync_log()?;
     }
     Ok(true)

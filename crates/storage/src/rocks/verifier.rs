@@ -1,8 +1,8 @@
-//! The thread that finds damage in rows that nobody reads (scrubbing).
+//! The scrubber: a background thread that finds corruption in rows that nothing else reads.
 //!
-//! A round reads every row, and the engine checks the checksum of each block and blob on the way. It ends with the
-//! files that only a start reads. The file `VERIFIED` keeps the position, so that a round goes on after a restart.
-//! Damage marks the store, and doesn't end the process.
+//! A round reads every row, which makes RocksDB check the checksum of each block and blob. It ends with the files that
+//! are otherwise read only at startup. The file `VERIFIED` keeps the position, so that a round resumes after a restart.
+//! Corruption marks the store as damaged, but is not fatal to the process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -17,22 +17,23 @@ use super::{damaged_file, database::Database, hint};
 use crate::{Family, StorageError, version, wal::opening};
 
 const FILE: &str = "VERIFIED";
-/// A step reads this much, and then lets go of its iterator, which keeps obsolete files from being deleted.
+/// A step reads this much and then drops its iterator, because an open iterator keeps obsolete files from being
+/// deleted.
 const STEP_BYTES: usize = 1 << 20;
-/// After a step, the thread rests up to this many times as long as the step took. The rest shrinks to the length of the
-/// step as the round uses up its interval, so that a large store is verified in time, too.
+/// After each step, the thread sleeps up to this many times as long as the step took. The factor shrinks to 1 as the
+/// round uses up its interval, so that a large store is verified in time, too.
 const REST_FACTOR_MAX: f64 = 49.0;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// The pause between rounds and after an error.
+/// The delay between checks for a new round, and after an error.
 const IDLE_PAUSE: Duration = Duration::from_secs(60);
 
-/// A handle to the thread. Dropping it waits for the current step.
+/// A handle to the verifier thread. Dropping it stops the thread, after its current step.
 pub(super) struct Verifier {
     rounds: Arc<Rounds>,
     thread: Option<(Sender<()>, JoinHandle<()>)>,
 }
 
-/// The numbers of the last round that was asked for, and of the last such round that has ended.
+/// The number of the last round that was explicitly requested, and of the last such round that has finished.
 #[derive(Default)]
 struct Rounds {
     asked: AtomicU64,
@@ -43,12 +44,12 @@ struct Rounds {
 struct Progress {
     /// When the last round began, in seconds since 1970.
     began_s: u64,
-    /// The index of a family, and the key at which the round goes on. `None` after its end.
+    /// The index of the family and the key at which the round continues. It is `None` once the round has finished.
     next: Option<(usize, Vec<u8>)>,
 }
 
 impl Verifier {
-    /// A round begins once in `every`.
+    /// Starts the verifier thread, which begins a new round once per interval `every`.
     pub(super) fn start(engine: Arc<Database>, every: Duration) -> Verifier {
         let ((wake, wakes), rounds) = (channel(), Arc::<Rounds>::default());
         let progress = hint::read(&engine.dir.join(FILE)).unwrap_or_default();
@@ -81,7 +82,7 @@ struct Worker {
     engine: Arc<Database>,
     every: Duration,
     rounds: Arc<Rounds>,
-    /// The last round that was asked for when the current one began.
+    /// The number of the last requested round at the time when the current round began.
     round: u64,
     progress: Progress,
 }
@@ -94,7 +95,8 @@ impl Worker {
         }
     }
 
-    /// Returns the pause before the next step, or `None` if nothing can be read for now.
+    /// Verifies the next batch of rows. Returns the delay before the next step, or `None` if nothing can be read for
+    /// now.
     fn step(&mut self) -> Option<Duration> {
         let (now_s, asked) = (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), self.rounds.asked.load(SeqCst));
         let time_used = |progress: &Progress| now_s.abs_diff(progress.began_s) as f64 / self.every.as_secs_f64();
@@ -103,7 +105,8 @@ impl Worker {
         }
         let is_urgent = self.round > self.rounds.ended.load(SeqCst);
         let rest_factor = if is_urgent { 1.0 } else { (REST_FACTOR_MAX * (1.0 - time_used(&self.progress))).max(1.0) };
-        // The round goes on from the same place if the damaged file is deleted with its last row.
+        // Wait while a damaged file exists. If it is deleted together with its last row, the round continues from the
+        // same position.
         let (index, from) = self.progress.next.take_if(|_| self.engine.damaged_file().is_none())?;
         let began = Instant::now();
         let read = match Family::ALL.get(index) {
@@ -115,7 +118,7 @@ impl Worker {
             Ok(None) => (index < Family::ALL.len()).then(|| (index + 1, Vec::new())),
             Err(error) => {
                 tracing::error!(%error, "the files could not be verified");
-                // Nothing waits for this thread, so it can search for longer than a read does.
+                // Nothing waits for this thread, so it can search for the damaged blob file without a time limit.
                 if self.engine.damaged_file().is_some_and(|file| file.ends_with(damaged_file::SOME_BLOB)) {
                     self.engine.mark_damaged(&damaged_file::find_blob(&self.engine.dir, Duration::MAX));
                 }
@@ -130,7 +133,8 @@ impl Worker {
         Some(began.elapsed().mul_f64(rest_factor))
     }
 
-    /// An open store never reads these again, but it wouldn't open once more without them.
+    /// Verifies the version file, the manifest and the write-ahead logs. An open store never reads them again, but
+    /// needs them for its next start.
     fn read_files_of_start(&self) -> Result<(), StorageError> {
         let checked = version::open(&self.engine.dir).and_then(|_| opening::verify(&self.engine.dir));
         if let Err(StorageError::Corrupt { place, .. }) = &checked {

@@ -1,4 +1,4 @@
-//! Reads ranges of rows, from the store as it is or from a snapshot.
+//! Range scans, on the live store or on a RocksDB snapshot.
 
 use bytes::Bytes;
 use onceward_core::rows::Row;
@@ -57,7 +57,8 @@ impl StoreView for RocksView<'_> {
             iterator.next();
         }
         iterator.status().map_err(|error| match self.store.engine.describe(&error) {
-            // Only a copy has failed, which another replica can make.
+            // Corruption here is not fatal: only a copy of the shard has failed, which another replica can make
+            // instead.
             damage @ StorageError::Corrupt { .. } if self.store.engine.on_failure.get().is_some() => {
                 self.store.engine.note_damage(damage)
             }

@@ -1,4 +1,4 @@
-//! This module encodes and decodes the pieces of a snapshot. The decoders trust none of their input.
+//! Encodes and decodes the chunks of a snapshot. The decoders trust none of their input.
 //!
 //! A decoder describes a problem as text. The caller, which knows where the bytes came from, turns that into an error.
 
@@ -19,12 +19,12 @@ const ROW_HEAD_BYTES: usize = 9;
 const BODY_BYTES_MAX: usize = CHUNK_BYTES + ROW_HEAD_BYTES + ROW_BYTES_MAX;
 const FOOTER_BYTES: usize = 1 + 8 + 16 + CRC_BYTES;
 
-/// The header's fixed part is this long. It ends with the length of the applied position.
+/// The size of the header's fixed part, which ends with the length of the applied position.
 pub(super) const HEADER_FIXED_BYTES: usize = 16;
-/// A chunk's tag and its two lengths take this many bytes.
+/// The size of a row chunk's tag and its two lengths.
 pub(super) const PIECE_HEAD_BYTES: usize = 9;
 
-/// This is a row's table, key and value, borrowed from a chunk.
+/// A row's table, key and value, borrowed from a chunk.
 pub(crate) type RowRef<'a> = (Table, &'a [u8], &'a [u8]);
 
 pub(super) const fn row_head(table: Table, key: &[u8], value: &[u8]) -> [u8; ROW_HEAD_BYTES] {
@@ -56,7 +56,7 @@ pub(super) fn footer(rows: u64, hash: StateHash) -> Vec<u8> {
     sealed(piece)
 }
 
-/// This builder collects rows into one chunk after another.
+/// Collects rows into a snapshot chunk. It can be reused for the next chunk.
 pub(super) struct ChunkBuilder {
     body: Vec<u8>,
 }
@@ -110,7 +110,7 @@ pub(super) fn header_length(fixed: &[u8; HEADER_FIXED_BYTES]) -> Result<usize, S
     Ok(HEADER_FIXED_BYTES + applied + CRC_BYTES)
 }
 
-/// Computes the length of a chunk or footer from its first bytes.
+/// Computes the length of a row chunk or of the footer from its first bytes.
 pub(super) fn piece_length(head: &[u8; PIECE_HEAD_BYTES]) -> Result<usize, String> {
     match head[0] {
         TAG_CHUNK => {
@@ -125,13 +125,13 @@ pub(super) fn piece_length(head: &[u8; PIECE_HEAD_BYTES]) -> Result<usize, Strin
     }
 }
 
-/// This is the decoded content of a piece.
+/// The decoded content of a snapshot chunk.
 pub(crate) enum Piece {
     Header {
         shard: ShardId,
         applied: Option<Bytes>,
     },
-    /// This is the decompressed body of a chunk, from which [`take_row`] reads the rows.
+    /// The decompressed body of a row chunk, from which [`take_row`] reads the rows.
     Rows(Vec<u8>),
     Footer {
         rows: u64,
@@ -139,7 +139,7 @@ pub(crate) enum Piece {
     },
 }
 
-/// Verifies and decodes a whole piece.
+/// Verifies and decodes one complete chunk.
 pub(crate) fn decode(piece: &Bytes) -> Result<Piece, String> {
     if let Some(fixed) = piece.first_chunk::<HEADER_FIXED_BYTES>().filter(|fixed| fixed.starts_with(MAGIC)) {
         expect_length(piece, header_length(fixed)?)?;
@@ -190,7 +190,7 @@ pub(crate) fn take_row<'a>(body: &mut &'a [u8]) -> Result<RowRef<'a>, String> {
     Ok((table, key, value))
 }
 
-/// Appends the checksum to a piece.
+/// Appends the checksum to a chunk.
 fn sealed(mut piece: Vec<u8>) -> Vec<u8> {
     let crc = crc32c::crc32c(&piece);
     piece.put_u32(crc);

@@ -1,12 +1,12 @@
-//! This module hashes a shard's rows, so that replicas can be compared.
+//! Hashes a shard's rows, so that replicas can be compared.
 
 use std::fmt;
 
 use onceward_core::rows::Table;
 use xxhash_rust::xxh3::Xxh3;
 
-/// This is the XXH3-128 hash of all rows in order. It detects replicas that have diverged, but it is no defence against
-/// forgery.
+/// The XXH3-128 hash of all of a shard's rows in order. It detects replicas that have diverged, but it is no defence
+/// against forgery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct StateHash(pub u128);
 
@@ -16,7 +16,7 @@ impl fmt::Display for StateHash {
     }
 }
 
-/// This hasher must be given the rows in key order, with the State table first.
+/// Computes a [`StateHash`]. It must be given the rows in key order, with the State table first.
 pub(crate) struct RowHasher {
     hasher: Xxh3,
     rows: u64,

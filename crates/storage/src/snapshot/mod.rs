@@ -1,11 +1,12 @@
-//! A snapshot carries one shard's rows and applied position from one node to another. It is a sequence of pieces: a
-//! header, chunks of rows and a footer.
+//! A snapshot carries one shard's rows and applied position from one node to another. It is a sequence of chunks: a
+//! header, any number of row chunks, and a footer.
 //!
-//! The engine already stores the state, so a node writes no snapshot files. A leader reads the pieces as it sends them,
-//! and needs no free space for that. The receiver loads each piece as it arrives: see [`Install`](crate::Install). A
-//! backup keeps the same pieces, so every later release must read this layout.
+//! RocksDB already stores the state, so a node writes no snapshot files. A leader reads the chunks as it sends them,
+//! and needs no free space for that. The receiver loads each chunk as it arrives: see
+//! [`SnapshotInstall`](crate::SnapshotInstall). A backup stores the same chunks, so every later release must read this
+//! layout.
 //!
-//! All numbers are big-endian. Each `crc` is a CRC32C (u32) of all the preceding bytes of its piece.
+//! All numbers are big-endian. Each `crc` is a CRC32C (u32) of all the preceding bytes of its chunk.
 //!
 //! ```text
 //! header  magic "ONCESNAP" · version u16 · shard u16 · applied length u32 · applied · crc
@@ -14,9 +15,9 @@
 //! footer  tag 2 u8 · rows u64 · hash u128 · crc                                     (the end of the file)
 //! ```
 //!
-//! Rows are sorted by table and key. A chunk ends with the row that brings it to [`crate::limits::CHUNK_BYTES`]. The
-//! footer's hash is the [`StateHash`], so the receiver can also check that it got exactly the rows that were frozen. An
-//! applied length of 0 means that no entry has been applied.
+//! Rows are sorted by table and key. A row chunk ends with the row that brings it to [`crate::limits::CHUNK_BYTES`].
+//! The footer's hash is the [`StateHash`], so the receiver can also check that it got exactly the rows that were
+//! frozen. An applied length of 0 means that no entry has been applied.
 
 pub(crate) mod format;
 mod hash;

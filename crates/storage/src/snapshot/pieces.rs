@@ -1,10 +1,10 @@
-//! This module turns a frozen state into the pieces of a snapshot.
+//! Encodes a frozen state as the chunks of a snapshot.
 
 use super::{RowHasher, format};
 use crate::{FrozenState, StorageError, state::RowPosition};
 
-/// The pieces of a snapshot, each with the bytes of the rows that are packed in it. Asking for one blocks while its
-/// rows are read.
+/// An iterator over the encoded chunks of a snapshot, each with the uncompressed size of its rows. `next` blocks while
+/// it reads the rows.
 pub struct Pieces<'s> {
     frozen: FrozenState<'s>,
     hasher: RowHasher,

@@ -1,4 +1,4 @@
-//! This module cuts a stream of bytes into the pieces of a snapshot, and checks that they make a whole one.
+//! Splits a byte stream into the chunks of a snapshot, and checks that they form a complete one.
 
 use bytes::{Bytes, BytesMut};
 use onceward_core::cluster::ShardId;
@@ -7,8 +7,8 @@ use onceward_core::rows::Table;
 use super::format::{self, Piece};
 use super::{RowHasher, StateHash};
 
-/// This reader takes a shard's snapshot in parts of any size. It keeps only the bytes that it has not returned yet. Its
-/// errors describe the problem as text, and after one the reader must be dropped.
+/// An incremental parser for a shard's snapshot, which accepts bytes in slices of any size. It buffers only the bytes
+/// that it has not returned yet. Its errors describe the problem as text, and after one the reader must be dropped.
 pub struct SnapshotReader {
     shard: ShardId,
     unread: BytesMut,
@@ -32,7 +32,7 @@ impl SnapshotReader {
         self.unread.extend_from_slice(bytes);
     }
 
-    /// Verifies and returns the next piece, and shows its rows to `visit`. `None` means that more bytes are needed.
+    /// Verifies and returns the next chunk, and passes its rows to `visit`. `None` means that more bytes are needed.
     pub fn next_piece(
         &mut self,
         mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<(), String>,

@@ -1,4 +1,4 @@
-//! The arena holds the keys and small values of changed rows.
+//! An arena allocator for the keys and small values of changed rows.
 //!
 //! They are created one by one, and another thread drops them by the thousand. As separate allocations they would be
 //! scattered over the heap, and so would everything that reuses their memory. The arena keeps them side by side.
@@ -7,7 +7,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::limits::{ARENA_BLOCK_BYTES, ARENA_PART_BYTES_MAX};
 
-/// This holds the unused part of the newest block. A block is freed when nothing points into it any more.
+/// A bump allocator, which holds the unused part of its newest block. A block is freed when nothing points into it any
+/// more.
 #[derive(Default)]
 pub(super) struct Arena(BytesMut);
 

@@ -1,12 +1,12 @@
-//! This module deletes everything that a node has of a shard.
+//! Deletes all of a node's data for one shard.
 
 use onceward_core::cluster::ShardId;
 
 use super::{TABLES, head::Head};
 use crate::{Family, StorageError, Store, WriteSet, keys};
 
-/// The next replica skips this many generations. So an install that the former one still has under way can't touch its
-/// rows.
+/// The shard's next replica on this node skips this many generations, so that a snapshot install that the previous
+/// replica still has running can't touch its rows.
 const GENERATIONS_SKIPPED: u32 = 1 << 12;
 
 /// Adds the deletion of a shard's log, vote and rows to `set`. The shard's group must have stopped.

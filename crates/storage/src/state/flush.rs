@@ -1,5 +1,5 @@
-//! A flush writes changed rows to the engine. It takes the state's lock only to begin and to end, not for the write in
-//! between: the engine may stall a write for a long time, and applying and reading must not wait for that.
+//! A flush writes changed rows to RocksDB. It takes the state's lock only to begin and to end, not for the write in
+//! between: RocksDB may stall a write for a long time, and applying and reading must not wait for that.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use super::scan::{Order, Span, newest};
 use crate::keys::{self, StatePrefix};
 use crate::{Family, StorageError, Store, WriteSet};
 
-/// A flush holds changed rows and their applied position on their way to the engine. Reads find these rows in memory
-/// until [`ShardRows::end_flush`] is called.
+/// A flush in progress: the changed rows and their applied position that are being written to RocksDB. Reads find these
+/// rows in memory until [`ShardRows::end_flush`] is called.
 pub struct Flush {
     store: Arc<dyn Store>,
     shard: ShardId,
@@ -53,7 +53,7 @@ impl ShardRows {
     /// Begins a flush of everything that changed since the last one. Returns `None` if nothing changed.
     ///
     /// # Panics
-    /// Panics if another flush is under way. Rows and positions stay in order only if each flush ends before the next
+    /// Panics if another flush is running. Rows and positions stay in order only if each flush ends before the next
     /// begins.
     pub fn begin_flush(&self) -> Option<Flush> {
         let mut current = self.current();
@@ -94,7 +94,7 @@ impl ShardRows {
         drop(arrived);
     }
 
-    /// Begins, writes and ends a flush. The caller must make sure that no other flush is under way.
+    /// Begins, writes and ends a flush. The caller must make sure that no other flush is running.
     pub fn flush(&self) -> Result<(), StorageError> {
         let Some(flush) = self.begin_flush() else { return Ok(()) };
         flush.write()?;

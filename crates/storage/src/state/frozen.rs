@@ -12,7 +12,7 @@ use crate::keys::{self, StatePrefix};
 use crate::snapshot::{RowHasher, StateHash};
 use crate::{Family, StorageError, StoreView};
 
-/// This is a consistent view of one shard's flushed rows, together with their applied position.
+/// A consistent view of one shard's flushed rows, together with their applied position.
 pub struct FrozenState<'s> {
     shard: ShardId,
     pub(super) head: Head,
@@ -53,8 +53,8 @@ impl FrozenState<'_> {
         Ok(hasher.finish())
     }
 
-    /// Visits the rows, the State table first, each in key order. If `goes_on` returns false, this returns where to
-    /// continue.
+    /// Calls `visit` for each row from the given position on, in key order and with the State table first. If `visit`
+    /// returns false, this stops and returns the position at which to continue.
     pub(crate) fn visit_from(
         &self,
         RowPosition { table: first, mut key }: RowPosition,
@@ -68,7 +68,7 @@ impl FrozenState<'_> {
                     return Ok(());
                 }
                 rest = Some(RowPosition { table: at, key: Some([key, &[0]].concat()) });
-                // Only an error ends a visit.
+                // Return a dummy error, which is the only way to stop the store's iteration early.
                 Err(StorageError::Snapshot { detail: String::new() })
             });
             if rest.is_some() {
@@ -80,7 +80,7 @@ impl FrozenState<'_> {
     }
 }
 
-/// A place among the rows of a frozen state. The default is before the first one.
+/// A position among the rows of a frozen state. The default is before the first row.
 #[derive(Default)]
 pub(crate) struct RowPosition {
     table: usize,

@@ -1,4 +1,4 @@
-//! The head is the row that names a shard's current generation of rows and its applied position.
+//! The state head: the metadata row that names a shard's current generation of rows and its applied position.
 //!
 //! Because both are in one row, a crash can neither tear a switch of generations nor separate rows from their applied
 //! position.
@@ -11,13 +11,13 @@ use crate::StorageError;
 const VERSION: u8 = 1;
 const FIXED_BYTES: usize = 5;
 /// A greater generation means that the head is damaged. Each snapshot install takes one generation, so reaching this
-/// one would take an install every second for 68 years. Counting on from any accepted generation doesn't overflow.
+/// one would take an install every second for 68 years. Incrementing any accepted generation doesn't overflow.
 const GENERATION_MAX: u32 = 1 << 31;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Head {
     pub(super) generation: u32,
-    /// This is the applied position as the consensus crate encoded it. It is never `Some` of empty bytes.
+    /// The applied position as the consensus crate encoded it. It is never `Some` of empty bytes.
     pub(super) applied: Option<Bytes>,
 }
 

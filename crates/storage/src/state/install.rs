@@ -1,5 +1,4 @@
-//! This module replaces a shard's whole state with a snapshot. It loads the snapshot beside the state and then switches
-//! to it.
+//! Replaces a shard's whole state with a snapshot, by loading the snapshot beside the state and then switching to it.
 //!
 //! The snapshot's rows are written as they arrive, under a new generation that nothing reads yet. One small write set
 //! then makes that generation the state: it updates the head row, which names the generation and the applied position,
@@ -23,12 +22,12 @@ use crate::snapshot::RowHasher;
 use crate::snapshot::format::{self, Piece};
 use crate::{Family, Room, StorageError, Store, WriteSet};
 
-/// An install loads the pieces of a snapshot while the current state stays in use. Dropping it deletes the rows that it
-/// has loaded.
+/// A snapshot that is being loaded chunk by chunk, while the current state stays in use. Dropping it deletes the rows
+/// that it has loaded.
 pub struct Install {
     generation: Generation,
     room: Room,
-    /// Once the header has arrived, this holds the header's applied position.
+    /// The applied position from the snapshot's header. The outer `Option` is `None` until the header has arrived.
     applied: Option<Option<Bytes>>,
     last_row: Option<(Table, Vec<u8>)>,
     hasher: RowHasher,
@@ -36,7 +35,8 @@ pub struct Install {
     unsynced_bytes: usize,
 }
 
-/// This is a generation whose rows are all written and durable. Dropping it deletes them.
+/// A snapshot whose rows are all written and durable, but that is not the current state yet. Dropping it deletes the
+/// rows.
 pub struct LoadedState {
     generation: Generation,
     applied: Option<Bytes>,
@@ -49,7 +49,8 @@ impl LoadedState {
     }
 }
 
-/// This owns the rows that are loaded beside the state. Dropping it deletes them, unless they have become the state.
+/// A guard that owns the rows that are loaded beside the state. Dropping it deletes them, unless they have become the
+/// state.
 struct Generation {
     store: Arc<dyn Store>,
     shard: ShardId,
@@ -72,7 +73,7 @@ impl Drop for Generation {
 }
 
 impl ShardState {
-    /// Begins an install under a generation that was never used.
+    /// Begins to load a snapshot, under a generation that was never used.
     pub fn begin_install(&mut self, room: Room) -> Install {
         let number = self.generation_next;
         self.generation_next += 1;
@@ -131,7 +132,7 @@ impl ShardState {
 }
 
 impl Install {
-    /// Verifies the next piece and writes its rows, without taking the state's lock. It syncs periodically, so that the
+    /// Verifies the next chunk and writes its rows, without taking the state's lock. It syncs periodically, so that the
     /// log writer's own sync never waits for more than [`INSTALL_SYNC_BYTES`] of the snapshot. After an error the
     /// install must be dropped.
     pub fn take(&mut self, piece: &Bytes) -> Result<(), StorageError> {
@@ -188,7 +189,7 @@ impl Install {
         Ok(())
     }
 
-    /// Checks that all pieces have arrived, and makes the rows durable.
+    /// Checks that all chunks have arrived, and makes the rows durable.
     pub fn finish(self) -> Result<LoadedState, StorageError> {
         let Some(applied) = self.applied.filter(|_| self.is_whole) else {
             return Err(StorageError::Snapshot { detail: "it ends too early".to_owned() });

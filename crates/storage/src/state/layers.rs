@@ -1,4 +1,5 @@
-//! Layers hold a shard's changed rows that may not be on disk yet, and share them with readers.
+//! A stack of copy-on-write overlays, which holds a shard's changed rows that may not be on disk yet and shares them
+//! with readers.
 //!
 //! Taking a view only increments one reference count per layer. A layer never changes while a view holds it. Newer rows
 //! then go into a new layer on top of it.
@@ -10,12 +11,12 @@ use onceward_core::rows::Table;
 
 use super::overlay::Overlay;
 
-/// The layers are ordered from oldest to newest. A new layer absorbs those below it that are not much larger, so there
+/// A stack of overlays, from oldest to newest. A new layer absorbs those below it that are not much larger, so there
 /// are at most about a dozen.
 #[derive(Clone, Default)]
 pub(super) struct Layers {
     layers: Vec<Arc<Overlay>>,
-    /// This many of the oldest layers are being flushed.
+    /// The number of layers, counted from the oldest, that are being flushed.
     flushing: usize,
 }
 

@@ -1,10 +1,10 @@
-//! This module holds one shard's state on one node. It consists of the stored rows of one generation, and of changed
-//! rows in memory that are flushed later.
+//! One shard's state on one node: the stored rows of one generation, and the changed rows in memory that are flushed
+//! later.
 //!
-//! The state takes the changes that `apply` makes, and the applied position, which is opaque here. It serves reads of
-//! rows, and a flush writes the changes and the position as one atomic write set. The log is the source of truth: after
-//! a crash, the consensus crate applies again whatever was only in memory. A snapshot is loaded beside the old state as
-//! another generation, and becomes the state through a change to one row: see [`Install`].
+//! The state takes the changes that applying an entry makes, and the applied position, which is opaque here. It serves
+//! reads of rows, and a flush writes the changes and the position as one atomic write set. The log is the source of
+//! truth: after a crash, the consensus crate reapplies whatever was only in memory. A snapshot is loaded beside the old
+//! state as another generation, and becomes the state through a change to one row: see [`SnapshotInstall`].
 //!
 //! One thread at a time, the applier, applies entries and has exclusive access to the [`ShardState`]. All other threads
 //! read and flush through [`ShardRows`], which shows the last applied position. They never wait for an entry that is
@@ -47,28 +47,29 @@ use crate::{Family, StorageError, Store, WriteSet};
 
 pub(crate) const TABLES: [Table; 2] = [Table::State, Table::Expiry];
 
-/// This is the applier's handle to a shard's state.
+/// The exclusive handle to a shard's state, for the thread that applies log entries.
 pub struct ShardState {
     rows: Arc<ShardRows>,
     head: Head,
-    /// The next install takes this generation. A process never uses a generation twice.
+    /// The generation that the next snapshot install gets. A process never uses a generation twice.
     generation_next: u32,
-    /// These are the changes since the applied position was last set. Only the applier sees them.
+    /// The changes since the applied position was last set. Only the applier sees them.
     unshared: Overlay,
     arena: Arena,
-    /// These are the earlier changes that may not be on disk yet. The applier takes this reference when it first needs
-    /// it, and releases it with every new applied position. That lets a layer which no reader holds absorb newer rows,
-    /// and lets a flushed layer be freed.
+    /// The earlier changes that may not be on disk yet. The applier takes this reference when it first needs it, and
+    /// releases it with every new applied position. That lets a layer which no reader holds absorb newer rows, and lets
+    /// a flushed layer be freed.
     layers: OnceCell<Layers>,
-    /// This is a lower bound on the keys of the Expiry table, or `None` if the table is empty. Rows are deleted from
-    /// the front of that table, and the engine keeps their tombstones until a compaction. Without the bound, every
-    /// search for the first row would walk over them again.
+    /// A lower bound on the keys of the Expiry table, or `None` if the table is empty. Rows are deleted from the front
+    /// of that table, and RocksDB keeps their tombstones until a compaction. Without the bound, every search for the
+    /// first row would walk over them again.
     expiry_floor: RefCell<Option<Bytes>>,
     engine_reads: Cell<u64>,
 }
 
 impl ShardState {
-    /// Opens a shard's state, empty if there is none, and removes what an interrupted install left.
+    /// Opens a shard's state, which is empty if none is stored, and deletes the rows left by an interrupted snapshot
+    /// install.
     pub fn open(store: Arc<dyn Store>, shard: ShardId) -> Result<Self, StorageError> {
         let state = ShardState::open_to_read(store.clone(), shard)?;
         remove_other_generations(&*store, shard, state.head.generation)?;
@@ -129,7 +130,7 @@ impl ShardState {
         self.rows.flush()
     }
 
-    /// Returns how many single rows were read from the engine since the last call. Rows that were found in memory don't
+    /// Returns how many single rows were read from RocksDB since the last call. Rows that were found in memory don't
     /// count.
     pub fn take_engine_reads(&self) -> u64 {
         self.engine_reads.take()

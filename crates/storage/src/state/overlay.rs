@@ -8,7 +8,7 @@ use onceward_core::rows::Table;
 
 use super::scan::Span;
 
-/// This maps the key of each changed row to its new value, or to `None` if the row was deleted.
+/// The new value of each changed row by key, or `None` if the row was deleted.
 type Rows = BTreeMap<Bytes, Option<Bytes>>;
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
-//! This module caches stored rows of the State table that were recently read or flushed.
+//! A cache of the State table's stored rows that were recently read or flushed.
 //!
-//! A warm bucket is read again soon after its flush, and the engine takes microseconds to find it. The cache has a size
+//! A warm bucket is read again soon after its flush, and RocksDB takes microseconds to find it. The cache has a size
 //! limit and may drop any row at any time. A row that has changed since its flush may be outdated here, which is safe
 //! because reads check the overlay first.
 //!
@@ -23,14 +23,14 @@ struct Kept {
     since: u64,
 }
 
-/// The cache has two halves. When the young half is full it replaces the old one, which evicts the rows that were not
-/// used since the previous replacement.
+/// A row cache with two generations, which approximates LRU. When the young half is full it replaces the old one, which
+/// evicts the rows that were not used since the previous replacement.
 #[derive(Default)]
 pub(super) struct Recent {
     young: Rows,
     old: Rows,
     young_bytes: usize,
-    /// This is the number of the last flush whose rows were added or are being added.
+    /// The number of the last flush whose rows were added or are being added.
     flush: u64,
 }
 
@@ -53,7 +53,7 @@ impl Recent {
         Some(value)
     }
 
-    /// Notes that the rows of the next flush are about to be added.
+    /// Advances the flush number, before the rows of the next flush are added.
     pub(super) fn begin_flush(&mut self) {
         self.flush += 1;
     }
@@ -82,7 +82,7 @@ impl Recent {
         }
     }
 
-    /// Forgets the rows of a state that was replaced.
+    /// Empties the cache, after a snapshot has replaced the state.
     pub(super) fn clear(&mut self) {
         *self = Recent { flush: self.flush + 1, ..Recent::default() };
     }

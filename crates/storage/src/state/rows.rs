@@ -1,6 +1,7 @@
-//! This module gives all threads except the applier a shard's rows as they were at the last applied position.
+//! Shared access to a shard's rows as of the last applied position, for all threads except the one that applies
+//! entries.
 //!
-//! Its lock is held only briefly. It is never held while the engine waits for the disk, or while an entry is applied.
+//! Its lock is held only briefly. It is never held while RocksDB waits for the disk, or while an entry is applied.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -24,16 +25,16 @@ pub struct ShardRows {
     recent: Mutex<Recent>,
 }
 
-/// This is the shared state at the last applied position.
+/// The state that readers share, as of the last applied position.
 pub(super) struct Current {
     pub(super) head: Head,
-    /// This is true if `head` differs from its row on disk.
+    /// Whether `head` differs from its row on disk.
     pub(super) head_changed: bool,
     pub(super) layers: Layers,
     pub(super) is_flushing: bool,
-    /// This is the number of the last flush that ended.
+    /// The number of the last completed flush.
     pub(super) flush: u64,
-    /// This is a lower bound on the keys of the Expiry table, as in [`super::ShardState`].
+    /// A lower bound on the keys of the Expiry table, as in [`super::ShardState`].
     pub(super) expiry_floor: Option<Bytes>,
 }
 
@@ -44,13 +45,13 @@ impl Current {
     }
 }
 
-/// A view shows a shard's rows as they were when it was taken, whatever is applied or flushed later. Keep it only
-/// briefly, because the engine can't remove old data while it exists.
+/// A view of a shard's rows as they were when it was taken, whatever is applied or flushed later. Keep it only briefly,
+/// because RocksDB can't remove old data while it exists.
 pub struct RowsView<'s> {
     rows: &'s ShardRows,
     generation: u32,
     layers: Layers,
-    /// This is the number of the last flush that had ended when the view was taken.
+    /// The number of the last flush that had completed when the view was taken.
     flush: u64,
     expiry_floor: Option<Bytes>,
     store: Box<dyn StoreView + 's>,
@@ -72,7 +73,7 @@ impl ShardRows {
 
     /// Takes a view of the current rows.
     pub fn view(&self) -> RowsView<'_> {
-        // The engine's view and the layers are both taken under the lock. If a flush ended between the two, its rows
+        // The store's view and the layers are both taken under the lock. If a flush ended between the two, its rows
         // would be in neither.
         let current = self.current();
         let store = self.store.view();
@@ -86,7 +87,8 @@ impl ShardRows {
         }
     }
 
-    /// Returns a row of the State table as it is now, or that there is none. `None` means that only the disk knows.
+    /// Looks up the current value of a State row without touching the disk. Returns `Some(None)` if the row doesn't
+    /// exist, and `None` on a cache miss.
     pub fn get_cached(&self, key: &[u8]) -> Option<Option<Bytes>> {
         // The lock keeps a snapshot from replacing the generation that is read.
         let current = self.current();

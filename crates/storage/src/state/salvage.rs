@@ -1,4 +1,4 @@
-//! Reads the rows around damaged blocks.
+//! Salvages the readable rows of a store that has damaged blocks.
 
 use onceward_core::rows::Table;
 
@@ -6,7 +6,8 @@ use super::{FrozenState, TABLES};
 use crate::keys;
 use crate::{Family, StorageError, Visitor};
 
-/// The end of a damaged block is searched for with keys of up to this many bytes more than the last readable one has.
+/// The search for the end of a damaged block tries keys that are up to this many bytes longer than the last readable
+/// key.
 const SEARCH_DEPTH: usize = 16;
 
 /// The rows of `from..to` in one table.
@@ -18,14 +19,15 @@ pub struct RowRange {
 }
 
 impl RowRange {
-    /// Returns the ranges that have all rows of a shard. No tag and no due time consists of such bytes.
+    /// Returns ranges that cover all rows of a shard. Their upper bound of nine `0xff` bytes is greater than any key's
+    /// tag or expiry time.
     pub fn all() -> Vec<RowRange> {
         TABLES.map(|table| RowRange { table, from: Vec::new(), to: vec![u8::MAX; 9] }).to_vec()
     }
 }
 
 impl FrozenState<'_> {
-    /// Visits the rows of the range that can be read, and returns the parts that can't.
+    /// Visits the readable rows of `range`, and returns the subranges that can't be read.
     pub fn salvage(&self, range: &RowRange, visit: &mut Visitor<'_>) -> Result<Vec<RowRange>, StorageError> {
         let (family, prefix) =
             (Family::of(range.table), keys::state_generation(self.shard(), self.head.generation).from);
@@ -47,7 +49,8 @@ impl FrozenState<'_> {
     }
 }
 
-/// Returns a key above `from` at which reading can go on. It widens its steps byte by byte, and then narrows them.
+/// Returns a key greater than `from` at which reading can resume. It tries ever shorter prefixes to get past the
+/// damage, and then ever longer ones to get close to its end.
 fn next_readable(from: &[u8], is_readable: impl Fn(&[u8]) -> bool) -> Option<Vec<u8>> {
     let first_above =
         |stem: &[u8], byte: u8| (byte..u8::MAX).map(|byte| [stem, &[byte + 1]].concat()).find(|key| is_readable(key));

@@ -1,4 +1,4 @@
-//! This module reads a state by laying the changed rows over the engine's rows. A scan merges the two page by page, in
+//! Reads a state by laying the changed rows in memory over the stored rows. A scan merges the two page by page, in
 //! either direction.
 //!
 //! A scan takes a span of row keys and an order, and returns the rows as if all changes had been flushed. A page never
@@ -18,7 +18,7 @@ use crate::keys::{self, StatePrefix};
 use crate::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS};
 use crate::{Family, StorageError, Store, StoreView};
 
-/// A span of row keys includes `from` and excludes `to`. If `to` is `None`, it extends to the end of the table.
+/// A range of row keys that includes `from` and excludes `to`. If `to` is `None`, it extends to the end of the table.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Span<'k> {
     pub(super) from: &'k [u8],
@@ -33,7 +33,7 @@ impl Span<'_> {
     }
 }
 
-/// This is the direction in which a scan goes through its span.
+/// The direction of a scan.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Order {
     Ascending,
@@ -57,7 +57,7 @@ impl Order {
     }
 }
 
-/// A read goes either to the live engine or to a view of an earlier instant.
+/// The source of stored rows: the live store, or a view of an earlier instant.
 #[derive(Clone, Copy)]
 pub(super) enum Engine<'s> {
     Now(&'s dyn Store),
@@ -89,7 +89,7 @@ impl Engine<'_> {
     }
 }
 
-/// This reads the engine's rows of one generation of a shard's state.
+/// A reader of the stored rows of one generation of a shard's state.
 #[derive(Clone, Copy)]
 pub(super) struct Stored<'s> {
     pub(super) shard: ShardId,

@@ -1,4 +1,5 @@
-//! Reads what RocksDB's manifest says about the write-ahead logs, and takes table files out of a copy's manifest.
+//! Reads what RocksDB's manifest records about the write-ahead logs, and removes table files from the manifest of a
+//! working copy.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -11,11 +12,12 @@ use crate::Family;
 #[derive(Default)]
 pub(super) struct Manifest {
     pub name: String,
-    /// The bytes before its end or its first damage.
+    /// The length of the manifest up to its end or its first damage.
     pub sound_bytes: u64,
-    /// Logs with a lower number are obsolete and only wait to be removed.
+    /// The number of the oldest write-ahead log that is still needed. Older ones are obsolete and only wait to be
+    /// removed.
     pub first_needed: u64,
-    /// The synced bytes of each log that is no longer written.
+    /// The synced length of each write-ahead log that is no longer being written, by file number.
     pub synced: BTreeMap<u64, u64>,
 }
 
@@ -33,8 +35,8 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Notes what a version edit (`db/version_edit.cc`) says about the logs. It stops at the first field that never
-    /// occurs in an edit about logs.
+    /// Applies the write-ahead log fields of a version edit (`db/version_edit.cc`). It stops at the first field that
+    /// never occurs in an edit about those logs.
     fn note(&mut self, mut edit: &[u8]) -> Option<()> {
         const WAL_ADDITION: u64 = (1 << 13) + 7;
         const WAL_DELETION: u64 = (1 << 13) + 8;
@@ -72,7 +74,7 @@ impl TableFile {
         format!("{:06}.sst", self.number)
     }
 
-    /// Appends an edit that deletes the file to the manifest of a closed store.
+    /// Removes this table file from the manifest of a closed store, by appending a version edit that deletes it.
     pub(crate) fn strike_out(&self, dir: &Path) -> io::Result<()> {
         const DELETED_FILE: u64 = 6;
         const COLUMN_FAMILY: u64 = 200;

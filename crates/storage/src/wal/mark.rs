@@ -1,6 +1,8 @@
-//! The file `SYNCED`, which says how much of the newest log and of the manifest is known to be on disk.
+//! The sync mark: the file `SYNCED`, which records how much of the newest write-ahead log and of the manifest is known
+//! to be on disk.
 //!
-//! It may be behind, and is never ahead. Releases up to 0.4.0 leave it as it is, and retire the files that it names.
+//! It may lag behind what is synced, but is never ahead. Releases up to 0.4.0 don't update it, and they retire the
+//! files that it names.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,14 +25,14 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Returns the present lengths of the files, or `None` if there is no log.
+    /// Returns a mark with the current lengths of the newest log and the manifest, or `None` if there is no log.
     pub(super) fn measure(dir: &Path) -> io::Result<Option<Mark>> {
         let Some(log) = log_numbers(dir)?.pop() else { return Ok(None) };
         let (log_bytes, manifest) = (log_path(dir, log).metadata()?.len(), Manifest::current(dir)?);
         Ok(Some(Mark { log, log_bytes, manifest_bytes: dir.join(&manifest).metadata()?.len(), manifest }))
     }
 
-    /// Returns the first and the last marked bytes of the log.
+    /// Returns the first and the last bytes of the part of the log that this mark covers.
     pub(super) fn ends(&self, dir: &Path) -> io::Result<[Vec<u8>; 2]> {
         let (log, length) = (File::open(log_path(dir, self.log))?, self.log_bytes.min(END_BYTES));
         let read = |offset| {
@@ -40,7 +42,7 @@ impl Mark {
         Ok([read(0)?, read(self.log_bytes - length)?])
     }
 
-    /// Returns `None` if the file is missing or torn.
+    /// Reads the mark from its file. Returns `None` if the file is missing or torn.
     pub(super) fn read(dir: &Path) -> Option<Mark> {
         let line = fs::read_to_string(dir.join(FILE)).ok()?;
         let mut words = line.split(' ');
@@ -50,7 +52,7 @@ impl Mark {
         (mark.line() == line).then_some(mark)
     }
 
-    /// Replaces the `last` mark. The log must have been synced since this one was measured.
+    /// Writes this mark over the previous one, `last`. The log must have been synced since this mark was measured.
     pub(super) fn write(&self, dir: &Path, last: &Mark) -> io::Result<()> {
         let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE))?;
         if (self.log, &self.manifest, self.manifest_bytes) != (last.log, &last.manifest, last.manifest_bytes) {

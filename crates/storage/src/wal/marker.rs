@@ -1,6 +1,8 @@
-//! The thread that writes the [mark](super::mark): about once a second while the store is synced, and when it closes.
+//! The thread that writes the [sync mark](super::sync_mark): about once a second while the store is being synced, and
+//! when it closes.
 //!
-//! It measures the log, and then waits for a sync that a commit needs anyway. It syncs by itself only if none comes.
+//! It measures the write-ahead log, and then waits for a sync that a commit needs anyway. It syncs by itself only if
+//! none comes.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,15 +18,15 @@ const MEASURE_AFTER: Duration = Duration::from_millis(800);
 const SYNC_WAIT: Duration = Duration::from_millis(100);
 const IDLE_WAIT: Duration = Duration::from_secs(1);
 
-/// What the marker needs of the storage engine, which reports its errors itself.
+/// The operations on the write-ahead log that the mark writer needs. Implementations report their own errors.
 pub(crate) trait Engine: Send + Sync + 'static {
     fn sync_log(&self) -> Result<(), StorageError>;
 
-    /// Writes all that the logs have to table files, and begins a new log.
+    /// Flushes the memtables to table files and begins a new write-ahead log, which makes the existing logs obsolete.
     fn retire_logs(&self) -> Result<(), StorageError>;
 }
 
-/// A handle to the thread. Dropping it syncs the log and writes a last mark.
+/// A handle to the thread that writes the sync mark. Dropping it syncs the log and writes a final mark.
 pub(crate) struct Marker {
     syncs: Arc<Syncs>,
     synced: SyncSender<()>,
@@ -32,7 +34,7 @@ pub(crate) struct Marker {
     thread: Option<JoinHandle<()>>,
 }
 
-/// The numbers of the last sync that has begun, and of the last one that has succeeded.
+/// The sequence numbers of the last sync that has begun, and of the last one that has succeeded.
 #[derive(Default)]
 struct Syncs {
     begun: AtomicU64,
@@ -53,12 +55,12 @@ impl Marker {
         }
     }
 
-    /// Runs a sync of the log, and takes note of it.
+    /// Runs `sync`, which syncs the write-ahead log, and notifies the thread if it succeeds.
     pub(crate) fn observe(&self, sync: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
         let number = self.syncs.begun.fetch_add(1, SeqCst) + 1;
         sync()?;
         self.syncs.succeeded.fetch_max(number, SeqCst);
-        // If the channel is full, the thread wakes anyway.
+        // If the channel is full, a wake-up is already pending.
         let _ = self.synced.try_send(());
         Ok(())
     }
@@ -78,7 +80,8 @@ struct Worker {
     stops: Receiver<()>,
     is_stopping: bool,
     last: Mark,
-    /// The ends of the log at the last mark, unless it was lost since.
+    /// The first and the last marked bytes of the log at the last mark, to detect later changes. It is `None` if the
+    /// log has been lost since.
     ends: Option<[Vec<u8>; 2]>,
 }
 
@@ -93,13 +96,15 @@ impl Worker {
         }
     }
 
-    /// Waits for a sync. An idle store looks after its log, too.
+    /// Waits for the next sync, or for a timeout, so that an idle store checks its log too. Returns false if the store
+    /// has closed.
     fn wait(&self, wakes: &Receiver<()>) -> bool {
         wakes.recv_timeout(if self.ends.is_some() { IDLE_WAIT } else { Duration::MAX })
             != Err(RecvTimeoutError::Disconnected)
     }
 
-    /// The engine writes on at its offset, so a log that was cut grows back with zeros in it.
+    /// Returns false if another program has truncated the log. RocksDB keeps writing at its own offset, so a truncated
+    /// log grows back with zeros in it.
     fn is_whole(&self, mark: &Mark) -> bool {
         let begins_with_zeros = |[first, _]: [Vec<u8>; 2]| first.iter().max() == Some(&0);
         let is_changed =
@@ -110,7 +115,7 @@ impl Worker {
         !is_cut
     }
 
-    /// Returns false, at once, if the store closes.
+    /// Sleeps for `time`. Returns false at once if the store closes.
     fn sleep(&mut self, time: Duration) -> bool {
         self.is_stopping = self.is_stopping || self.stops.recv_timeout(time) != Err(RecvTimeoutError::Timeout);
         !self.is_stopping
@@ -141,7 +146,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns when a sync has succeeded that began after this call.
+    /// Waits until a sync that began after this call has succeeded, and performs one itself if none is running.
     fn await_sync(&mut self) -> Result<(), StorageError> {
         let before = self.syncs.begun.load(SeqCst);
         while self.sleep(SYNC_WAIT) {

@@ -1,8 +1,8 @@
-//! Guards the write-ahead logs, whose end RocksDB takes on trust.
+//! Detects lost data at the end of the write-ahead logs, which RocksDB itself doesn't check.
 //!
-//! A log that lacks its end looks the same after a power loss, which takes nothing that was acknowledged, and after
-//! damage, which does. The [`mark`] tells them apart. The [`marker`] keeps it up to date while the store is open, and
-//! [`opening`] compares the logs with it.
+//! A log with a missing end looks the same after a power loss, which loses only unacknowledged writes, and after
+//! damage, which loses acknowledged ones. The [`sync_mark`] distinguishes the two. The [`mark_writer`] keeps it up to
+//! date while the store is open, and [`recovery`] compares the logs with it.
 
 pub(crate) mod manifest;
 pub(crate) mod mark;
@@ -13,7 +13,7 @@ pub(crate) mod records;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Returns the numbers of the logs in a directory, the oldest first.
+/// Returns the file numbers of the write-ahead logs in a directory, oldest first.
 fn log_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,10 +1,10 @@
-//! Checks the write-ahead logs before the engine opens them: it repairs a power loss, and refuses damage.
+//! Checks the write-ahead logs before RocksDB opens them. It repairs the effects of a power loss, and fails on damage.
 //!
 //! A power loss leaves the synced beginning of the logs and any subset of their later pages. A page that never reached
 //! the disk reads as zeros. A sync waits for all pages of all logs, so nothing from the first missing page on was ever
-//! acknowledged. The engine would either refuse such logs, or skip the hole, so they are cut there.
+//! acknowledged. RocksDB would either refuse such logs, or skip the hole, so they are truncated there.
 //!
-//! Anything that is missing although the mark or the manifest says that it was synced is damage.
+//! Data that is missing although the sync mark or the manifest records it as synced counts as damage.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,14 +21,14 @@ use super::{
 };
 use crate::StorageError;
 
-/// A directory with this file has lost acknowledged writes. The file says how that was found out.
+/// A directory with this file has lost acknowledged writes. The file describes how the loss was detected.
 pub(crate) const LOSS_FILE: &str = "LOST_WRITES";
 
 /// A write batch in a log starts with a header of this length, which holds its first sequence number and its number of
 /// operations (`db/write_batch.cc`).
 const BATCH_HEAD: usize = 12;
 
-/// Makes every later start refuse the directory.
+/// Records that the directory has lost acknowledged writes, so that every later start refuses it.
 pub(crate) fn record_loss(dir: &Path, detail: &str) -> io::Result<()> {
     let mut file = File::create(dir.join(LOSS_FILE))?;
     writeln!(file, "{detail}")?;
@@ -36,14 +36,15 @@ pub(crate) fn record_loss(dir: &Path, detail: &str) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Prepares the directory for the engine. If it has lost acknowledged writes, that is an error, and nothing is changed.
-/// With `accepts_loss`, the error is returned as a value, and the logs keep what came before the first lost write.
+/// Checks and repairs the write-ahead logs before RocksDB opens. If the directory has lost acknowledged writes, it
+/// fails and changes nothing. With `accepts_loss`, it returns that error as a value instead, and truncates the logs
+/// before the first lost write.
 pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageError>, StorageError> {
     let lock = File::options().write(true).open(dir.join("LOCK"));
     if let Ok(lock) = &lock
         && fcntl_lock(lock, FlockOperation::NonBlockingLockExclusive).is_err()
     {
-        // Another process is writing these logs. The engine will report that when it tries to take the lock.
+        // Another process is writing these logs. RocksDB will report that when it tries to take the lock.
         return Ok(None);
     }
     let failed = |error| match StorageError::is_damage(&error) {
@@ -77,11 +78,12 @@ pub(crate) fn prepare(dir: &Path, accepts_loss: bool) -> Result<Option<StorageEr
     Ok(loss)
 }
 
-/// Checks the manifest and the logs of an open store. The engine is writing them, so only what is known to be synced
-/// counts, and a log that is missing may just have been retired. Damage has the file as its place.
+/// Checks the manifest and the write-ahead logs of an open store. RocksDB is writing them, so only the parts known to
+/// be synced are checked, and a missing log may just have been retired. A corruption error has the damaged file in
+/// `place`.
 pub(crate) fn verify(dir: &Path) -> Result<(), StorageError> {
     let mark = Mark::read(dir);
-    // The engine may change to another manifest between the reads of `CURRENT` and of the one that it names.
+    // Try twice, because RocksDB may switch manifests between the read of `CURRENT` and that of the manifest it names.
     let manifest = read_manifest(dir).or_else(|_| read_manifest(dir))?;
     let logs = Log::read_all(dir, &manifest, mark.as_ref());
     let logs = logs.map_err(|error| StorageError::io(dir, "checking the write-ahead logs", &error))?;
@@ -117,7 +119,7 @@ fn lacks_from(offset: u64) -> String {
     format!("what was written from byte {offset} on is missing, although it was synced")
 }
 
-/// Removes what says that the directory should have more than it has.
+/// Deletes the sync mark and the loss file, so that the directory's current contents count as complete.
 fn forget(dir: &Path) -> io::Result<()> {
     for file in [mark::FILE, LOSS_FILE].map(|name| dir.join(name)).iter().filter(|file| file.exists()) {
         fs::remove_file(file)?;
@@ -126,21 +128,21 @@ fn forget(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A log that the engine needs.
+/// A write-ahead log file that RocksDB needs.
 struct Log {
     number: u64,
-    /// `None` if the file is missing.
+    /// The result of reading the file's records, or `None` if the file is missing.
     records: Option<Records>,
-    /// The sequence number of its first write, and the one with which the next log must begin.
+    /// The sequence number of the log's first write, and the one with which the next log must begin.
     sequences: Option<(u64, u64)>,
-    /// The bytes that were synced according to the manifest. They may end within a record.
+    /// The synced length according to the manifest. It may end within a record.
     synced: u64,
-    /// The bytes that were synced according to the mark, which always covers the rest of a record.
+    /// The synced length according to the sync mark. It never ends within a record.
     marked: u64,
 }
 
 impl Log {
-    /// Reads the logs that are there or should be, the oldest first.
+    /// Reads all write-ahead logs that exist or should exist, oldest first.
     fn read_all(dir: &Path, manifest: &Manifest, mark: Option<&Mark>) -> io::Result<Vec<Log>> {
         let present = log_numbers(dir)?;
         let mut numbers = BTreeSet::from_iter(present.iter().chain(manifest.synced.keys()).copied());
@@ -169,7 +171,7 @@ impl Log {
         self.records.as_ref().is_none_or(|records| records.whole < self.marked || records.sound_bytes() < self.synced)
     }
 
-    /// Returns the loss, unless a power loss explains the gap in this log.
+    /// Returns a corruption error for the gap in this log, or `None` if a power loss explains the gap.
     fn loss(&self, dir: &Path, younger: &[Log]) -> Option<StorageError> {
         let is_lost = self.lacks_synced() || younger.iter().any(|log| log.synced.max(log.marked) > 0);
         let detail = match self.records {
@@ -180,8 +182,8 @@ impl Log {
         Some(corrupt(&log_path(dir, self.number), detail))
     }
 
-    /// Removes the younger logs, newest first, and then cuts this one. If that is interrupted, the next start finds the
-    /// same gap and finishes the work.
+    /// Removes the younger logs, newest first, and then truncates this one after its last complete record. If that is
+    /// interrupted, the next start finds the same gap and finishes the work.
     fn cut(&self, dir: &Path, younger: &[Log]) -> io::Result<()> {
         for log in younger.iter().rev().filter(|log| log.records.is_some()) {
             fs::remove_file(log_path(dir, log.number))?;
@@ -194,8 +196,8 @@ impl Log {
     }
 }
 
-/// Returns the index of the first log that lacks data. The engine judges a damaged record that is not known to have
-/// been synced, unless `accepts_loss`.
+/// Returns the index of the first log that lacks data. A damaged record that is not known to have been synced is left
+/// for RocksDB to judge, unless `accepts_loss` is set.
 fn first_gap(logs: &[Log], accepts_loss: bool) -> Option<usize> {
     let mut before = None;
     for (index, log) in logs.iter().enumerate() {

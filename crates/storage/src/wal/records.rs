@@ -11,19 +11,19 @@ const HEADER: usize = 7;
 /// File systems write data back in pages of this size.
 const PAGE: usize = 4 << 10;
 
-/// These record types mark a whole record, and the first and last fragments of a split one.
+/// The record types of a complete record, and of the first and the last fragment of a split one.
 const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const LAST: u8 = 4;
 
 pub(super) struct Records {
-    /// The last complete record ends at this offset.
+    /// The offset at which the last complete record ends.
     pub whole: u64,
     pub stopped: Stopped,
 }
 
 impl Records {
-    /// Returns the bytes before the end of the file or its first damage, which may end within a record.
+    /// Returns the length of the file up to its end or its first damage. That may be within a record.
     pub(super) fn sound_bytes(&self) -> u64 {
         match self.stopped {
             Stopped::End(offset) | Stopped::Hole(offset) => offset,
@@ -35,7 +35,7 @@ impl Records {
 pub(super) enum Stopped {
     /// Reading reached the end of the file, which has this length. The file may end in the middle of a record.
     End(u64),
-    /// Reading stopped at a record that has a page of zeros from this offset on.
+    /// Reading stopped at a record that has a page of zeros, which begins at this offset.
     Hole(u64),
     Damage,
 }
@@ -109,7 +109,7 @@ pub(crate) fn masked(checksum: u32) -> u32 {
 }
 
 /// Looks for a page of the record at `at` that holds only zeros, and returns the offset at which they begin. In the
-/// record's first page only the bytes from `at` on count. Such a page is still on disk as it was before the record was
+/// record's first page only the bytes from `at` on count. Such a page never reached the disk after the record was
 /// written.
 fn hole(block: &[u8], at: usize) -> Option<usize> {
     let end = (at + HEADER + length(block, at)).min(block.len());

@@ -1,4 +1,4 @@
-//! A read that may not wait for the disk either tells the truth or says that it doesn't know.
+//! Tests that a cache-only read returns either the correct value or a miss.
 
 use std::sync::Arc;
 
@@ -8,11 +8,11 @@ use onceward_core::rows::{ReadRows, Rows, Table};
 use onceward_storage::{Family, RocksStore, ShardState, Store, StoreOptions, WriteSet};
 use tempfile::tempdir;
 
-/// There are more table files than the engine may keep open.
+/// The number of table files, which is more than RocksDB may keep open under the test's lower limit.
 const FILES: u32 = 24;
 const KEYS_IN_FILE: u32 = 2_000;
 
-/// Returns a key's value in the end. Odd keys never have one, and some rows are deleted or written again.
+/// Returns a key's final value. Odd keys never have one, and some rows are deleted or overwritten.
 fn value(key: u32) -> Option<Bytes> {
     match key % 10 {
         0 => Some(format!("the second value of {key}").into()),
@@ -32,7 +32,7 @@ fn a_cold_cache_gives_no_wrong_answer_and_learns_from_ordinary_reads() {
         RocksStore::open(&dir.path().join("db"), &StoreOptions { open_files_max, ..StoreOptions::default() }).unwrap()
     };
     let (few, many, keys) = (20, StoreOptions::default().open_files_max, 0..FILES * KEYS_IN_FILE);
-    // Each start makes a table file from the write-ahead log.
+    // Each open turns the write-ahead log into a table file.
     for file in 0..FILES {
         let mut set = WriteSet::new();
         for key in (file * KEYS_IN_FILE..(file + 1) * KEYS_IN_FILE).step_by(2) {
@@ -49,7 +49,7 @@ fn a_cold_cache_gives_no_wrong_answer_and_learns_from_ordinary_reads() {
 
     for open_files_max in [few, many] {
         let store = open(open_files_max);
-        // Returns whether the cache knows.
+        // Returns whether the cache-only read is a hit.
         let knows = |key: u32| {
             let cached = store.get_cached(Family::State, &key.to_be_bytes());
             cached.inspect(|cached| assert_eq!(*cached, value(key), "key {key}")).is_some()
@@ -61,7 +61,8 @@ fn a_cold_cache_gives_no_wrong_answer_and_learns_from_ordinary_reads() {
             knows(key)
         };
         for key in keys.clone().step_by(201) {
-            // A compaction may replace a file between the two reads. With few open files, one may always close another.
+            // Try several times, because a compaction may replace a file between the two reads. With few open files,
+            // opening one may always close another.
             assert!((0..10).any(|_| learns(key)) || open_files_max == few, "key {key}");
         }
         keys.clone().for_each(|key| _ = knows(key));

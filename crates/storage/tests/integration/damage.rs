@@ -1,4 +1,4 @@
-//! Whatever happens to a file, a store either has all that it has synced, or fails with the file's name.
+//! Tests that after any damage to a file, a store either has all that it has synced, or fails with the file's name.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -15,7 +15,7 @@ use tempfile::tempdir;
 use crate::engine::{append, count, killed, newest, open};
 use crate::space::noise;
 
-/// Leaves 100 writes in table and blob files, and 200 in the log.
+/// Fills a store and closes it, leaving 100 writes in table and blob files, and 200 in the write-ahead log.
 pub fn write_and_close(dir: &Path) {
     for indexes in [0..100, 100..300] {
         let store = open(dir).unwrap();
@@ -128,7 +128,7 @@ fn write_unevenly(dir: &Path) -> RocksStore {
     store
 }
 
-/// Releases up to 0.4.0 don't touch the mark.
+/// Releases up to 0.4.0 don't update the sync mark, so a stale one must be harmless.
 #[test]
 fn a_mark_of_any_earlier_time_refuses_nothing() {
     let dir = tempdir().unwrap();
@@ -287,7 +287,7 @@ fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
         };
         let byte = fs::read(&file).unwrap()[offset];
         fs::File::options().write(true).open(&file).unwrap().write_all_at(&[byte ^ 1], offset as u64).unwrap();
-        // No round is due for a week, unless one is asked for.
+        // With a weekly interval, no verification round starts unless one is requested.
         let asked = (every_s > 1).then(|| store.begin_verifying());
         until(name, || store.damaged_file().as_deref() == file.to_str());
         assert!(asked.is_none_or(|round| !store.has_verified(round)) && reported.try_recv().is_err());
@@ -329,7 +329,7 @@ fn verification_goes_on_after_a_restart() {
     until("the round begins", || position.exists());
     drop(store);
     fs::write(&file, bytes).unwrap();
-    // The round began within this week, so no other one would.
+    // The interrupted round began less than a week ago, so only resuming it can find the damage.
     let store = verifying(dir.path(), 604_800);
     until("the damage at the end is found", || store.damaged_file().is_some());
 }

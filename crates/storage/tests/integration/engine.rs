@@ -1,5 +1,5 @@
-//! These tests check which writes RocksDB keeps after a kill or a torn log, and that damage is refused with the file's
-//! name.
+//! Tests of which writes RocksDB keeps after a kill or a torn write-ahead log, and that damage is reported with the
+//! file's name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,8 @@ pub fn count(store: &dyn Store, family: Family) -> usize {
 }
 
 /// Copies the directory as the next process would find it if this one were killed now. The copy lacks whatever is only
-/// in this process's memory. It has no mark, so that a test can treat the end of the log as if it had not been synced.
+/// in this process's memory. It has no sync mark, so that a test can treat the end of the log as if it had not been
+/// synced.
 pub fn killed(dir: &Path, into: &Path) {
     fs::create_dir_all(into).unwrap();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| !path.ends_with("SYNCED")) {
@@ -130,8 +131,8 @@ fn a_torn_end_of_the_older_of_two_logs_takes_the_younger_with_it() {
     let store = open(&db).unwrap();
     (0..WRITES as u64).for_each(|index| append(&store, index));
     store.sync().unwrap();
-    // The engine switches to a new log when a memtable is full. Until the next sync, either log may lack data on disk.
-    // The test splits one log in two to imitate that.
+    // RocksDB switches to a new write-ahead log when a memtable is full. Until the next sync, either log may lack data
+    // on disk. The test splits one log in two to imitate that.
     let whole = fs::read(newest(&db, "log")).unwrap();
     let begins = records(&whole);
     assert!(begins.len() == WRITES + 1 && whole.len() < 32 << 10, "one block");
@@ -168,7 +169,7 @@ fn an_older_log_that_lost_what_was_synced_is_refused() {
     let dir = tempdir().unwrap();
     let db = dir.path().join("db");
     drop(open(&db).unwrap());
-    // Releases up to 0.4.0 flush each family by itself, so their directories often have several logs.
+    // Releases up to 0.4.0 flush each family separately, so their directories often have several write-ahead logs.
     let mut options = rocksdb::Options::default();
     options.set_track_and_verify_wals_in_manifest(true);
     let earlier = rocksdb::DB::open_cf(&options, &db, Family::ALL.map(Family::name)).unwrap();
@@ -177,7 +178,7 @@ fn an_older_log_that_lost_what_was_synced_is_refused() {
         let files = fs::read_dir(&db).unwrap().map(|entry| entry.unwrap().path());
         files.filter(|path| path.extension().is_some_and(|e| e == extension)).collect::<Vec<PathBuf>>()
     };
-    // One unflushed row in another family makes the engine keep the oldest log, although its other rows are flushed.
+    // One unflushed row in another family makes RocksDB keep the oldest log, although its other rows are flushed.
     earlier.put_cf(family(Family::RaftLog), "key", "value").unwrap();
     earlier.put_cf(family(Family::State), "key", [7; 20_000]).unwrap();
     earlier.flush_cf(family(Family::State)).unwrap();

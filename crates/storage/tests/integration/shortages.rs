@@ -1,4 +1,5 @@
-//! A lack of descriptors or permissions is no damage. Otherwise a node would set sound files aside to heal itself.
+//! Tests that a lack of file descriptors or permissions isn't reported as damage. Otherwise a node would quarantine
+//! intact files to heal itself.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +13,7 @@ use tempfile::tempdir;
 use crate::damage::{count_all, write_and_close};
 use crate::engine::open;
 
-/// This variable is set for the process that has the limit.
+/// The environment variable that marks the child process, which runs with the resource limit.
 const LIMITED: &str = "ONCEWARD_TEST_LIMITED";
 
 /// Runs the calling test again through a program that limits its process, and returns true when it has passed there.
@@ -29,7 +30,8 @@ fn rerun_through(program: &[&str]) -> bool {
     true
 }
 
-/// Opens a store and reads all of it until `end` drops the result of `begin`. Returns whether that has failed.
+/// Opens a store and reads all of it during a resource shortage, which `begin` causes and `end` lifts. Asserts that no
+/// damage is reported, and returns whether the read failed.
 fn fails_without_damage<S>(begin: impl FnOnce(&Path) -> S, end: impl FnOnce(S)) -> bool {
     let dir = tempdir().unwrap();
     write_and_close(dir.path());
@@ -59,7 +61,7 @@ fn a_lack_of_descriptors_at_any_step_is_no_damage() {
 
 #[test]
 fn a_file_that_may_not_be_read_is_no_damage() {
-    // Root could read it all the same.
+    // Drop root's capabilities, because root can read a file regardless of its permissions.
     let without_privileges = ["setpriv", "--bounding-set=-dac_override,-dac_read_search", "--inh-caps=-all"];
     if rustix::process::geteuid().is_root() && rerun_through(&without_privileges) {
         return;

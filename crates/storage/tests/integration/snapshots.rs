@@ -27,7 +27,7 @@ fn room(state: &ShardState) -> Room {
     Room::new(Arc::clone(state.rows().store()), 0)
 }
 
-/// Returns all pieces of a snapshot of `state`.
+/// Returns all chunks of a snapshot of `state`.
 fn pieces(state: &mut ShardState) -> Vec<Bytes> {
     state.flush().unwrap();
     state.rows().freeze().unwrap().pieces().map(|piece| piece.unwrap().0.into()).collect()
@@ -183,7 +183,7 @@ fn a_disk_without_room_refuses_a_snapshot() {
     assert!(matches!(install.take(&pieces[1]), Err(StorageError::NoRoom { .. })));
 }
 
-/// This pins a snapshot's bytes on disk and between nodes. If they change, the format has changed and needs a new
+/// Pins a snapshot's bytes in backups and between nodes. If they change, the format has changed and needs a new
 /// version.
 #[test]
 fn the_snapshot_format_is_pinned() {

@@ -1,4 +1,4 @@
-//! A store's files shrink to about what its rows need, and doing so changes no row.
+//! Tests that a store's files shrink to about what its live rows need, and that reclaiming space changes no row.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -74,7 +74,7 @@ fn the_space_of_deleted_rows_comes_back_whatever_their_size_and_whichever_stay()
         if restarts {
             drop(store);
             if format < Format::SIX {
-                // Older releases don't count their deletions.
+                // Simulate a directory of an older release, which doesn't count its deleted bytes.
                 fs::remove_file(dir.join("DELETED")).unwrap();
             }
             store = open(dir, format);
@@ -112,7 +112,7 @@ fn what_a_view_has_kept_comes_back_when_it_ends() {
     change(&store, (0..2_000).map(|number| (key(1, number), Some(noise(number, 8_000)))));
     let view = store.view();
     change(&store, (0..2_000).filter(|number| number % 20 > 0).map(|number| (key(1, number), None)));
-    // This gives a compaction time to come too early.
+    // Give the reclaimer time to compact while the view is still open, which it must not do.
     thread::sleep(Duration::from_secs(3));
     assert_eq!(view.get(Family::State, &key(1, 1)).unwrap().unwrap(), noise(1, 8_000));
     drop(view);

@@ -20,11 +20,11 @@ enum Step {
     Put(Table, Vec<u8>, Vec<u8>),
     Delete(Table, Vec<u8>),
     Flush,
-    /// A flush begins, and stays under way during the following steps.
+    /// A flush begins, and stays in progress during the following steps.
     BeginFlush,
     /// The flush that was begun is written and ends.
     EndFlush,
-    /// The process ends without a flush and starts again.
+    /// The process exits without a flush and starts again.
     Restart,
     Get(Table, Vec<u8>),
     Scan(Table, Vec<u8>, Option<Vec<u8>>, usize),
@@ -50,7 +50,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::BeginFlush),
         2 => Just(Step::EndFlush),
         1 => Just(Step::Restart),
-        // Most scans resemble the state machine's search for due rows: they start at the front and have a small limit.
+        // Most scans resemble the state machine's search for expired rows: they start at the front and have a small
+        // limit.
         4 => (table(), prop_oneof![Just(vec![]), key()], prop::option::of(key()), 0..5usize)
             .prop_map(|(table, prefix, after, limit)| Step::Scan(table, prefix, after, limit)),
         3 => (1..4usize).prop_map(|limit| Step::Scan(Table::Expiry, vec![], None, limit)),
@@ -59,7 +60,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The model holds the rows that the state should have, and the step at which the applied position was last set.
+/// The reference model: the rows that the state should have, and the step at which the applied position was last set.
 #[derive(Clone, Default)]
 struct Model {
     rows: BTreeMap<(Table, Vec<u8>), Vec<u8>>,
@@ -176,7 +177,7 @@ fn a_state_reads_like_a_sorted_map_and_restarts_at_its_last_flush() {
     }
 }
 
-/// A change with a value puts a row, and one without a value deletes it.
+/// A list of row changes. One with a value puts a row, and one without a value deletes it.
 type Changes = Vec<(Table, Vec<u8>, Option<Vec<u8>>)>;
 
 fn changes() -> impl Strategy<Value = Changes> {
@@ -198,8 +199,8 @@ fn change(state: &mut ShardState, model: &mut Model, changes: &Changes) {
     }
 }
 
-/// Writes rows that a scan of `shard` must not return. They lie at both ends of the neighbouring shards, and in other
-/// generations of the shard itself, like those of an install that is under way. The state's own generation is 0,
+/// Writes rows that a scan of `shard` must not return. They are at both ends of the neighbouring shards, and in other
+/// generations of the shard itself, like those of a snapshot install in progress. The state's own generation is 0,
 /// because nothing was installed into it.
 fn surround(store: &Arc<dyn Store>, shard: ShardId) {
     let mut set = WriteSet::new();
@@ -266,7 +267,7 @@ fn a_scan_back_is_the_scan_turned_round_wherever_the_rows_lie() {
     }
 }
 
-/// This says how much of a state is flushed between two views of it.
+/// How far a flush gets between two views of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Written {
     Nothing,
@@ -416,7 +417,7 @@ fn a_frozen_state_stays_as_it_was() {
 fn a_damaged_head_row_is_refused_and_names_the_shard() {
     let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
     let mut set = WriteSet::new();
-    // This is the key of shard 7's state head, as `keys_on_disk_are_pinned` lays it out.
+    // The key of shard 7's state head, as `key_encoding_matches_the_golden_bytes` lays it out.
     set.put(Family::RaftMeta, [0, 7, 5], b"\xff\0\0\0\0");
     store.write(&set).unwrap();
     let error = ShardState::open(store, ShardId(7)).err().unwrap();

@@ -1,5 +1,5 @@
-//! These tests cover the log writer: it keeps the order of writes, shares one sync among them, and stops for good at
-//! the first error.
+//! Tests of the log writer: it keeps the order of writes, shares one sync among them, and stops permanently at the
+//! first error.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};

@@ -1,4 +1,4 @@
-//! The calls on Linux.
+//! The Linux implementations of the OS-specific calls.
 
 use std::{fs, io};
 
@@ -9,23 +9,23 @@ use rustix::{
 
 const BACKGROUND_NICE: i32 = 10;
 
-/// Reads a monotonic clock that counts time in suspend, which `Instant` doesn't.
+/// Reads a monotonic clock that keeps running while the machine is suspended, which `Instant` doesn't.
 pub fn monotonic_us() -> u64 {
     super::read_us(ClockId::Boottime)
 }
 
-/// Returns the UUID that the kernel draws at each boot. Containers see that of their host.
+/// Returns the UUID that the kernel generates at each boot. Containers see that of their host.
 pub fn boot_id() -> Option<u128> {
     let id = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     u128::from_str_radix(&id.trim().replace('-', ""), 16).ok()
 }
 
-/// Lets the other threads get the processor before this one.
+/// Lowers the calling thread's scheduling priority, for background work.
 pub fn lower_thread_priority() {
     let _ = setpriority_process(None, BACKGROUND_NICE);
 }
 
-/// Has SIGTERM sent to this process when its present parent exits.
+/// Arranges for this process to get SIGTERM when its current parent exits.
 pub fn terminate_with_parent() -> io::Result<()> {
     Ok(set_parent_process_death_signal(Some(Signal::TERM))?)
 }

@@ -1,4 +1,4 @@
-//! The calls that only Linux has, with substitutes for development on other systems.
+//! Linux-specific system calls, with substitutes for development on other systems.
 
 #[cfg(target_os = "linux")]
 mod linux;

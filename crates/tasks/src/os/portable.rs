@@ -1,4 +1,4 @@
-//! Substitutes that need only POSIX.
+//! Substitutes for the Linux-specific calls that need only POSIX.
 
 use std::{io, thread, time::Duration};
 
@@ -9,20 +9,20 @@ use rustix::{
 
 const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Reads a monotonic clock. On macOS, it counts time in suspend.
+/// Reads a monotonic clock. On macOS, it keeps running while the machine is suspended.
 pub fn monotonic_us() -> u64 {
     super::read_us(ClockId::Monotonic)
 }
 
-/// Returns `None`, so every start of a node counts as one after a reboot.
+/// Returns `None`, so every start of a node is treated as if the machine had rebooted.
 pub fn boot_id() -> Option<u128> {
     None
 }
 
-/// Does nothing, because POSIX's priority is that of the whole process.
+/// Does nothing, because POSIX can only set the priority of the whole process.
 pub fn lower_thread_priority() {}
 
-/// Has SIGTERM sent to this process when its present parent exits.
+/// Arranges for this process to get SIGTERM when its current parent exits.
 pub fn terminate_with_parent() -> io::Result<()> {
     let parent = getppid();
     let watch = move || {

@@ -1,4 +1,4 @@
-//! Calls to a peer that authenticates correctly and then behaves as each test says.
+//! Tests of calls to a fake peer that authenticates correctly, and then behaves as each test scripts it.
 
 use futures::future::BoxFuture;
 use onceward_core::cluster::{Generation, ShardId};
@@ -29,7 +29,7 @@ impl Doorkeeper for Door {
     }
 }
 
-/// Answers with the request's body.
+/// A handler that responds with the request's body.
 struct Echo;
 
 impl Handler for Echo {
@@ -48,8 +48,8 @@ async fn node(number: u16, peers: &[(u16, String)], timing: Timing) -> Arc<TcpLi
     TcpLinks::start(config, Arc::new(Door(number)), Arc::new(Echo)).await.unwrap()
 }
 
-/// A peer (node 2) with a real handshake and nothing else. It hands out the connection of each lane as soon as it is
-/// up.
+/// Starts a fake peer (node 2) that performs only the handshake. It yields the connection of each traffic class as soon
+/// as it is up.
 async fn fake_peer() -> (String, mpsc::Receiver<(Lane, TcpStream)>) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -70,7 +70,7 @@ async fn fake_peer() -> (String, mpsc::Receiver<(Lane, TcpStream)>) {
     (address, receiver)
 }
 
-/// The first connections of the data lane and of the other two lanes that are always kept up.
+/// Returns the first connection of the data class, and those of the other two classes that are always kept up.
 async fn lanes(peer: &mut mpsc::Receiver<(Lane, TcpStream)>) -> (TcpStream, [(Lane, TcpStream); 2]) {
     let mut streams = Vec::new();
     for _ in 0..3 {
@@ -82,7 +82,7 @@ async fn lanes(peer: &mut mpsc::Receiver<(Lane, TcpStream)>) -> (TcpStream, [(La
     (data.1, [control, log])
 }
 
-/// Serves a connection correctly, by echo.
+/// Serves a connection correctly, by echoing each request.
 fn echo(stream: TcpStream, lane: Lane) {
     let (read, write) = stream.into_split();
     let outbox = Arc::new(Answers::default());
@@ -121,14 +121,15 @@ async fn control_and_log_pass_a_clogged_data_lane_and_a_break_tells_sent_from_no
     others.into_iter().for_each(|(lane, stream)| echo(stream, lane));
     eventually("connected", || links.connected(NodeId(2))).await;
 
-    // More than fits in the sockets, but less than fits in the queue: the first call is being sent, the last one waits.
+    // These calls exceed the socket buffers but fit in the queue, so the first is being sent while the last is still
+    // queued.
     let body = || request(Lane::Data, vec![7; 8 << 20]);
     let mut calls: Vec<_> = (0..4).map(|_| links.call(NodeId(2), body())).collect();
     for call in &mut calls {
         assert!(futures::poll!(call).is_pending());
         tokio::task::yield_now().await;
     }
-    // When the first byte is at the peer, the first call was given to the socket.
+    // Once the peer sees the first byte, the first call has been written to the socket.
     clogged.peek(&mut [0]).await.unwrap();
     for number in 0..100_u8 {
         for lane in [Lane::Control, Lane::Log] {
@@ -154,7 +155,7 @@ async fn a_peer_that_falls_silent_is_asked_for_a_sign_of_life_and_then_given_up(
     let mut ping = vec![0; received.len()];
     data.read_exact(&mut ping).await.unwrap();
     assert_eq!(ping, received);
-    // Nothing is answered. The node dials again, and the old connection ends.
+    // The ping gets no response, so the node dials again and closes the old connection.
     peer.recv().await.unwrap();
     data.read_to_end(&mut Vec::new()).await.unwrap();
     links.stop().await;
@@ -232,7 +233,7 @@ async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
         silent.push(TcpStream::connect(&address).await.unwrap());
     }
     for mut stream in silent {
-        // It is over, whether it was reset or closed.
+        // The connection has ended, whether it was reset or closed.
         let _ = timeout(WAIT_MAX, stream.read_to_end(&mut Vec::new())).await.expect("cut off");
     }
     let two = node(2, &[(1, address)], Timing::default()).await;

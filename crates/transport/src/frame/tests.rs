@@ -90,7 +90,7 @@ fn frames() -> impl Strategy<Value = Frame> {
     ]
 }
 
-/// Everything that the decoder finds in a stream that arrives in pieces of this length.
+/// Decodes a stream that arrives in chunks of the given length, and returns its frames and any error.
 fn decode_in_pieces(stream: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {
     let decoder = FrameDecoder::new(Lane::Data);
     let mut received = BytesMut::new();
@@ -144,7 +144,7 @@ proptest! {
         let ends: Vec<usize> = ends.collect();
         let whole = ends.iter().take_while(|end| **end <= untouched).count();
         prop_assert_eq!(&found, &sent[..whole]);
-        // With a wrong length, the decoder may wait for the end of a frame for ever.
+        // With a wrong length, the decoder may wait forever for the end of a frame.
         let came_whole = ends.get(whole).is_some_and(|end| *end <= stream.len());
         prop_assert!(error.is_some() || !came_whole);
     }

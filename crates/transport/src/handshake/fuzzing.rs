@@ -1,5 +1,6 @@
-//! The handshake, for the fuzzer, which otherwise reaches only the public API. cargo-fuzz compiles it by setting
-//! `cfg(fuzzing)`. The tests compile it as well, so that it stays up to date. It is not part of the normal crate.
+//! Entry points that let the fuzzer reach the handshake, which is not in the public API. cargo-fuzz compiles this
+//! module by setting `cfg(fuzzing)`. The tests compile it as well, so that it stays up to date. It is not part of the
+//! normal crate.
 
 use std::fmt::Debug;
 
@@ -8,7 +9,7 @@ use onceward_core::cluster::Generation;
 
 use super::*;
 
-/// Admits every peer that has proved who it is.
+/// Admits every authenticated peer.
 struct OpenDoor;
 
 impl Doorkeeper for OpenDoor {
@@ -30,10 +31,10 @@ impl Doorkeeper for OpenDoor {
 
 const SECRET: &[u8] = b"a secret that no stranger knows";
 
-/// A stranger dials this node and sends `said`.
+/// Simulates a client without the secret that dials this node and sends `input`.
 ///
 /// # Panics
-/// If it is admitted.
+/// Panics if the client is admitted.
 pub fn stranger_dials(mut said: &[u8]) {
     let stream = &mut tokio::io::join(&mut said, tokio::io::sink());
     let admitted = block_on(async {
@@ -43,10 +44,10 @@ pub fn stranger_dials(mut said: &[u8]) {
     assert_refused(admitted);
 }
 
-/// A stranger answers with `said` when this node dials node 2.
+/// Simulates a server without the secret that responds with `input` when this node dials node 2.
 ///
 /// # Panics
-/// If the stranger is taken for that node.
+/// Panics if the server is accepted as that node.
 pub fn stranger_answers(mut said: &[u8]) {
     let stream = &mut tokio::io::join(&mut said, tokio::io::sink());
     let admitted = block_on(async {
@@ -61,10 +62,10 @@ fn assert_refused(admitted: Result<impl Debug, HandshakeError>) {
     assert!(error.to_string().len() <= REFUSAL_TEXT_BYTES_MAX + 256, "a line of the log is bounded");
 }
 
-/// Reads each message of the handshake, and writes it again if it could be read.
+/// Decodes `bytes` as each kind of handshake message, and encodes again whatever it could decode.
 ///
 /// # Panics
-/// If the written bytes are read as something else.
+/// Panics if the new encoding decodes to a different value.
 pub fn handshake_messages(bytes: &[u8]) {
     assert_survives::<Opening>(bytes);
     assert_survives::<Challenge>(bytes);

@@ -119,7 +119,7 @@ async fn a_node_that_was_not_meant_or_has_the_same_number_or_another_version_is_
     );
 }
 
-/// Somebody without the secret answers with the proof that the dialler itself sent.
+/// A listener without the secret responds with the proof that the dialler itself sent.
 #[tokio::test]
 async fn a_reflected_proof_proves_nothing() {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
@@ -135,7 +135,7 @@ async fn a_reflected_proof_proves_nothing() {
     assert!(one.seen.lock().unwrap().is_none());
 }
 
-/// Somebody without the secret has recorded a whole handshake and repeats the dialler's part.
+/// A client without the secret has recorded a complete handshake, and replays the dialler's messages.
 #[tokio::test]
 async fn a_replayed_handshake_proves_nothing() {
     let (mut left, mut heard_left) = duplex(HANDSHAKE_FRAME_BYTES_MAX);

@@ -73,8 +73,8 @@ async fn the_queue_is_bounded_by_count_and_by_bytes() {
     assert!(matches!(call(&calls, b"", FAR).now_or_never(), Some(Err(CallError::NotSent(_)))));
 }
 
-/// Timer, drop, writer and the end of the connection race each other. Whichever wins: a call that is reported as not
-/// sent never reached the writer, and a call that the writer took is never reported as not sent.
+/// Timeouts, drops, the writer and the end of the connection race each other. Whichever wins, a call that is reported
+/// as not sent never reached the writer, and a call that the writer took is never reported as not sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn not_sent_is_told_of_exactly_the_calls_that_the_writer_never_took() {
     for _ in 0..20 {

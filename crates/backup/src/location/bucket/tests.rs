@@ -1,4 +1,4 @@
-//! A bucket on a made-up store, which is its own proxy.
+//! Tests of the S3 client against a mock server, which also acts as the proxy.
 
 use std::sync::{Arc, Mutex};
 
@@ -11,7 +11,8 @@ use tokio::{
 use super::Bucket;
 use crate::{Location, S3};
 
-/// Answers each request by its head in lower case, and closes the connection. Returns the place, and the heads so far.
+/// Starts a mock S3 server that passes each request's head, in lower case, to `respond`, and closes the connection
+/// after the response. Returns its location and the request heads that it receives.
 async fn store(answer: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>) {
     let (listener, heads) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(Vec::new())));
     let s3 = S3 {
@@ -73,7 +74,7 @@ async fn a_store_that_refuses_checksums_is_asked_once() {
     assert_eq!(heads.lock().unwrap().iter().filter(|head| head.starts_with("put ")).count(), 3);
 }
 
-/// Without an ETag the library resumes nothing, just as when its time is over.
+/// Without an ETag, `object_store` doesn't resume a download itself, just as after its retry timeout.
 #[tokio::test]
 async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
     fn two_bytes(head: &str, until: usize) -> String {
@@ -88,7 +89,7 @@ async fn a_download_goes_on_after_each_break_while_bytes_arrive() {
     assert!(read(store(|head| two_bytes(head, 4)).await.0).await.is_err());
 }
 
-/// Opening sends nothing, so a broken guard can't reach any address from here.
+/// Opening a bucket sends no request, so this test contacts no address even if the validation is broken.
 #[test]
 fn a_bucket_is_refused_without_both_keys_and_with_values_that_fit_no_request() {
     let text = |text: &str| Some(text.to_owned());

@@ -1,11 +1,11 @@
-//! The tests check every promise on two stores: the simulated disk and RocksDB.
+//! The two stores on which the tests check every guarantee: the simulated disk and RocksDB.
 
 use std::sync::Arc;
 
 use onceward_storage::{MemoryStore, RocksStore, Store, StoreOptions};
 use tempfile::TempDir;
 
-/// This holds a store and keeps its temporary directory alive.
+/// A store under test, with the temporary directory that it needs.
 pub struct Disk {
     pub name: &'static str,
     pub store: Arc<dyn Store>,
