@@ -1,5 +1,5 @@
-//! What peers send: frames on each lane, handshakes, and the bodies of every method. Nothing may panic or use more
-//! memory than the limit of the lane. Everything that can be read must survive being written and read again.
+//! Fuzzes the input from peers: frames of each traffic class, handshakes, and the bodies of every RPC method. Nothing
+//! may panic or use more memory than the limit of its traffic class. Everything that decodes must survive a round trip.
 
 #![no_main]
 
@@ -31,10 +31,10 @@ fn bounded(bytes: &[u8], read: fn(&[u8])) {
     assert_bounded(memory_bytes_max(bytes), || read(bytes));
 }
 
-/// Reads a stream of frames that arrives in pieces. The first byte gives their length.
+/// Decodes a stream of frames that arrives in chunks. The first byte of the input gives the chunk size.
 fn lane(lane: Lane, input: &[u8]) {
     let Some((&piece_bytes, stream)) = input.split_first() else { return };
-    // The length of a frame may reserve memory for it, in addition to the bytes that have arrived.
+    // The decoder may reserve memory for a frame's declared length, in addition to the bytes that have arrived.
     let received_bytes_max = body_bytes_max(lane) + HEAD_BYTES_MAX + memory_bytes_max(stream);
     assert_bounded(received_bytes_max, || {
         let whole = frames(lane, stream, stream.len());
@@ -45,7 +45,7 @@ fn lane(lane: Lane, input: &[u8]) {
     });
 }
 
-/// The frames of a stream, and whether it ended with something unreadable.
+/// Returns the frames of a stream, and whether decoding ended with an error.
 fn frames(lane: Lane, stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, bool) {
     let (decoder, mut received) = (FrameDecoder::new(lane), BytesMut::new());
     let mut frames = Vec::new();

@@ -1,5 +1,5 @@
-//! Gates and the limits for Envoys: what their owners write, and what any client sends. The first lines of an input are
-//! a request, and the rest is a gate as JSON, or a domain as YAML:
+//! Fuzzes gates and Envoy rate limits: both their configuration and the requests that clients send. The first lines of
+//! an input are a request, and the rest is a gate as JSON, or a domain as YAML:
 //!
 //! ```text
 //! POST /login
@@ -40,7 +40,7 @@ static APIS: LazyLock<Upstreams> = LazyLock::new(|| {
         .expect("they name no file")
 });
 
-/// A request. A part that is named twice is there twice.
+/// A request parsed from the fuzz input. A part that is listed twice has two values.
 struct Request<'r> {
     method: &'r str,
     path: &'r str,
@@ -93,14 +93,15 @@ fuzz_target!(|input: &[u8]| {
             pass(&gate, &request);
         }
         ask(written, &request);
-        // A body says the same whichever value is asked for first.
+        // Looking up a value in a JSON or form body must not panic, whatever its capitalization.
         for name in ["email", "Email"] {
             let _ = (json_value(written.as_bytes(), name), form_value(written, name));
         }
     });
 });
 
-/// A request at its gate: its keys are as long as allowed, and another spelling of its path meets the same limits.
+/// Routes a request through a gate. Its keys must be within the allowed length, and another encoding of its path must
+/// match the same route.
 fn pass(gate: &GateSpec, request: &Request<'_>) {
     let Ok(Some(found)) = gate.find(request.method, request.path) else { return };
     if let Some(spec) = &found.route.receive {
@@ -132,7 +133,7 @@ fn pass(gate: &GateSpec, request: &Request<'_>) {
     }
 }
 
-/// Writes the letters of a path as codes, and adds slashes.
+/// Returns an equivalent path, with its letters percent-encoded and extra slashes.
 fn spelled_otherwise(path: &str) -> String {
     let mut codes = 0;
     let letters = path.chars().map(|char| {
@@ -146,7 +147,7 @@ fn spelled_otherwise(path: &str) -> String {
     letters.collect::<String>() + "/"
 }
 
-/// An Envoy's question. The parts of the request are the entries of the descriptor.
+/// Simulates an Envoy's rate limit request, with the request's parts as the entries of the descriptor.
 fn ask(written: &str, request: &Request<'_>) {
     let Ok(domain) = Domain::parse(written) else { return };
     let descriptor: Vec<(&str, &str)> = request.parts.iter().map(|(name, values)| (*name, values[0])).collect();

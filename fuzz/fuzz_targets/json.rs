@@ -1,5 +1,5 @@
-//! The bodies of the HTTP API. Everything that is accepted is within the documented limits, and every refusal is short.
-//! Each input goes to every parser unchanged.
+//! Fuzzes the request bodies of the HTTP API. Everything that is accepted must be within the documented limits, and
+//! every error must be short. Each input goes to every parser unchanged.
 
 #![no_main]
 
@@ -46,7 +46,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// The default retention.
 const RETENTION_US: u64 = 90 * 86_400_000_000;
 
-/// The most bytes of a field's path and its error, with the caller's own text cut short.
+/// The most bytes of a field's path and its error message together. Any input that the message quotes is truncated.
 const FIELD_ERROR_BYTES_MAX: usize = 2_048;
 
 fuzz_target!(|body: &[u8]| {
@@ -257,7 +257,7 @@ fn assert_metadata(metadata: &BTreeMap<String, String>) {
     assert!(metadata.len() <= METADATA_MAX && bytes <= METADATA_BYTES_MAX);
 }
 
-/// The headers of a delivery must not contain anything that ends their line.
+/// Checks a delivery's headers. They must be within the limits, and contain nothing that would end their line.
 fn assert_headers<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>) {
     let (mut count, mut bytes) = (0, 0);
     for (name, value) in headers {
@@ -268,7 +268,7 @@ fn assert_headers<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>) {
     assert!(count <= HEADERS_MAX && bytes <= HEADER_BYTES_MAX);
 }
 
-/// The value must go through the log unchanged.
+/// Checks that the value survives the log's encoding unchanged.
 fn assert_kept<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) {
     assert_eq!(codec::decode::<T>(&codec::encode(value)).as_ref(), Ok(value));
 }
@@ -338,7 +338,7 @@ fn assert_limit(algorithm: Algorithm, rate: Rate, burst: u64) {
     assert_rate(rate);
     assert!((1..=BURST_MAX).contains(&burst));
     assert!(algorithm == Algorithm::TokenBucket || burst == rate.amount);
-    // `Terms` clamps values outside the limits. In a checked specification there are none.
+    // The effective limit clamps values that are out of range. A validated policy must have none.
     let terms = Terms::new(algorithm, rate, burst);
     assert_eq!((terms.amount(), terms.window_us(), terms.burst()), (rate.amount, rate.window_us(), burst));
 }

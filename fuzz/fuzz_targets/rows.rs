@@ -1,5 +1,5 @@
-//! What is stored on disk: the values and keys of rows, snapshot files, and the log. Also `apply` on rows with any
-//! content. Errors are fine, panics are not.
+//! Fuzzes the data on disk: the values and keys of rows, snapshot files, and the log. It also runs `apply` on rows with
+//! arbitrary content. Errors are fine, but panics are not.
 
 #![no_main]
 
@@ -96,7 +96,7 @@ fn row_keys(bytes: &[u8]) {
     }
 }
 
-/// Cuts an input into pieces. Each piece has a byte for its kind, a length (u16 big-endian), and that many bytes, or
+/// Splits an input into chunks. Each chunk has a byte for its kind, a length (u16 big-endian), and that many bytes, or
 /// fewer at the end of the input.
 fn pieces(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
@@ -108,16 +108,15 @@ fn pieces(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     })
 }
 
-/// The kind of a piece that is an [`EntryBatch`]. All other pieces are rows.
+/// The kind of a chunk that is an [`EntryBatch`]. All other chunks are rows.
 const BATCH: u8 = 0x40;
-/// Added to the number of a row, this schedules the row for the time (u64 big-endian) in the piece.
+/// A flag on a row's number that schedules the row for the time (u64 big-endian) in the chunk, instead of writing it.
 const FILED: u8 = 0x80;
 
-/// Pieces that are rows are written with the key of their number. Then the batches are applied, in order. Rows after a
-/// batch are left out, because only the state machine changes rows while it runs.
+/// Writes each row chunk under the key that its number selects, and then applies the batches in order. Rows after a
+/// batch are ignored, because only the state machine changes rows while it runs.
 ///
-/// The result must be the same whether a shard continues, or starts again before each batch with only what is in the
-/// store.
+/// The result must be the same whether a shard keeps running, or restarts from its store before each batch.
 fn apply(shard: ShardId, input: &[u8]) {
     let row_keys = row_keys_by_number();
     let (mut running, mut restarted) = (empty_state(shard), empty_state(shard));
@@ -149,13 +148,14 @@ fn apply(shard: ShardId, input: &[u8]) {
     }
     assert_eq!(hash(&mut running), hash(&mut restarted));
     for query in queries() {
-        // A row that no command has read may be unreadable.
+        // Ignore errors, because a row that no command has read may be corrupt.
         drop(answer(shard, &running, &query));
     }
     dispatch_from(&running);
 }
 
-/// New keys are only added at the end, because the seeds refer to them by number.
+/// Returns the row keys that an input selects by number. Add new keys only at the end, because the seeds refer to them
+/// by number.
 fn row_keys_by_number() -> Vec<Bytes> {
     let (endpoint, message, attempt) = ids();
     let (app, told) = (endpoint.app, EndpointKey { app: AppId::OPERATIONAL, ..endpoint });
@@ -217,7 +217,7 @@ fn row_keys_by_number() -> Vec<Bytes> {
     ]
 }
 
-/// The ids that are also in the golden files.
+/// Returns the same ids as the golden files use.
 fn ids() -> (EndpointKey, MessageId, DeliveryAttemptId) {
     let app = AppId::parse("app_000000000000001AbvLS5ieAWTS").expect("an id");
     let endpoint = EndpointId::parse("ep_000000000000001AbvLS5ieAWTT").expect("an id");
@@ -280,7 +280,7 @@ fn queries_of_webhooks() -> [WebhookQuery; 17] {
     ]
 }
 
-/// Reads what a dispatcher reads.
+/// Makes the same reads of the state as the webhook dispatcher does.
 fn dispatch_from(state: &ShardState) {
     let until = ShardTime(u64::MAX);
     for (endpoint, _) in pending_endpoints(state, None, 9).unwrap_or_default() {
@@ -298,8 +298,8 @@ fn hash(state: &mut ShardState) -> StateHash {
     state.flush().and_then(|()| state.rows().freeze()?.hash()).expect("memory takes and gives back every row")
 }
 
-/// Reads a snapshot. If it is valid, its pieces must give the same bytes again, and after installing them the state
-/// must have the hash that the snapshot contains.
+/// Reads a snapshot. If it is valid, its chunks must add up to the same bytes, and after installing them the state must
+/// have the hash that the snapshot contains.
 fn snapshot(bytes: &[u8]) {
     const SHARD: ShardId = ShardId(1);
     let (mut reader, mut pieces) = (SnapshotReader::new(SHARD), Vec::new());
@@ -324,8 +324,8 @@ fn begin_install(state: &mut ShardState) -> Install {
     state.begin_install(Room::new(Arc::clone(state.rows().store()), 0))
 }
 
-/// A snapshot file with valid checksums and a valid footer, made from the pieces of an input. The first piece is the
-/// applied position, and the others are bodies of chunks.
+/// Builds a snapshot file with valid checksums and a valid footer from the chunks of an input. The first is the applied
+/// position, and the others are the bodies of the file's chunks.
 fn sealed(input: &[u8]) -> Vec<u8> {
     let mut pieces = pieces(input).map(|(_, piece)| piece);
     let applied = pieces.next().unwrap_or_default();
@@ -365,8 +365,9 @@ fn count_rows(mut rows: &[u8]) -> u64 {
     count
 }
 
-/// A log whose rows are the pieces. Pieces 0 to 2 are its positions, and 3 to 0x7f are entries from entry 0 on. Pieces
-/// above are the entries up to the last index, because sums could overflow there.
+/// Opens a log whose rows are the chunks of the input. Kinds 0 to 2 are its vote, committed and purged positions, and 3
+/// to 0x7f are entries from index 0 on. Higher kinds are the entries just below the highest possible index, because
+/// sums could overflow there.
 fn log(input: &[u8]) {
     const SHARD: ShardId = onceward_consensus::fuzzing::SHARD;
     let mut set = WriteSet::new();
@@ -382,8 +383,8 @@ fn log(input: &[u8]) {
     drop(onceward_consensus::fuzzing::open_log(store_of(&set)));
 }
 
-/// Writes the row that says which generation of rows is the state of shard 1. If it is readable, it must be possible to
-/// replace the state.
+/// Writes the row that says which generation of rows is the state of shard 1. If that row can be read, it must be
+/// possible to replace the state.
 fn state_head(row: &[u8]) {
     const SHARD: ShardId = ShardId(1);
     // A test in `onceward_storage` makes sure that this key doesn't change.

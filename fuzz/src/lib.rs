@@ -1,5 +1,5 @@
-//! What the targets share: choosing a reader by the first byte of the input, the rule for everything that can be read,
-//! and a limit on memory.
+//! The code that the fuzz targets share: choosing a decoder by the first byte of the input, a round-trip check, and a
+//! memory limit.
 
 mod memory;
 
@@ -10,21 +10,21 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::memory::assert_bounded;
 
-/// How much memory reading an input may use, if it isn't a frame. Sequences reserve up to a megabyte because of their
-/// length alone, and values in memory are larger than their bytes.
+/// Returns how much memory decoding an input may use, unless it is a frame. A sequence may reserve up to a megabyte
+/// from its declared length alone, and values in memory are larger than their encoding.
 pub const fn memory_bytes_max(input: &[u8]) -> usize {
     (4 << 20) + 128 * input.len()
 }
 
-/// Gives the input to the reader that its first byte selects. New readers are only added at the end, because the seeds
-/// refer to them by number.
+/// Passes the input to the reader that its first byte selects. Add new readers only at the end, because the seeds refer
+/// to them by number.
 pub fn dispatch(readers: &[fn(&[u8])], input: &[u8]) {
     if let Some((&reader, bytes)) = input.split_first() {
         readers[usize::from(reader) % readers.len()](bytes);
     }
 }
 
-/// Checks that everything that can be read survives being written and read again.
+/// Checks that any value that decodes from `bytes` survives being encoded and decoded again.
 pub fn assert_survives<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
     if let Ok(value) = codec::decode::<T>(bytes) {
         assert_eq!(codec::decode::<T>(&codec::encode(&value)).as_ref(), Ok(&value));

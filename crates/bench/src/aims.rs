@@ -1,5 +1,5 @@
-//! The aims say how fast Onceward is meant to be, each as a ratio to the system that people would use instead. This
-//! module lists them, and writes their table. A missed aim is no error.
+//! Onceward's performance goals (`--aims`), and the table that reports on them. Each goal is a ratio to the system that
+//! people would use instead. Missing a goal is not an error.
 
 use crate::{
     plan::Rate,
@@ -13,10 +13,10 @@ use crate::{
 
 pub struct Aim {
     pub workload: Workload,
-    /// With a rate, the aim is about the p99 at that rate. Otherwise it is about throughput.
+    /// If set, the goal is for the p99 latency at this request rate. Otherwise it is for throughput.
     pub rate: Option<Rate>,
     rival: System,
-    /// Numbers of connections, each with the ratio that is aimed at.
+    /// Pairs of a connection count and the target ratio at that count.
     ratios: &'static [(usize, f64)],
 }
 
@@ -39,7 +39,7 @@ impl Aim {
         self.ratios.iter().map(|(connections, _)| *connections).collect()
     }
 
-    /// An app also runs without a limit.
+    /// Returns the systems to measure: Onceward, its rival and, for an app workload, the app without any rate limiter.
     pub fn systems(&self) -> Vec<System> {
         [System::Onceward, self.rival].into_iter().chain(self.workload.framework().map(|_| System::Nothing)).collect()
     }
@@ -90,7 +90,7 @@ impl Aim {
     }
 }
 
-/// Returns a table in Markdown, with a row for each aim and number of connections.
+/// Returns a Markdown table with a row for each goal and connection count.
 pub fn table(rows: &[(&Aim, usize)], results: &Results) -> Option<String> {
     let mut columns = vec!["connections", "Onceward", "compared with", "its figure", "ratio", "aim", "no limit"];
     columns.push("µs of the app's CPU a request: Onceward / library / no limit");

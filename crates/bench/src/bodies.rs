@@ -1,4 +1,4 @@
-//! The bodies of responses and messages. They are invoices in JSON, and compress as the answers of an API do.
+//! Generates bodies for responses and messages. They are JSON invoices, so they compress like real API responses.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,8 @@ const LINES: u32 = 1 << 14;
 const ID: &[u8] = b"0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const EMPTY: &str = r#"{"lines":[],"id":""}"#;
 
-/// Each line, plain and escaped. They are made once, because the load generator shares the cores.
+/// Pregenerated invoice lines, each in plain and in escaped form. They are built once, because the load generator
+/// shares its cores with the system under test.
 static PREPARED: LazyLock<Vec<[String; 2]>> =
     LazyLock::new(|| (0..LINES).map(line).map(|line| [line.clone(), line.replace('"', "\\\"")]).collect());
 
@@ -32,12 +33,12 @@ fn line(number: u32) -> String {
     line.to_string()
 }
 
-/// Returns a body of exactly this size, escaped for a string in JSON. It is the same each time.
+/// Returns a deterministic body, escaped for use in a JSON string. Unescaped, it is exactly `bytes` long.
 pub fn escaped(number: u32, bytes: usize) -> String {
     if bytes < EMPTY.len() { noise(number, bytes, ID) } else { invoice(number, bytes, true) }
 }
 
-/// Returns the same as JSON.
+/// Returns the same invoice as [`escaped`], but as plain JSON.
 pub fn plain(number: u32, bytes: usize) -> String {
     invoice(number, bytes, false)
 }

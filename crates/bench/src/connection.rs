@@ -1,6 +1,6 @@
-//! One connection with one request at a time. It writes prepared bytes, and reads just enough of the answer to know its
-//! status and its end. It speaks HTTP/1.1 or another protocol of the same kind, so that the client costs the same for
-//! every server.
+//! A client connection with one request in flight at a time. It writes prebuilt bytes, and parses just enough of the
+//! response to find its status and its end. It speaks HTTP/1.1 or any other request-response protocol, so the client's
+//! overhead is the same for every server.
 
 use std::{borrow::Cow, io};
 
@@ -9,27 +9,28 @@ use tokio::{
     net::TcpStream,
 };
 
-/// A stored answer has at most 256 KiB, and JSON may escape each byte.
+/// The largest response to accept. A stored response has at most 256 KiB, and JSON may escape each byte.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Reads the status of the answer that begins here, as HTTP has it, and the length of the whole answer. `None`: more
-/// bytes are needed.
+/// A parser for the response at the start of a buffer. It returns the equivalent HTTP status and the total length of
+/// the response, or `None` if it needs more bytes.
 pub type StatusAndLength = fn(&[u8]) -> io::Result<Option<(u16, usize)>>;
 
-/// What differs between protocols that answer one request after the other.
+/// The protocol-specific parts of a request-response connection.
 #[derive(Clone)]
 pub struct Protocol {
-    /// Requests that every connection begins with.
+    /// The requests to send first on every new connection.
     pub greeting: Vec<Vec<u8>>,
     pub status_and_length: StatusAndLength,
-    /// Lists the status of each operation in an answer with this status. Only a batch has several.
+    /// Appends the status of each operation in a response, given the response's status and bytes. Only a batch has
+    /// several operations.
     pub statuses: fn(u16, &[u8], &mut Vec<u16>),
 }
 
 impl Protocol {
     pub const HTTP: Protocol = Protocol::new(Vec::new(), http_answer);
 
-    /// A protocol whose answers have one operation each.
+    /// Creates a protocol with one operation in each response.
     pub const fn new(greeting: Vec<Vec<u8>>, status_and_length: StatusAndLength) -> Protocol {
         Protocol { greeting, status_and_length, statuses: |status, _, statuses| statuses.push(status) }
     }
@@ -42,7 +43,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// An HTTP connection.
+    /// Opens an HTTP connection.
     pub async fn open(address: &str) -> io::Result<Connection> {
         Connection::open_with(address, &Protocol::HTTP).await
     }
@@ -58,7 +59,7 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Sends the request and returns the status of its answer.
+    /// Sends the request and returns the status of its response.
     pub async fn call(&mut self, request: &[u8]) -> io::Result<u16> {
         self.stream.write_all(request).await?;
         self.buffer.clear();
@@ -74,7 +75,7 @@ impl Connection {
         Ok(status)
     }
 
-    /// The last answer, from its first byte.
+    /// Returns the raw bytes of the last response, including its head.
     pub fn answer(&self) -> &[u8] {
         &self.buffer
     }
@@ -90,7 +91,7 @@ impl Connection {
     }
 }
 
-/// The status and the length of the whole answer, once its head or its last chunk has arrived.
+/// Returns the status and the total length of an HTTP response, once its head or its last chunk has arrived.
 fn http_answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let Some(start) = body_start(bytes) else { return Ok(None) };
     let status = bytes.get(9..12).and_then(|digits| number(digits, 10)).ok_or_else(malformed)? as u16;
@@ -102,7 +103,7 @@ fn http_answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     Ok(length.map(|length| (status, start + length)))
 }
 
-/// The value of a header of an HTTP answer.
+/// Returns the value of a header of an HTTP response.
 pub fn header<'a>(answer: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let mut lines = answer.split(|byte| *byte == b'\n').take_while(|line| *line != b"\r");
     lines.find_map(|line| {
@@ -111,7 +112,7 @@ pub fn header<'a>(answer: &'a [u8], name: &str) -> Option<&'a [u8]> {
     })
 }
 
-/// The body of a whole HTTP answer.
+/// Returns the body of a complete HTTP response.
 pub fn body(answer: &[u8]) -> Cow<'_, [u8]> {
     let sent = body_start(answer).map_or(&[][..], |start| &answer[start..]);
     if !is_chunked(answer) {
@@ -130,8 +131,8 @@ fn is_chunked(answer: &[u8]) -> bool {
     header(answer, "transfer-encoding") == Some(b"chunked")
 }
 
-/// Hands out the data of each chunk. Returns the length of the encoded body, once all of it is there. It has no
-/// trailers.
+/// Passes the data of each chunk to `take`. Returns the length of the encoded body once all of it has arrived. Trailers
+/// are not supported.
 fn read_chunks(bytes: &[u8], mut take: impl FnMut(&[u8])) -> io::Result<Option<usize>> {
     let mut rest = bytes;
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
@@ -154,7 +155,7 @@ fn malformed() -> io::Error {
     io::Error::other("not an HTTP/1.1 answer with a length or with chunks")
 }
 
-/// The bytes of a POST with JSON.
+/// Builds a POST request with a JSON body.
 pub fn post(path: &str, body: &str) -> Vec<u8> {
     post_as("application/json", path, body)
 }
@@ -165,7 +166,7 @@ pub fn post_as(media_type: &str, path: &str, body: &str) -> Vec<u8> {
         .into_bytes()
 }
 
-/// The bytes of a check request with these items.
+/// Builds a rate-limit check request with the given JSON body.
 pub fn check_request(body: &str) -> Vec<u8> {
     post("/v1/limits/check", body)
 }

@@ -1,4 +1,4 @@
-//! Closed-loop load: each connection sends its next request when the last one is answered.
+//! A closed-loop load generator: each connection sends its next request when the previous response arrives.
 
 use std::{
     cell::Cell,
@@ -12,21 +12,21 @@ use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
 use crate::connection::{Connection, Protocol};
 
-/// The pause before a node that is down is asked again.
+/// The delay before reconnecting to a node that is down.
 const RECONNECT: Duration = Duration::from_millis(20);
 const FIRST_RESULT_MAX: Duration = Duration::from_secs(30);
 
-/// Makes the requests of one connection, each in the memory of the last one.
+/// Generates the requests of one connection. Each request reuses the buffer of the previous one.
 pub trait Requests: 'static {
-    /// What they are written in.
+    /// Returns the protocol that the requests are written in.
     fn protocol(&self) -> Protocol {
         Protocol::HTTP
     }
 
     fn next(&mut self) -> &[u8];
 
-    /// Takes the answer to the last request. Returns whether it ends an operation, because some operations take several
-    /// requests.
+    /// Handles the response to the last request. Returns whether it completes an operation, because some operations
+    /// take several requests.
     fn answered(&mut self, _status: u16, _answer: &[u8]) -> bool {
         true
     }
@@ -49,31 +49,31 @@ impl Requests for Box<dyn Requests> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     WarmUp,
-    /// It measures, and no operation has ended yet.
+    /// Measuring has started, but no operation has finished yet.
     Await,
     Measure,
     Stop,
 }
 
-/// Load that runs until it is stopped.
+/// A closed-loop load that runs until it is stopped.
 pub struct Load {
     phase: Rc<Cell<Phase>>,
-    /// How often a connection was opened.
+    /// The number of connections opened so far, including reconnects.
     opened: Rc<Cell<usize>>,
     connections: Vec<JoinHandle<Measured>>,
     local: LocalSet,
 }
 
-/// What was measured.
+/// The latencies, status counts and lost connections of a load.
 pub struct Measured {
-    /// The time in microseconds of operations that were answered with 200, 201 or 429.
+    /// The latency in microseconds of the operations whose status was 200, 201 or 429.
     pub latency_us: Histogram<u64>,
     pub statuses: BTreeMap<u16, u64>,
     pub lost: u64,
 }
 
 impl Load {
-    /// Opens a connection for each maker of requests, spreads them over the addresses, and starts to send.
+    /// Opens a connection for each request generator, spreads the connections over the addresses, and starts sending.
     pub fn start(addresses: &[String], requests: impl IntoIterator<Item = impl Requests>) -> Load {
         let phase = Rc::new(Cell::new(Phase::WarmUp));
         let opened = Rc::<Cell<usize>>::default();
@@ -86,7 +86,7 @@ impl Load {
         Load { phase, opened, connections, local }
     }
 
-    /// Waits until every connection is open: some servers start a process for each.
+    /// Waits until every connection is open. That can take a while, because some servers start a process for each.
     pub async fn connected(&self) {
         let all_open = async {
             while self.opened.get() < self.connections.len() {
@@ -100,7 +100,8 @@ impl Load {
         self.phase.set(Phase::Await);
     }
 
-    /// Waits until something is measured. On a busy machine, one operation can take longer than a short measurement.
+    /// Waits until the first operation has been measured. On a busy machine, one operation can take longer than a short
+    /// measurement.
     pub async fn first_result(&self) {
         let end = Instant::now() + FIRST_RESULT_MAX;
         while self.phase.get() == Phase::Await && !self.connections.is_empty() && Instant::now() < end {
@@ -108,7 +109,7 @@ impl Load {
         }
     }
 
-    /// Runs the load while something else happens.
+    /// Drives the load until the future `other` completes.
     pub async fn during<T>(&self, other: impl Future<Output = T>) -> T {
         self.local.run_until(other).await
     }
@@ -206,17 +207,17 @@ impl Measured {
         total
     }
 
-    /// The number of operations that got a decision.
+    /// Returns the number of operations that got a decision (status 200, 201 or 429).
     pub fn decided(&self) -> u64 {
         self.latency_us.len()
     }
 
-    /// The latency at a quantile from 0 to 1.
+    /// Returns the latency in milliseconds at a quantile from 0 to 1.
     pub fn ms(&self, quantile: f64) -> f64 {
         self.latency_us.value_at_quantile(quantile) as f64 / 1_000.0
     }
 
-    /// The number of answers with each status.
+    /// Formats the number of responses with each status, and of lost connections.
     pub fn summary(&self) -> String {
         let statuses = self.statuses.iter().map(|(status, count)| format!("{status}: {count}"));
         let lost = (self.lost > 0).then(|| format!("connection lost: {}", self.lost));

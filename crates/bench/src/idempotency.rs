@@ -14,29 +14,29 @@ use crate::{
     options::Options,
 };
 
-/// Enough accounts that each shard has many.
+/// The default number of accounts, large enough that each shard has many.
 pub const ACCOUNTS: u32 = 1_000;
 /// The length of a SHA-256 in hexadecimal.
 const FINGERPRINT_BYTES: usize = 64;
 /// The default length of a stored body.
 pub const BODY_BYTES: usize = 100;
-/// The clients send a longer body raw.
+/// The largest body that the client libraries send inside JSON. They send longer ones as raw bytes.
 const JSON_BODY_BYTES_MAX: usize = 16 << 10;
-/// How many records are created at once if their creation is not what is measured.
+/// The number of connections that create records during setup, when their creation isn't being measured.
 const MAKERS: usize = 512;
 
-/// A number for the keys of this run, so that a cluster can be measured twice.
+/// Returns an id that makes the keys of this run unique, so that the same cluster can be measured twice.
 pub fn run_id() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
-/// What the records of a measurement have in common.
+/// The settings that all records of one measurement share.
 #[derive(Clone, Copy)]
 pub struct Run {
     pub id: u64,
     pub body_bytes: usize,
     pub accounts: u32,
-    /// Whether the nodes take the body of a response raw.
+    /// Whether the nodes accept a stored response body as raw bytes.
     pub takes_raw: bool,
 }
 
@@ -46,7 +46,7 @@ impl Run {
     }
 }
 
-/// What a record is made of, the same wherever it is kept.
+/// The contents of an idempotency record, which are the same for every system under test.
 pub struct Record {
     pub account: String,
     pub key: String,
@@ -64,7 +64,7 @@ impl Record {
         noise(self.number, FINGERPRINT_BYTES, b"0123456789abcdef")
     }
 
-    /// The stored answer, as JSON.
+    /// Returns the response to store, as JSON.
     pub fn response(&self) -> String {
         let body = bodies::escaped(self.number, self.body_bytes);
         format!("{{\"status\":201,\"headers\":{{\"content-type\":\"application/json\"}},\"body\":\"{body}\"}}")
@@ -90,7 +90,7 @@ impl Record {
     }
 }
 
-/// Text that hardly compresses. It is the same each time.
+/// Returns deterministic pseudo-random text that hardly compresses.
 pub fn noise(number: u32, bytes: usize, alphabet: &[u8]) -> String {
     let mut draw = Draw::new(u64::from(number) + 1);
     let letter = |byte| char::from(alphabet[(usize::from(byte) * alphabet.len()) >> 8]);
@@ -102,7 +102,7 @@ pub fn noise(number: u32, bytes: usize, alphabet: &[u8]) -> String {
     text
 }
 
-/// The token in the answer to a `begin` that got the key.
+/// Extracts the fencing token from the response to a `begin` that acquired the key.
 fn token(answer: &[u8]) -> Option<u64> {
     number_after("\"token\":", str::from_utf8(answer).ok()?)
 }
@@ -112,13 +112,13 @@ pub fn number_after(name: &str, text: &str) -> Option<u64> {
     digits.split(|char: char| !char.is_ascii_digit()).next()?.parse().ok()
 }
 
-/// Begins a key, completes it, and takes the next one.
+/// A request generator that begins a key, completes it, and moves on to the next key.
 struct Pairs<F> {
     run: Run,
     request: Vec<u8>,
     number: u32,
-    /// The next key, and what its `begin` has in addition. `None` means that there are no more, so the last one is used
-    /// again.
+    /// Returns the number of the next key, and extra JSON fields for its `begin`. `None` means that the keys have run
+    /// out, so the last one is used again.
     next: F,
     token: Option<u64>,
 }
@@ -159,7 +159,7 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> Requests for Pairs<F> {
     }
 }
 
-/// Counts numbers for all connections, so that each number is used once.
+/// Creates a counter for all connections to share, so that each number is used once.
 pub fn counter() -> Rc<Cell<u32>> {
     Rc::default()
 }
@@ -168,16 +168,17 @@ pub fn take(counter: &Cell<u32>) -> u32 {
     counter.replace(counter.get() + 1)
 }
 
-/// Says which keys a connection begins. It completes those that it gets.
+/// How a connection chooses the keys that it begins. It completes every key that it acquires.
 #[derive(Clone, Copy)]
 pub enum Pattern {
-    /// Keys that nobody took yet.
+    /// Keys that haven't been used before.
     New,
-    /// The same, with this lifetime.
+    /// Unused keys with the given TTL.
     Expiring { ttl_ms: u64 },
-    /// Keys that are drawn evenly from the first `count`, which [`make`] has completed.
+    /// Keys drawn uniformly from the first `count`, which [`create_records`] has completed.
     Completed { count: u32, seed: u64 },
-    /// The same keys as on all other connections, in the same order. A `begin` waits for the one that got the key.
+    /// The same keys as on all other connections, in the same order. Each `begin` waits for the connection that
+    /// acquired the key.
     Shared,
 }
 
@@ -200,7 +201,7 @@ impl Pattern {
     }
 }
 
-/// Begins and completes new keys of the accounts that `fits` accepts.
+/// Returns a generator that begins and completes new keys, only for the accounts that `fits` accepts.
 pub fn pairs_of(run: Run, numbers: Rc<Cell<u32>>, fits: impl Fn(&str) -> bool) -> Box<dyn Requests> {
     let is_fit: Vec<bool> = (0..run.accounts).map(|number| fits(&Record::new(run, number).account)).collect();
     let next = move || {
@@ -210,7 +211,7 @@ pub fn pairs_of(run: Run, numbers: Rc<Cell<u32>>, fits: impl Fn(&str) -> bool) -
     Box::new(Pairs::new(run, next))
 }
 
-/// Creates `count` completed records. `more` is what the `begin` of each has in addition.
+/// Creates `count` completed records. `more` returns extra JSON fields for the `begin` of each.
 pub async fn make(addresses: &[String], run: Run, count: u32, more: impl Fn(u32) -> String + Clone + 'static) {
     let counter = counter();
     let maker = |_| {

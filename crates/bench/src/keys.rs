@@ -1,14 +1,13 @@
-//! Keys of equal length, so that they can be written into an existing request, and a small random generator to draw
-//! them.
+//! Fixed-length keys, which can be patched into a prebuilt request, and the random generators that choose them.
 
-/// `k` and nine digits.
+/// The length of a key: `k` and nine digits.
 pub const KEY_BYTES: usize = 10;
-/// So many different keys have nine digits. Larger numbers wrap around.
+/// The number of distinct nine-digit keys. Larger key numbers wrap around.
 pub const KEYS_MAX: u32 = 1_000_000_000;
-/// Stands in a request where keys are to be written.
+/// The placeholder that marks where keys are written into a request.
 pub const KEY_SLOT: &str = "k000000000";
 
-/// Writes the bytes of [`key`].
+/// Writes the same bytes as [`key`] returns to the start of `into`.
 pub fn write_key(number: u32, into: &mut [u8]) {
     let mut rest = number;
     for digit in into[1..KEY_BYTES].iter_mut().rev() {
@@ -22,7 +21,7 @@ pub fn key(number: u32) -> String {
     format!("k{number:09}")
 }
 
-/// Xorshift: random enough to spread keys, and with hardly any work.
+/// A xorshift random generator, which is very cheap and random enough to spread keys.
 pub struct Draw(u64);
 
 impl Draw {
@@ -37,17 +36,17 @@ impl Draw {
         (((self.0 >> 32) * u64::from(bound)) >> 32) as u32
     }
 
-    /// Evenly from 0 to 1, without 1.
+    /// Returns a uniform random number from 0 up to but excluding 1.
     fn unit(&mut self) -> f64 {
         f64::from(self.below(u32::MAX)) / f64::from(u32::MAX)
     }
 }
 
-/// Numbers of which the k-th most frequent comes 1/k times as often as the first: Zipf's law, as keys are used in
-/// practice.
+/// A generator of Zipf-distributed numbers: the k-th most frequent one occurs 1/k times as often as the first. Real
+/// keys are used in this way.
 ///
-/// Draws from the hull of the columns 1/k and rejects what lies above them ([rejection-inversion]): the same few steps
-/// however many numbers there are, and no table.
+/// It samples under a curve that encloses the bars of height 1/k, and rejects samples above the bars
+/// ([rejection-inversion]). That needs no table, and takes the same few steps for any count.
 ///
 /// [rejection-inversion]: https://doi.org/10.1145/235025.235029
 pub struct Zipf {
@@ -56,13 +55,12 @@ pub struct Zipf {
 }
 
 impl Zipf {
-    /// Numbers below `count`, which shares no factor with [`Zipf::SCATTER`].
+    /// Creates a generator of numbers below `count`, which must be coprime to [`Zipf::SCATTER`].
     pub fn new(count: u32, draw: Draw) -> Zipf {
         Zipf { count, draw }
     }
 
-    /// A prime. Multiplying by it takes numbers that are alike in frequency far apart, so that frequent keys don't lie
-    /// in the same pages of a disk.
+    /// A prime multiplier that moves numbers of similar frequency far apart, so that hot keys don't share disk pages.
     const SCATTER: u64 = 2_147_483_647;
 
     pub fn next(&mut self) -> u32 {
@@ -70,7 +68,7 @@ impl Zipf {
         scattered as u32
     }
 
-    /// From 1 to `count`.
+    /// Draws a rank from 1 to `count`.
     fn rank(&mut self) -> u32 {
         // The area under 1/x from 1.5 on is ln(x / 1.5); before it stands the first column, which is 1 wide and 1 high.
         let least = 1.5_f64.ln() - 1.0;

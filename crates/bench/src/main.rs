@@ -1,11 +1,11 @@
-//! `onceward-bench` measures the speed and the memory of Onceward, alone or beside other systems.
+//! `onceward-bench` measures the speed and memory use of Onceward, alone or in comparison with other systems.
 //!
-//! The command line ([`options`]) names workloads and scenarios, and becomes a [`plan`]. [`workloads`] say what is
-//! sent. They are measured in [`rounds`], in which the [`systems`] take turns. [`scenarios`] do something to a cluster,
-//! such as killing its nodes, and report what follows.
+//! The command line ([`options`]) names workloads and scenarios, and is turned into a [`plan`]. [`workloads`] define
+//! the requests. They are measured in [`rounds`], in which the [`systems`] take turns. [`scenarios`] do something to a
+//! cluster, such as killing its nodes, and report the effects.
 //!
-//! The load generator ([`generator`], [`open_loop`]) shares the machine with what it measures, so it is one thread and
-//! does as little as possible.
+//! The load generator ([`generator`], [`open_loop`]) shares the machine with the system under test, so it uses one
+//! thread and does as little as possible.
 
 mod aims;
 mod bodies;
@@ -41,7 +41,7 @@ fn main() -> anyhow::Result<()> {
     Builder::new_current_thread().enable_all().build()?.block_on(run(&plan, &options))
 }
 
-/// Ctrl-C or SIGTERM ends the run. What was started is still stopped, and what was measured is still shown.
+/// Runs the plan. On Ctrl-C or SIGTERM, it still stops the processes that it started and prints the results so far.
 async fn run(plan: &Plan, options: &Options) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut interrupted = async || {

@@ -1,4 +1,4 @@
-//! Workloads and scenarios share this module. It writes drawn keys into requests, and measures a load.
+//! Measurement code that workloads and scenarios share: writing random keys into requests, and measuring a load.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::{
 };
 
 pub const WARM_UP: Duration = Duration::from_secs(1);
-/// By then, elections, snapshots and compactions of earlier work have ended.
+/// How long to wait for the elections, snapshots and compactions of earlier work to finish.
 pub const SETTLE: Duration = Duration::from_secs(5);
 
-/// Writes drawn keys into a prepared request.
+/// A request generator that writes random keys into a prebuilt request.
 pub struct Drawn<F> {
     protocol: Protocol,
     request: Vec<u8>,
@@ -24,7 +24,7 @@ pub struct Drawn<F> {
 }
 
 impl<F: FnMut(&mut [u32]) + 'static> Drawn<F> {
-    /// Writes keys wherever the request has a [`KEY_SLOT`].
+    /// Creates a generator that writes a key wherever `request` has a [`KEY_PLACEHOLDER`].
     pub fn new(protocol: Protocol, request: Vec<u8>, draw: F) -> Drawn<F> {
         let slots = request.windows(KEY_BYTES).enumerate().filter(|(_, bytes)| *bytes == KEY_SLOT.as_bytes());
         let slots: Vec<usize> = slots.map(|(at, _)| at).collect();
@@ -46,7 +46,7 @@ impl<F: FnMut(&mut [u32]) + 'static> Requests for Drawn<F> {
     }
 }
 
-/// What each connection sends beside a scenario: checks of keys that are drawn evenly.
+/// Returns a generator for each connection of a scenario's background load: checks of uniformly random keys.
 pub fn even_checks(limit: &Limit, keys: u32, connections: usize) -> Vec<impl Requests + use<>> {
     let request = check_request(&check_body([(limit, KEY_SLOT)]));
     let connection =
@@ -71,7 +71,7 @@ pub async fn measure(
     (load.stop().await, before.until(&after))
 }
 
-/// Unlike tokio's `sleep`, this counts from its first poll.
+/// Sleeps for `length`. Unlike tokio's `sleep`, it counts from its first poll.
 pub async fn wait(length: Duration) {
     tokio::time::sleep(length).await;
 }

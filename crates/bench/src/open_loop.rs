@@ -1,5 +1,5 @@
-//! Open-loop load: a request is sent when it is due, however long the answers to others take. Its latency counts from
-//! when it was due. So a pause of the server is felt by every request that fell into it, and not by one for each
+//! An open-loop load generator: each request is sent at its scheduled time, however long other responses take. Its
+//! latency counts from that time. So a server stall shows in every request scheduled during it, and not just in one per
 //! connection ("coordinated omission").
 
 use std::{
@@ -21,15 +21,15 @@ use crate::{
     generator::{Measured, Requests},
 };
 
-/// A server that is so late does not keep up with the rate.
+/// If a request can only be sent this long after its scheduled time, the server is not keeping up with the rate.
 const LATE_MAX: Duration = Duration::from_secs(1);
 
-/// When each request is due.
+/// The send times of all requests of a measurement.
 #[derive(Clone, Copy)]
 pub struct Schedule {
     began: Instant,
     rate_per_s: u32,
-    /// Requests that warm up, and are not measured.
+    /// The number of warm-up requests, which are not measured.
     warm_up: u32,
     total: u32,
     late_max: Duration,
@@ -42,7 +42,7 @@ impl Schedule {
         Schedule { began, rate_per_s, warm_up, total: warm_up + within(length), late_max: LATE_MAX }
     }
 
-    /// Sets how late a request may be sent before the schedule is given up.
+    /// Sets how late a request may be sent before the schedule is abandoned.
     pub fn late_max(self, late_max: Duration) -> Schedule {
         Schedule { late_max, ..self }
     }
@@ -52,19 +52,19 @@ impl Schedule {
     }
 }
 
-/// Hands requests that are due to connections that are free.
+/// Hands out requests to idle connections at their scheduled times.
 struct Pace {
     schedule: Schedule,
     next: Cell<u32>,
     kept_up: Cell<bool>,
-    /// A permit for each request that is due and was not taken.
+    /// Has a permit for each request that is due and that no connection has taken yet.
     due: Arc<Semaphore>,
 }
 
 #[derive(Debug, PartialEq)]
 struct Due {
     at: Instant,
-    /// The second of the measurement, from 0. It is `None` while the server warms up.
+    /// The second of the measurement that the request belongs to, counted from 0. It is `None` during the warm-up.
     second: Option<u32>,
 }
 
@@ -73,7 +73,8 @@ impl Pace {
         Pace { schedule, next: Cell::new(0), kept_up: Cell::new(true), due: Arc::new(Semaphore::new(0)) }
     }
 
-    /// Keeps time in a thread of its own: timers of tokio are up to a millisecond late, as long as an answer takes.
+    /// Starts a thread that adds a permit whenever a request is due. Tokio's timers can be a millisecond late, which is
+    /// as long as a response takes.
     fn keep_time(&self, connections: usize) {
         let (schedule, due) = (self.schedule, self.due.clone());
         thread::spawn(move || {
@@ -84,12 +85,12 @@ impl Pace {
                 }
                 due.add_permits(1);
             }
-            // Nothing more is due: all who wait find that out.
+            // The schedule is finished. Wake every waiting connection so that it can exit.
             due.add_permits(connections);
         });
     }
 
-    /// Waits until a request is due. None after the last one, or when the server does not keep up.
+    /// Waits until a request is due. Returns `None` after the last request, or if the server doesn't keep up.
     async fn next(&self) -> Option<Due> {
         self.due.acquire().await.ok()?.forget();
         self.take(Instant::now())
@@ -112,13 +113,13 @@ impl Pace {
     }
 }
 
-/// What was measured in each second of a schedule.
+/// The statistics for each second of a schedule.
 pub struct Series {
     pub seconds: Vec<Measured>,
     kept_up: bool,
 }
 
-/// Sends requests evenly at the rate, each an operation by itself. None if the server did not keep up.
+/// Sends requests at a constant rate, and counts each as one operation. Returns `None` if the server didn't keep up.
 pub async fn measure<R: Requests>(
     addresses: &[String],
     requests: Vec<R>,
@@ -131,7 +132,7 @@ pub async fn measure<R: Requests>(
     Ok(series.kept_up.then(|| Measured::sum(series.seconds)))
 }
 
-/// Opens a connection for each maker of requests, and spreads them over the addresses.
+/// Opens a connection for each request generator, and spreads the connections over the addresses.
 pub async fn connect<R: Requests>(addresses: &[String], requests: Vec<R>) -> io::Result<Vec<(Connection, R)>> {
     let mut open = Vec::new();
     for (address, requests) in addresses.iter().cycle().zip(requests) {
@@ -140,7 +141,7 @@ pub async fn connect<R: Requests>(addresses: &[String], requests: Vec<R>) -> io:
     Ok(open)
 }
 
-/// Sends each request when it is due, over a connection that is free.
+/// Sends each request at its scheduled time over an idle connection.
 pub async fn send<R: Requests>(connections: Vec<(Connection, R)>, schedule: Schedule) -> io::Result<Series> {
     let seconds = (schedule.total - schedule.warm_up).div_ceil(schedule.rate_per_s.max(1));
     let seconds = Rc::new(RefCell::new((0..seconds).map(|_| Measured::new()).collect::<Vec<_>>()));

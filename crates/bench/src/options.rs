@@ -146,7 +146,7 @@ impl Options {
         self.rounds.unwrap_or(3)
     }
 
-    /// The numbers of `--connections` without repetitions, or else `default`.
+    /// Returns the values of `--connections` without duplicates, or `default` if there are none.
     pub fn connections_or(&self, default: &[usize]) -> Vec<usize> {
         distinct(if self.connections.is_empty() { default } else { &self.connections }.iter().copied())
     }
@@ -157,7 +157,7 @@ impl Options {
     }
 }
 
-/// Leaves out repetitions, and keeps the order.
+/// Removes duplicates and keeps the order.
 pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
     let mut kept = Vec::new();
     for value in values {
@@ -168,7 +168,7 @@ pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
     kept
 }
 
-/// Workloads and scenarios share one list of names.
+/// A positional argument, which names a workload or a scenario.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Name {
     Workload(Workload),
@@ -198,7 +198,7 @@ impl ValueEnum for Name {
     }
 }
 
-/// The name of a value on the command line.
+/// Returns the name that a value has on the command line.
 pub fn spelling(value: &impl ValueEnum) -> String {
     value.to_possible_value().expect("every value has a name").get_name().to_owned()
 }

@@ -1,5 +1,5 @@
-//! This module decides what a command line measures: which workloads, on which systems, and in which order. It starts
-//! nothing.
+//! Turns the command line into a plan: which workloads to measure, on which systems, and in which order. Nothing is
+//! started here.
 
 use std::{path::PathBuf, str::FromStr};
 
@@ -20,13 +20,13 @@ pub const CONNECTIONS: usize = 256;
 pub struct Plan {
     /// Each round measures all groups, one after the other.
     pub groups: Vec<Group>,
-    /// The rows of `--aims`, each with its connections.
+    /// The rows of the `--aims` table: a goal and a connection count each.
     pub aims: Vec<(&'static Aim, usize)>,
     pub plot: Option<PathBuf>,
     pub scenarios: Vec<Scenario>,
 }
 
-/// Systems that take turns. Each is started, runs its trials, and is stopped again.
+/// A group of systems that take turns at the same trials. Each is started, runs the trials, and is stopped again.
 pub struct Group {
     pub systems: Vec<System>,
     pub trials: Vec<Trial>,
@@ -34,22 +34,23 @@ pub struct Group {
     pub only_defaults: bool,
 }
 
-/// One measurement in each round.
+/// A measurement that is taken once in each round.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Trial {
-    /// As many operations as these connections get done.
+    /// The maximum throughput of a workload with this many connections.
     Throughput(Workload, usize),
-    /// The latency of many keys at a rate, over these connections.
+    /// The latency of the `many-keys` workload at a fixed rate, with this many connections.
     Latency(Rate, usize),
-    /// A leader is killed under many keys at half of the maximum. This leaves the cluster without that node.
+    /// Kills a leader while `many-keys` runs at half of the maximum rate, with this many connections. The node stays
+    /// down.
     Kill(usize),
 }
 
-/// A rate of requests that does not depend on the answers.
+/// A fixed request rate that doesn't depend on how fast the responses arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rate {
     PerSecond(u32),
-    /// Half of what the system did in the same round with the same connections.
+    /// Half of the throughput that the system reached in the same round with the same number of connections.
     HalfOfMaximum,
 }
 
@@ -66,7 +67,7 @@ impl FromStr for Rate {
 }
 
 impl Plan {
-    /// `is_installed` is asked once about each system that the plan would have.
+    /// Builds the plan and leaves out the systems that aren't installed. `is_installed` is called once for each system.
     pub fn new(options: &Options, is_installed: fn(System) -> bool) -> anyhow::Result<Plan> {
         let compare = options.compare || options.names.contains(&Name::Compare);
         let (workloads, scenarios) = named(options);
@@ -96,7 +97,8 @@ impl Plan {
         distinct(self.groups.iter().flat_map(|group| group.systems.iter().copied()))
     }
 
-    /// Each aim is a group, so that the figures of a ratio are taken right after each other, on fresh systems.
+    /// Adds a group for each goal, so that both figures of a ratio are measured back to back, on freshly started
+    /// systems.
     fn add_aims(&mut self, workloads: &[Workload], options: &Options) -> anyhow::Result<()> {
         if let Some(workload) = workloads.iter().find(|workload| AIMS.iter().all(|aim| aim.workload != **workload)) {
             let known: Vec<String> = AIMS.iter().map(|aim| spelling(&aim.workload)).collect();
@@ -180,7 +182,7 @@ fn named(options: &Options) -> (Vec<Workload>, Vec<Scenario>) {
     (workloads, scenarios)
 }
 
-/// The other build follows Onceward, so that both meet the machine in the same state.
+/// Inserts the build of `--other` right after Onceward, so that both run while the machine is in the same state.
 fn with_other(mut systems: Vec<System>, options: &Options) -> Vec<System> {
     systems.retain(|system| *system != System::OncewardOther);
     if options.other.is_some() {

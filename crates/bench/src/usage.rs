@@ -1,4 +1,5 @@
-//! What a system used between two readings, as the operating system and Onceward's nodes report it.
+//! The resources that a system used between two readings, as reported by the operating system and by Onceward's
+//! metrics.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use onceward_tests::{
 
 use crate::systems::{onceward::Target, process::cpu_time_with_children};
 
-/// Says what to read.
+/// The processes and nodes whose resource usage is read.
 #[derive(Default)]
 pub struct Meter {
     /// The system's processes, if they were started here.
@@ -25,15 +26,15 @@ pub struct Reading {
     so_far: Spent,
 }
 
-/// The difference of two readings. What the meter can't read is NaN.
+/// The resources used between two readings. A value that the meter can't read is NaN.
 pub struct Spent {
     pub elapsed: Duration,
-    /// The CPU time of all processes of the system, and of the app.
+    /// The CPU time of all of the system's processes, including the app.
     pub cpu_us: f64,
     pub app_cpu_us: f64,
     pub generator_cpu_us: f64,
     pub fsyncs: f64,
-    /// Each entry is counted once, by the leader that proposed it.
+    /// The number of log entries. Each is counted once, by the leader that proposed it.
     pub entries: f64,
     /// Bytes written to the logs of all nodes.
     pub log_bytes: f64,
@@ -66,7 +67,7 @@ impl Meter {
     }
 }
 
-/// The sum of no values is NaN.
+/// Returns the sum of the values, or NaN if there are none.
 fn sum(values: impl Iterator<Item = f64>) -> f64 {
     values.reduce(|sum, value| sum + value).unwrap_or(f64::NAN)
 }

@@ -1,4 +1,4 @@
-//! This module is the table of workloads. Each name means the same requests and keys for every system.
+//! The list of workloads. A workload sends the same requests and keys to every system.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -18,9 +18,9 @@ use crate::{
 };
 
 const DENIED_KEYS: u32 = 100;
-/// Checks that use up the limits of [`DENIED_KEYS`].
+/// The number of checks needed to use up the limits of all [`DENIED_KEYS`].
 const TAKEN_UNTIL_DENIED: u32 = DENIED_KEYS * SCARCE.burst as u32;
-/// Among very few keys, there may be none on the wanted shard.
+/// The most draws when looking for a key on a given shard. With very few keys, the shard may have none.
 const DRAWS_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -68,15 +68,15 @@ pub enum Workload {
     ExpressKeys,
 }
 
-/// The keys of one measurement. No other measurement of the same system has them.
+/// The key range of one measurement, which no other measurement of the same system uses.
 pub struct Keys {
     pub first: u32,
     pub count: u32,
     pub run: Run,
-    /// Counts the operations of workloads that must know their number.
+    /// A counter shared by all connections, for workloads that number their operations.
     pub numbers: Rc<Cell<u32>>,
-    /// The leader of each data shard if the requests are sent to them, and otherwise nothing. The connections go to these
-    /// nodes in turn.
+    /// The leader of each data shard if the workload sends requests straight to the leaders, and otherwise empty.
+    /// Connections are assigned to these nodes round-robin.
     pub leaders: Vec<usize>,
 }
 
@@ -106,7 +106,7 @@ impl Workload {
         }
     }
 
-    /// The app that gets the requests. Other workloads go to the system itself.
+    /// Returns the framework of the app that gets the requests, or `None` if they go straight to the system.
     pub fn framework(self) -> Option<Framework> {
         match self {
             Workload::Fastapi | Workload::FastapiKeys => Some(Framework::Fastapi),
@@ -117,7 +117,7 @@ impl Workload {
         }
     }
 
-    /// For a workload that is sent to the leaders, the same one at any node.
+    /// For a workload that is sent to the leaders, returns the equivalent workload that is sent to any node.
     pub fn at_any_node(self) -> Option<Workload> {
         match self {
             Workload::SentToLeader => Some(Workload::ManyKeys),
@@ -126,7 +126,7 @@ impl Workload {
         }
     }
 
-    /// How many keys it may use.
+    /// Returns how many keys the workload may use.
     pub fn keys(self, options: &Options) -> u32 {
         match self {
             Workload::TenMillionKeys => 10_000_000,
@@ -137,8 +137,8 @@ impl Workload {
         }
     }
 
-    /// Whether a system gets it from `--compare` if no workloads are named. A full run would take too long if all
-    /// systems got all.
+    /// Returns whether `--compare` runs this workload on `system` when no workloads are named. Running all of them on
+    /// all systems would take too long.
     pub fn is_default_for(self, system: System) -> bool {
         match self {
             Workload::TenMillionKeys | Workload::TwoLimits | Workload::TwoShards | Workload::Batches => {
@@ -149,7 +149,7 @@ impl Workload {
         }
     }
 
-    /// The status of every answer while it is measured.
+    /// Returns whether `status` is a valid response while this workload is measured.
     pub fn expects(self, status: u16) -> bool {
         match self {
             Workload::AllDenied => status == 429,
@@ -165,13 +165,14 @@ impl Workload {
         }
     }
 
-    /// Whether the requests so far left everything as it must be for measuring.
+    /// Returns whether the warm-up has sent enough requests for measuring to start.
     pub fn is_prepared(self, keys: &Keys, connections: usize) -> bool {
-        // The last of them may still be under way on every connection.
+        // Each connection may still have one of these checks in flight.
         self != Workload::AllDenied || keys.numbers.get() as usize > TAKEN_UNTIL_DENIED as usize + connections
     }
 
-    /// What each connection sends to the system; none if it has no such thing, or if the requests go to an app.
+    /// Returns a request generator for each connection. Returns `None` if the system doesn't support the workload, or
+    /// if the requests go to an app.
     pub fn requests(self, system: &dyn Running, keys: &Keys, connections: usize) -> Option<Vec<Box<dyn Requests>>> {
         let (&Keys { first, count, ref leaders, .. }, shards) = (keys, system.shards());
         let connection = |n: usize| {
@@ -180,7 +181,7 @@ impl Workload {
             let mut many = move || first + zipf.next();
             let both = || system.check_both([&USUAL, &SECOND]);
             let idempotency = |pattern| system.idempotency(pattern, keys.run, keys.numbers.clone());
-            // Whether the node of this connection leads each shard.
+            // For each shard, whether this connection's node is its leader.
             let led: Vec<bool> = leaders.iter().map(|node| *node == leaders[n % leaders.len()]).collect();
             Some(match self {
                 Workload::SentToLeader if !leaders.is_empty() => {
@@ -232,12 +233,12 @@ fn drawn(system: &dyn Running, request: Vec<u8>, draw: impl FnMut(&mut [u32]) + 
     Box::new(Drawn::new(system.protocol(), request, draw))
 }
 
-/// Draws keys until one fits.
+/// Draws keys until one satisfies `fits`. After [`DRAWS_MAX`] tries, it returns any key.
 fn first_that(mut draw: impl FnMut() -> u32, fits: impl Fn(u32) -> bool) -> u32 {
     std::iter::repeat_with(&mut draw).take(DRAWS_MAX).find(|key| fits(*key)).unwrap_or_else(draw)
 }
 
-/// Uses up every limit in turn, then draws evenly.
+/// Returns the next key: round-robin until every key's limit is used up, and then uniformly at random.
 fn denied_key(used_up: &Rc<Cell<u32>>, draw: &mut Draw) -> u32 {
     match take(used_up) {
         first if first < TAKEN_UNTIL_DENIED => first % DENIED_KEYS,
@@ -252,7 +253,7 @@ mod tests {
     use super::*;
     use crate::{connection::Protocol, idempotency::counter, keys::KEY_SLOT, systems::running::Shards, usage::Meter};
 
-    /// A system whose requests are nothing but their keys.
+    /// A fake system whose requests consist only of their keys.
     struct OnlyKeys(Placement);
 
     impl Running for OnlyKeys {

@@ -1,4 +1,4 @@
-//! `onceward application`: the accounts that can get webhook messages.
+//! `onceward application`: lists the accounts that can receive webhook messages.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,7 @@
-//! Sends the command line's requests to the first node that answers.
+//! The command line's HTTP client, which sends each request to the first node that responds.
 //!
-//! This uses hyper's client and not `onceward-client`. That one retries every call, but a command must not repeat a
-//! change whose outcome is unknown. It also can't name the key `..` in a path, or stream an export.
+//! It uses hyper directly and not `onceward-client`. That library retries every call, but a command must not repeat a
+//! change whose outcome is unknown. The library also can't put the key `..` in a path, or stream an export.
 
 use std::{error::Error, fmt::Display, iter::successors, path::PathBuf, time::Duration};
 
@@ -33,11 +33,11 @@ use tower::{
 
 use crate::failure::Failure;
 
-/// Nodes are near. One that takes longer is down or behind a firewall.
+/// The connect timeout. Nodes are on a nearby network, so one that takes longer is down or behind a firewall.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Twice the deadline that nodes keep themselves.
+/// The response timeout, which is twice the deadline that nodes set for their own work.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
-/// A question that is safe to repeat is asked for this long, which is enough for several elections.
+/// How long an idempotent request is retried. It is enough for several elections.
 const INSIST_MAX: Duration = Duration::from_secs(30);
 const INSIST_PAUSE: Duration = Duration::from_millis(250);
 
@@ -49,7 +49,7 @@ pub struct Client {
     http: legacy::Client<Connector, Full<Bytes>>,
 }
 
-/// A question to the API.
+/// A request to the cluster's HTTP API.
 pub struct ApiRequest {
     method: Method,
     /// The path and the query, percent-encoded.
@@ -58,7 +58,7 @@ pub struct ApiRequest {
     media_type: &'static str,
     /// `If-Match` or `If-None-Match`, with its value.
     condition: Option<(HeaderName, String)>,
-    /// How long the node may wait before it answers, in addition to its usual time.
+    /// How long the node may wait before it responds, which is added to the usual timeout.
     waits: Duration,
 }
 
@@ -68,23 +68,23 @@ pub struct ApiResponse {
     pub text: String,
 }
 
-/// An answer whose body is still to be read.
+/// A response whose body has not been read yet.
 pub struct Download {
     response: Response<Incoming>,
-    /// The node may be silent for this long.
+    /// The longest wait for the next chunk of the body.
     silence_max: Duration,
 }
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 enum Unanswered {
-    /// The question was not sent, so another node can be asked.
+    /// The request was not sent, so it is safe to try another node.
     NotSent(String),
-    /// The question may have been processed.
+    /// The request may have been processed.
     Lost(String),
 }
 
 impl ApiRequest {
-    /// `path` has the segments of the path, not encoded.
+    /// Creates a request. `path` has the segments of the path, which this function percent-encodes.
     pub fn new(method: Method, path: &[&str], body: Option<Value>) -> ApiRequest {
         let target = path.iter().map(|segment| format!("/{}", encoded(segment))).collect();
         let body = body.map(|body| body.to_string().into());
@@ -103,8 +103,8 @@ impl ApiRequest {
         ApiRequest::new(Method::DELETE, path, None)
     }
 
-    /// Gives it a body that contains JSON as somebody wrote it. A `Value` would sort the fields, and drop a repeated
-    /// one.
+    /// Serializes `body` directly, so that raw JSON in it stays as the user wrote it. A `Value` would sort the fields,
+    /// and drop a duplicate one.
     pub fn with_body(self, body: &impl Serialize) -> Result<ApiRequest, Failure> {
         let body = serde_json::to_vec(body).map_err(|error| Failure::new(error.to_string()))?;
         Ok(ApiRequest { body: Some(body.into()), ..self })
@@ -129,8 +129,8 @@ impl ApiRequest {
     }
 }
 
-/// Encodes more than necessary. Dots, too: a key `..` must not be taken for the folder above. Hyphens stay, because
-/// routes have them.
+/// Percent-encodes everything except letters, digits and hyphens. That includes dots, so that the key `..` isn't taken
+/// for the parent directory. Hyphens stay, because route names contain them.
 fn encoded(text: &str) -> String {
     const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-');
     utf8_percent_encode(text, ENCODED).to_string()
@@ -141,7 +141,7 @@ impl ApiResponse {
         (200..300).contains(&self.status)
     }
 
-    /// The answer, or an error if the request did not succeed.
+    /// Returns the response if its status is 2xx, and otherwise an error.
     pub fn succeeded(self) -> Result<ApiResponse, Failure> {
         if self.is_success() { Ok(self) } else { Err(self.failure()) }
     }
@@ -165,7 +165,7 @@ impl Download {
         self.response.headers().get(name)?.to_str().ok()
     }
 
-    /// Returns the next part of the body, or `None` at its end.
+    /// Returns the next chunk of the body, or `None` at its end.
     pub async fn part(&mut self) -> Result<Option<Bytes>, String> {
         let silence_max = self.silence_max;
         let frame = timeout(silence_max, self.response.body_mut().frame()).await;
@@ -192,15 +192,15 @@ impl Client {
         let trust = if needs_usual { Trust::Usual } else { Trust::OnlyGiven };
         let tls = trust.client_with_file("--ca", ca.as_deref()).map_err(Failure::new)?;
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
-        // Each request gets a new connection. If an old one broke, nobody could tell whether the request was sent.
+        // Use a new connection for each request. If a pooled one broke, we couldn't tell whether the request was sent.
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_max_idle_per_host(0)
             .build(Connector::new(Timeout::new(connector, CONNECT_MAX)));
         Ok(Client { nodes, token, http })
     }
 
-    /// Asks the first node that answers. A question that may have been processed is repeated only if it changes
-    /// nothing.
+    /// Sends the request to the first node that responds. A request that may have been processed is tried on another
+    /// node only if it is a GET.
     pub async fn ask(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
         let mut reasons = Vec::new();
         for node in &self.nodes {
@@ -218,7 +218,8 @@ impl Client {
         Err(nobody_answers(&reasons))
     }
 
-    /// Asks a question that is safe to repeat. While the cluster is unavailable, it asks one node after the other.
+    /// Sends an idempotent request. While the cluster is unavailable, it retries on one node after the other, for up to
+    /// [`RETRY_TIMEOUT`].
     pub async fn insist(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
         let (end, mut skipped) = (Instant::now() + INSIST_MAX, 0);
         loop {
@@ -231,7 +232,8 @@ impl Client {
         }
     }
 
-    /// Asks a question that is safe to repeat, and whose answer may be long. The first `skipped` nodes are asked last.
+    /// Sends an idempotent request whose response is streamed, because it may be long. The first `skipped` nodes are
+    /// tried last.
     pub async fn download(&self, question: &ApiRequest, skipped: usize) -> Result<Download, Failure> {
         let mut reasons = Vec::new();
         for at in 0..self.nodes.len() {
@@ -292,12 +294,12 @@ fn nobody_answers(reasons: &[String]) -> Failure {
     Failure::new(format!("no node answers: {}", reasons.join(", "))).with_advice(advice)
 }
 
-/// A node as people write it.
+/// Formats a node's URL without a trailing slash.
 fn shown(node: &Uri) -> String {
     node.to_string().trim_end_matches('/').to_owned()
 }
 
-/// The outer errors of hyper say only which step failed.
+/// Describes the innermost cause of an error. hyper's outer errors say only which step failed.
 fn root_cause(error: &(dyn Error + 'static)) -> String {
     match successors(Some(error), |error| (*error).source()).last().unwrap_or(error) {
         cause if cause.is::<Elapsed>() => format!("no connection after {CONNECT_MAX:?}"),

@@ -1,4 +1,4 @@
-//! `onceward endpoint`: where the webhook messages of an account go.
+//! `onceward endpoint`: manages the endpoints that an account's webhook messages are delivered to.
 
 use std::process::ExitCode;
 
@@ -19,7 +19,7 @@ use crate::{
     target::Target,
 };
 
-/// What `--remove` takes, and the field of each.
+/// The option names that `--remove` accepts, each with its field in the API.
 const OPTIONS: [(&str, &str); 6] = [
     ("filter", "filter"),
     ("template", "template"),
@@ -172,7 +172,7 @@ async fn add(account: &str, fields: &Fields, target: Target) -> Result<ExitCode,
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends the fields, and prints the node's warnings about them.
+/// Sends the request with these fields as its body, and prints the node's warnings about them.
 async fn write(client: &Client, request: ApiRequest, fields: &Fields) -> Result<Endpoint, Failure> {
     let written: Endpoint = client.ask(&request.with_body(fields)?).await?.succeeded()?.parse()?;
     warnings(&written.warnings).lines().for_each(note);

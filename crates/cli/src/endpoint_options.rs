@@ -1,4 +1,5 @@
-//! The flags of `endpoint add` and `endpoint set` that fit an endpoint to its receiver.
+//! The flags of `endpoint add` and `endpoint set` that adapt deliveries to a receiver: filter, template, OAuth, second
+//! signature and throttle.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -11,11 +12,12 @@ use serde_json::{
 
 use crate::{failure::Failure, input::document};
 
-/// Other users can see a command line, so secrets come from the environment.
+/// The environment variable with the OAuth client secret. Secrets aren't flags, because other users can see a command
+/// line.
 const OAUTH_SECRET: &str = "ONCEWARD_OAUTH_SECRET";
 const SIGNATURE_SECRET: &str = "ONCEWARD_SIGNATURE_SECRET";
 
-/// The members of a request's body. They stay text, so that numbers keep their digits.
+/// The fields of a JSON request body. The values stay raw text, so that numbers keep their exact digits.
 pub type Fields = BTreeMap<&'static str, Box<RawValue>>;
 
 #[derive(Args)]
@@ -57,7 +59,8 @@ pub struct OptionFlags {
 }
 
 impl OptionFlags {
-    /// Returns the options that are given. The OAuth client keeps the stored members that no flag names.
+    /// Returns the request fields for the flags that were given. OAuth settings without a flag keep their values from
+    /// `stored_oauth`.
     pub fn fields(&self, stored_oauth: Option<Value>) -> Result<Fields, Failure> {
         let mut fields = Fields::new();
         for (name, given) in [("filter", &self.filter), ("template", &self.template)] {

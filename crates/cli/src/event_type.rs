@@ -20,7 +20,8 @@ use crate::{
 
 /// How much of a description a table shows.
 const DESCRIPTION_CHARS_MAX: usize = 80;
-/// A node reads a large document and writes thousands of event types before it answers.
+/// The extra timeout for an import. A node may have to parse a large document and write thousands of event types before
+/// it responds.
 const IMPORT_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Subcommand)]
@@ -102,7 +103,7 @@ struct EventType {
     archived: bool,
     deprecated: bool,
     group_name: Option<String>,
-    /// Each version stays text, so that it keeps the order of its properties, which customers see.
+    /// The schemas by version. Each stays raw JSON to keep the order of its properties, which customers see.
     schemas: Option<BTreeMap<String, Box<RawValue>>>,
 }
 
@@ -114,7 +115,7 @@ struct Imported {
 #[derive(Deserialize)]
 struct Changes {
     modified: Vec<String>,
-    /// Only a dry run has it.
+    /// The event types that would be written. It is set only for a dry run.
     to_modify: Option<Vec<EventType>>,
     archived: Vec<String>,
     warnings: Vec<String>,
@@ -143,7 +144,8 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
     let CreateArgs { name, description, schema, validate, group, feature_flag, format, target } = args;
     let schema = schema.map(|file| input::document(&file, |_| ())).transpose()?;
     let (client, path) = (target.client()?, ["api", "v1", "event-type", &name]);
-    // An invalid name is refused below. The empty one reads the list here.
+    // An invalid name (422) is rejected by the request below. An empty name makes this call return the list, which
+    // fails to parse.
     let archived = match client.ask(&ApiRequest::get(&path)).await? {
         ApiResponse { status: 404 | 422, .. } => None,
         stored => stored.succeeded()?.parse::<EventType>().ok().filter(|stored| stored.archived),

@@ -1,4 +1,4 @@
-//! Why a command has failed, and what to type instead.
+//! The error type of the command line: why a command failed, and what to try instead.
 
 use std::fmt;
 
@@ -6,16 +6,16 @@ use serde::Deserialize;
 
 use crate::escape::clean;
 
-/// A sentence for the person who typed the command, and perhaps a command that helps.
+/// An error message for the user, optionally with advice such as a command to run.
 #[derive(Debug)]
 pub struct Failure {
     what: String,
-    /// The code of the node's answer, if it answered.
+    /// The error code in the node's response, if there was one.
     code: Option<String>,
     advice: Option<String>,
 }
 
-/// The body of an error. Errors of the Svix API have a list of details if fields are wrong.
+/// The body of an error response. For invalid fields, the Svix-compatible API gives a list of details instead of one.
 #[derive(Deserialize)]
 struct ErrorBody {
     code: Option<String>,
@@ -40,7 +40,7 @@ impl Failure {
         Failure { what: what.into(), code: None, advice: None }
     }
 
-    /// The failure that a node answered with.
+    /// Builds the error from a node's error response.
     pub fn answered(status: u16, body: &str) -> Failure {
         let Ok(ErrorBody { code, detail }) = serde_json::from_str(body) else {
             return Failure::new(format!("the answer has status {status}: {body}"));
@@ -56,17 +56,17 @@ impl Failure {
         failure.advise("unauthorized", "give a token with --token, or set ONCEWARD_TOKEN")
     }
 
-    /// Adds what to type instead, if the node answered with this code.
+    /// Adds the advice only if the node responded with this error code.
     pub fn advise(self, code: &str, advice: impl Into<String>) -> Failure {
         if self.code.as_deref() == Some(code) { self.with_advice(advice) } else { self }
     }
 
-    /// Says first where it happened, such as in which line of a file.
+    /// Prefixes the message with a location, such as a file and line.
     pub fn at(self, place: impl fmt::Display) -> Failure {
         Failure { what: format!("{place}: {}", self.what), ..self }
     }
 
-    /// Adds a line about what was done before the failure.
+    /// Appends a line that says what was done before the error.
     pub fn after(self, done: impl fmt::Display) -> Failure {
         Failure { what: format!("{}\n{done}", self.what), ..self }
     }

@@ -1,4 +1,4 @@
-//! `onceward gate`: the gates before your APIs.
+//! `onceward gate`: manages gates, the reverse proxies in front of the user's APIs.
 
 use std::{
     collections::BTreeMap,
@@ -108,7 +108,7 @@ struct Gates {
 struct Gate {
     name: String,
     upstream: String,
-    /// It has all servers, if there are several.
+    /// All upstream servers, if the gate has more than one.
     #[serde(default)]
     upstreams: Vec<String>,
     hosts: Vec<String>,
@@ -153,7 +153,7 @@ struct Idempotency {
 struct Limit {
     policy: String,
     key: String,
-    /// These are the cost and the options, which are shown by their names.
+    /// The remaining fields: the cost and the options, which are printed by name.
     #[serde(flatten)]
     more: Map<String, Value>,
 }
@@ -163,7 +163,7 @@ struct Explanation {
     route: Option<FoundRoute>,
     account: Option<String>,
     limits: Vec<Limit>,
-    /// The gate itself would answer with this.
+    /// The status of the response, if the gate would respond itself.
     status: Option<u16>,
     detail: String,
     #[serde(default)]
@@ -236,7 +236,7 @@ async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
     if let Some(host) = path.authority() {
         headers.entry("host".to_owned()).or_insert_with(|| host.to_string());
     }
-    // A word without a slash is read as a host, and the node says what is wrong with it.
+    // A path without a slash parses as a host. Send it as it is, so that the node reports the mistake.
     let path = path.path_and_query().map_or_else(|| path.to_string(), ToString::to_string);
     let request =
         json!({ "method": method.to_uppercase(), "path": path, "headers": headers, "body": body, "client": client });
@@ -312,7 +312,7 @@ impl Gate {
 }
 
 impl Limit {
-    /// It is like `tokens for {account}, cost 4000, settle openai`.
+    /// Formats the limit like `tokens for {account}, cost 4000, settle openai`.
     fn text(&self) -> String {
         let more = self.more.iter().filter(|(name, value)| (name.as_str(), value.as_u64()) != ("cost", Some(1)));
         let more = more.map(|(name, value)| match value {

@@ -15,7 +15,7 @@ use crate::{
     target::Target,
 };
 
-/// The API counts no further.
+/// The API stops counting waiting events at this number.
 const WAITING_COUNTED_MAX: u64 = 1_000;
 
 #[derive(Subcommand)]
@@ -107,7 +107,7 @@ pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
     }
 }
 
-/// Says which events a deleted gate has left behind, with a line for each inbox.
+/// Returns a line for each inbox of a deleted gate that still has undelivered events.
 pub async fn left_waiting(client: &Client, gate: &str) -> Vec<String> {
     let listed = client.ask(&of_gate(gate)).await.and_then(|answer| match answer.status {
         404 => Ok(Inboxes { inboxes: Vec::new() }),

@@ -1,4 +1,4 @@
-//! Text from a file or from the standard input. It may be UTF-8 or UTF-16, and have the line ends of any system.
+//! Reads text from a file or from standard input. It may be UTF-8 or UTF-16, with LF, CRLF or CR line endings.
 
 use std::{
     fmt::Display,
@@ -13,12 +13,12 @@ use serde_json::value::RawValue;
 
 use crate::{failure::Failure, output::note};
 
-/// No node takes a larger document.
+/// The largest document that a node accepts.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 const CR: u16 = 13;
 const LF: u16 = 10;
 
-/// Asks a person at a terminal to type yes. A script is not asked.
+/// Asks the user to type "yes". Returns `true` without asking if standard input is not a terminal.
 pub fn is_confirmed(question: &str) -> bool {
     if !io::stdin().is_terminal() {
         return true;
@@ -27,7 +27,7 @@ pub fn is_confirmed(question: &str) -> bool {
     io::stdin().lines().next().and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes"))
 }
 
-/// Returns the name of a file for messages, and its reader. The path `-` means the standard input.
+/// Opens a file, and returns its name for messages and its reader. The path `-` means standard input.
 fn open(path: &Path) -> Result<(String, Box<dyn Read>), Failure> {
     if path == Path::new("-") {
         return Ok(("standard input".to_owned(), Box::new(io::stdin())));
@@ -37,7 +37,7 @@ fn open(path: &Path) -> Result<(String, Box<dyn Read>), Failure> {
     Ok((name, Box::new(file)))
 }
 
-/// A file or the standard input in memory, so that it can be read more than once.
+/// The contents of a file or of standard input, held in memory so that they can be read more than once.
 pub struct Buffered {
     name: String,
     bytes: Bytes,
@@ -61,20 +61,20 @@ impl Buffered {
     }
 }
 
-/// A text that is read line by line.
+/// A line reader for UTF-8 or UTF-16 text.
 pub struct Lines {
     pub name: String,
     reader: Box<dyn BufRead>,
-    /// Only UTF-16 has this, which makes a code unit of two bytes.
+    /// For UTF-16, the function that decodes two bytes into a code unit. It is `None` for UTF-8.
     wide: Option<fn([u8; 2]) -> u16>,
-    /// The unit that followed a CR, and begins the next line.
+    /// The code unit that was read after a lone CR, and that begins the next line.
     ahead: Option<u16>,
     /// The number of the last line that was read.
     pub number: u64,
 }
 
 impl Lines {
-    /// The path `-` means the standard input.
+    /// Opens a file. The path `-` means standard input.
     pub fn open(path: &Path) -> Result<Lines, Failure> {
         let (name, source) = open(path)?;
         Lines::new(name, source)
@@ -92,12 +92,12 @@ impl Lines {
         Ok(Lines { name, reader, wide, ahead: None, number: 0 })
     }
 
-    /// A failure that names a line of this text.
+    /// Returns an error that names this file and the given line.
     pub fn failure(&self, line: u64, what: impl Display) -> Failure {
         Failure::new(what.to_string()).at(format_args!("{}, line {line}", self.name))
     }
 
-    /// Returns the next line with its line end, or `None` behind the last one.
+    /// Returns the next line including its line ending, or `None` at the end of the input.
     pub fn next(&mut self, length_max: usize) -> Result<Option<String>, Failure> {
         let units = self.units(length_max).map_err(|error| self.failure(self.number + 1, error))?;
         if units.is_empty() {
@@ -109,7 +109,7 @@ impl Lines {
             None => String::from_utf8(units.into_iter().map(|unit| unit as u8).collect()).ok(),
         };
         let line = line.ok_or_else(|| self.failure(self.number, "this is not UTF-8; save the file as UTF-8 text"))?;
-        // Files that were joined have a byte order mark in the middle, too.
+        // Concatenated files have byte order marks in the middle, too.
         Ok(Some(line.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(line)))
     }
 
@@ -142,7 +142,7 @@ impl Lines {
         Ok(Some(wide([first, second])))
     }
 
-    /// Returns all the text.
+    /// Reads all remaining text. Fails if it is blank or longer than [`DOCUMENT_BYTES_MAX`].
     pub fn whole(&mut self) -> Result<String, Failure> {
         let mut text = String::new();
         while let Some(line) = self.next(DOCUMENT_BYTES_MAX)? {
@@ -154,13 +154,13 @@ impl Lines {
         if text.trim().is_empty() { Err(self.empty()) } else { Ok(text) }
     }
 
-    /// A program that fails often leaves an empty file, so that is a failure.
+    /// Returns the error for an empty input. That is an error because a program that fails often leaves an empty file.
     pub fn empty(&self) -> Failure {
         Failure::new(format!("{} is empty", self.name))
     }
 }
 
-/// Returns the JSON of a file in JSON or YAML. `prepare` may change what was read from YAML.
+/// Reads a JSON or YAML file and returns it as JSON. If it is YAML, `prepare` may modify it first.
 pub fn document(path: &Path, prepare: impl FnOnce(&mut Node)) -> Result<Box<RawValue>, Failure> {
     let mut lines = Lines::open(path)?;
     let text = lines.whole()?;

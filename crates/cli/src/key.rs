@@ -1,4 +1,4 @@
-//! `onceward key`: idempotency keys.
+//! `onceward key`: begins, completes and inspects idempotency keys.
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
@@ -185,7 +185,7 @@ struct Indeterminate {
 }
 
 impl Response {
-    /// Returns the call of this name.
+    /// Builds the request to `/v1/idempotency/<name>`, with this response and its messages added to `fields`.
     fn sent_with(self, name: &str, mut fields: Value) -> Result<ApiRequest, Failure> {
         #[derive(Serialize)]
         struct Outcome {
@@ -200,7 +200,8 @@ impl Response {
     }
 }
 
-/// Sorts the members and drops the spaces, so that a repeated call is the same. Numbers keep their digits.
+/// Sorts the members of JSON objects and removes white space, so that a retry sends the same bytes. Numbers keep their
+/// digits.
 fn normalized(json: &str) -> serde_json::Result<Box<RawValue>> {
     match serde_json::from_str(json)? {
         Value::Object(_) => {

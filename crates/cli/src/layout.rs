@@ -1,4 +1,5 @@
-//! `onceward join`, `drain` and `replicas`: they change what the cluster should look like, and wait until it does.
+//! `onceward join`, `drain` and `replicas`: each changes the cluster's desired layout, and waits until the cluster has
+//! reached it.
 
 use std::{cell::Cell, process::ExitCode, time::Duration};
 
@@ -16,11 +17,12 @@ use crate::{
 };
 
 const LOOK_EVERY: Duration = Duration::from_millis(300);
-/// An order is sent this often while the cluster answers 503 or 504, or takes a busy node for one that is down.
+/// The most attempts to submit a change while the cluster responds with 503 or 504, or mistakes a busy node for one
+/// that is down.
 const TRIES_MAX: u32 = 10;
-/// The wait ends after this many looks in a row at which no member answers.
+/// Waiting fails after this many consecutive polls without a response.
 const SILENT_LOOKS_MAX: u32 = 100;
-/// A join doesn't wait for a member that is unreachable at this many looks in a row.
+/// A join stops waiting once a member has been unreachable for this many consecutive polls.
 const DOWN_LOOKS: u32 = 20;
 
 /// Start the node with an empty data directory, before or after this. The token needs the permission `cluster`.
@@ -75,7 +77,7 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
         if cluster.settled {
             return Some(format!("Node {node} is a member, and has its share of the replicas."));
         }
-        // A busy node may miss one question.
+        // A busy node may appear unreachable in a single poll.
         let down = cluster.nodes.iter().find(|it| !it.reachable && !it.draining).map(|it| it.id);
         looks_down.set(if down.is_some() { looks_down.get() + 1 } else { 0 });
         let down = down.filter(|_| looks_down.get() >= DOWN_LOOKS)?;
@@ -94,7 +96,7 @@ pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, F
             format!("node {} can't tell how its own draining ends: ask a node that stays, with --url", cluster.node_id);
         return Err(Failure::new(why));
     }
-    // Nodes of 0.2.0 have only the call for one node.
+    // Nodes of version 0.2.0 only have the API call that drains one node.
     let has_call_for_all = cluster.nodes.iter().any(|it| it.id == cluster.node_id && it.max_format > Some(3));
     if has_call_for_all && nodes.len() > 1 {
         order(&client, ApiRequest::post(&["v1", "cluster", "drain"], json!({ "nodes": nodes }))).await?;
@@ -145,7 +147,8 @@ async fn order(client: &Client, question: ApiRequest) -> Result<(), Failure> {
     }
 }
 
-/// Prints each change as it begins, until there is an `outcome`. Without a client it returns at once.
+/// Polls the cluster and prints each change as it begins, until `outcome` returns a final message. Without a client, it
+/// returns at once.
 async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<String>) -> Result<ExitCode, Failure> {
     let Some(client) = client else {
         print("The cluster has the order. `onceward status` shows how it goes on.")?;

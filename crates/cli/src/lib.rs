@@ -1,11 +1,11 @@
-//! The commands of `onceward` that use a cluster like any other client: over HTTP. Only `dev` also runs one. It starts
-//! the nodes as processes of the same program.
+//! The `onceward` subcommands that use a cluster over HTTP, like any other client. Only `dev` also runs a cluster, by
+//! starting nodes as child processes of the same executable.
 //!
-//! - [`Command`]: the commands, each in a file of its own
-//! - [`target`], `client`: which cluster is asked, and how
-//! - `input`, `times`: the files and the times that people give
-//! - `output`, [`failure`], `escape`: what people and programs get to read
-//! - [`local`], `running`: clusters on this machine
+//! - [`Command`]: the subcommands, each in its own file
+//! - [`target`], `client`: choosing a cluster and calling it
+//! - `input`, `times`: parsing the files and times that users give
+//! - `output`, [`error`], `escape`: output and errors, for people and for programs
+//! - [`local`], `dev_state`: clusters on this machine
 
 mod application;
 mod audit;
@@ -46,13 +46,13 @@ use clap::Subcommand;
 
 use failure::Failure;
 
-/// What a debug build says when it starts a node. The optimised build has `None`.
+/// The warning that a debug build prints when it starts a node. It is `None` in a release build.
 pub const DEBUG_BUILD_WARNING: Option<&str> = match cfg!(debug_assertions) {
     true => Some("This is a debug build, not for benchmarks or production. Build with --release for those."),
     false => None,
 };
 
-/// The exit code if the answer is no: a refused check, a key that somebody else has, a cluster that is not healthy.
+/// The exit code for a negative result: a denied check, a key that another attempt owns, or an unhealthy cluster.
 pub const EXIT_NO: u8 = 1;
 
 #[derive(Subcommand)]

@@ -1,4 +1,4 @@
-//! The settings of a cluster whose nodes all run on this machine.
+//! Writes and reads the settings files of a cluster whose nodes all run on this machine.
 
 use std::{
     fs,
@@ -11,9 +11,9 @@ use clap::Args;
 
 use crate::failure::Failure;
 
-/// The HTTP port of the first node. The next nodes have the next ports.
+/// The default HTTP port of the first node. The other nodes use the following ports.
 pub const PORT: u16 = 4001;
-/// How much higher the ports for peers, gates and Envoys are.
+/// The offsets from a node's HTTP port to its ports for peers, gates and Envoy.
 const TO_PEER_PORT: u16 = 100;
 pub(crate) const TO_GATE_PORT: u16 = 200;
 pub(crate) const TO_ENVOY_PORT: u16 = 300;
@@ -38,12 +38,12 @@ impl LocalArgs {
     }
 }
 
-/// The ports that the first node may have.
+/// Returns the parser for the first node's port, which checks its range.
 pub fn port_range() -> clap::builder::RangedI64ValueParser<u16> {
     clap::value_parser!(u16).range(1024..=65_000)
 }
 
-/// Reads how many nodes a cluster has.
+/// Parses the number of nodes, which must be 1, 3 or 5.
 pub fn nodes(text: &str) -> Result<u16, String> {
     match text {
         "1" | "3" | "5" => Ok(text.parse().expect("it is a digit")),
@@ -56,7 +56,7 @@ pub fn ports(nodes: u16, first: u16) -> impl Iterator<Item = u16> {
     first..first + nodes
 }
 
-/// A port that the cluster would need and another program uses.
+/// Returns a port that the cluster needs and that is already in use, if there is one.
 pub fn taken(nodes: u16, first: u16) -> Option<u16> {
     let needed =
         ports(nodes, first).flat_map(|port| [0, TO_PEER_PORT, TO_GATE_PORT, TO_ENVOY_PORT].map(|more| port + more));
@@ -74,7 +74,7 @@ pub(crate) fn new_secret() -> Result<String, Failure> {
     Ok(secret.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Writes the settings of all nodes. Their data will be beside them.
+/// Writes a settings file for each node, and returns their paths. The data directories will be next to them.
 pub fn write(dir: &Path, nodes: u16, first: u16) -> Result<Vec<PathBuf>, Failure> {
     let error = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", dir.display()));
     fs::create_dir_all(dir).map_err(|e| error(&e))?;
@@ -134,7 +134,7 @@ min_free_bytes = 0
     text
 }
 
-/// The HTTP ports of the cluster whose settings are in `dir`. There are none if there is no cluster.
+/// Returns the HTTP ports of the cluster whose settings are in `dir`, or an empty list if there is no cluster.
 pub fn read_ports(dir: &Path) -> Result<Vec<u16>, Failure> {
     let files = (1..).map(|node| settings_file(dir, node)).take_while(|file| file.exists());
     let port = |file: PathBuf| {

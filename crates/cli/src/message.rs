@@ -1,4 +1,4 @@
-//! `onceward message`: webhook messages and what became of them.
+//! `onceward message`: publishes webhook messages and shows their delivery attempts.
 
 use std::{path::Path, process::ExitCode};
 
@@ -18,7 +18,7 @@ use crate::{
     target::Target,
 };
 
-/// How much of an answer a table shows.
+/// How many characters of a receiver's response a table shows.
 const ANSWER_CHARS_MAX: usize = 60;
 
 #[derive(Subcommand)]
@@ -68,7 +68,8 @@ pub struct SendArgs {
     target: Target,
 }
 
-/// The payload stays as it is written, with the digits of its numbers and the order of its fields.
+/// The body of a publish request. The payload stays raw JSON, to keep the digits of its numbers and the order of its
+/// fields.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct NewMessage {
@@ -118,7 +119,7 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
     }
 }
 
-/// What to type if an account has no application yet.
+/// Returns the advice for an account that has no application yet.
 pub fn no_account(account: &str) -> String {
     let account = argument(account);
     format!(

@@ -1,4 +1,5 @@
-//! What a command prints: tables for people, the node's own JSON for programs, once or again and again.
+//! The output of commands: tables for people or the node's own JSON for programs, printed once or repeatedly with
+//! `--watch`.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -42,7 +43,8 @@ fn pause(text: &str) -> Result<Duration, String> {
 }
 
 impl Reading {
-    /// Asks the question and prints the answer, as JSON or as `text` puts it. The exit code is the one of `text`.
+    /// Sends the request and prints the response, as JSON or as `text` renders it. The exit code is the one that `text`
+    /// returns.
     pub async fn show(
         &self,
         client: &Client,
@@ -71,7 +73,7 @@ impl Reading {
         };
         let clear = if io::stdout().is_terminal() && !self.format.json { CLEAR } else { "" };
         loop {
-            // The next answer may be better.
+            // Print an error and keep watching, because the next call may succeed.
             let text = read().await.map_or_else(|failure: Failure| failure.to_string(), |(text, _)| text);
             print_exactly(&format!("{clear}{text}"))?;
             tokio::time::sleep(pause).await;
@@ -80,18 +82,19 @@ impl Reading {
 }
 
 impl Format {
-    /// Prints the answer as JSON, or else the text. An answer without a body has only a text.
+    /// Prints the response body with `--json`, and otherwise `text`. If the response has no body, it always prints
+    /// `text`.
     pub fn print(&self, answer: &ApiResponse, text: &str) -> Result<(), Failure> {
         if self.json && !answer.text.is_empty() { print_exactly(&escape::json(&answer.text)) } else { print(text) }
     }
 }
 
-/// Prints a text for people, and ends the line.
+/// Prints a line of text, with its control characters escaped.
 pub fn print(text: &str) -> Result<(), Failure> {
     print_exactly(&clean(text))
 }
 
-/// Prints a text that the caller has escaped. If nobody reads any more (`onceward … | head`), the process ends.
+/// Prints text that the caller has already escaped. If the pipe is closed (`onceward … | head`), the process exits.
 pub fn print_exactly(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match writeln!(stdout, "{}", text.trim_end()).and_then(|()| stdout.flush()) {
@@ -100,13 +103,14 @@ pub fn print_exactly(text: &str) -> Result<(), Failure> {
     }
 }
 
-/// Tells the person something beside the output, which a program may be reading.
+/// Prints a message to standard error, so that it doesn't mix with output that a program may be parsing.
 pub fn note(text: &str) {
-    // The command goes on without its standard error.
+    // A failure to write to standard error doesn't stop the command.
     let _ = writeln!(io::stderr(), "{}", clean(text));
 }
 
-/// Tells how far a long command has come. A terminal shows each step, and a log every ten thousand.
+/// A progress counter for a long command. On a terminal it shows every update, and otherwise a line for every ten
+/// thousand items.
 pub struct Progress {
     noun: &'static str,
     pub count: u64,
@@ -129,7 +133,7 @@ impl Progress {
         }
     }
 
-    /// Erases the progress, and returns the count.
+    /// Erases the progress line, and returns the count.
     pub fn end(&self) -> u64 {
         if io::stderr().is_terminal() {
             let _ = write!(io::stderr(), "\x1b[K");
@@ -138,33 +142,33 @@ impl Progress {
     }
 }
 
-/// One line for each warning of a node.
+/// Formats a node's warnings, one on each line.
 pub fn warnings(warnings: &[String]) -> String {
     warnings.iter().map(|warning| format!("warning: {}\n", line(warning))).collect()
 }
 
-/// The items with a separator between them, or `None` if there are none.
+/// Joins the items with a separator, or returns `None` if there are none.
 pub fn joined<T: ToString>(items: impl IntoIterator<Item = T>, separator: &str) -> Option<String> {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     (!items.is_empty()).then(|| items.join(separator))
 }
 
-/// A text on one line, [`cut`] to fit into a table.
+/// Collapses a text to one line, and [truncates](truncate_chars) it to fit into a table.
 pub fn shortened(text: &str, chars_max: usize) -> String {
     cut(&Vec::from_iter(text.split_whitespace()).join(" "), chars_max)
 }
 
-/// The first `chars_max` characters of a text, and `…` if there are more.
+/// Returns the first `chars_max` characters of a text, followed by `…` if there are more.
 pub fn cut(text: &str, chars_max: usize) -> String {
     text.char_indices().nth(chars_max).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
 }
 
-/// A number with its noun: `1 key`, `2 keys`.
+/// Formats a number with its noun: `1 key`, `2 keys`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// A table with a header and aligned columns.
+/// Formats a table with a header and aligned columns.
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header);
@@ -175,14 +179,15 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [
     table.trim_fmt()
 }
 
-/// Names and their values, one pair on a line. Pairs without a value are left out.
+/// Formats names and values as two aligned columns. Pairs without a value are left out.
 pub fn pairs<const N: usize>(pairs: [(&str, Option<String>); N]) -> String {
     let width = pairs.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     let lines = pairs.iter().filter_map(|(name, value)| Some(format!("{name:width$}   {}\n", line(value.as_ref()?))));
     lines.collect()
 }
 
-/// A duration in words: `850 ms`, `5.2 s`, `12 min`, `3 h`. It is rounded up, so that nobody comes too early.
+/// Formats a duration like `850 ms`, `5.2 s`, `12 min` or `3 h`. It rounds up, so that a user who waits that long
+/// doesn't retry too early.
 pub fn duration(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),

@@ -1,4 +1,4 @@
-//! Lists that come in pages. A command reads all pages, or shows one and says how to get the next.
+//! Paginated lists. A command either reads all pages, or shows one and says how to get the next.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::{
     failure::Failure,
 };
 
-/// The largest page of the webhook API.
+/// The largest page size that the webhooks API allows.
 const PAGE_MAX: u32 = 250;
 
 #[derive(Args)]
@@ -38,12 +38,12 @@ pub struct Page<T> {
     pub done: bool,
 }
 
-/// Reads all pages of a list of the webhook API. Returns the last page, with the items of all.
+/// Reads all pages of a list in the webhooks API. Returns the last response, with the items of all pages in it.
 pub async fn whole(client: &Client, path: &[&str]) -> Result<ApiResponse, Failure> {
     whole_of(client, || ApiRequest::get(path)).await
 }
 
-/// Works like [`whole`] for a list whose request has parameters.
+/// Like [`fetch_all_pages`], for a list whose request has query parameters.
 pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<ApiResponse, Failure> {
     let first = || list().query("limit", PAGE_MAX);
     let (mut all, mut question) = (Vec::new(), first());
@@ -60,7 +60,7 @@ pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<
     }
 }
 
-/// Adds to a page of a list how to get the next one.
+/// Appends a hint on how to get the next page, if there may be one.
 pub fn more(list: String, iterator: Option<String>) -> String {
     match iterator {
         Some(iterator) => format!("{list}\n\nThere may be more: --after {iterator}"),

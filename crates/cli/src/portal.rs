@@ -1,4 +1,4 @@
-//! `onceward portal`: the pages on which a customer manages its webhooks.
+//! `onceward portal`: creates links to the portal, where a customer manages its webhooks.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! `onceward replace`: asks a serving node to let a node that lost its disk come back.
+//! `onceward replace`: allows a node that lost its disk to rejoin the cluster. The request goes to a node that is still
+//! serving.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `onceward message resend` and `resend-failed`: sends messages again.
+//! `onceward message resend` and `resend-failed`: redelivers messages.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -50,7 +50,7 @@ pub struct FailedArgs {
     target: Target,
 }
 
-/// An endpoint. In the list of a message, it has the state of that delivery.
+/// An endpoint. When it is listed for a message, it also has the status of that delivery.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Endpoint {
@@ -77,7 +77,7 @@ pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -
     if endpoints.is_empty() {
         let mut deliveries = listed(&client, &["api", "v1", "app", &account, "msg", &message, "endpoint"]).await?;
         deliveries.retain(|delivery| delivery.status_text.as_deref() != Some("success"));
-        // The list of a message still has endpoints that were deleted.
+        // A message's endpoint list still includes deleted endpoints.
         endpoints = enabled(&client, &account, |id| deliveries.iter().any(|delivery| delivery.id == id)).await?;
     }
     if endpoints.is_empty() {
@@ -90,7 +90,7 @@ pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends a message to one endpoint again.
+/// Redelivers a message to one endpoint.
 pub async fn to(client: &Client, account: &str, message: &str, endpoint: &str) -> Result<(), Failure> {
     let path = ["api", "v1", "app", account, "msg", message, "endpoint", endpoint, "resend"];
     client
@@ -124,13 +124,13 @@ pub async fn failed(args: FailedArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Tries the messages of an endpoint that wait for a retry now.
+/// Immediately retries an endpoint's messages that are in backoff.
 pub async fn wake(client: &Client, account: &str, endpoint: &str) -> Result<ExitCode, Failure> {
     let wake = ApiRequest::new(Method::POST, &["api", "v1", "app", account, "endpoint", endpoint, "wake"], None);
     print(&finish(client, &wake).await?).map(|()| ExitCode::SUCCESS)
 }
 
-/// Starts a job, waits for its end, and says what it did.
+/// Starts a background job, waits for it to finish, and returns a summary of what it did.
 async fn finish(client: &Client, start: &ApiRequest) -> Result<String, Failure> {
     let mut job: Job = client.ask(start).await?.succeeded()?.parse()?;
     while job.status == "running" {
@@ -149,7 +149,8 @@ async fn finish(client: &Client, start: &ApiRequest) -> Result<String, Failure> 
     }
 }
 
-/// The ids of the chosen endpoints of an account. It says which are left out because they are disabled.
+/// Returns the ids of the account's enabled endpoints that `is_chosen` accepts. Prints a line for each chosen one that
+/// is disabled.
 async fn enabled(client: &Client, account: &str, is_chosen: impl Fn(&str) -> bool) -> Result<Vec<String>, Failure> {
     let mut ids = Vec::new();
     for Endpoint { id, disabled, .. } in listed(client, &["api", "v1", "app", account, "endpoint"]).await? {

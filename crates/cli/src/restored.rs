@@ -1,4 +1,5 @@
-//! `onceward restored`: shows what a restored cluster may have lost, and ends what it holds back.
+//! `onceward restored`: shows what a restored cluster may have lost, and releases the deliveries and keys that it holds
+//! back.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! A note about the cluster that `onceward dev` runs, so that the other commands find it on any port.
+//! The state file in which `onceward dev` records its cluster, so that other commands find the nodes on any port.
 
 use std::{env, fs, path::PathBuf, process};
 
@@ -11,16 +11,16 @@ use crate::failure::Failure;
 pub struct Running {
     pid: i32,
     pub urls: Vec<String>,
-    /// The token of a cluster that is exposed.
+    /// The API token, if the cluster runs with `--expose`.
     pub token: Option<String>,
 }
 
-/// The note of this process. It is deleted when this is dropped.
+/// A guard for the state file that this process wrote. Dropping it deletes the file.
 pub struct Note {
     pid: i32,
 }
 
-/// `$XDG_STATE_HOME/onceward/dev.json`. There is none without a home directory.
+/// Returns the path `$XDG_STATE_HOME/onceward/dev.json`, or `None` if there is no home directory.
 fn file() -> Option<PathBuf> {
     let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".local/state"));
     let state = env::var_os("XDG_STATE_HOME").filter(|dir| !dir.is_empty()).map(PathBuf::from).or_else(home)?;
@@ -31,14 +31,14 @@ fn read() -> Option<Running> {
     serde_json::from_slice(&fs::read(file()?).ok()?).ok()
 }
 
-/// The cluster of the `onceward dev` that was started last, if it runs.
+/// Returns the cluster of the most recently started `onceward dev`, if that is still running.
 pub fn cluster() -> Option<Running> {
     let runs = |noted: &Running| Pid::from_raw(noted.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
     read().filter(runs)
 }
 
 impl Note {
-    /// Notes where the nodes of this process are.
+    /// Writes the state file with the URLs of this process's nodes.
     pub fn write(urls: Vec<String>, token: Option<String>) -> Result<Note, Failure> {
         let running = Running { pid: process::id().cast_signed(), urls, token };
         if let Some(file) = file() {
@@ -52,11 +52,11 @@ impl Note {
 
 impl Drop for Note {
     fn drop(&mut self) {
-        // A cluster that was started later has its own note there.
+        // A cluster that was started later may have replaced the file with its own.
         if read().is_some_and(|running| running.pid == self.pid)
             && let Some(file) = file()
         {
-            // Without its process, the note means nothing anyway.
+            // Ignore errors, because the file is disregarded once its process has exited.
             let _ = fs::remove_file(file);
         }
     }

@@ -1,4 +1,4 @@
-//! `onceward set-date`: sets the date of quotas right.
+//! `onceward set-date`: corrects the date that quotas use.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `onceward status`: whether the cluster is healthy.
+//! `onceward status`: shows whether the cluster is healthy.
 
 use std::process::ExitCode;
 
@@ -25,7 +25,7 @@ pub struct StatusArgs {
 
 #[derive(Deserialize)]
 pub struct Cluster {
-    /// The node that answered.
+    /// The node that responded.
     pub node_id: u16,
     version: String,
     format: Option<u16>,
@@ -63,7 +63,7 @@ pub struct Node {
     http_address: String,
     pub reachable: bool,
     refusal: Option<String>,
-    /// Why it is not ready.
+    /// The reason why the node is not ready.
     detail: Option<String>,
     slow_disk: Option<String>,
     damaged_file: Option<String>,
@@ -137,13 +137,14 @@ fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
-    // A notice has named the file.
+    // The damaged file is already named in one of the cluster's notices.
     let is_damaged = cluster.nodes.iter().any(|node| node.damaged_file.is_some());
     let healthy = up == cluster.nodes.len() && !is_damaged && leaderless.is_empty() && problems.is_empty();
     Ok((text, if healthy { ExitCode::SUCCESS } else { ExitCode::from(EXIT_NO) }))
 }
 
-/// Says which nodes join or are drained, which replica moves, and what waits for a person.
+/// Describes the layout changes in progress: nodes that are joining or draining, replicas that are moving, and anything
+/// that needs an operator.
 pub fn changes(cluster: &Cluster) -> Vec<String> {
     let awaited =
         cluster.awaited.iter().map(|it| format!("Node {} is awaited at {}: {}.", it.id, it.peer_address, it.detail));
@@ -168,7 +169,8 @@ fn replicas_on(node: u16, cluster: &Cluster) -> usize {
     cluster.shards.iter().filter(|shard| shard.replicas.iter().any(|replica| replica.node == node)).count()
 }
 
-/// Says which format the cluster has, and how far an upgrade has come. Version 0.1.0 names no format.
+/// Describes the cluster's format and the progress of an upgrade. Returns `None` for version 0.1.0, which reports no
+/// format.
 fn format_note(cluster: &Cluster) -> Option<String> {
     let format = cluster.format?;
     let rising = cluster.shards.iter().filter(|shard| shard.format.is_some_and(|own| own < format)).count();

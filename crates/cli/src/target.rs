@@ -1,4 +1,4 @@
-//! Which cluster a command asks.
+//! The options that select the cluster that a command calls.
 
 use std::{env, path::PathBuf};
 
@@ -11,7 +11,7 @@ use crate::{
     running,
 };
 
-/// Where `scripts/cluster`, and normally `onceward dev`, run their nodes.
+/// The default node URLs, which `scripts/cluster` and normally `onceward dev` use.
 const LOCAL: [&str; 3] = ["http://127.0.0.1:4001", "http://127.0.0.1:4002", "http://127.0.0.1:4003"];
 
 // This has no Debug, because it may contain a token.
@@ -38,7 +38,8 @@ impl Target {
         Client::new(nodes, token.or(noted_token), self.ca)
     }
 
-    /// Fails at once if no node answers. Calls that are retried would find that out only after their last try.
+    /// Returns a client after checking that a node responds. Without that check, a retried call would fail only after
+    /// its last attempt.
     pub async fn reached(self) -> Result<Client, Failure> {
         let client = self.client()?;
         client.ask(&ApiRequest::get(&["livez"])).await?;
@@ -46,7 +47,8 @@ impl Target {
     }
 }
 
-/// Returns the nodes to ask, and the token of `onceward dev` if they are its nodes. No other node may get that token.
+/// Returns the default nodes, and the token of `onceward dev` if they are its nodes. That token must not be sent to any
+/// other node.
 fn by_default() -> Result<(Vec<Uri>, Option<String>), Failure> {
     if let Ok(urls) = env::var("ONCEWARD_URL") {
         let urls: Result<_, _> = urls.split(',').map(|url| node_url(url.trim())).collect();
@@ -58,7 +60,7 @@ fn by_default() -> Result<(Vec<Uri>, Option<String>), Failure> {
     Ok((nodes, token))
 }
 
-/// Reads the URL of a node. Without a scheme it means http.
+/// Parses the URL of a node. The scheme defaults to `http`.
 pub fn node_url(text: &str) -> Result<Uri, String> {
     const ALLOWED: &str = "it must be like http://127.0.0.1:4001";
     let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };

@@ -1,8 +1,8 @@
-//! Durations and instants as people type them.
+//! Parses the durations and instants that users type.
 
 use jiff::{SignedDuration, Timestamp, civil::Date, tz::TimeZone};
 
-/// Reads a duration like `90s`, `1.5 h` or `3 days` as milliseconds. A number alone means seconds.
+/// Parses a duration like `90s`, `1.5 h` or `3 days` into milliseconds. A bare number means seconds.
 fn duration_ms(text: &str) -> Option<u64> {
     let (number, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
     let unit_ms = match unit {
@@ -29,9 +29,10 @@ pub fn duration_within(least: &'static str, most: &'static str) -> impl Fn(&str)
     }
 }
 
-/// Reads an instant of RFC 3339, a date in UTC, or how long ago it was.
+/// Parses an RFC 3339 instant, a date in UTC, or a duration that means "that long ago".
 pub fn past(text: &str) -> Result<Timestamp, String> {
-    // A number alone may be a year or a Unix time, and a time of day without an offset may be in any zone.
+    // Reject ambiguous input. A bare number could be a year or a Unix time, and a time without an offset could be in
+    // any zone.
     let ago = || {
         let ms = duration_ms(text).filter(|_| text.contains(char::is_alphabetic))?;
         Timestamp::now().checked_sub(SignedDuration::from_millis(ms.try_into().ok()?)).ok()

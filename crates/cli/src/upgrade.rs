@@ -1,4 +1,4 @@
-//! `onceward upgrade finish`: raises the cluster to the newest format.
+//! `onceward upgrade finish`: upgrades the cluster to the newest format.
 
 use std::process::ExitCode;
 

@@ -1,7 +1,7 @@
-//! Taking a key and ending its attempt, for `once` and the middleware.
+//! Acquires an idempotency key and finishes its attempt, for `once` and the middleware.
 //!
-//! A key must not stay held for work that never began, and work that is done must be recorded. So these steps go on in
-//! the background if the caller is cancelled, its deadline passes or its runtime ends.
+//! A key must not stay held for work that never began, and finished work must be recorded. So these steps continue in
+//! the background if the caller is cancelled, its deadline passes or its runtime shuts down.
 
 use std::time::{Duration, Instant};
 
@@ -18,26 +18,28 @@ use crate::{
     transport::BEGIN,
 };
 
-/// How long a step is retried in the background. By then, a shard that can have a leader has one.
+/// How long a step is retried in the background. By then, any shard that can elect a leader has done so.
 pub(crate) const BACKGROUND_MAX: Duration = Duration::from_secs(60);
-/// How long the lease of a handler is renewed. After that, the key of one that hangs follows `on_lease_expiry`.
+/// How long a handler's lease is renewed. After that, the key of a hung handler is subject to `on_lease_expiry`.
 pub(crate) const RENEW_MAX: Duration = Duration::from_secs(600);
-/// How long one `begin` waits on its node for another attempt.
+/// How long a single `begin` call long-polls on its node for another attempt to finish.
 const WAIT_STEP: Duration = Duration::from_secs(1);
-/// The shortest time between two of them, for a node that doesn't wait.
+/// The shortest time between two `begin` calls, in case a node doesn't long-poll.
 const POLL_MIN: Duration = Duration::from_millis(20);
-/// This many calls of a process wait on their nodes, each with a connection. Further ones ask every [`POLL_CROWDED`].
+/// Limits how many calls of a process long-poll at once, because each takes a connection. Further ones poll every
+/// [`OVERFLOW_POLL_INTERVAL`].
 static WAITERS: Semaphore = Semaphore::const_new(64);
 const POLL_CROWDED: Duration = Duration::from_millis(500);
-/// A stored response has this header if only the fact that there was one is kept. Gates use the same name.
+/// The header that marks a stored response as a placeholder, because the real one couldn't be kept. Gates use the same
+/// name.
 pub(crate) const NOT_KEPT: &str = "onceward-answer-not-kept";
 
-/// The stored response of work whose result can't be kept.
+/// Returns the placeholder to store for work whose result can't be kept.
 pub(crate) fn not_kept(status: u16) -> Value {
     json!({ "status": status, "headers": { NOT_KEPT: "true" } })
 }
 
-/// A key that an attempt holds.
+/// An idempotency key that this attempt holds, with its fencing token.
 #[derive(Clone)]
 pub(crate) struct Held {
     pub onceward: Onceward,
@@ -49,12 +51,12 @@ pub(crate) struct Held {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Completed {
     Stored,
-    /// The node refused the response, so the key only says that the work is done.
+    /// The node rejected the response, so the key only records that the work is done.
     NotKept,
     Fenced,
 }
 
-/// A `begin` on its way. If it is dropped while it may have taken the key, the key is freed.
+/// A guard for a `begin` in flight. If it is dropped while the call may have acquired the key, it frees the key.
 struct Pending<'a> {
     onceward: &'a Onceward,
     begin: &'a Begin<'a>,
@@ -70,9 +72,9 @@ impl Drop for Pending<'_> {
         let (account, key, body) = (self.begin.account.to_owned(), self.begin.key.to_owned(), self.begin.body());
         let in_flight = self.doubt.in_flight.clone();
         self.onceward.give_back(async move {
-            // A try that arrived after the key was freed would take it again.
+            // Wait for the tries in flight. One that arrived after the key was freed would acquire it again.
             in_flight.closed().await;
-            // The same attempt id gets the same token again.
+            // Repeat the `begin` to learn the token. The same attempt id gets the same token again.
             let begun = onceward.call(&Call::post(&account, BEGIN, &body)).await;
             if let Ok(token) = begun.and_then(|answer| answer.token()) {
                 Held { onceward, account, key, token }.abandon().await;
@@ -82,7 +84,7 @@ impl Drop for Pending<'_> {
 }
 
 impl Onceward {
-    /// Begins a key, and waits up to `wait` for another attempt to end. Each call to the nodes has its own deadline.
+    /// Begins a key, and waits up to `wait` for another attempt to finish. Each call to the nodes has its own deadline.
     pub(crate) async fn acquire(&self, begin: &Begin<'_>, wait: Duration) -> Result<Answer, Error> {
         let pending = Pending { onceward: self, begin, doubt: Doubt::default() };
         let (started, mut body, mut step) = (Instant::now(), begin.body(), Duration::ZERO);
@@ -108,7 +110,7 @@ impl Onceward {
     }
 }
 
-/// The lease is renewed until this is dropped.
+/// A guard for the task that renews a lease. Dropping it stops the renewal.
 pub(crate) struct Renewal(JoinHandle<()>);
 
 impl Drop for Renewal {
@@ -118,7 +120,8 @@ impl Drop for Renewal {
 }
 
 impl Held {
-    /// Renews the lease three times in its length, for up to `time`. If one renewal fails, the next may succeed.
+    /// Renews the lease at every third of its length, so that one renewal may fail. It stops after `time`. Without a
+    /// `time`, it logs a warning after [`RENEW_MAX`] and continues.
     pub(crate) fn renew(&self, lease: Duration, time: Option<Duration>) -> Renewal {
         let (held, started) = (self.clone(), Instant::now());
         Renewal(self.onceward.transport.spawn(async move {
@@ -151,11 +154,12 @@ impl Held {
 
     /// Frees the key.
     pub(crate) async fn abandon(self) {
-        // A key that isn't freed follows `on_lease_expiry`, which is safe.
+        // Ignore errors. A key that isn't freed is subject to `on_lease_expiry`, which is safe.
         let _ = self.persist(Held::try_abandon).await;
     }
 
-    /// Retires the attempt's id, so that a `begin` that is still on its way can't take the key again.
+    /// Abandons the key and retires the attempt's id, so that a `begin` that is still in flight can't acquire the key
+    /// again.
     async fn try_abandon(self) -> Result<Ended, Error> {
         let Held { onceward, account, key, token } = &self;
         let body = json!({ "account": account, "key": key, "token": token, "retire": true });
@@ -164,8 +168,8 @@ impl Held {
         if is_older_cluster { onceward.abandon(account, key, *token).await } else { answer.ended() }
     }
 
-    /// Runs `step` in a task of its own. If the nodes don't answer in time, the caller is told so, and the task goes
-    /// on.
+    /// Runs `step` in its own task. If the nodes don't respond in time, the caller gets the error, and the task keeps
+    /// retrying in the background.
     async fn persist<T, F>(self, step: impl Fn(Held) -> F + Send + 'static) -> Result<T, Error>
     where
         T: Send + 'static,
@@ -175,7 +179,7 @@ impl Held {
         self.onceward.clone().record(async move {
             let result = step(self.clone()).await;
             let goes_on = matches!(result, Err(Error::Unavailable(_)));
-            // The caller may be gone.
+            // The caller may have been cancelled.
             let _ = caller.send(result);
             let later = Held { onceward: self.onceward.clone().with_deadline(BACKGROUND_MAX), ..self.clone() };
             if goes_on && let Err(error) = step(later).await {
@@ -185,7 +189,8 @@ impl Held {
         told.await.unwrap_or_else(|_| Err(Error::Unavailable("the client failed".to_owned())))
     }
 
-    /// Leaves out what the node refuses, the response or the messages, so that the key is completed in any case.
+    /// Completes the key. If the node rejects the response or the messages, it retries without that part, so that the
+    /// key is completed in any case.
     async fn try_complete(self, response: Value, messages: Vec<Value>) -> Result<Completed, Error> {
         let Held { onceward, account, key, token } = self;
         let (mut completed, mut has_messages) = (Completed::Stored, !messages.is_empty());

@@ -1,4 +1,4 @@
-//! Prepaid credits, and what keys were charged in their periods.
+//! Prepaid credits, and the history of what keys were charged in each period.
 
 use percent_encoding::utf8_percent_encode;
 use reqwest::Method;
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{Error, Onceward, SEGMENT, calls::Call};
 
-/// The longest page of periods.
+/// The largest page size for a list of periods.
 const PERIODS_MAX: u32 = 1_000;
 
 /// A purchase of prepaid units.
@@ -18,11 +18,11 @@ pub struct Credits<'a> {
     expires_at: Option<&'a str>,
 }
 
-/// The parts of a quota that has credits or overage.
+/// The billing details of a quota that has credits or overage.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Billing {
-    /// What the plan includes in each period. It is `None` if the key is denied.
+    /// The units that the plan includes in each period. It is `None` if the key is denied.
     pub allowance: Option<u64>,
     /// The prepaid units that are left.
     pub credits: u64,
@@ -32,16 +32,16 @@ pub struct Billing {
     pub overage: u64,
 }
 
-/// What a key was charged in one period.
+/// The units that a key was charged in one period.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct ChargedPeriod {
-    /// An instant of RFC 3339, like `end`.
+    /// The start of the period, as an RFC 3339 instant. `end` has the same format.
     pub start: String,
     pub end: String,
     /// The plan of the last charge. It is `None` for the default.
     pub plan: Option<String>,
-    /// What that plan included.
+    /// The units that the plan included in the period.
     pub limit: u64,
     pub charged: u64,
     /// The credits that were spent.
@@ -53,12 +53,13 @@ pub struct ChargedPeriod {
 }
 
 impl<'a> Credits<'a> {
-    /// `purchase_id` names the purchase, like the id of its payment. It adds credits to a key only once.
+    /// Creates a purchase. `purchase_id` identifies it, like the id of its payment. Each id adds credits to a key only
+    /// once.
     pub fn new(purchase_id: &'a str, amount: u64) -> Credits<'a> {
         Credits { id: purchase_id, amount, expires_at: None }
     }
 
-    /// What is left of them is lost at this time: like `2027-01-31T00:00:00Z` or `2027-01-31`.
+    /// Sets when the unused credits expire, like `2027-01-31T00:00:00Z` or `2027-01-31`.
     pub fn expires_at(self, time: &'a str) -> Credits<'a> {
         Credits { expires_at: Some(time), ..self }
     }
@@ -80,7 +81,7 @@ impl Onceward {
         Ok(answer.expect(&[200, 201])?.parse::<Added>()?.credits)
     }
 
-    /// Tells what a key was charged in each of its latest 1000 periods, the latest first.
+    /// Returns what a key was charged in each of its latest 1000 periods, newest first.
     pub async fn history(&self, policy: &str, key: &str) -> Result<Vec<ChargedPeriod>, Error> {
         #[derive(Deserialize)]
         struct Page {

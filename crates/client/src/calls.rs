@@ -19,38 +19,40 @@ use crate::{
     transport::{BEGIN, CHECK, COMPLETE, Failed, Failure, Kind, Lane, Request, Route, Terms, Tried},
 };
 
-/// The type of a completion whose first line is JSON, and whose rest is the body of the response.
+/// The content type of a completion that has JSON in its first line, followed by the raw response body.
 pub(crate) const RAW: &str = "application/octet-stream";
-/// A longer completion travels alone, and a longer text is sent raw.
+/// The size limit for batching. A longer completion is sent in its own call, and a longer response body is sent raw.
 pub(crate) const BATCHED_BYTES_MAX: usize = 16 << 10;
-/// How long to wait for one node, which may be frozen or cut off.
+/// The timeout of one try on one node, which may be frozen or cut off.
 pub(crate) const TRY_MAX: Duration = Duration::from_millis(2_500);
 /// The backoff before a retry is random, up to a limit that starts here and doubles.
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-/// The highest such limit for nodes. A cluster has new leaders within seconds.
+/// The highest backoff limit for calls to nodes. A cluster elects new leaders within seconds.
 const NODE_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 pub(crate) struct Call<'a> {
-    /// Calls about the same thing go to the node that leads it. Empty for calls that are about nothing in particular.
+    /// The account or limit key that the call is for, by which it is routed to the leader. It is empty if the call has
+    /// none.
     about: &'a str,
     method: Method,
     path: &'a str,
     body: Option<String>,
     content_type: &'static str,
-    /// How long the node is asked to wait for another attempt. Each try may take that much longer.
+    /// How long the node should wait for another attempt to finish. Each try's timeout is extended by that much.
     pub wait: Duration,
     pub doubt: Option<&'a Doubt>,
-    /// Whether a check fails at once at a node that has been silent for its timeout, instead of waiting for it again.
+    /// Whether to fail at once, instead of waiting again, at a node that has already been silent for the check's whole
+    /// timeout.
     pub skips_silent: bool,
     tries: AtomicUsize,
 }
 
-/// What a caller that has gone must know about the tries of its call.
+/// Tracks whether a call's tries may have taken effect, for cleaning up after its caller is cancelled.
 #[derive(Default)]
 pub(crate) struct Doubt {
-    /// It is true while a try may have taken effect without a final response.
+    /// Whether a try may have taken effect without a final response.
     pub is_unclear: AtomicBool,
-    /// It has a receiver for each try that is queued or on its way.
+    /// Has a receiver for each try that is queued or in flight.
     pub in_flight: watch::Sender<()>,
 }
 
@@ -74,20 +76,21 @@ impl<'a> Call<'a> {
         Call::new(about, Method::POST, path, Some(body))
     }
 
-    /// Lets this text follow the JSON as it is.
+    /// Appends raw text to the JSON body, after a newline.
     pub(crate) fn append(self, raw: &str) -> Call<'a> {
         Call { body: self.body.map(|json| [&json, "\n", raw].concat()), content_type: RAW, ..self }
     }
 
-    /// How often it may have reached a node.
+    /// Returns the number of tries that may have reached a node.
     pub(crate) fn tries(&self) -> usize {
         self.tries.load(Relaxed)
     }
 
-    /// `None` if it shares no batch.
+    /// Returns the kind of batch that the call can join, or `None` if it must be sent alone.
     fn kind(&self) -> Option<Kind> {
         match self.path {
-            // What a user sends with `Onceward::request` is about nothing, and gets the node's answer as it is.
+            // A call from `Onceward::request` has no routing key. It isn't batched, so that the user gets the node's
+            // response unchanged.
             _ if self.about.is_empty() => None,
             CHECK => Some(Kind::Check),
             BEGIN if self.wait.is_zero() => Some(Kind::Begin),
@@ -111,19 +114,20 @@ impl<'a> Call<'a> {
     }
 }
 
-/// The queue of checks is full.
+/// The error for a check that is rejected because the queue of checks is full.
 pub(crate) struct Overloaded;
 
 impl Onceward {
     pub(crate) async fn call(&self, call: &Call<'_>) -> Result<Answer, Error> {
-        // A request that can't be built, for example with a line break in its token, is worth no try.
+        // Fail at once if the request can't be built, for example because its token has a line break.
         self.transport.request(0, call.method.clone(), call.path, &self.terms(TRY_MAX)).build()?;
         let mut tries =
             Tries::new(self.deadline.saturating_add(call.wait), NODE_BACKOFF_MAX, self.transport.node_count());
         let mut last_node = None;
         loop {
             let was_unclear = call.set_unclear(true);
-            // Only requests with the same timeout share a call, so theirs doesn't shrink towards the deadline.
+            // Only requests with the same timeout share a batch, so a batchable call's timeout doesn't shrink as its
+            // deadline approaches.
             let left = if call.kind().is_some() { self.deadline } else { tries.left().saturating_sub(call.wait) };
             let tried = self.try_next(&mut last_node, call, left.min(TRY_MAX));
             let failed = match self.transport.within(tries.left(), tried).await {
@@ -146,7 +150,8 @@ impl Onceward {
         }
     }
 
-    /// Sends the call once: at first to the node that leads it, and then to the one after `last_node`.
+    /// Makes one try of the call. The first try goes to the known leader, and each later one to the node after
+    /// `last_node`.
     pub(crate) async fn try_next(
         &self,
         last_node: &mut Option<usize>,
@@ -165,7 +170,7 @@ impl Onceward {
                 let request =
                     Request { kind, body: body.clone(), route, terms, skips_silent: call.skips_silent, _in_flight };
                 match self.transport.enqueue(request).await {
-                    // A line of a batch has no room for a large replay.
+                    // A large stored response doesn't fit into a line of a batch, so fetch it with a single call.
                     Some((node, Ok(Answer { status: 413, .. }))) if kind == Kind::Begin => {
                         Some(self.send_alone(node, call, timeout).await)
                     }
@@ -202,7 +207,7 @@ impl Onceward {
     }
 }
 
-/// The tries of one request, with exponential backoff.
+/// The retry state of one request: its deadline and its exponential backoff.
 pub(crate) struct Tries {
     number: usize,
     end: Instant,
@@ -212,7 +217,8 @@ pub(crate) struct Tries {
 }
 
 impl Tries {
-    /// Each of the `servers` is tried once before the first backoff: one that fails says nothing about the next.
+    /// Creates the state. Each of the `servers` is tried once before the first backoff, because one server's failure
+    /// says nothing about the next.
     pub(crate) fn new(deadline: Duration, backoff_max: Duration, servers: usize) -> Tries {
         Tries { number: 0, end: Instant::now() + deadline, backoff: BACKOFF_FIRST, backoff_max, servers }
     }
@@ -221,12 +227,12 @@ impl Tries {
         self.end.saturating_duration_since(Instant::now())
     }
 
-    /// Waits until the next try is due. It fails if that would be after the deadline.
+    /// Waits until the next try is due. Fails if that would be after the deadline.
     pub(crate) async fn back_off(&mut self, failed: Failed) -> Result<(), Error> {
         self.number += 1;
         let mut pause = Duration::ZERO;
         if self.number >= self.servers {
-            // Clients that were told the same time don't come back at the same moment.
+            // Add jitter, so that clients with the same `Retry-After` don't all retry at the same moment.
             pause = failed.retry_after + random_below(self.backoff.max(failed.retry_after));
             self.backoff = (self.backoff * 2).min(self.backoff_max);
         }
@@ -239,6 +245,6 @@ impl Tries {
 }
 
 fn random_below(bound: Duration) -> Duration {
-    // If there is no randomness, the longest pause will do.
+    // If no randomness is available, use the longest backoff.
     getrandom::u32().map_or(bound, |random| bound.mul_f64(f64::from(random) / f64::from(u32::MAX)))
 }

@@ -1,4 +1,4 @@
-//! The steps of an idempotency key, for services that keep the fencing token in their own transaction.
+//! The low-level steps of an idempotency key, for services that store the fencing token in their own transaction.
 
 use std::{
     collections::BTreeMap,
@@ -16,17 +16,17 @@ use crate::{
     transport::{BEGIN, COMPLETE},
 };
 
-/// After this time, nodes that have refused a raw body are offered one again.
+/// How long after a raw body was rejected the client tries to send one again.
 const RETRY_RAW_AFTER: Duration = Duration::from_secs(60);
 
-/// A key, and the request that wants it.
+/// The parameters of [`Onceward::begin`]: an idempotency key, and the request that wants to acquire it.
 #[derive(Debug, Clone)]
 pub struct Begin<'a> {
     pub account: &'a str,
     pub key: &'a str,
-    /// Tells requests apart, so that a key isn't used for two of them.
+    /// Identifies the request's content, so that one key isn't used for two different requests.
     pub fingerprint: &'a str,
-    /// The same for all repetitions of one request.
+    /// The id of this attempt. It must be the same for all retries of one request.
     pub attempt_id: &'a str,
     pub lease: Duration,
     /// How long the result is kept.
@@ -34,20 +34,20 @@ pub struct Begin<'a> {
     pub on_lease_expiry: OnLeaseExpiry,
 }
 
-/// What happens to a key whose attempt has not ended within its lease.
+/// What happens to a key whose attempt has not finished within its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnLeaseExpiry {
-    /// The next attempt gets it. Choose this if the work tolerates being done again, for example because it checks the
-    /// token.
+    /// The next attempt takes the key over. Choose this if the work is safe to run again, for example because it checks
+    /// the fencing token.
     Takeover,
-    /// Nobody gets it until a person has decided.
+    /// The key becomes indeterminate, and no attempt gets it until a person has settled it.
     Hold,
 }
 
 #[derive(Debug)]
 pub enum Begun {
-    /// The key is ours: do the work, then complete the key with this token.
+    /// The key is acquired. Do the work, then complete the key with this fencing token.
     Started {
         token: i64,
     },
@@ -60,16 +60,16 @@ pub enum Begun {
     Indeterminate,
 }
 
-/// The result of a call with a token.
+/// The result of completing, abandoning or extending a key with a fencing token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// The key is completed, free again or leased anew, as requested.
+    /// The key was completed, freed or extended, as requested.
     Done,
     /// The key belongs to another attempt now.
     Fenced,
 }
 
-/// A result as a cluster stores it: an HTTP response whose body is text.
+/// A result in the form that the cluster stores: an HTTP response with a text body.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct StoredResponse {
@@ -96,7 +96,7 @@ impl Begin<'_> {
 }
 
 impl Onceward {
-    /// Takes the key, or tells why not.
+    /// Tries to acquire the key. If it can't, the result says why.
     pub async fn begin(&self, begin: &Begin<'_>) -> Result<Begun, Error> {
         #[derive(Deserialize)]
         struct Replay {
@@ -137,7 +137,8 @@ impl Onceward {
         self.send_completion(account, &body).await?.ended()
     }
 
-    /// Sends the body of a completion. If it has the account's first message, the application is created first.
+    /// Sends a completion. If it has the account's first message, this creates the account's application and sends it
+    /// again.
     pub(crate) async fn send_completion(&self, account: &str, body: &Value) -> Result<Answer, Error> {
         let answer = self.ask_to_complete(account, body).await?;
         if answer.status != 404 {
@@ -148,7 +149,7 @@ impl Onceward {
         if matches!(created.status, 200 | 201) { self.ask_to_complete(account, body).await } else { Ok(created) }
     }
 
-    /// Sends a long text raw, unless an older node or a proxy refuses that.
+    /// Posts a completion. A long response body is sent raw, unless an older node or a proxy rejects that.
     async fn ask_to_complete(&self, account: &str, body: &Value) -> Result<Answer, Error> {
         let response = &body["response"];
         if let Some(text) = response["body"].as_str()
@@ -181,7 +182,7 @@ fn without(object: &Value, name: &str) -> Value {
 }
 
 impl Answer {
-    /// The token in the answer 201 to a `begin`.
+    /// Returns the fencing token in a 201 response to `begin`.
     pub(crate) fn token(&self) -> Result<i64, Error> {
         #[derive(Deserialize)]
         struct Started {
@@ -190,7 +191,7 @@ impl Answer {
         Ok(self.parse::<Started>()?.token)
     }
 
-    /// The result of a call with a token.
+    /// Interprets the response to a `complete`, `abandon` or `extend` call.
     pub(crate) fn ended(&self) -> Result<Ended, Error> {
         match (self.status, self.refusal().code.as_str()) {
             (200, _) => Ok(Ended::Done),

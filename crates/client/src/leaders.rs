@@ -1,27 +1,28 @@
-//! Which node leads what, as their answers say. Asking the leader directly saves a detour.
+//! A cache of which node leads which keys, learned from response headers. Calling the leader directly saves a
+//! forwarding hop.
 
 use std::collections::HashMap;
 
 use reqwest::header::HeaderMap;
 
-/// With more than this, it starts again.
+/// The most cached routing keys. When the cache is full, it is cleared.
 const KNOWN_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(crate) struct Leaders {
-    /// The node that answered last.
+    /// The index of the node that responded last.
     last: usize,
-    /// The place of each node, by its number in the cluster.
+    /// The index of each node in the client's list of URLs, by its node id.
     places: HashMap<String, usize>,
-    /// The number of the leader, by what was asked about.
+    /// The node id of the leader for each routing key.
     known: HashMap<String, String>,
 }
 
 impl Leaders {
-    /// Which of the `nodes` to ask first.
+    /// Returns the index of the node to call first. `nodes` is the number of URLs.
     pub(crate) fn first(&self, about: &str, nodes: usize) -> usize {
         let Some(leader) = self.known.get(about) else { return self.last };
-        // A leader without a place is one of the nodes that haven't answered yet.
+        // If the leader's index is unknown, it must be one of the nodes that haven't responded yet.
         let is_new = |place: &usize| !self.places.values().any(|known| known == place);
         self.places.get(leader).copied().or_else(|| (0..nodes).find(is_new)).unwrap_or(self.last)
     }

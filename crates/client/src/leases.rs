@@ -1,7 +1,7 @@
 //! The lease of one check, from the check to its settlement, for reservations and the middleware.
 //!
-//! A slot must not stay taken for work that has ended or never began. So a settlement is a task of its own, which goes
-//! on if the caller is dropped, its deadline passes or its runtime ends.
+//! A slot must not stay taken for work that has finished or never began. So a settlement runs in its own task, which
+//! continues if the caller is dropped, its deadline passes or its runtime shuts down.
 
 use std::{
     mem::take,
@@ -20,24 +20,24 @@ use crate::{
     new_id,
 };
 
-/// How many leases that may not exist are given back at once. In an outage, each request has one.
+/// The most unconfirmed leases that are being released at once. During an outage, every request has one.
 pub(crate) const DOUBTS_MAX: usize = 100;
 
-/// If it is dropped before it is settled, it is given back.
+/// The lease on a check's slots and reservations. If it is dropped before it is settled, it is released at no cost.
 pub(crate) struct Lease {
     onceward: Onceward,
     request_id: String,
     length: Duration,
     held: Vec<Item>,
-    /// No shard has confirmed these, but one may have taken them and answered too late.
+    /// The items that no shard has confirmed. A shard may still have taken them and responded too late.
     doubtful: Vec<Item>,
     renewal: Option<AbortHandle>,
 }
 
-/// Limits on the same policy and key are one item.
+/// One reserved bucket of a lease. Limits with the same policy and key are merged into one.
 #[derive(Clone)]
 struct Item {
-    /// The place of its first limit in the check.
+    /// The index of its first limit in the check.
     at: usize,
     policy: String,
     key: String,
@@ -45,7 +45,8 @@ struct Item {
 }
 
 impl Lease {
-    /// Also returns what the check is about, and its body. Each try of it has the same request id.
+    /// Creates the lease for a check, and returns it with the check's routing key and body. All tries of the check have
+    /// the same request id.
     pub(crate) fn new(onceward: &Onceward, limits: &[Limit<'_>], length: Duration) -> (Lease, String, Value) {
         let mut doubtful: Vec<Item> = Vec::new();
         for (at, limit) in limits.iter().enumerate().filter(|(_, limit)| limit.reserve) {
@@ -60,7 +61,8 @@ impl Lease {
         (Lease { onceward, request_id, length, held: Vec::new(), doubtful, renewal: None }, about, body)
     }
 
-    /// Returns the lease if the check was admitted, and renews it for up to `renew_for`. Anything else is given back.
+    /// Returns the lease if the check was admitted, and renews it for up to `renew_for`. Otherwise, anything that may
+    /// have been taken is released.
     pub(crate) fn admitted(mut self, check: &Call<'_>, answer: Option<&Answer>, renew_for: Duration) -> Option<Lease> {
         let results = answer.and_then(Answer::decision).map(|decision| decision.results).unwrap_or_default();
         if answer.is_none_or(|answer| answer.status != 200) {
@@ -80,8 +82,8 @@ impl Lease {
         Some(self)
     }
 
-    /// `cost_of` gets a policy and its estimate. The settlement begins at once, and the future only waits for it, up to
-    /// `deadline`. Only the first call has an effect.
+    /// Settles the lease. `cost_of` returns the final cost for a policy and its estimate. The settlement starts at
+    /// once, and the future only waits for it, up to `deadline`. Only the first call has an effect.
     pub(crate) fn settle(
         &mut self,
         cost_of: &dyn Fn(&str, u64) -> u64,
@@ -122,7 +124,8 @@ impl Item {
     }
 }
 
-/// Renews the lease three times in its length. It goes on after a refusal, because each item is renewed by itself.
+/// Renews the lease at every third of its length. It continues after an error, because the node renews each item
+/// independently.
 async fn renew(onceward: Onceward, request_id: String, items: Vec<Item>, length: Duration, renew_for: Duration) {
     let (started, limits) = (Instant::now(), items.iter().map(Item::limit).collect::<Vec<_>>());
     while started.elapsed() < renew_for {
@@ -142,7 +145,7 @@ async fn settle_doubtful(onceward: Onceward, about: String, body: Value) {
     let Ok(_permit) = onceward.doubts.try_acquire() else { return };
     let call = Call::post(&about, SETTLE, &body);
     if onceward.call(&call).await.is_ok_and(|answer| answer.status == 404) {
-        // The check may still be on its way.
+        // The check may still be in flight, so try once more after it has timed out.
         sleep(TRY_MAX).await;
         let _ = onceward.call(&call).await;
     }

@@ -1,4 +1,4 @@
-//! Rate limits, idempotency keys and webhooks with an Onceward cluster. The README shows how.
+//! A client for an Onceward cluster: rate limits, idempotency keys and webhooks. See the README for examples.
 
 mod attempts;
 mod billing;
@@ -43,28 +43,28 @@ use tokio::sync::Semaphore;
 use transport::Transport;
 pub use webhooks::{Webhook, WebhookError};
 
-/// What is percent-encoded in a segment of a path: all but the unreserved characters of RFC 3986.
+/// The characters that are percent-encoded in a path segment: all but the unreserved ones of RFC 3986.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// The refusals of the fake cluster have this header. The middleware doesn't repeat them by itself, because a test may
+/// The header that marks responses from the fake cluster. The middleware never caches such a denial, because a test may
 /// reset the buckets at any time.
 #[cfg(any(test, feature = "axum", feature = "testing"))]
 const FAKE: &str = "onceward-fake";
 
-/// A cluster. Its calls can run at the same time and in any runtime. All clients of a process share their
-/// connections.
+/// A client for an Onceward cluster. Its calls can run concurrently and in any runtime. All clients of a process share
+/// their connections.
 #[derive(Clone)]
 pub struct Onceward {
     transport: Arc<Transport>,
     token: Option<Arc<str>>,
     deadline: Duration,
     leaders: Arc<Mutex<Leaders>>,
-    /// When a node or a proxy last refused the raw body of a response.
+    /// When a node or a proxy last rejected a completion with a raw response body.
     raw_refused_at: Arc<Mutex<Option<Instant>>>,
     doubts: Arc<Semaphore>,
     tasks: tasks::Tasks,
 }
 
-/// It shows no token and no password.
+/// Shows no token and no password.
 impl fmt::Debug for Onceward {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Onceward")
@@ -76,17 +76,17 @@ impl fmt::Debug for Onceward {
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// There was no definite answer before the deadline. The call may have taken effect.
+    /// There was no definite response before the deadline. The call may have taken effect.
     #[error("no node answers: {0}")]
     Unavailable(String),
-    /// The call is refused. `detail` says what is allowed.
+    /// The call was rejected. `detail` says what would be accepted.
     #[error("{status} {code}: {detail}")]
     Refused { status: u16, code: String, detail: String },
     #[error("{0}")]
     Client(#[from] reqwest::Error),
 }
 
-/// An answer that has come completely.
+/// An HTTP response whose body has been read completely.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub status: u16,
@@ -95,8 +95,8 @@ pub struct Answer {
 }
 
 impl Onceward {
-    /// A cluster with at least one node, each like `http://localhost:4001`. Without a scheme, it is `http://`. Any
-    /// other bad URL is [`Error::Refused`] with the code `invalid_node`.
+    /// Creates a client for at least one node, each like `http://localhost:4001`. The scheme defaults to `http://`. An
+    /// invalid URL gives [`Error::Refused`] with the code `invalid_node`.
     pub fn new(nodes: impl IntoIterator<Item = impl Into<String>>) -> Result<Onceward, Error> {
         let nodes: Vec<String> = nodes.into_iter().map(Into::into).collect();
         assert!(!nodes.is_empty(), "a cluster has at least one node");
@@ -113,12 +113,12 @@ impl Onceward {
         })
     }
 
-    /// White space at its end, such as the line break of a file, is left out.
+    /// Sets the API token. Trailing white space, such as the line break of a file, is removed.
     pub fn with_token(self, token: Option<String>) -> Onceward {
         Onceward { token: token.map(|token| token.trim_end().into()), ..self }
     }
 
-    /// How long a call may take over all nodes.
+    /// Sets how long a call may take, including its retries on all nodes.
     pub fn with_deadline(self, deadline: Duration) -> Onceward {
         Onceward { deadline, ..self }
     }
@@ -128,19 +128,21 @@ impl Onceward {
         Onceward { transport: self.transport.with_http(&http), ..self }
     }
 
-    /// Closes the connections to the nodes once their calls have ended. A later call opens a new one.
+    /// Closes the connections to the nodes once their calls have finished. A later call opens a new one.
     ///
-    /// Idle connections also expire by themselves. Those of [`Onceward::with_http`] are left to their owner.
+    /// Idle connections also expire by themselves. The connections of a client from [`Onceward::with_http`] are not
+    /// closed.
     pub fn close(&self) {
         self.transport.close();
     }
 
-    /// Like [`Onceward::publish_message`], without the id.
+    /// Like [`Onceward::publish_message`], but doesn't return the message id.
     pub async fn publish(&self, app: &str, event_type: &str, event_id: &str, payload: &Value) -> Result<(), Error> {
         self.publish_message(app, event_type, event_id, payload).await.map(drop)
     }
 
-    /// Sends a message to the endpoints of an application, and returns its id. The same `event_id` is sent once.
+    /// Sends a message to the endpoints of an application, and returns its id. Publishing the same `event_id` again
+    /// sends nothing new.
     pub async fn publish_message(
         &self,
         app: &str,
@@ -165,13 +167,14 @@ impl Onceward {
         Ok(())
     }
 
-    /// Calls anything of the API. What changes something needs an identity in its body, because it may be repeated.
+    /// Makes an arbitrary API call. It may be retried, so a request that changes something needs an id in its body that
+    /// makes it idempotent.
     pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, Error> {
         self.call(&Call::new("", method, path, body)).await
     }
 }
 
-/// What an error of the API says.
+/// The body of an error response from the API.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Refusal {
@@ -192,7 +195,7 @@ impl Answer {
         Ok(Answer { status, headers, body: response.text().await? })
     }
 
-    /// The answer, if it has one of these statuses. Otherwise the call was refused.
+    /// Returns the response if it has one of these statuses, and otherwise [`Error::Refused`].
     pub fn expect(self, statuses: &[u16]) -> Result<Answer, Error> {
         if statuses.contains(&self.status) { Ok(self) } else { Err(self.refused()) }
     }
@@ -211,19 +214,20 @@ impl Answer {
 
     fn refused(&self) -> Error {
         let Refusal { code, detail, .. } = self.refusal();
-        // Some answers have a list of what is wrong.
+        // In some responses, `detail` is a list of validation errors.
         let detail = detail.as_str().map_or_else(|| detail.to_string(), str::to_owned);
         Error::Refused { status: self.status, code, detail }
     }
 }
 
-/// A new id for a request. All repetitions of the request use it, so that they are recognized.
+/// Returns a new random request id. Send the same id with each retry, so that the cluster recognizes it.
 pub fn new_id() -> String {
     let random = || getrandom::u64().expect("the system has randomness");
     format!("{:016x}{:016x}", random(), random())
 }
 
-/// Ignores poisoning, as parking_lot does in the server. The client spares its users that dependency.
+/// Locks a mutex and ignores poisoning, as parking_lot does in the server. This spares users of the client that
+/// dependency.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -247,7 +251,7 @@ mod tests {
         on_lease_expiry: OnLeaseExpiry::Takeover,
     };
 
-    /// A node that gives these answers in turn and then repeats the last one. It records the requests.
+    /// Starts a mock node that gives these responses in order and then repeats the last one. It records the requests.
     async fn node(answers: Vec<(u16, &'static str)>) -> (String, Arc<Mutex<Vec<String>>>) {
         let asked = Arc::new(Mutex::new(Vec::new()));
         let seen = asked.clone();
@@ -278,7 +282,7 @@ mod tests {
         let all = [asked_first.lock().unwrap().clone(), asked_second.lock().unwrap().clone()].concat();
         assert_eq!(all.len(), 4, "each once, then the first two again until the last answered: {all:?}");
         assert!(all.iter().all(|body| *body == all[0] && body.contains(r#""attempt_id":"a1""#)), "{all:?}");
-        // After that, the node that answered is asked first.
+        // After that, the node that responded is called first.
         onceward.begin(&BEGIN).await.unwrap();
         assert_eq!((asked_first.lock().unwrap().len(), asked_second.lock().unwrap().len()), (2, 3));
     }

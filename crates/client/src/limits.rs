@@ -21,8 +21,8 @@ pub struct Limit<'a> {
     pub(crate) reserve: bool,
 }
 
-/// The answer to a check. Of several limits, the numbers describe the one that refuses longest, or else the one with
-/// the smallest share left. They describe a shadow only if there is no other limit.
+/// The result of a check. With several limits, the numbers describe the one that denies for the longest time, or else
+/// the one with the smallest share left. They describe a shadow policy only if there is no other limit.
 #[derive(Debug)]
 pub struct Decision {
     pub allowed: bool,
@@ -30,24 +30,25 @@ pub struct Decision {
     pub remaining: u64,
     /// The time until the request would pass. `None` if it never does.
     pub retry_after: Option<Duration>,
-    /// The headers that tell a caller of its limit: `Retry-After` and those that begin with `RateLimit`.
+    /// The rate-limit headers to pass on to your caller: `Retry-After` and those that begin with `RateLimit`.
     pub headers: HeaderMap,
-    /// The tokens of a full bucket.
+    /// The capacity of the bucket, in tokens.
     pub limit: u64,
     /// The time until the bucket is full again.
     pub reset_after: Duration,
-    /// What each limit says, in the order of the check.
+    /// The result of each limit, in the order of the check.
     pub results: Vec<LimitResult>,
 }
 
 impl Decision {
-    /// Whether a shadow would have refused. It is `None` without a shadow, or if its verdict came too late.
+    /// Returns whether a shadow policy would have denied the request. It is `None` if the check has no shadow policy,
+    /// or if its result came too late.
     pub fn would_refuse(&self) -> Option<bool> {
         self.results.iter().filter_map(|result| result.would_refuse).max()
     }
 }
 
-/// What one limit of a check says.
+/// The result for one limit of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(from = "ResultBody")]
 #[non_exhaustive]
@@ -61,25 +62,27 @@ pub struct LimitResult {
     pub degraded: Option<String>,
     /// The plan that the key was counted under. It is `None` for the default.
     pub plan: Option<String>,
-    /// What is spent and still counts, or the slots in use. A plain rate tells neither this nor the next two.
+    /// The units that are spent and still count, or the slots in use. For a plain rate, this, `reserved` and `debt` are
+    /// `None`.
     pub used: Option<u64>,
-    /// The estimates of calls that are not settled yet.
+    /// The units reserved by checks that are not settled yet.
     pub reserved: Option<u64>,
-    /// What has to be paid off before the next admission.
+    /// The units used beyond the limit, which must be paid off before the next admission.
     pub debt: Option<u64>,
-    /// Only a quota has one.
+    /// The current period, if the policy is a quota.
     pub period: Option<Period>,
-    /// `reservations` if the cost would fit once they came back, or `usage`.
+    /// The cause of a denial: `reservations` if the cost would fit once they are released, and otherwise `usage`.
     pub denied_by: Option<String>,
-    /// What has run out, if the limit denies: `rate`, `quota`, `slots`, `no_plan` or `banned`.
+    /// The reason if the limit denies: `rate`, `quota`, `slots`, `no_plan` or `banned`.
     pub reason: Option<String>,
-    /// The policy is a shadow, so it allows everything.
+    /// Whether the policy is in shadow mode, in which it counts but allows everything.
     pub shadow: bool,
-    /// Whether a shadow would have refused. It is `None` for other policies, or if the verdict came too late.
+    /// Whether a shadow policy would have denied the request. It is `None` for other policies, or if the result came
+    /// too late.
     pub would_refuse: Option<bool>,
 }
 
-/// The present period of a quota, as instants of RFC 3339.
+/// The current period of a quota, as RFC 3339 instants.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Period {
@@ -130,7 +133,8 @@ impl From<ResultBody> for LimitResult {
 }
 
 impl<'a> Limit<'a> {
-    /// One token, or in a settlement the estimate. `policy` is the name of a stored policy, or a rate like `100/min`.
+    /// Creates a limit that costs one token in a check, or its estimate in a settlement. `policy` is the name of a
+    /// stored policy, or a rate like `100/min`.
     pub fn new(policy: &'a str, key: &'a str) -> Limit<'a> {
         Limit { policy, key, cost: None, plan: None, reserve: true }
     }
@@ -144,7 +148,7 @@ impl<'a> Limit<'a> {
         Limit { plan: plan.into(), ..self }
     }
 
-    /// With false, the cost is final although the check has a lease.
+    /// Sets whether the cost is a reservation. With `false`, it is charged for good even though the check has a lease.
     pub fn reserve(self, reserve: bool) -> Limit<'a> {
         Limit { reserve, ..self }
     }
@@ -155,12 +159,12 @@ impl<'a> Limit<'a> {
     }
 }
 
-/// No name of a policy has a slash or a space.
+/// Returns whether `name` is an inline rate like `100/min`. A policy name never has a slash or a space.
 pub(crate) fn is_rate(name: &str) -> bool {
     name.contains(|letter: char| letter == '/' || letter.is_whitespace())
 }
 
-/// What a check is about, and its body.
+/// Returns the routing key and the body of a check.
 pub(crate) fn check_body(limits: &[Limit<'_>], request_id: Option<&str>, lease: Option<Duration>) -> (String, Value) {
     let item = |limit: &Limit<'_>| {
         let item = with(limit.bucket(), "cost", limit.cost.or(Some(1)));
@@ -169,7 +173,7 @@ pub(crate) fn check_body(limits: &[Limit<'_>], request_id: Option<&str>, lease: 
     body(limits, limits.iter().map(item).collect(), request_id, lease)
 }
 
-/// What an `extension` or else a settlement is about, and its body.
+/// Returns the routing key and the body of a call that extends a lease by `extension`, or settles it if that is `None`.
 pub(crate) fn lease_body(limits: &[Limit<'_>], request_id: &str, extension: Option<Duration>) -> (String, Value) {
     let item = |limit: &Limit<'_>| with(limit.bucket(), "cost", limit.cost.filter(|_| extension.is_none()));
     body(limits, limits.iter().filter(|limit| limit.reserve).map(item).collect(), Some(request_id), extension)
@@ -189,25 +193,25 @@ fn with(mut object: Value, name: &str, value: Option<impl Into<Value>>) -> Value
 }
 
 impl Onceward {
-    /// Asks whether a request may pass, and takes one token if it may. `policy` is the name of a stored policy, or a
-    /// rate like `100/min`. A check that is retried after a lost answer may be counted twice.
+    /// Checks whether a request may pass, and takes one token if it may. `policy` is the name of a stored policy, or a
+    /// rate like `100/min`. A check that is retried after a lost response may be counted twice.
     pub async fn check(&self, policy: &str, key: &str) -> Result<Decision, Error> {
         self.check_all(&[Limit::new(policy, key)], None).await
     }
 
-    /// Like [`Onceward::check`], for a request that has an id of its own. With the same id, it is counted once. Such a
-    /// check is never answered from memory.
+    /// Like [`Onceward::check`], for a request that has its own id. Checks with the same id are counted once. Such a
+    /// check always waits for the log, and is never answered from the leader's memory.
     pub async fn check_request(&self, policy: &str, key: &str, request_id: &str) -> Result<Decision, Error> {
         self.check_all(&[Limit::new(policy, key)], Some(request_id)).await
     }
 
-    /// Takes tokens from up to 16 limits, or from none of them.
+    /// Takes tokens from up to 16 limits atomically: from all of them, or from none.
     pub async fn check_all(&self, limits: &[Limit<'_>], request_id: Option<&str>) -> Result<Decision, Error> {
         self.decide(CHECK, check_body(limits, request_id, None)).await
     }
 
-    /// Like [`Onceward::check_all`], but the costs are reservations and slots, which you extend and settle.
-    /// [`Onceward::reserve`] does all three.
+    /// Like [`Onceward::check_all`], but takes reservations and slots under a lease, which you extend and settle
+    /// yourself. [`Onceward::reserve`] does that for you.
     pub async fn check_with_lease(
         &self,
         limits: &[Limit<'_>],
@@ -217,7 +221,7 @@ impl Onceward {
         self.decide(CHECK, check_body(limits, Some(request_id), Some(lease))).await
     }
 
-    /// Lets the reservations and slots of a check last for `lease` from now.
+    /// Extends the reservations and slots of a check, so that they last for `lease` from now.
     pub async fn extend_lease(
         &self,
         limits: &[Limit<'_>],
@@ -227,7 +231,7 @@ impl Onceward {
         self.decide(EXTEND, lease_body(limits, request_id, Some(lease))).await
     }
 
-    /// Frees the slots of a check, and puts the costs of `limits` in the place of its estimates.
+    /// Frees the slots of a check, and replaces its estimates with the costs in `limits`.
     pub async fn settle_lease(&self, limits: &[Limit<'_>], request_id: &str) -> Result<Decision, Error> {
         self.decide(SETTLE, lease_body(limits, request_id, None)).await
     }
@@ -239,7 +243,7 @@ impl Onceward {
 }
 
 impl Answer {
-    /// `None` if the node has not decided.
+    /// Parses the response to a check. Returns `None` if it contains no decision.
     pub(crate) fn decision(&self) -> Option<Decision> {
         #[derive(Deserialize)]
         struct Checked {

@@ -1,9 +1,10 @@
-//! Multipart bodies. Libraries draw a new boundary for each one, so equal uploads differ in their bytes.
+//! Helpers to compare multipart bodies. HTTP libraries pick a random boundary for each body, so equal uploads differ in
+//! their bytes.
 
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
 use sha2::{Digest, Sha256};
 
-/// The boundary of a multipart body. `None` for every other body.
+/// Returns the boundary of a multipart body, or `None` for any other content type.
 pub(crate) fn boundary(headers: &HeaderMap) -> Option<&str> {
     let mut parts = headers.get(CONTENT_TYPE)?.to_str().ok()?.split(';').map(str::trim);
     parts.next().filter(|kind| kind.to_ascii_lowercase().starts_with("multipart/"))?;
@@ -12,7 +13,7 @@ pub(crate) fn boundary(headers: &HeaderMap) -> Option<&str> {
     Some(value.trim_matches('"')).filter(|value| !value.is_empty())
 }
 
-/// What lies between the boundaries. It is the same for equal uploads.
+/// Splits a body at its boundaries. The parts are the same for equal uploads.
 pub(crate) fn split<'a>(body: &'a [u8], boundary: &str) -> Vec<&'a [u8]> {
     let delimiter = format!("--{boundary}");
     let (mut parts, mut rest) = (Vec::new(), body);
@@ -24,7 +25,8 @@ pub(crate) fn split<'a>(body: &'a [u8], boundary: &str) -> Vec<&'a [u8]> {
     parts
 }
 
-/// SHA-256 in hexadecimal. Each part has its length before it, so that different parts never give the same bytes.
+/// Returns the SHA-256 of the parts in hexadecimal. Each part is prefixed with its length, so that different lists of
+/// parts never give the same input.
 pub(crate) fn digest(parts: &[&[u8]]) -> String {
     let mut hash = Sha256::new();
     for part in parts {

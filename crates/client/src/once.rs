@@ -1,4 +1,4 @@
-//! Work that runs once for a key, with the same result for everybody who asks.
+//! Runs work once for an idempotency key, and gives every caller the same result.
 
 use std::time::Duration;
 
@@ -11,19 +11,20 @@ use crate::{
     new_id,
 };
 
-/// What [`Onceward::once_outcome`] takes beside the key.
+/// The options of [`Onceward::once_outcome`].
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct OnceOptions {
-    /// Tells requests apart, so that a key isn't used for two of them: for example a hash of the request.
+    /// Identifies the request's content, for example as a hash, so that one key isn't used for two different requests.
     pub fingerprint: String,
     /// How long the key stays held after this process dies. It is renewed while the work runs. Default: 30 s.
     pub lease: Duration,
     /// How long the result is kept. Default: a day.
     pub ttl: Duration,
-    /// Whether work without an outcome may run again. Default: [`OnLeaseExpiry::Hold`], so a person decides.
+    /// Whether work that ended without an outcome may run again. Default: [`OnLeaseExpiry::Hold`], so a person decides.
     pub on_lease_expiry: OnLeaseExpiry,
-    /// The lease is renewed for at most this long. By default, work that takes ten minutes only causes a warning.
+    /// The longest time for which the lease is renewed. By default there is no limit, and a warning is logged after ten
+    /// minutes.
     pub renew_for: Option<Duration>,
 }
 
@@ -41,20 +42,21 @@ pub struct Outcome<T> {
     pub replayed: bool,
 }
 
-/// Why [`Onceward::once`] has no result.
+/// The error of [`Onceward::once`].
 #[derive(Debug, thiserror::Error)]
 pub enum OnceError<E> {
-    /// The work failed. Unless `not_done` has freed it, the key follows `on_lease_expiry` when its lease ends.
+    /// The work failed. Unless `not_done` has freed the key, `on_lease_expiry` applies when its lease expires.
     #[error("the work failed: {0}")]
     Work(E),
     #[error("an earlier attempt ended without an outcome, and a person must decide")]
     Indeterminate,
     #[error("the key was used for another request")]
     OtherRequest,
-    /// Another attempt has taken the key over. The result of this one doesn't count.
+    /// Another attempt has taken the key over, so this attempt's result was not stored.
     #[error("another attempt has taken the key over")]
     Fenced,
-    /// With the codes `not_json` and `answer_not_kept`, the work is done, but its result can't be stored.
+    /// A call to the cluster failed. With the codes `not_json` and `answer_not_kept`, the work is done, but its result
+    /// can't be stored.
     #[error(transparent)]
     Onceward(#[from] Error),
 }
@@ -62,8 +64,9 @@ pub enum OnceError<E> {
 impl Onceward {
     /// Returns the result of `work`, which runs at most once for this key.
     ///
-    /// The result is stored as JSON. The first caller also gets it as it is read from there, so all get the same value.
-    /// The work stops if this future is dropped, so the handler of a request needs [`Onceward::once_spawned`].
+    /// The result is stored as JSON. The first caller also gets it deserialized from that JSON, so all callers get the
+    /// same value. The work stops if this future is dropped, so a request handler should use
+    /// [`Onceward::once_spawned`].
     pub async fn once<T, E, W>(&self, account: &str, key: &str, work: impl FnOnce() -> W) -> Result<T, OnceError<E>>
     where
         T: Serialize + DeserializeOwned,
@@ -72,7 +75,7 @@ impl Onceward {
         Ok(self.once_outcome(account, key, &OnceOptions::default(), work).await?.value)
     }
 
-    /// Like [`Onceward::once`], and tells whether the result is a replay.
+    /// Like [`Onceward::once`], but takes options and reports whether the result is a replay.
     pub async fn once_outcome<T, E, W>(
         &self,
         account: &str,
@@ -87,9 +90,10 @@ impl Onceward {
         self.attempt(account, key, options, work, &mut None).await
     }
 
-    /// Like [`Onceward::once_or_free`], in a task that goes on if this future is dropped, as at a client's hang-up.
+    /// Like [`Onceward::once_or_free`], but runs in a task that continues if this future is dropped, for example when
+    /// an HTTP client disconnects.
     ///
-    /// [`Onceward::shutdown`] waits for it. The work sees none of the caller's task-locals.
+    /// [`Onceward::shutdown`] waits for that task. The work sees none of the caller's task-locals.
     pub async fn once_spawned<T, E, W>(
         &self,
         account: &str,
@@ -108,8 +112,8 @@ impl Onceward {
         self.uninterrupted(once).await.ok_or_else(|| Error::Unavailable("the runtime has ended".to_owned()))?
     }
 
-    /// Like [`Onceward::once_outcome`]. If `not_done` says that the failed work certainly did nothing, the key is free
-    /// again.
+    /// Like [`Onceward::once_outcome`], but frees the key if the work fails and `not_done` says that it certainly had
+    /// no effect.
     pub async fn once_or_free<T, E, W>(
         &self,
         account: &str,
@@ -132,7 +136,8 @@ impl Onceward {
         outcome
     }
 
-    /// If the work fails, `failed` gets its key. Nothing is awaited after that, so the error need not be `Send`.
+    /// Runs one attempt. If the work fails, its key is stored in `failed`. Nothing is awaited after that, so the error
+    /// need not be `Send`.
     async fn attempt<T, E, W>(
         &self,
         account: &str,

@@ -1,4 +1,4 @@
-//! The plans that keys are assigned to, and what keys have used.
+//! Assigns plans to keys, and reads their usage.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{Billing, Error, Onceward, Period, SEGMENT, billing::key_path, calls::Call};
 
-/// A change of a key's assignment. What it doesn't name stays as it is.
+/// A change to a key's plan or anchor. Fields that aren't set stay as they are.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Assign<'a> {
     key: &'a str,
@@ -23,35 +23,35 @@ pub struct Assign<'a> {
 #[non_exhaustive]
 pub struct Assignment {
     pub plan: Option<String>,
-    /// An instant of RFC 3339.
+    /// The instant from which the key's periods count, in RFC 3339.
     pub anchor: Option<String>,
 }
 
-/// What a key has used of its limit.
+/// A key's usage of its limit.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Usage {
     /// `token_bucket`, `sliding_window`, `calendar` or `concurrency`.
     pub algorithm: String,
-    /// It is `None` for the default.
+    /// The plan that the key is counted under. It is `None` for the default.
     pub plan: Option<String>,
     /// Whether the key is never counted.
     pub exempt: bool,
     pub limit: u64,
-    /// What is spent and still counts, or the slots in use.
+    /// The units that are spent and still count, or the slots in use.
     pub used: u64,
     pub remaining: u64,
-    /// The estimates of calls that are not settled yet.
+    /// The units reserved by checks that are not settled yet.
     pub reserved: u64,
-    /// What has to be paid off before the next admission.
+    /// The units used beyond the limit, which must be paid off before the next admission.
     pub debt: u64,
     /// The time until the bucket is full again, or the quota is renewed.
     #[serde(rename = "reset_after_ms", deserialize_with = "milliseconds")]
     pub reset_after: Duration,
-    /// Only a quota has one.
+    /// The current period, if the policy is a quota.
     pub period: Option<Period>,
     pub assignment: Option<Assignment>,
-    /// Only a quota with credits or overage has it.
+    /// The billing details, if the policy is a quota with credits or overage.
     pub billing: Option<Billing>,
 }
 
@@ -64,12 +64,12 @@ impl<'a> Assign<'a> {
         Assign { key, plan: None, anchor: None }
     }
 
-    /// `None` removes the plan.
+    /// Sets the key's plan. `None` removes it.
     pub fn plan(self, plan: impl Into<Option<&'a str>>) -> Assign<'a> {
         Assign { plan: Some(plan.into()), ..self }
     }
 
-    /// The periods of the key's quota begin on this day, at this time: like `2026-01-31T00:00:00Z` or `2026-01-31`.
+    /// Sets the day and time at which the key's quota periods begin, like `2026-01-31T00:00:00Z` or `2026-01-31`.
     /// `None` removes the anchor.
     pub fn anchor(self, anchor: impl Into<Option<&'a str>>) -> Assign<'a> {
         Assign { anchor: Some(anchor.into()), ..self }
@@ -77,8 +77,8 @@ impl<'a> Assign<'a> {
 }
 
 impl Onceward {
-    /// Tells what a key has used of its limit, and takes nothing. With a `plan`, it counts as a check that names it
-    /// would.
+    /// Returns a key's usage of its limit, without taking any tokens. With a `plan`, it reports the usage under that
+    /// plan, as a check that names it would.
     pub async fn usage(&self, policy: &str, key: &str, plan: Option<&str>) -> Result<Usage, Error> {
         let query = plan.map(|plan| format!("?plan={}", utf8_percent_encode(plan, SEGMENT))).unwrap_or_default();
         let (about, path) = (format!("{policy}\n{key}"), key_path(policy, key) + &query);

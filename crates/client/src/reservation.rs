@@ -1,4 +1,4 @@
-//! Slots and estimates that a guard holds while work runs, and the cost that the work tells afterwards.
+//! A guard that holds slots and estimated costs while work runs, and the real cost that the work reports afterwards.
 
 use std::{
     collections::HashMap,
@@ -12,7 +12,7 @@ use crate::{Decision, Error, Limit, Onceward, calls::Call, leases::Lease, lock, 
 
 const COST_MAX: u64 = 1_000_000_000_000;
 
-/// Holds slots and estimates. It settles them in the background when it is dropped.
+/// A guard that holds slots and estimated costs. It settles them in the background when it is dropped.
 #[must_use = "a reservation is settled when it is dropped"]
 pub struct Reservation {
     lease: Lease,
@@ -21,11 +21,11 @@ pub struct Reservation {
     deadline: Duration,
 }
 
-/// Why [`Onceward::reserve`] has no reservation.
+/// The error of [`Onceward::reserve`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReserveError {
-    /// Nothing was taken.
+    /// A limit denied the reservation, and nothing was taken.
     #[error("a limit denies the reservation")]
     RateLimited(Box<Decision>),
     #[error("name at least one limit to reserve")]
@@ -34,13 +34,14 @@ pub enum ReserveError {
     Onceward(#[from] Error),
 }
 
-/// What the work has really cost. Until it is set, the estimates count. Its clones share it.
+/// A handle through which work reports its real cost. Until that is set, the estimates apply. Clones share the same
+/// value.
 #[derive(Debug, Clone, Default)]
 pub struct Cost(Arc<Mutex<Amounts>>);
 
 #[derive(Debug, Default)]
 struct Amounts {
-    /// It has each reserved policy.
+    /// An entry for each reserved policy, with its cost if one was set.
     by_policy: HashMap<String, Option<u64>>,
     of_others: Option<u64>,
     is_settled: bool,
@@ -56,8 +57,8 @@ pub enum InvalidCost {
 }
 
 impl Onceward {
-    /// Takes slots and estimates from up to 16 limits, or from none of them. They are renewed in the background, and
-    /// expire after `lease` if this process dies.
+    /// Takes slots and estimates from up to 16 limits atomically. They are renewed in the background, and expire after
+    /// `lease` if this process dies.
     pub async fn reserve(&self, limits: &[Limit<'_>], lease: Duration) -> Result<Reservation, ReserveError> {
         if !limits.iter().any(|limit| limit.reserve) {
             return Err(ReserveError::NothingToReserve);
@@ -83,8 +84,8 @@ impl Reservation {
         &self.cost
     }
 
-    /// Settles and waits for it, so that the next call finds the slots free. After [`Error::Unavailable`], a task keeps
-    /// trying for a minute.
+    /// Settles the reservation and waits for that, so that the next call finds the slots free. After
+    /// [`Error::Unavailable`], a background task keeps retrying for a minute.
     pub async fn settle(mut self) -> Result<(), Error> {
         self.begin_to_settle().await
     }
@@ -101,7 +102,7 @@ impl Drop for Reservation {
 }
 
 impl Cost {
-    /// Sets the cost under all reserved policies that have none of their own. The last call counts.
+    /// Sets the cost for all reserved policies that have no cost from [`Cost::set_for`]. The last call wins.
     pub fn set(&self, cost: u64) -> Result<(), InvalidCost> {
         self.accepting(cost)?.of_others = Some(cost);
         Ok(())
@@ -114,7 +115,7 @@ impl Cost {
         Ok(())
     }
 
-    /// Notes that something is reserved under this policy.
+    /// Registers a policy under which something is reserved.
     pub(crate) fn expect(&self, policy: &str) {
         self.amounts().by_policy.entry(policy.to_owned()).or_default();
     }

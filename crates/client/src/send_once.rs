@@ -1,4 +1,4 @@
-//! Calls to other APIs that take an `Idempotency-Key`.
+//! Calls third-party APIs that accept an `Idempotency-Key`, with safe retries.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use reqwest::{
 
 use crate::{Answer, Error, calls::Tries, multipart, new_id, transport::Failed};
 
-/// How long an API may take to answer once, unless the request has a timeout of its own.
+/// The timeout of one try, unless the request has its own.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// An answer whose body may be anything.
+/// An HTTP response whose body is raw bytes.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct BinaryAnswer {
@@ -25,10 +25,10 @@ pub struct BinaryAnswer {
 
 /// Calls any API that takes an `Idempotency-Key`, and retries with the same key and bytes until a response is final.
 ///
-/// 409, 425, 429 and 5xx are retried unless they are replays, and so is a lost connection. The request keeps its own
-/// key and its own timeout, which counts for each try. A body that is a stream is read into memory first.
+/// It retries after a lost connection, and after 409, 425, 429 and 5xx unless they are replays. If the request has its
+/// own key or timeout, those are used, and the timeout applies to each try. A streaming body is read into memory first.
 ///
-/// The answer's body is read as text, and a warning is logged if that loses bytes. [`send_once_binary`] keeps them.
+/// The response body is decoded as text, and a warning is logged if that loses bytes. [`send_once_binary`] keeps them.
 pub async fn send_once(http: &reqwest::Client, request: Request, deadline: Duration) -> Result<Answer, Error> {
     let (text, bytes) = send(http, request, deadline).await?;
     if text.body.contains(char::REPLACEMENT_CHARACTER) && text.body.as_bytes() != bytes {
@@ -37,7 +37,7 @@ pub async fn send_once(http: &reqwest::Client, request: Request, deadline: Durat
     Ok(text)
 }
 
-/// Like [`send_once`], for an API that may answer with a file or in a binary format.
+/// Like [`send_once`], for an API that may respond with a file or in a binary format.
 pub async fn send_once_binary(
     http: &reqwest::Client,
     request: Request,
@@ -47,7 +47,7 @@ pub async fn send_once_binary(
     Ok(BinaryAnswer { status, headers, body })
 }
 
-/// Returns the answer as reqwest decodes it, and the bytes of its body.
+/// Returns the response as reqwest decodes it to text, and the raw bytes of its body.
 async fn read(response: Response) -> reqwest::Result<(Answer, Vec<u8>)> {
     let (head, body) = hyper::Response::from(response).into_parts();
     let bytes = body.collect().await?.to_bytes();
@@ -83,8 +83,8 @@ fn is_final(answer: &Answer) -> bool {
         }
 }
 
-/// Reads a stream into memory. A form gets a boundary that depends only on its content, so that a job that runs twice
-/// sends the same bytes.
+/// Reads a streaming body into memory. A multipart form gets a boundary that is derived from its content, so that a job
+/// that runs twice sends the same bytes.
 async fn buffer_body(request: &mut Request) -> Result<(), Error> {
     let Some(stream) = request.body_mut().take_if(|body| body.as_bytes().is_none()) else { return Ok(()) };
     let mut body = stream.collect().await?.to_bytes();

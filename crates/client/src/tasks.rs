@@ -1,4 +1,4 @@
-//! Work that goes on without its caller, and that a process waits for before it ends.
+//! Background tasks that continue without their caller, and that a graceful shutdown waits for.
 
 use std::{panic::resume_unwind, pin::pin};
 
@@ -11,28 +11,29 @@ use tracing::Instrument;
 
 use crate::{Onceward, calls::TRY_MAX};
 
-/// Each running task has a receiver.
+/// Tracks the running background tasks. Each of them holds a receiver of this channel.
 pub(crate) type Tasks = watch::Sender<()>;
 
 impl Onceward {
-    /// Waits for the handlers whose callers have hung up, and until their keys and leases have ended. Then it closes the
-    /// connections. Call it after your server has stopped, and before `main` returns.
+    /// Waits for the handlers whose callers have disconnected, and until their keys are completed and their leases
+    /// settled. Then it closes the connections. Call it after your server has stopped, and before `main` returns.
     ///
     /// It covers this client and its clones. It waits for as long as a handler runs, and up to a minute more if no node
-    /// answers.
+    /// responds.
     pub async fn shutdown(&self) {
         self.tasks.closed().await;
         self.close();
     }
 
-    /// Runs the future in a task of the caller's runtime, and passes its panic on. `None` if that runtime ends.
+    /// Runs the future in a task on the caller's runtime, so that it survives the caller's cancellation. A panic is
+    /// propagated. Returns `None` if that runtime shuts down.
     pub(crate) async fn uninterrupted<T: Send + 'static>(
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let (running, (tell, output)) = (self.tasks.subscribe(), oneshot::channel());
         let task = async {
-            // An output that nobody takes may start a settlement, so it is dropped first.
+            // Dropping an unreceived output may start a settlement, so do that before this task stops being tracked.
             drop(tell.send(future.await));
             drop(running);
         };
@@ -42,7 +43,7 @@ impl Onceward {
         output.await.ok()
     }
 
-    /// Runs a step that records what was done, on the client's thread.
+    /// Spawns a step that records finished work on the client's thread. A shutdown waits for it.
     pub(crate) fn record<T: Send + 'static>(&self, step: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         let running = self.tasks.subscribe();
         self.transport.spawn(async move {
@@ -51,7 +52,8 @@ impl Onceward {
         })
     }
 
-    /// Runs a step that gives back what may never have been taken. A shutdown waits only for its first try.
+    /// Spawns a step that releases a key or lease that may never have been acquired. A shutdown waits only for its
+    /// first try.
     pub(crate) fn give_back(&self, step: impl Future<Output = ()> + Send + 'static) {
         let running = self.tasks.subscribe();
         self.transport.spawn(async move {

@@ -11,9 +11,9 @@ use sha2::Sha256;
 
 use crate::{Begin, Error, OnLeaseExpiry, Onceward, StoredResponse, attempts::RENEW_MAX, new_id};
 
-/// The specification recommends five minutes.
+/// How far a webhook's timestamp may be from our clock. The specification recommends five minutes.
 const TOLERANCE_S: u64 = 300;
-/// People can make senders repeat a webhook for weeks.
+/// How long a handled id is remembered. A user can make the sender redeliver a webhook weeks later.
 const TTL: Duration = Duration::from_secs(30 * 86_400);
 
 /// A request from a sender of Standard Webhooks.
@@ -26,18 +26,18 @@ pub struct Webhook<'w> {
     renew_for: Duration,
 }
 
-/// Why [`Onceward::handle_webhook`] has not handled a webhook.
+/// The error of [`Onceward::handle_webhook`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WebhookError<E> {
-    /// The request is not signed with a secret, or is too old. Answer 401.
+    /// The request is not signed with one of the secrets, or is too old. Respond with 401.
     #[error("{0}")]
     Unverified(&'static str),
     #[error("a secret must be base64, with or without whsec_ before it")]
     Secret,
     #[error("the body is not the expected JSON: {0}")]
     Body(serde_json::Error),
-    /// The sender's retry runs it again.
+    /// The handler failed. The sender's retry runs it again.
     #[error("the handler failed: {0}")]
     Handler(E),
     #[error(transparent)]
@@ -45,17 +45,18 @@ pub enum WebhookError<E> {
 }
 
 impl<'w> Webhook<'w> {
-    /// There are several secrets during a rotation. The body is the raw bytes, as they came.
+    /// Wraps a received request. Pass several secrets during a rotation. `body` must be the raw bytes as they arrived.
     pub fn new(secrets: &'w [&'w str], headers: &'w HeaderMap, body: &'w [u8]) -> Webhook<'w> {
         Webhook { secrets, headers, body, lease: Duration::from_secs(30), renew_for: RENEW_MAX }
     }
 
-    /// How long a retry waits after this process has died in the handler. Default: 30 s.
+    /// Sets how long a retry has to wait if this process dies while the handler runs. Default: 30 s.
     pub fn lease(self, lease: Duration) -> Webhook<'w> {
         Webhook { lease, ..self }
     }
 
-    /// After this time, the lease of a handler that hangs ends, and a retry runs it again. Default: ten minutes.
+    /// Sets how long the lease is renewed. After that, the lease of a hung handler expires, and a retry runs the
+    /// handler again. Default: ten minutes.
     pub fn renew_for(self, renew_for: Duration) -> Webhook<'w> {
         Webhook { renew_for, ..self }
     }
@@ -92,8 +93,8 @@ impl<'w> Webhook<'w> {
 }
 
 impl Onceward {
-    /// Verifies a Standard Webhook, and calls `handler` with its JSON unless that has succeeded for its id. Returns
-    /// whether it ran.
+    /// Verifies a Standard Webhook, and calls `handler` with its JSON unless a handler has already succeeded for its
+    /// id. Returns whether the handler ran.
     ///
     /// `sender` keeps the ids of several senders apart. If the handler fails or this process dies, the sender's retry
     /// runs it again.
@@ -129,7 +130,7 @@ impl Onceward {
             held.abandon().await;
             return Err(WebhookError::Handler(error));
         }
-        // If a retry has taken the key over, this handler has still run.
+        // Even if a retry has taken the key over, this handler has run, so return `true`.
         held.complete(json!(StoredResponse::new(200, "application/json", "null".to_owned())), Vec::new()).await?;
         Ok(true)
     }

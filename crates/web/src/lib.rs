@@ -1,7 +1,7 @@
-//! The pages that every node serves: the console for operators, the portal for their customers, and the reference of
-//! the API.
+//! The web pages that every node serves: the console for operators, the portal for their customers, and the API
+//! reference.
 //!
-//! The pages call the same functions as the API's handlers, so they check, do and log the same.
+//! The pages call the same functions as the API's handlers, so their validation, effects and logging are the same.
 
 mod console;
 mod page;

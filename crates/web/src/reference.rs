@@ -1,4 +1,5 @@
-//! `/docs` shows the node's OpenAPI document in Swagger UI. The page has no data, so only its calls need a token.
+//! `/docs` shows the node's OpenAPI document in Swagger UI. The page itself contains no data, so only the calls that it
+//! makes need an API token.
 
 use axum::{
     http::header::{CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS},

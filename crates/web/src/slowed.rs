@@ -1,5 +1,5 @@
-//! The endpoints that are slowed down, because their receivers have answered 429. Only the node that sends to one knows
-//! that, so the portal and the console ask all nodes.
+//! Finds the endpoints whose deliveries are throttled because their receivers have responded with 429. Only the node
+//! that delivers to an endpoint knows that, so the portal and the console query all nodes.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,13 @@ use onceward_dispatch::{Dispatch, SlowedEndpoint};
 
 use crate::page::text::decimal;
 
-/// The question to other nodes is this and an optional application. A node of an older release returns nothing.
+/// The prefix of the request to other nodes, which is followed by an optional application id. A node of an older
+/// release returns nothing for it.
 const QUESTION: &[u8] = b"slowed?";
-/// The endpoints in one node's answer.
+/// The most endpoints in one node's response.
 const ANSWERED_MAX: usize = 1_000;
 
-/// Returns this node's answer, if the question is about slowed endpoints.
+/// Returns this node's response if the request is for throttled endpoints, and otherwise `None`.
 pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
     let owner: Option<AppId> = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
     let mut slowed = app.dispatch.get().map(Dispatch::slowed).unwrap_or_default();
@@ -29,7 +30,8 @@ pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
     Some(codec::encode(&slowed))
 }
 
-/// Returns the slowed endpoints of one application, or of all. Several nodes send to an operational one.
+/// Returns the throttled endpoints of one application, or of all. The rates of several nodes are summed, because they
+/// all deliver to an operational endpoint.
 pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
     let answers = app.service.ask_all([QUESTION, &codec::encode(&owner)[..]].concat().into()).await;
     let mut all = BTreeMap::new();
@@ -40,7 +42,7 @@ pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, Slow
     all
 }
 
-/// Says how it is slowed, like "limited to 0.7 messages a second".
+/// Describes the throttling, like "limited to 0.7 messages a second".
 pub fn how(slowed: &SlowedEndpoint) -> Markup {
     html! {
         @if slowed.paused_ms > 0 { "paused for up to a minute" }

@@ -1,4 +1,4 @@
-//! A small API that calls no function of Onceward. `scripts/edge` puts it behind a gate.
+//! A small upstream API that knows nothing about Onceward. `scripts/edge` puts it behind a gate.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 /// How long a payment takes.
 const WORK: Duration = Duration::from_millis(800);
 
-/// What came in.
+/// The requests that the API has received.
 #[derive(Default)]
 struct Seen {
     counts: BTreeMap<&'static str, u64>,
-    /// The webhooks, with their headers.
+    /// The received webhooks, with their headers.
     hooks: Vec<Value>,
 }
 
@@ -47,7 +47,7 @@ fn count(shared: &Shared, what: &'static str) -> u64 {
     *count
 }
 
-/// Tells a gate whose API key this is.
+/// Returns the account and the plan of an API key, for a gate's `identify` call.
 async fn identify(Json(question): Json<Value>) -> Result<Json<Value>, StatusCode> {
     let is_known = question["credential"] == "sk-ann";
     is_known.then(|| Json(json!({ "account": "ann", "plan": "pro" }))).ok_or(StatusCode::UNAUTHORIZED)
@@ -58,7 +58,7 @@ async fn login(State(shared): State<Shared>) -> impl IntoResponse {
     "welcome\n"
 }
 
-/// Charges a card, as it were. With the header, the gate publishes the answer as an event.
+/// Pretends to charge a card. The header `onceward-event` makes the gate publish the response as an event.
 async fn pay(State(shared): State<Shared>, body: String) -> impl IntoResponse {
     let number = count(&shared, "payments");
     tokio::time::sleep(WORK).await;

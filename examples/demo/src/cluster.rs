@@ -1,4 +1,4 @@
-//! The cluster as a client sees it: nodes that can be asked in turn, and a script that kills and starts them.
+//! The demo's client for the cluster. It calls the nodes in turn, and uses a script to kill and restart them.
 
 use std::{
     io::Write,
@@ -29,14 +29,14 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// A number from the first (or only) result of the answer.
+    /// Returns a number from the first (or only) result in a check's response.
     pub fn result(&self, member: &str) -> u64 {
         self.body["results"][0][member].as_u64().unwrap_or(u64::MAX)
     }
 }
 
 impl Cluster {
-    /// Asks the first node that answers for the URLs of all nodes.
+    /// Connects to the first node that responds, and learns the URLs of all nodes from it.
     pub async fn reach(urls: &[String], script: Option<PathBuf>) -> Result<Cluster> {
         let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build()?;
         for url in urls {
@@ -63,7 +63,7 @@ impl Cluster {
         self.nodes.iter().map(|(_, url)| url.clone()).collect()
     }
 
-    /// The URL of a running node. Another `turn` gives another node.
+    /// Returns the URL of a running node. Successive values of `turn` cycle through the nodes.
     pub fn url(&self, turn: usize) -> &str {
         let alive: Vec<&String> =
             self.nodes.iter().filter(|(id, _)| Some(*id) != self.dead).map(|(_, url)| url).collect();
@@ -82,7 +82,7 @@ impl Cluster {
         self.send(self.http.post(url), json!({ "checks": checks })).await
     }
 
-    /// Asks how much a bucket has left. A check with cost 0 takes nothing.
+    /// Reads how many tokens a bucket has left, without taking any.
     pub async fn peek(&self, turn: usize, policy: &str, key: &str) -> Result<Answer> {
         let checks = json!([{ "policy": policy, "key": key, "cost": 0 }]);
         let url = format!("{}/v1/limits/check", self.url(turn));
@@ -108,7 +108,7 @@ impl Cluster {
         Ok(Answer { status, headers, body })
     }
 
-    /// The shard of a bucket. It is right for policies that were created at format 3.
+    /// Returns the shard of a bucket. This is correct for policies that were created at format 3.
     pub fn shard_of(&self, policy: &str, key: &str) -> u16 {
         Placement::Key.shard(policy, key, self.placement.data_shards).0
     }
@@ -148,15 +148,15 @@ impl Cluster {
 
     fn run(&self, command: &str, node: u16) -> Result<()> {
         let script = self.script.as_ref().context("no script that kills and starts nodes")?;
-        // The script gets a process group of its own. Ctrl-C should end the demo, not the script or the node that it
+        // Give the script its own process group. Ctrl-C should stop the demo, but not the script or the node that it
         // starts.
         let status = Command::new(script).arg(command).arg(node.to_string()).process_group(0).status()?;
         ensure!(status.success(), "{} {command} {node} failed", script.display());
         Ok(())
     }
 
-    /// Repeats a check until the bucket's shard answers, as a client does after a 503. Returns how long that took, and
-    /// how many calls were refused.
+    /// Retries a check until the bucket's shard responds, as a client does after a 503. Returns how long that took, and
+    /// how many calls failed.
     pub async fn wait_served(&self, policy: &str, key: &str) -> Result<(Duration, u32)> {
         let began = Instant::now();
         let mut refused = 0;
@@ -174,14 +174,14 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// If the demo ends early, the cluster must be left as it was found.
+    /// Restarts the killed node, so that a demo that exits early leaves the cluster as it found it.
     fn drop(&mut self) {
         let Some(node) = self.dead else { return };
         let outcome = match self.start_again() {
             Ok(()) => format!("node {node}, which was killed for the story, runs again"),
             Err(error) => format!("node {node} was killed for the demo, and could not be started again: {error:#}"),
         };
-        // An error only means that nobody reads the output any more. The node runs anyway.
+        // An error only means that standard error is closed, which doesn't affect the node.
         let _ = writeln!(std::io::stderr(), "\n{outcome}");
     }
 }

@@ -1,4 +1,5 @@
-//! The story of `scripts/edge`: a small API gets limits, idempotency keys and webhooks, and isn't changed for that.
+//! The demo of `scripts/edge`: a gate adds limits, idempotency keys and webhooks to a small API, without any change to
+//! that API.
 
 use std::{
     path::PathBuf,
@@ -19,7 +20,7 @@ use crate::{cluster::Cluster, heading};
 /// How long an outage or a delivery may take.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// The API and its gates.
+/// A client for the upstream API and its gates.
 struct Shop {
     http: reqwest::Client,
     api: String,
@@ -52,7 +53,7 @@ impl Shop {
         })
     }
 
-    /// What the API itself has seen.
+    /// Returns the requests that the upstream has received.
     async fn seen(&self) -> Result<Value> {
         Ok(self.http.get(format!("{}/seen", self.api)).send().await?.json().await?)
     }
@@ -95,7 +96,7 @@ pub async fn tell(urls: &[String], script: PathBuf, api: &str) -> Result<()> {
     Ok(())
 }
 
-/// The ports for gates are 200 higher, see `cluster/local`.
+/// Returns the URL of a node's gate, whose port is 200 higher. See `cluster/local`.
 fn gate_of(url: &str) -> Result<String> {
     let (host, port) = url.rsplit_once(':').context("a node without a port")?;
     Ok(format!("{host}:{}", port.parse::<u16>()? + 200))
@@ -151,7 +152,7 @@ async fn pay_once(shop: &Shop) -> Result<String> {
     Ok(first.body)
 }
 
-/// The name of the customer's account, which has the events.
+/// Returns the name of the customer's account, to which the events are published.
 async fn account(cluster: &Cluster, shop: &Shop) -> Result<String> {
     let request = json!({"method": "POST", "path": "/payments", "headers": {"x-api-key": shop.customer}});
     let explained = cluster.call(Method::POST, "/v1/gates/edge/explain", request).await?;
@@ -196,7 +197,7 @@ async fn event(shop: &Shop, secret: &str, paid: &str) -> Result<()> {
 async fn lose_a_node(cluster: &mut Cluster, shop: &Shop, paid: &str) -> Result<()> {
     heading("Node 3 is killed with -9. A client that knows all three goes on");
     cluster.kill(3)?;
-    // It begins with the dead node.
+    // Start the rotation with the dead node.
     let (began, mut turn) = (Instant::now(), 1);
     for (key, body, expected) in [("order-1", "{\"order\": 1}", Some(paid)), ("order-4", "{\"order\": 4}", None)] {
         let answer = loop {

@@ -1,4 +1,4 @@
-//! Rate limits: a burst, a combined limit, a health check.
+//! The rate-limit steps of the demo: a burst, a combined limit, and an exempt health check.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,7 @@ pub fn endpoint_of(caller: &str) -> String {
     format!("POST /reports#{caller}")
 }
 
-/// Writes the policies. They deny while the shard is unavailable, so no answer in this demo is a guess.
+/// Writes the policies. They fail closed while the shard is unavailable, so every decision in this demo is exact.
 pub async fn write_policies(cluster: &Cluster) -> Result<()> {
     heading("The policies");
     let limit =
@@ -99,7 +99,8 @@ async fn burst(cluster: &Arc<Cluster>, caller: &str) -> Result<()> {
     Ok(())
 }
 
-/// After a leader has died, every bucket of its shard lacks a few tokens for some seconds.
+/// Waits until the caller's bucket is full. After a leader has died, every bucket of its shard lacks a few tokens for
+/// some seconds.
 async fn wait_full(cluster: &Cluster, caller: &str) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -150,7 +151,7 @@ async fn combined(cluster: &Cluster, caller: &str) -> Result<()> {
     Ok(())
 }
 
-/// What each limit in an answer has left.
+/// Formats the remaining tokens of each limit in a response.
 fn left(answer: &Answer) -> String {
     let results = answer.body["results"].as_array().map_or(&[][..], Vec::as_slice);
     let parts: Vec<String> = results

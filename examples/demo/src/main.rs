@@ -1,5 +1,5 @@
-//! `onceward-demo` shows what Onceward does, on a running cluster. Every step prints the request and the answer, and
-//! fails if the answer is not the promised one. Each run uses new keys.
+//! `onceward-demo` shows what Onceward does, on a running cluster. Every step prints the request and the response, and
+//! fails if the response is not the guaranteed one. Each run uses new keys.
 
 mod api;
 mod cluster;
@@ -53,7 +53,7 @@ async fn main() -> ExitCode {
     let options = Options::parse();
     let told = tokio::select! {
         told = tell(options) => told,
-        // Everything that the demo started ends with it, and a node that it killed is started again.
+        // Dropping the demo's future stops everything that it started, and restarts a node that it killed.
         () = interrupted() => Err(anyhow::anyhow!("the demo was interrupted")),
     };
     match told {

@@ -1,4 +1,5 @@
-//! Payments with idempotency keys: repeated, changed, concurrent, and by workers that die or pause.
+//! The idempotency steps of the demo: payments that are retried, changed, concurrent, or made by workers that die or
+//! stall.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use crate::{
 
 pub const POLICY: &str = "demo-payments";
 
-/// A key that got its answer, and is used again later.
+/// A completed payment whose key is retried later, after a leader was killed.
 pub struct Remembered {
     key: &'static str,
     order: Value,
@@ -30,7 +31,7 @@ pub async fn everything(shop: &Shop, account: &str) -> Result<Remembered> {
     Ok(remembered)
 }
 
-/// Another process of the service, on the remaining nodes of the cluster, still has the earlier answer.
+/// Checks that a new process of the service, using the remaining nodes, still replays the earlier response.
 pub async fn still_remembered(shop: &Shop, account: &str, remembered: &Remembered) -> Result<()> {
     let worker = shop.start(&[])?;
     let Remembered { key, order, reply } = remembered;

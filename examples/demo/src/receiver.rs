@@ -1,5 +1,5 @@
-//! A receiver of webhooks as a customer would write it. It verifies each delivery, takes each event only once, and sees
-//! from the sequence numbers whether any are missing.
+//! A webhook receiver as a customer would write it. It verifies each delivery, accepts each event only once, and
+//! detects missing events by their sequence numbers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,16 +28,16 @@ pub struct Receiver {
 
 #[derive(Default)]
 pub struct Inbox {
-    /// Verifies deliveries. Until it is set, nothing is taken.
+    /// The signature verifier. Until it is set, no delivery is accepted.
     webhook: Option<Webhook>,
     down: bool,
-    /// The ids of the messages that were taken.
+    /// The ids of the accepted messages.
     seen: BTreeSet<String>,
-    /// The events that were taken, by sequence number.
+    /// The accepted events, by sequence number.
     pub events: BTreeMap<u64, Value>,
-    /// How many deliveries were answered with 500 while the receiver was down.
+    /// The number of deliveries that got a 500 while the receiver was down.
     pub failed: usize,
-    /// How many deliveries had a message that was already taken.
+    /// The number of deliveries of a message that had already been accepted.
     pub repeated: usize,
     /// How many deliveries had no valid signature.
     pub forged: usize,
@@ -62,7 +62,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Sets whether the receiver answers 500 to everything.
+    /// Sets whether the receiver responds to everything with 500.
     pub fn set_down(&self, down: bool) {
         self.inbox().down = down;
     }
@@ -71,7 +71,7 @@ impl Receiver {
         self.inbox.lock()
     }
 
-    /// Waits until `came` is true for the received events. Returns how long that took.
+    /// Waits until `condition` is true for the received events. Returns how long that took.
     pub async fn wait(&self, at_most: Duration, came: impl Fn(&Inbox) -> bool) -> Result<Duration> {
         let began = Instant::now();
         while !came(&self.inbox()) {
@@ -104,7 +104,7 @@ async fn receive(State(inbox): State<Arc<Mutex<Inbox>>>, headers: HeaderMap, bod
 }
 
 impl Inbox {
-    /// Takes a delivery. `None` if its signature is invalid.
+    /// Accepts a delivery. Returns `None` if its signature is invalid.
     fn take(&mut self, headers: &HeaderMap, body: &[u8]) -> Option<StatusCode> {
         self.webhook.as_ref()?.verify(body, headers).ok()?;
         let text = |name: &str| headers.get(name)?.to_str().ok();

@@ -1,4 +1,4 @@
-//! The payments service of `examples/payments`: starts and ends its processes for the demo, and sends requests to them.
+//! Starts and stops processes of the payments service in `examples/payments` for the demo, and sends requests to them.
 
 use std::{
     io::{BufRead, BufReader},
@@ -12,7 +12,7 @@ use reqwest::header::HeaderMap;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// After this time an attempt counts as dead. It is short, so that nobody has to wait long.
+/// The lease after which an attempt counts as dead. It is short, to keep the demo quick.
 pub const LEASE: Duration = Duration::from_millis(1_500);
 const ANSWER_MAX: Duration = Duration::from_secs(15);
 
@@ -25,7 +25,7 @@ pub struct Shop {
     dir: TempDir,
 }
 
-/// A process of the service. Dropping this kills it.
+/// A process of the payments service, which is killed when dropped.
 pub struct Worker {
     url: String,
     child: Child,
@@ -68,7 +68,7 @@ impl Shop {
 }
 
 impl Worker {
-    /// Sends `POST /payments`. `pause` makes the service slow at a step.
+    /// Sends `POST /payments`. `pause` makes the service stall at a given step.
     pub async fn pay(&self, account: &str, key: &str, order: &Value, pause: Option<&str>) -> reqwest::Result<Reply> {
         let mut request = self.http.post(format!("{}/payments", self.url)).bearer_auth(account);
         request = request.header("idempotency-key", format!("\"{key}\"")).json(order);
@@ -80,8 +80,7 @@ impl Worker {
         Ok(Reply { status, headers, body: response.text().await? })
     }
 
-    /// Repeats [`Worker::pay`] with the same key until there is a final answer. Also returns how often the answer was
-    /// to try again.
+    /// Retries [`Worker::pay`] with the same key until it gets a final response. Also returns the number of retries.
     pub async fn pay_until_answered(&self, account: &str, key: &str, order: &Value) -> Result<(Reply, u32)> {
         let began = Instant::now();
         let mut refused = 0;
@@ -107,7 +106,7 @@ impl Worker {
         Ok(rows.iter().filter(|row| row["idempotency_key"] == key).count())
     }
 
-    /// Waits until the process ends by itself.
+    /// Waits until the process exits by itself.
     pub async fn wait_end(mut self) -> Result<()> {
         let began = Instant::now();
         while self.child.try_wait()?.is_none() {
@@ -120,7 +119,7 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // An error means that the process has already ended.
+        // An error means that the process has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -135,7 +134,7 @@ impl Reply {
         self.headers.contains_key("idempotent-replayed")
     }
 
-    /// Whether the two answers are equal, except for the header that marks a replay.
+    /// Returns whether the two responses are equal, except for the header that marks a replay.
     pub fn is_same_as(&self, other: &Reply) -> bool {
         let kept = |reply: &Reply| ["content-type", "location"].map(|name| reply.headers.get(name).cloned());
         self.status == other.status && self.body == other.body && kept(self) == kept(other)

@@ -52,7 +52,7 @@ pub async fn tell(urls: &[String], script: Option<PathBuf>, payments_binary: Pat
     Ok(())
 }
 
-/// What was done before the leader was killed.
+/// The state of the demo from before the leader was killed.
 struct Before {
     caller: String,
     account: String,
@@ -90,7 +90,7 @@ async fn after_the_kill(cluster: &mut Arc<Cluster>, shop: &Shop, before: Before,
     Ok(())
 }
 
-/// The first account with this prefix whose keys are on the shard.
+/// Returns the first account name with this prefix whose keys are on the shard.
 fn account_on(cluster: &Cluster, shard: u16, prefix: &str) -> String {
     (0..)
         .map(|n| format!("{prefix}-{n}"))

@@ -1,5 +1,5 @@
-//! Webhooks: every account is told about its payments by signed and numbered events, even if the receiver was down and
-//! the leader was killed.
+//! The webhook steps of the demo: each account gets a signed and numbered event for every payment, even if its receiver
+//! was down and the leader was killed.
 
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,11 @@ use crate::{
 };
 
 const ARRIVES_MAX: Duration = Duration::from_secs(5);
-/// Enough time for the first pause of the schedule, its jitter, and an election.
+/// The timeout for a redelivery: enough for the first backoff of the retry schedule, its jitter, and an election.
 const RETRIED_MAX: Duration = Duration::from_secs(20);
 const WHILE_DOWN: usize = 3;
 
-/// The receiver of an account, and the payments that it must know about in the end.
+/// An account's webhook receiver, and the payments for which it must eventually get an event.
 pub struct Watch {
     receiver: Receiver,
     account: String,
@@ -59,7 +59,7 @@ pub async fn subscribe(cluster: &Cluster, shop: &Shop, account: &str) -> Result<
 }
 
 impl Watch {
-    /// Makes the receiver answer 500. Onceward keeps the events that it can't deliver.
+    /// Makes the receiver respond with 500, and makes more payments. Onceward keeps the events that it can't deliver.
     pub async fn fail(&mut self, shop: &Shop) -> Result<()> {
         heading(&format!("The receiver of {} is down, and there are {WHILE_DOWN} more payments", self.account));
         self.receiver.set_down(true);

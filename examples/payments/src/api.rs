@@ -1,6 +1,6 @@
-//! The HTTP side of the service. It reads the account, the key and the order, and checks all of them before the attempt
-//! begins. So a request that is refused here has not used its key. It can be corrected and sent again with the same
-//! key.
+//! The HTTP side of the service. It reads the account, the key and the order, and validates all of them before the
+//! attempt begins. So a request that is rejected here has not used its key, and can be corrected and sent again with
+//! the same key.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ use crate::{
 const BODY_BYTES_MAX: usize = 16 << 10;
 /// Each account is also an application in Onceward, whose names may have letters, digits, `-`, `_` and `.`.
 const ACCOUNT_BYTES_MAX: usize = 255;
-/// SQLite can add up such amounts without an overflow, and JSON numbers hold them exactly.
+/// The largest amount. SQLite can add up such amounts without an overflow, and JSON numbers hold them exactly.
 const AMOUNT_CENTS_MAX: i64 = 1_000_000_000_000;
 const RECIPIENT_CHARS_MAX: usize = 140;
 
@@ -65,7 +65,7 @@ async fn create_payment(
     let faults = Faults::of(service.rehearsal.as_ref(), &headers).map_err(Problem::bad_request)?;
     let call = Call { account, key, fingerprint, attempt_id, order, faults };
 
-    // The payment has its own task, so that it doesn't stop half way when the client hangs up.
+    // The payment runs in its own task, so that it doesn't stop halfway if the client disconnects.
     let answer = tokio::spawn(async move { service.pay(call).await }).await;
     let answer = answer.unwrap_or_else(|error| {
         tracing::error!(%error, "an attempt panicked");

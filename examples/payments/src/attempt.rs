@@ -1,8 +1,8 @@
-//! One attempt at a payment, from the rate limit to the answer. `RECIPE.md` explains what happens if it dies at any of
-//! its steps.
+//! One attempt at a payment, from the rate limit to the response. `RECIPE.md` explains what happens if it dies at any
+//! of its steps.
 //!
-//! Onceward decides who may work on a key, and remembers the answer. The ledger makes sure that an attempt that is late
-//! or comes second doesn't pay again. A client gets a final answer only if Onceward has stored it.
+//! Onceward decides which attempt may work on a key, and stores the response. The ledger makes sure that a late or
+//! second attempt doesn't pay again. A client gets a final response only if Onceward has stored it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,7 +36,7 @@ pub struct Call {
     pub account: String,
     pub key: IdempotencyKey,
     pub fingerprint: String,
-    /// Identifies this HTTP request, however many nodes must be asked for it.
+    /// Identifies this HTTP request, and stays the same when a call is retried on other nodes.
     pub attempt_id: String,
     pub order: Order,
     pub faults: Faults,
@@ -68,7 +68,7 @@ impl Service {
                 tracing::error!("a key is indeterminate, although this service lets the next attempt take over");
                 return Err(Problem::internal());
             }
-            // Without Onceward, nobody knows whether another attempt is running. So there is no payment.
+            // Without Onceward, we can't know whether another attempt is running, so we don't pay.
             Err(error) => return Err(did_not_pay(error)),
         };
         call.faults.reached(Step::Begun).await;
@@ -83,7 +83,7 @@ impl Service {
             Some(Settlement::Withdrawn) => return Err(self.give_up(&attempt, &key).await),
             Some(Settlement::Outrun) => return Err(Problem::superseded()),
             Some(Settlement::OtherRequest) => return Err(self.refuse_other_request(&attempt, &key).await),
-            // Nobody knows whether the payment was committed. Once the lease has ended, the next attempt checks the
+            // It is unknown whether the payment was committed. Once the lease has expired, the next attempt checks the
             // fence.
             None => return Err(Problem::outcome_unknown()),
         };
@@ -139,8 +139,8 @@ impl Service {
         }
     }
 
-    /// Frees the key after [`Settlement::Withdrawn`], so that the client need not wait for the end of the lease. Only
-    /// if that succeeds was this still the newest attempt, and only then is "nothing was paid" true for all of them.
+    /// Frees the key after [`Settlement::Withdrawn`], so that the client need not wait for the lease to expire. Only a
+    /// success proves that this was still the newest attempt, and so that no attempt has paid.
     async fn give_up(&self, attempt: &Attempt, key: &IdempotencyKey) -> Problem {
         match self.onceward.abandon(&attempt.account, &key.quoted(), attempt.token).await {
             Ok(Ended::Done) => Problem::bank_offline(),
@@ -149,8 +149,8 @@ impl Service {
         }
     }
 
-    /// Onceward had forgotten the key, but the ledger had not. So Onceward let us begin the key for another request,
-    /// which we now undo. If that fails, the end of the lease undoes it.
+    /// Rejects a request whose key the ledger has for another request. Onceward had forgotten the key and let us begin
+    /// it, so we free it again. If that fails, the key is freed when the lease expires.
     async fn refuse_other_request(&self, attempt: &Attempt, key: &IdempotencyKey) -> Problem {
         if let Err(error) = self.onceward.abandon(&attempt.account, &key.quoted(), attempt.token).await {
             tracing::warn!(%error, "the key stays held until its lease ends");
@@ -159,12 +159,12 @@ impl Service {
     }
 }
 
-/// An example of something that may fail now and work later: the bank of recipients called `offline-…` doesn't answer.
+/// Simulates a temporary failure: the bank of recipients called `offline-…` doesn't respond.
 fn bank_answers(order: &Order) -> bool {
     !order.to.starts_with("offline-")
 }
 
-/// What a client is told if this request certainly paid nothing.
+/// Returns the error response for a request that has certainly paid nothing.
 fn did_not_pay(error: Error) -> Problem {
     match error {
         Error::Unavailable(_) => {

@@ -6,7 +6,7 @@ use axum::http::HeaderMap;
 use clap::ValueEnum;
 
 const PAUSE_HEADER: &str = "x-demo-pause";
-/// Longer than the leases of all demonstrations.
+/// The longest injected delay, which exceeds the leases of all demonstrations.
 const PAUSE_MS_MAX: u64 = 60_000;
 
 /// The steps at which an attempt can be slow or die.
@@ -26,14 +26,14 @@ pub enum Step {
     Completed,
 }
 
-/// The failures of all attempts in this process.
+/// The failures to inject into every attempt in this process.
 #[derive(Debug, Clone)]
 pub struct Rehearsal {
     pub crash_at: Option<Step>,
     pub work: Duration,
 }
 
-/// The failures of one attempt.
+/// The failures to inject into one attempt.
 #[derive(Debug, Clone, Default)]
 pub struct Faults {
     crash_at: Option<Step>,
@@ -41,7 +41,7 @@ pub struct Faults {
 }
 
 impl Faults {
-    /// No failures, unless the process was started with `--demo`.
+    /// Returns the failures for a request. There are none unless the process was started with `--demo`.
     pub fn of(rehearsal: Option<&Rehearsal>, headers: &HeaderMap) -> Result<Faults, String> {
         let Some(Rehearsal { crash_at, work }) = rehearsal else { return Ok(Faults::default()) };
         let mut pauses = vec![(Step::Begun, *work)];
@@ -51,7 +51,7 @@ impl Faults {
         Ok(Faults { crash_at: *crash_at, pauses })
     }
 
-    /// Called when the attempt reaches a step.
+    /// Stalls or crashes if a failure is configured for this step.
     pub async fn reached(&self, step: Step) {
         tokio::time::sleep(self.pause_or_crash(step)).await;
     }

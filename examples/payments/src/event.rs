@@ -1,12 +1,12 @@
-//! The message that tells an account about a payment. Onceward publishes it together with the completion of the
-//! payment's key, so neither exists without the other.
+//! The webhook message that notifies an account of a payment. Onceward publishes it atomically with the completion of
+//! the payment's key, so neither exists without the other.
 //!
 //! The message depends only on the stored response. So it is the same, whichever attempt completes the key.
 
 use onceward_client::StoredResponse;
 use serde_json::{Value, json};
 
-/// The message for a response. `None` if no payment was made, because then only the client is told.
+/// Returns the message for a response, or `None` if no payment was made. Then only the client gets a response.
 pub fn of(response: &StoredResponse) -> Option<Value> {
     if response.status != 201 {
         return None;

@@ -1,7 +1,7 @@
 //! The ledger stores payments, and one fence for each idempotency key, in one SQLite file.
 //!
-//! [`judge`] and the two transactions that use it make sure that a payment happens only once. Nothing in here asks
-//! Onceward: an attempt has an account, a key, the fingerprint of its request, and a token that grows with each
+//! [`judge`] and the two transactions that use it make sure that a payment happens only once. Nothing in here calls
+//! Onceward: an attempt has an account, a key, the fingerprint of its request, and a fencing token that grows with each
 //! attempt.
 
 use std::{path::Path, time::Duration};
@@ -43,7 +43,7 @@ pub struct Ledger {
     connection: Mutex<Connection>,
 }
 
-/// An attempt that wants to write.
+/// An attempt that wants to write to the ledger.
 #[derive(Debug, Clone)]
 pub struct Attempt {
     pub account: String,
@@ -76,7 +76,7 @@ pub struct Payment {
 pub enum Settlement {
     /// This attempt made the payment or declined it.
     Settled(StoredResponse),
-    /// This attempt gave up. No older attempt can pay any more, but a newer one may.
+    /// This attempt gave up the key. No older attempt can pay any more, but a newer one may.
     Withdrawn,
     /// An earlier attempt had committed this response. This one did nothing.
     Found(StoredResponse),
@@ -86,10 +86,10 @@ pub enum Settlement {
     OtherRequest,
 }
 
-/// What the ledger remembers about a key.
+/// The ledger's record for one idempotency key, which fences off older attempts.
 #[derive(Debug)]
 struct Fence {
-    /// The greatest token that has written here.
+    /// The highest fencing token that has written to this key.
     token: i64,
     fingerprint: String,
     /// The response, once there is one. It never changes.

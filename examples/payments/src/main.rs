@@ -1,4 +1,5 @@
-//! `onceward-payments` is a small payments service. Clients can repeat its `POST /payments` as often as they like.
+//! `onceward-payments` is a small payments service. Clients can safely retry its `POST /payments` as often as they
+//! like.
 //!
 //! It is an example, written as a user of Onceward would write it: it uses only the HTTP API of Onceward, and keeps its
 //! payments in its own SQLite file. Read [`attempt`] first, then `RECIPE.md` in the directory of this crate.
@@ -90,8 +91,8 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Waits for a signal to stop. Running requests are answered before the process ends. Any that are not are in the same
-/// state as if the process had been killed.
+/// Waits for a signal to stop. Requests in flight get their responses before the process exits. Any that don't are in
+/// the same state as if the process had been killed.
 async fn terminated() {
     let Ok(mut terminate) = signal(SignalKind::terminate()) else { return std::future::pending().await };
     tokio::select! {

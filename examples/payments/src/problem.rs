@@ -8,7 +8,7 @@ use axum::{
 };
 use serde_json::json;
 
-/// When to try again, if nothing better is known.
+/// The default delay before a client should retry.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]

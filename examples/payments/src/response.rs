@@ -1,4 +1,4 @@
-//! A response that is stored: the ledger commits it, Onceward stores it, and every repetition gets the same bytes.
+//! Stored responses: the ledger commits one, Onceward stores it, and every retry gets the same bytes.
 
 use axum::{
     body::Body,

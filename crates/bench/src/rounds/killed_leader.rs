@@ -1,4 +1,4 @@
-//! This module kills a leader under open-loop load, and shows second by second what callers notice of it.
+//! Kills a leader under open-loop load, and reports the latency and errors that callers see in each second.
 
 use std::time::{Duration, Instant};
 
@@ -15,16 +15,16 @@ use crate::{
 
 const SECONDS_BEFORE: usize = 2;
 const SECONDS_AFTER: usize = 10;
-/// The kill comes so long after its second began, so that it hits no request from the seconds before.
+/// The delay from the start of the kill's second to the kill, so that it affects no request from an earlier second.
 const KILL_DELAY: Duration = Duration::from_millis(20);
-/// Requests may queue for so long while shards have no leader.
+/// How long requests may queue while shards have no leader.
 const LATE_MAX: Duration = Duration::from_secs(10);
-/// A second is usual if it has no error, and its p99 is at most so many times the p99 before the kill.
+/// A second counts as normal if it has no errors and its p99 is at most this multiple of the p99 before the kill.
 const USUAL_FACTOR: f64 = 2.0;
-/// The cluster has recovered when so many usual seconds follow each other.
+/// The number of consecutive normal seconds after which the cluster counts as recovered.
 const USUAL_SECONDS: usize = 3;
 
-/// What one kill did.
+/// The latency and errors around one leader kill.
 pub struct Recovery {
     per_s: u32,
     shards_led: usize,
@@ -32,9 +32,9 @@ pub struct Recovery {
     after: Vec<Second>,
 }
 
-/// The requests that were due in one second.
+/// The statistics of the requests that were scheduled in one second.
 struct Second {
-    /// It is infinite if no request was decided.
+    /// The p99 latency, which is infinite if no request got a decision.
     p99_ms: f64,
     errors: u64,
 }
@@ -75,7 +75,7 @@ fn p99_ms(measured: &Measured) -> f64 {
 }
 
 impl Recovery {
-    /// Returns the seconds from the kill until the p99 is as usual, or `None` if that wasn't seen.
+    /// Returns the seconds from the kill until the cluster recovered, or `None` if it didn't during the measurement.
     fn seconds(&self) -> Option<usize> {
         let usual = |second: &Second| second.errors == 0 && second.p99_ms <= USUAL_FACTOR * self.usual_p99_ms;
         self.after.windows(USUAL_SECONDS).position(|seconds| seconds.iter().all(usual))

@@ -1,5 +1,5 @@
-//! Workloads are measured in rounds. In each round the systems take turns, so that all of them meet the same machine.
-//! They get the same keys and connections from the same load generator.
+//! Measures workloads in rounds. The systems take turns in each round, so that all of them see the same machine
+//! conditions. They get the same keys and connections from the same load generator.
 //!
 //! A system runs only during its turn. The tables go to standard output, and all else to standard error.
 
@@ -16,11 +16,12 @@ use anyhow::{Context, ensure};
 use self::{results::Results, turn::Turn};
 use crate::{aims, options::Options, plan::Plan};
 
-/// Adds each measurement to `results` at once, so that an interrupted run has something to show.
+/// Runs all rounds. Each measurement is added to `results` at once, so that an interrupted run still has results to
+/// show.
 pub async fn measure(plan: &Plan, options: &Options, results: &mut Results) -> anyhow::Result<()> {
     for round in 0..options.rounds() {
         for group in &plan.groups {
-            // Nobody always comes first.
+            // Rotate the order, so that no system always goes first.
             let systems = group.systems.iter().cycle().skip(round.into()).take(group.systems.len());
             for system in systems {
                 eprintln!("Round {} of {}: {}", round + 1, options.rounds(), system.name());
@@ -35,7 +36,7 @@ pub async fn measure(plan: &Plan, options: &Options, results: &mut Results) -> a
     Ok(())
 }
 
-/// What the figures depend on, as it is before anything runs.
+/// Describes the conditions of the run: arguments, CPU, versions and load average. Call it before anything is started.
 pub fn conditions(plan: &Plan, options: &Options) -> String {
     let processors = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));

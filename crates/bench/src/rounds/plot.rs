@@ -1,4 +1,4 @@
-//! The plot: for each workload a bar of every system, then its latencies at each rate.
+//! Draws the SVG plot: a throughput bar for each workload and system, followed by the latencies at each rate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,9 @@ use super::results::{Results, Sample, median, thousands};
 use crate::{plan::Rate, systems::System, workloads::Workload};
 
 const WIDTH: f64 = 820.0;
-/// Names of systems stand to the left of this.
+/// The x coordinate where the bars start. System names go to the left of it.
 const LEFT: f64 = 190.0;
-/// Values may stand to the right of this.
+/// The x coordinate where the longest bar ends. Value labels may go to the right of it.
 const RIGHT: f64 = 740.0;
 const TITLE: f64 = 28.0;
 const ROW: f64 = 28.0;
@@ -18,13 +18,13 @@ const GAP: f64 = 14.0;
 
 type BySystem = BTreeMap<System, Vec<Sample>>;
 
-/// A part of the plot, from 0 downwards.
+/// One section of the plot. Its y coordinates start at 0 and grow downwards.
 struct Panel {
     height: f64,
     shapes: Markup,
 }
 
-/// As an SVG document.
+/// Returns the plot as an SVG document.
 pub fn draw(results: &Results) -> String {
     let workloads: BTreeSet<Workload> = results.throughput.keys().map(|(workload, _)| *workload).collect();
     let throughput = workloads.into_iter().map(|workload| throughput(results, workload));
@@ -82,7 +82,7 @@ fn throughput(results: &Results, workload: Workload) -> Panel {
 }
 
 fn latency(rate: Rate, systems: &BySystem) -> Panel {
-    /// From 0.1 ms to 1 s.
+    /// The logarithmic axis spans four powers of ten, from 0.1 ms to 1 s.
     const DECADES: f64 = 4.0;
     let place = |ms: f64| LEFT + (RIGHT - LEFT) * ((ms.max(0.1) * 10.0).log10() / DECADES).min(1.0);
     let row = |samples: &[Sample]| {
@@ -108,7 +108,7 @@ fn latency(rate: Rate, systems: &BySystem) -> Panel {
     panel
 }
 
-/// A title, and below it a row for each system.
+/// Builds a panel with a title and a row for each system.
 fn rows(title: &str, note: &str, systems: impl IntoIterator<Item = System>, row: impl Fn(System) -> Markup) -> Panel {
     let systems: Vec<System> = systems.into_iter().collect();
     let shapes = html! {

@@ -4,29 +4,29 @@ use std::fmt;
 
 use super::results::{Sample, median};
 
-/// A ratio whose range is wider than this share of it says little.
+/// A ratio is marked as unreliable if its range is wider than this fraction of its median.
 const WIDTH_MAX: f64 = 1.0 / 3.0;
 
-/// It is shown like `0.72 (0.69–0.80)`, and followed by `?` if that range is too wide.
+/// A ratio over several rounds. It is displayed like `0.72 (0.69–0.80)`, followed by `?` if that range is too wide.
 pub struct Ratio {
     /// The median of the ratios of all rounds.
     pub median: f64,
-    /// The lowest and the highest of them, if there are several.
+    /// The lowest and the highest ratio, if there are several rounds.
     range: Option<(f64, f64)>,
 }
 
 impl Ratio {
-    /// The ratio of their operations a second.
+    /// Returns the ratio of the throughputs of `over` and `under`.
     pub fn of(over: &[Sample], under: &[Sample]) -> Ratio {
         Ratio::of_figure(over, under, |sample| sample.per_s)
     }
 
-    /// Both must have a round.
+    /// Returns the ratio of `figure` between `over` and `under`. Each must have at least one round.
     pub fn of_figure(over: &[Sample], under: &[Sample], figure: fn(&Sample) -> f64) -> Ratio {
         Ratio::of_rounds(over.iter().zip(under).map(|(over, under)| figure(over) / figure(under)).collect())
     }
 
-    /// `ratios` has that of each round, and at least one.
+    /// Summarizes the ratios of the individual rounds. There must be at least one.
     pub fn of_rounds(mut ratios: Vec<f64>) -> Ratio {
         ratios.sort_by(f64::total_cmp);
         let range = if let [lowest, .., highest] = ratios[..] { Some((lowest, highest)) } else { None };

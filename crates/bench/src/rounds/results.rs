@@ -1,4 +1,4 @@
-//! What was measured, its medians and ratios, and the tables of them.
+//! The collected samples, their medians and ratios, and the Markdown tables that show them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,8 @@ use super::{
 };
 use crate::{generator::Measured, plan::Rate, systems::System, usage::Spent, workloads::Workload};
 
-/// The tables show the first workload of each pair over the second one, on the same system.
+/// Pairs of workloads to compare on the same system. The tables show the first one's throughput divided by the second
+/// one's.
 const OWN_RATIOS: [(Workload, Workload); 7] = [
     (Workload::ManyKeys, Workload::OneKey),
     (Workload::ColdKeys, Workload::OneKey),
@@ -22,7 +23,7 @@ const OWN_RATIOS: [(Workload, Workload); 7] = [
     (Workload::TenMillionKeys, Workload::ColdKeys),
 ];
 
-/// One measurement of one round. What is unknown or doesn't apply is NaN.
+/// The result of one trial in one round. A value that is unknown or doesn't apply is NaN.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
     pub per_s: f64,
@@ -30,22 +31,22 @@ pub struct Sample {
     pub p99_ms: f64,
     pub p999_ms: f64,
     pub max_ms: f64,
-    /// This and the next five are what was [`Spent`] for each operation.
+    /// This field and the next five are the [`ResourceUsage`] divided by the number of operations.
     pub cpu_us: f64,
     pub app_cpu_us: f64,
     pub generator_cpu_us: f64,
     pub fsyncs: f64,
     pub entries: f64,
     pub log_bytes: f64,
-    /// The share of answers with 429.
+    /// The percentage of responses with status 429.
     pub denied_percent: f64,
-    /// The resident memory of Onceward's largest node afterwards.
+    /// The resident memory of the largest Onceward node after the measurement.
     pub resident_mib: f64,
 }
 
 #[derive(Default)]
 pub struct Results {
-    /// By workload and connections.
+    /// The throughput samples, keyed by workload and connection count.
     pub throughput: BTreeMap<(Workload, usize), BTreeMap<System, Vec<Sample>>>,
     pub latency: BTreeMap<Rate, BTreeMap<System, Vec<Sample>>>,
     pub kills: Vec<(System, Recovery)>,
@@ -71,7 +72,8 @@ impl Sample {
         Sample { p50_ms, p99_ms, p999_ms, max_ms, ..Sample::too_slow(per_s) }
     }
 
-    /// The sample of a system that did not keep up with a rate: its callers wait longer and longer.
+    /// Returns the sample for a system that didn't keep up with a rate. Its latencies are infinite, because its queue
+    /// keeps growing.
     pub fn too_slow(per_s: f64) -> Sample {
         let (never, unknown) = (f64::INFINITY, f64::NAN);
         Sample {
@@ -104,7 +106,7 @@ impl Results {
         self.throughput.is_empty() && self.latency.is_empty()
     }
 
-    /// As Markdown.
+    /// Renders all result tables as Markdown.
     pub fn tables(&self) -> String {
         let connections = self.connections().iter().map(usize::to_string).collect::<Vec<_>>().join(" / ");
         let operations =
@@ -149,7 +151,7 @@ impl Results {
         Some(self.throughput.get(&(workload, connections))?.get(&system)?)
     }
 
-    /// How many times as fast Onceward was as another one.
+    /// Returns Onceward's throughput divided by that of `system`.
     fn ratio(&self, workload: Workload, connections: usize, system: System) -> Option<Ratio> {
         let samples = |system| self.samples(workload, connections, system);
         Some(Ratio::of(samples(System::Onceward).filter(|_| system != System::Onceward)?, samples(system)?))
@@ -167,14 +169,14 @@ impl Results {
         self.throughput.keys().map(|(workload, _)| *workload).collect()
     }
 
-    /// A value for each number of connections; none if all are unknown.
+    /// Formats a table cell with a value for each connection count. Returns `None` if all values are missing.
     fn cell(&self, value: impl Fn(usize) -> Option<String>) -> Option<String> {
         let values: Vec<Option<String>> = self.connections().into_iter().map(value).collect();
         let known = values.iter().any(Option::is_some);
         known.then(|| values.into_iter().map(or_dash).collect::<Vec<_>>().join(" / "))
     }
 
-    /// A row for each system, and a column for each workload.
+    /// Renders a table with a row for each system and a column for each workload.
     fn table(&self, what: &str, value: impl Fn(Workload, usize, System) -> Option<String>) -> Option<String> {
         let workloads = self.workloads();
         let cell = |workload, system| self.cell(|connections| value(workload, connections, system));
@@ -238,7 +240,7 @@ impl fmt::Display for Rate {
     }
 }
 
-/// Rows without any value are left out; none if nothing remains.
+/// Renders a Markdown table, leaving out rows without any value. Returns `None` if no row remains.
 pub fn markdown(
     what: &str,
     columns: impl Iterator<Item = String>,
@@ -261,7 +263,7 @@ fn or_dash(value: Option<String>) -> String {
     value.unwrap_or_else(|| "–".to_owned())
 }
 
-/// To three digits, with spaces between thousands.
+/// Formats a number with three significant digits, and spaces as thousands separators.
 pub fn thousands(value: f64) -> String {
     let unit = 10_f64.powi((value.max(1.0).log10().floor() as i32 - 2).max(0));
     let digits = format!("{:.0}", (value / unit).round() * unit);

@@ -1,4 +1,4 @@
-//! One system in one round: it is started, runs its trials, and is stopped again.
+//! One system's run within a round: the system is started, runs its trials, and is stopped again.
 
 use std::time::Duration;
 
@@ -25,18 +25,19 @@ use crate::{
     workloads::{Keys, Workload},
 };
 
-/// How often to look whether a workload is prepared.
+/// How often to poll whether a workload is ready to be measured.
 const PREPARING: Duration = Duration::from_millis(20);
-/// Rounds begin so many keys apart, because a cluster at `--url` remembers the keys of earlier rounds.
+/// The distance between the key ranges of successive rounds. They must not overlap, because a cluster at `--url`
+/// remembers earlier rounds.
 const KEYS_A_ROUND: u32 = 100_000_000;
 
 pub struct Turn<'a> {
     system: System,
-    /// The app of the last trial. It comes before `running`, so that it stops before its limiter does.
+    /// The app of the last trial. It is declared before `running`, so that it is dropped before its rate limiter is.
     app: Option<App>,
     running: Box<dyn Running>,
     options: &'a Options,
-    /// The keys of this trial begin here. No earlier trial has used them.
+    /// The first key number of the current trial. No earlier trial has used keys from here on.
     first_key: u32,
     is_warm: bool,
 }
@@ -74,7 +75,8 @@ impl Turn<'_> {
         };
         match trial {
             Trial::Throughput(workload, connections) => {
-                // With one address, every request is sent to its leader.
+                // With a single node, every request already goes to its leader, so reuse the equivalent workload's
+                // sample.
                 let same = workload.at_any_node().filter(|_| self.running.addresses().len() == 1);
                 let sample = match (same.and_then(|same| latest(same, connections)), workload.framework()) {
                     (Some(sample), _) => Some(sample),
@@ -106,7 +108,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// As many operations as the connections get done; none if the system has no such thing.
+    /// Measures the maximum throughput. Returns `None` if the system doesn't support the workload.
     async fn throughput(&mut self, workload: Workload, connections: usize) -> anyhow::Result<Option<Sample>> {
         self.app = None;
         let mut keys = Keys { leaders: self.leaders(workload).await?, ..self.keys(workload) };
@@ -134,7 +136,8 @@ impl Turn<'_> {
         Ok(Some(Sample { resident_mib, ..Sample::of_throughput(&measured, &spent) }))
     }
 
-    /// As many requests as an app answers that has this system as its limiter; none if it can't be one.
+    /// Measures the throughput of an app that uses this system as its limiter. Returns `None` if the system can't serve
+    /// as one.
     async fn through_app(
         &mut self,
         workload: Workload,
@@ -152,7 +155,7 @@ impl Turn<'_> {
         let app = match self.app.take().filter(|app| (app.framework, app.limiter) == (framework, limiter)) {
             Some(app) => app,
             None => {
-                // A new process still compiles its code and opens its connections.
+                // A new process needs a longer warm-up, to compile its code and open its connections.
                 warm_up *= 2;
                 App::start(framework, limiter, &self.running.addresses()).await?
             }
@@ -169,7 +172,7 @@ impl Turn<'_> {
         Ok(Some(Sample::of_throughput(&measured, &spent)))
     }
 
-    /// Latency at a rate that does not depend on the answers.
+    /// Measures the latency under an open-loop load of `per_s` requests a second.
     async fn latency(&mut self, per_s: u32, connections: usize) -> anyhow::Result<Sample> {
         self.app = None;
         let (warm_up, requests) = (self.warm_up(), self.many_keys(connections));
@@ -190,7 +193,7 @@ impl Turn<'_> {
         Keys { first: self.first_key, count, run, numbers: counter(), leaders: Vec::new() }
     }
 
-    /// The leader of each data shard if the workload is sent to them, and otherwise nothing.
+    /// Returns the leader of each data shard if the workload is sent to the leaders, and otherwise an empty list.
     async fn leaders(&mut self, workload: Workload) -> anyhow::Result<Vec<usize>> {
         match self.running.onceward() {
             Some(target) if workload.at_any_node().is_some() => target.leaders().await,
@@ -198,14 +201,15 @@ impl Turn<'_> {
         }
     }
 
-    /// A system that has just started gets the whole warm-up, however short the measurements are.
+    /// Returns the warm-up time for the next trial. A freshly started system gets the full warm-up, however short the
+    /// measurements are.
     fn warm_up(&mut self) -> Duration {
         if std::mem::replace(&mut self.is_warm, true) { self.options.warm_up() } else { WARM_UP }
     }
 }
 
-/// Reports unexpected answers, because a system that gives them does other work than the rest. If they are all that
-/// came, that is an error, unless the system was only too busy.
+/// Warns about unexpected statuses, because a system that returns them isn't doing the same work as the others. Fails
+/// if no operation was decided, unless the system was merely overloaded.
 fn check_answers(workload: Workload, measured: &Measured) -> anyhow::Result<()> {
     let is_only_busy = measured.lost == 0 && measured.statuses.keys().all(|status| matches!(status, 503 | 504));
     ensure!(measured.decided() > 0 || is_only_busy, "nothing was decided; answers by status: {}", measured.summary());

@@ -1,4 +1,4 @@
-//! The scenario of messages and buckets that expire while new ones come at full speed.
+//! The `backlog` scenario: messages and buckets expire while new ones are added at full speed.
 
 use std::{
     rc::Rc,
@@ -21,9 +21,10 @@ use crate::{
     systems::onceward::{Target, Variant},
 };
 
-/// The load comes in this many steps for each backlog, and the metrics are read between them.
+/// New items are added in steps of this fraction of the backlog, and the metrics are read between the steps.
 const STEPS: u32 = 20;
-/// The rows of the backlog are years late, and no other row is this late.
+/// The expiry lag above which the backlog is still being worked off. Its rows are years overdue, and no other row is
+/// this late.
 const BACKLOG_LATE: Duration = Duration::from_secs(86_400);
 
 pub async fn backlog(options: &Options, connections: usize) -> anyhow::Result<()> {
@@ -47,8 +48,8 @@ pub async fn backlog(options: &Options, connections: usize) -> anyhow::Result<()
     LocalSet::new().run_until(measuring).await
 }
 
-/// Adds `count` items, lets them come due, and adds more until they have expired. `add` takes the number of the first
-/// item, and how many to add. Returns the cells with the rates.
+/// Adds `count` items, moves the clocks past their expiry, and adds more until they have expired. `add` takes the
+/// number of the first item and how many to add. Returns the table cells with the rates.
 async fn race(mut target: Target, count: u32, add: impl AsyncFn(&Target, u32, u32)) -> anyhow::Result<String> {
     target.own().context("it needs a cluster of its own, without --url")?;
     let began = Instant::now();
@@ -71,7 +72,7 @@ async fn race(mut target: Target, count: u32, add: impl AsyncFn(&Target, u32, u3
     }
     let (seconds, rows) = (began.elapsed().as_secs_f64(), sum(&target, "onceward_rows_expired_total").await);
     ensure!(rows >= f64::from(count), "only {rows} rows have expired");
-    // Expiry began before the nodes were ready.
+    // Discount the rows that had already expired before the nodes were ready.
     let expired = f64::from(count) * (1.0 - early_rows / rows);
     target.own_mut().expect("it has one").kill_all();
     Ok(format!("{before:.0} | {:.0} | {:.0}", f64::from(added) / seconds, expired / seconds))

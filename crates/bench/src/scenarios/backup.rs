@@ -1,4 +1,4 @@
-//! The scenario of a backup and its restore.
+//! The `backup` scenario: backs up a cluster under load, and restores it.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ pub async fn backup(target: &mut Target, options: &Options) {
     restore(target.own_mut().expect("it has one"), options, &backups).await;
 }
 
-/// Replaces the cluster by one that is restored.
+/// Wipes the old cluster, restores a new one from the backup, and reports how long that takes.
 async fn restore(old: &mut Cluster, options: &Options, backups: &str) {
     old.kill_all();
     old.ids().for_each(|id| old.node(id).wipe());

@@ -1,4 +1,4 @@
-//! The scenarios of a cluster that is idle, is filled with buckets, restarts, or loses a leader.
+//! The `idle`, `buckets`, `restart` and `failover` scenarios.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +27,7 @@ use crate::{
 const RESTARTS: usize = 3;
 /// The default of `--rounds` for `failover`.
 const KILLS: u16 = 10;
-/// The most items of a check, so that buckets are created with few requests.
+/// The most items that one check may have. Full checks create the buckets with few requests.
 const ITEMS_MAX: usize = 16;
 
 pub async fn idle(target: &Target, options: &Options) {
@@ -56,7 +56,8 @@ fn loopback_bytes() -> Option<u64> {
     devices.lines().find_map(|line| line.trim_start().strip_prefix("lo:")?.split_whitespace().next()?.parse().ok())
 }
 
-/// Each request creates 16 buckets of one shard, with one command.
+/// Runs the `buckets` scenario, which reports the disk space and memory that buckets take. Each request creates 16
+/// buckets on one shard with one command.
 pub async fn buckets(target: &Target, options: &Options) {
     report::heading("buckets", &format!("{} buckets", options.buckets));
     let Some(cluster) = target.own() else { return report::line("left out", "needs a cluster of its own") };
@@ -69,7 +70,7 @@ pub async fn buckets(target: &Target, options: &Options) {
     let failed = make_buckets(target, batches).await;
     report::line("made in", format!("{:.1} s, {failed} of {total} requests failed", began.elapsed().as_secs_f64()));
     report::resident(resident_mib(target));
-    // In the background, the log is cut and the rows are compacted.
+    // Wait for the log to be truncated and the rows to be compacted in the background.
     tokio::time::sleep(SETTLE).await;
     for (id, (before, after)) in disk_before.into_iter().zip(disk()).enumerate() {
         let grown = after.saturating_sub(before);
@@ -79,7 +80,8 @@ pub async fn buckets(target: &Target, options: &Options) {
     report::resident(resident_mib(target));
 }
 
-/// Groups the keys into batches for one shard each. The shards are as mixed as the keys.
+/// Groups the keys into batches that each belong to one shard. The batches of different shards are interleaved like the
+/// keys.
 pub fn batches(target: &Target, numbers: Range<u32>) -> Vec<Vec<u32>> {
     let mut open: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
     let mut batches = Vec::new();
@@ -94,7 +96,7 @@ pub fn batches(target: &Target, numbers: Range<u32>) -> Vec<Vec<u32>> {
     batches
 }
 
-/// Sends the batches over a few connections. Returns how many were not answered with 200.
+/// Creates buckets by sending the batches over a few connections. Returns the number of requests that didn't get a 200.
 pub async fn make_buckets(target: &Target, batches: Vec<Vec<u32>>) -> usize {
     const CONNECTIONS: usize = 32;
     let shared = std::sync::Arc::new(std::sync::Mutex::new(batches));

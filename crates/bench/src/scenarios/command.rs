@@ -1,4 +1,4 @@
-//! Runs a command of the program, and measures it.
+//! Runs an `onceward` subcommand and measures it.
 
 use std::{
     fs,
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::report;
 
-/// Runs a command, reports its time and its most memory, and returns what it printed.
+/// Runs a subcommand, reports its duration and peak memory, and returns its standard output.
 pub async fn run(what: &str, arguments: &[&str]) -> String {
     let (began, mut peak_kib) = (Instant::now(), 0);
     let (mut file, mut printed) = (tempfile::tempfile().expect("a file can be made"), String::new());

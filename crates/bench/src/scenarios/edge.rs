@@ -1,5 +1,5 @@
-//! What a gate costs: an API by itself, behind nginx, and behind gates that do more and more. All of it runs at the
-//! same time, and each way takes its turn over several rounds.
+//! The `edge` scenario, which measures the overhead of a gate. It calls an upstream directly, through nginx, and
+//! through gates with more and more features. All of them run at once, and are measured in turn over several rounds.
 
 use std::{fs, path::PathBuf};
 
@@ -33,11 +33,11 @@ use crate::{
 
 const NGINX: &str = "nginx";
 
-/// A way to the API.
+/// One way of reaching the upstream, and its samples.
 pub struct Way {
     pub name: &'static str,
     pub addresses: Vec<String>,
-    /// Empty for questions to the rate limit service.
+    /// The request template. It is empty if the load calls the Envoy rate limit service directly.
     pub request: Vec<u8>,
     pub rounds: Vec<Sample>,
 }
@@ -56,7 +56,7 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
     let warm = |nth| cluster.key_on(1, "ample", nth);
     let limit = |key: String| json!({"policy": "ample", "key": key});
     let keyed = json!({"on_lease_expiry": "hold"});
-    // One shard has all keys of the first three, and each key of the last one has a shard of its own.
+    // The routes `one` and `three` have all their keys on one shard. The two keys of `apart` are on different shards.
     for (host, route) in [
         ("plain", json!({"path": "/**", "exempt": true})),
         ("one", json!({"path": "/**", "limits": [limit(warm(0))]})),
@@ -147,7 +147,7 @@ fn way(name: &'static str, addresses: Vec<String>, host: &str, headers: &str) ->
 }
 
 impl Way {
-    /// Each request has a new idempotency key, if it has one.
+    /// Measures one round. If the request template has an idempotency key, each request gets a new one.
     async fn measure(&self, options: &Options, connections: usize, round: u32) -> anyhow::Result<Sample> {
         let requests = (0..connections).map(|n| -> Box<dyn Requests> {
             if self.request.is_empty() {
@@ -181,7 +181,7 @@ fn show(ways: &[Way]) {
     }
 }
 
-/// nginx as a plain proxy, with connections to the API that it keeps.
+/// An nginx process that runs as a plain reverse proxy, with keep-alive connections to the upstream.
 struct Nginx {
     address: String,
     _process: Process,
@@ -189,7 +189,7 @@ struct Nginx {
 }
 
 impl Nginx {
-    /// `None` if it is not installed.
+    /// Starts nginx. Returns `None` if it is not installed.
     async fn start(api: &str) -> anyhow::Result<Option<Nginx>> {
         let Some(program) = find("nginx", &[PathBuf::from("/usr/sbin")]) else { return Ok(None) };
         let home = Home::new()?;

@@ -1,4 +1,4 @@
-//! Envoy before the API, and the questions that it asks the rate limit service, asked without it.
+//! Runs Envoy in front of the upstream, and generates Envoy's gRPC calls to the rate limit service without Envoy.
 
 use std::{fs, io};
 
@@ -16,16 +16,16 @@ use crate::{
     },
 };
 
-/// The limit of this domain never refuses.
+/// The Envoy rate limit domain. Its limit is too high to deny any request.
 pub const DOMAIN: &str = "bench";
 pub const LIMITS: &str =
     "{domain: bench, descriptors: [{key: k, rate_limit: {unit: hour, requests_per_unit: 4000000000}}]}";
 
-/// Envoy asks only about requests with this header.
+/// Envoy calls the rate limit service only for requests with this header.
 pub const LIMITED: &str = "x-limited: x\r\n";
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The kinds of frames: <https://www.rfc-editor.org/rfc/rfc9113#section-6>.
+/// The HTTP/2 frame types: <https://www.rfc-editor.org/rfc/rfc9113#section-6>.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
@@ -42,7 +42,8 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Waits until Envoy passes the request on, which has [`LIMITED`]. `None` if it is not installed.
+    /// Starts Envoy, and waits until it forwards `request`, which has the [`LIMITED_HEADER`]. Returns `None` if Envoy
+    /// is not installed.
     pub async fn start(api: &str, nodes: &[u16], request: &[u8]) -> anyhow::Result<Option<Proxy>> {
         let Some(program) = find("envoy", &[]) else { return Ok(None) };
         let (home, port) = (Home::new()?, free_port());
@@ -59,10 +60,10 @@ impl Proxy {
     }
 }
 
-/// One question after the other on an HTTP/2 connection, each on a stream of its own.
+/// A generator of sequential `ShouldRateLimit` calls on one HTTP/2 connection, each on a new stream.
 pub struct Question {
     request: Vec<u8>,
-    /// Where the second frame begins.
+    /// The offset of the DATA frame in `request`.
     data_at: usize,
     stream: u32,
 }
@@ -70,7 +71,7 @@ pub struct Question {
 impl Question {
     pub fn new() -> Question {
         let head = [
-            // `:method: POST` and `:scheme: http`, by their numbers in the static table.
+            // `:method: POST` and `:scheme: http`, by their indexes in the HPACK static table.
             vec![0x83, 0x86],
             header(":path", "/envoy.service.ratelimit.v3.RateLimitService/ShouldRateLimit"),
             header(":authority", "onceward"),
@@ -89,7 +90,7 @@ impl Question {
 
 impl Requests for Question {
     fn protocol(&self) -> Protocol {
-        // As many bytes as may ever come.
+        // Open the flow-control window as far as possible.
         let window = (i32::MAX as u32 - 65_535).to_be_bytes();
         let greeting = [PREFACE, &frame(SETTINGS, 0, &[]), &frame(WINDOW_UPDATE, 0, &window)].concat();
         Protocol::new(vec![greeting], answer)
@@ -104,12 +105,12 @@ impl Requests for Question {
     }
 }
 
-/// A header that no table has.
+/// Encodes a header as an HPACK literal, without indexing.
 fn header(name: &str, value: &str) -> Vec<u8> {
     [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
 }
 
-/// A field of a message: bytes, text or another message.
+/// Encodes a length-delimited protobuf field: bytes, a string or a nested message.
 fn field(number: u8, value: &[u8]) -> Vec<u8> {
     [&[number << 3 | 2, value.len() as u8], value].concat()
 }
@@ -119,7 +120,7 @@ fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags, 0, 0, 0, 0], payload].concat()
 }
 
-/// The answer ends with its stream. It has the status 200 if the request may pass.
+/// Parses a gRPC response, which ends with its stream. The status is 200 if the request is allowed.
 fn answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let (mut at, mut status) = (0, 500);
     while let Some(head) = bytes.get(at..at + FRAME_HEAD) {
@@ -127,7 +128,7 @@ fn answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
         let Some(payload) = bytes.get(at + FRAME_HEAD..end) else { return Ok(None) };
         match (head[3], head[4]) {
             (SETTINGS, flags) if flags & ACK == 0 => return Ok(Some((200, end))),
-            // Behind the five bytes of gRPC stands the overall code: 1 is OK.
+            // The overall code follows gRPC's five-byte prefix, and 1 means OK.
             (DATA, _) if payload.get(5..7) == Some(&[8, 1]) => status = 200,
             (DATA, _) => status = 429,
             (HEADERS, flags) if flags & END_STREAM != 0 => return Ok(Some((status, end))),

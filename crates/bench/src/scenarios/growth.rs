@@ -1,4 +1,4 @@
-//! The scenario of messages that pile up, and then expire.
+//! The `growth` scenario: messages pile up, and then expire.
 
 use std::{
     cell::{Cell, RefCell},
@@ -26,7 +26,7 @@ use super::{
 use crate::{options::Options, systems::onceward::Target};
 
 const STEPS: u32 = 10;
-/// Longer than any retention.
+/// How many days to move the clocks forward, which is longer than any retention period.
 pub const DAYS_OFF: u64 = 3_700;
 /// The disks count as settled when they have not shrunk for this many times `--seconds`.
 const SETTLED_AFTER: u32 = 10;
@@ -67,7 +67,7 @@ pub async fn growth(target: &mut Target, options: &Options, connections: usize) 
     LocalSet::new().run_until(measuring).await
 }
 
-/// Publishes messages as fast as they are delivered, and returns the cells of a row.
+/// Publishes `count` messages as fast as they are delivered, and returns the cells of a table row.
 pub async fn publish(target: &Target, connections: usize, apps: &Rc<Apps>, board: &Rc<Board>, count: u32) -> String {
     let cluster = target.own().expect("it has one");
     let used =
@@ -123,7 +123,7 @@ async fn expire(cluster: &Cluster, messages: u32, settled_after: Duration) -> (D
     (expired.1, shrunk.1)
 }
 
-/// Returns the cells with the peak memory and the disk space.
+/// Returns the table cells for the peak memory and the disk space.
 pub fn sizes(cluster: &Cluster) -> String {
     format!("{} | {}", most(cluster, peak_resident_bytes) >> 20, disk_mb(cluster))
 }

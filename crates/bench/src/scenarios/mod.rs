@@ -1,5 +1,5 @@
-//! A scenario does something to a cluster of Onceward, such as filling it or killing its nodes. It prints a line for
-//! each result.
+//! Benchmark scenarios. Each does something to an Onceward cluster, such as filling it or killing its nodes, and prints
+//! a line for each result.
 
 mod backlog;
 mod backup;
@@ -78,7 +78,7 @@ pub enum Scenario {
     Edge,
 }
 
-/// Runs each scenario once for each number of connections, on a cluster of its own unless there is one at `--url`.
+/// Runs each scenario once for each connection count. Each run starts its own cluster, unless `--url` names one.
 pub async fn run(scenarios: &[Scenario], options: &Options) -> anyhow::Result<()> {
     for scenario in scenarios {
         for connections in options.connections_or(&[CONNECTIONS]) {

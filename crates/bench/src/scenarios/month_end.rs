@@ -1,4 +1,4 @@
-//! The scenario of a period that ends for all keys at once, and of its export.
+//! The `month-end` scenario: a quota period ends for all keys at once, and is then exported.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,8 @@ use crate::{
 const BATCH: u32 = 100;
 const CALLS_AT_ONCE: usize = 8;
 const TIME_FACTOR: u32 = 24;
-/// A shard closes its keys in their order, and this many of the last ones are on all shards.
+/// How many of the last keys are polled to see that all periods are closed. A shard closes its keys in order, and this
+/// many keys cover all shards.
 const WATCHED_KEYS: u32 = 100;
 
 pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()> {
@@ -35,7 +36,8 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
         report::line(&format!("charged {keys} keys in"), format!("{:.1} s", began.elapsed().as_secs_f64()));
         anyhow::Ok(began.elapsed())
     };
-    // An anchor ends the periods at a time of our choice. The smaller quota tells how long the rest will take.
+    // An anchor makes the periods end at a time that we choose. The time to charge the smaller quota predicts how long
+    // the rest of the setup takes.
     let quiet = WARM_UP * 2 + options.length();
     let rest = charge(quotas[0]).await? * TIME_FACTOR + quiet * 2;
     let end = Timestamp::from_second((Timestamp::now() + rest).as_second())?;
@@ -78,7 +80,7 @@ pub async fn month_end(target: &Target, options: &Options) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Posts an element for each key, in lists that have the name `member`.
+/// Posts one JSON element for each key to `path`, in batches. `member` is the name of the array in the request body.
 async fn in_batches(
     target: &Target,
     (path, member): (&str, &str),

@@ -1,4 +1,4 @@
-//! The scenario of replicas that move under steady load.
+//! The `moves` scenario: replicas move between nodes under a steady load.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! How a hostile account changes the latency of a normal one, compared with a harmless account that calls as often.
+//! The `neighbours` scenario: how a hostile account affects the latency of a normal one, compared with a harmless
+//! account that calls equally often.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,10 +10,10 @@ use tokio::runtime::Builder;
 use super::report;
 use crate::options::Options;
 
-/// Longer than it takes until everything that the hostile account began has ended.
+/// The pause after each attack, long enough for all work that the hostile account started to finish.
 const REST: Duration = Duration::from_secs(6);
 
-/// Latencies of the normal account in µs, and how many of its calls were refused or answered wrong.
+/// The normal account's latencies in µs, and the number of its operations that were refused or had a wrong result.
 struct Felt {
     calls: Histogram<u64>,
     arrivals: Histogram<u64>,
@@ -46,7 +47,7 @@ pub async fn neighbours(options: &Options) {
         "neighbours",
         &format!("a normal account beside a harmless and a hostile one, {turns} turns of {turn:?} each"),
     );
-    // This cluster has tokens and allows few connections, unlike those of the other scenarios.
+    // Unlike the clusters of the other scenarios, this one requires API tokens and allows few connections.
     let cluster = Arc::new(cluster().start().await);
     let normal = Arc::new(Normal::move_in(&cluster).await);
     // The other account has its own thread, so that its work isn't counted as work of the nodes.

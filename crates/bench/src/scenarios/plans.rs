@@ -1,4 +1,5 @@
-//! The scenario of plans, quotas and slots. Its kinds of checks take turns, and each is compared with a plain one.
+//! The `plans` scenario: checks with plans, quotas and slots are measured in turn, and each kind is compared with a
+//! plain check.
 
 use std::time::Instant;
 
@@ -80,7 +81,7 @@ async fn compare(target: &Target, options: &Options, connections: usize, kinds: 
             let requests = (0..connections as u64).map(|n| {
                 let (mut draw, keys) = (Draw::new(turn << 32 | n), options.scenario_keys());
                 let request = check_request(&body.to_string());
-                // The id is the slot that follows its field's name.
+                // The request id goes into the first placeholder after the text `request_id`.
                 let text = String::from_utf8_lossy(&request);
                 let id = text.find("request_id").map(|at| text[..at].matches(KEY_SLOT).count());
                 Drawn::new(Protocol::HTTP, request, move |slots: &mut [u32]| {

@@ -1,4 +1,4 @@
-//! The applications and the publishers of the scenarios with webhooks.
+//! The applications and publishers that the webhook scenarios use.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -17,40 +17,40 @@ use crate::{
     systems::onceward::Target,
 };
 
-/// How many deliveries may be outstanding at the sustained maximum. Messages that are published faster are not
-/// sustained.
+/// The most deliveries that may be outstanding while the sustained rate is measured. Publishing faster would only build
+/// a backlog.
 pub const OUTSTANDING_MAX: usize = 1_000;
-/// The size of a payload without its number.
+/// The size of a payload, not counting its message number.
 pub const PAYLOAD_BYTES: usize = 200;
 /// Nodes close idle connections, so one that was not used for this long is opened again.
 const IDLE_MAX: Duration = Duration::from_secs(20);
 pub const SECRET: &str = "whsec_bench";
 
-/// Which node a message is sent to.
+/// How a publisher chooses the node for a message.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Through {
-    /// The leader of its application's shard, as the clients do.
+    /// The leader of the application's shard, as the client libraries do.
     Leader,
     /// Each node in turn, as a load balancer does.
     AnyNode,
-    /// The gates of each node in turn. The message comes as a webhook from Stripe.
+    /// The gate of each node in turn. The message arrives as a webhook from Stripe.
     AnyGate,
 }
 
-/// The applications that get messages in turn.
+/// The webhook applications that messages are published to, round-robin.
 pub struct Apps {
     run: u64,
     pub count: u32,
     payload: String,
-    /// With this, each message has an event id and an invoice of this size instead.
+    /// If set, each message has an event id and an invoice of this many bytes instead of the default payload.
     pub invoice_bytes: Option<usize>,
-    /// The place of each application's leader among the nodes.
+    /// The index of the node that leads each application's shard.
     pub leaders: Vec<usize>,
 }
 
 /// A publisher's connections, one to each node.
 pub struct Publisher {
-    /// Each with the time of its last use.
+    /// Each connection with the time of its last use.
     connections: Vec<(Connection, Instant)>,
     addresses: Vec<String>,
     through: Through,
@@ -61,7 +61,7 @@ impl Apps {
         format!("bench-{:x}-{}", self.run, turn as u32 % self.count)
     }
 
-    /// Creates the applications, each with this many endpoints.
+    /// Creates `count` applications with `endpoints` endpoints each.
     pub async fn make(target: &Target, count: u32, endpoints: u32, url: &str) -> Apps {
         let payload = noise(1, PAYLOAD_BYTES, b"0123456789abcdefghijklmnopqrstuvwxyz");
         let mut apps = Apps { run: run_id(), count, payload, invoice_bytes: None, leaders: Vec::new() };
@@ -96,7 +96,7 @@ impl Apps {
     }
 }
 
-/// The place of the node that leads the shard of this application.
+/// Returns the index of the node that leads this application's shard.
 async fn leader(target: &Target, app: &str) -> usize {
     for (place, api) in target.apis.iter().enumerate() {
         let answer = api.webhooks_get(&format!("/app/{app}")).await.expect_status(200);
@@ -126,7 +126,7 @@ impl Publisher {
         Publisher { connections, addresses, through }
     }
 
-    /// Returns whether the message was accepted.
+    /// Publishes the next message, and returns whether it was accepted.
     pub async fn publish(&mut self, apps: &Apps, board: &Board) -> bool {
         let number = board.publish();
         let place = match self.through {
@@ -146,13 +146,14 @@ impl Publisher {
     }
 }
 
-/// Changes something, without which there is nothing to measure.
+/// Sends a setup request to the webhooks API, and panics if it fails.
 pub async fn call(target: &Target, method: Method, path: &str, body: &Value) {
     let answer = target.client.request(method, &format!("/api/v1{path}"), Some(body)).await;
     answer.and_then(|answer| answer.expect(&[200, 201, 202])).unwrap_or_else(|error| panic!("{path}: {error}"));
 }
 
-/// Waits until nothing is outstanding, or until it gets no less. New messages may come and go meanwhile.
+/// Waits until no delivery is outstanding, or until their number stops falling. New messages may be published and
+/// delivered meanwhile.
 pub async fn drain(board: &Board) {
     const SILENCE_MAX: Duration = Duration::from_secs(10);
     while board.outstanding() > 0 {

@@ -1,4 +1,4 @@
-//! What a receipt costs, beside the same app with a plain table of keys.
+//! The `receipts` scenario: the cost of a receipt, compared with the same app using a plain table of idempotency keys.
 
 use std::path::Path;
 

@@ -1,5 +1,5 @@
-//! Receivers of webhooks that do as little as possible. One notes when the first byte of each delivery arrives and
-//! answers 200. The other accepts connections and never answers.
+//! Minimal webhook receivers. One records when the first byte of each delivery arrives, and responds with 200. The
+//! other accepts connections and never responds.
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,31 +21,31 @@ pub const NUMBER_MARK: &str = "{\"number\":\"";
 const NUMBER_DIGITS: usize = 9;
 const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 
-/// What the publishers and the receiver know about the messages between them.
+/// Tracks each message from its publish to its deliveries. The publishers and the receiver share it.
 pub struct Board {
-    /// By number.
+    /// All published messages, indexed by message number.
     published: RefCell<Vec<Published>>,
     /// How many endpoints get each message.
     copies: u32,
     outstanding: Cell<usize>,
-    /// The time from the start of the publish to the first byte of the delivery, while it is measured.
+    /// The time from the start of the publish to the first byte of the delivery, for the measured messages.
     latency_us: RefCell<Histogram<u64>>,
     /// The number of the first message that is measured.
     measured_from: Cell<Option<usize>>,
     delivered: Cell<u64>,
     repeated: Cell<u64>,
-    /// Wakes a publisher that waits for room.
+    /// Wakes a publisher that is waiting for the number of outstanding deliveries to fall.
     progress: Notify,
 }
 
 struct Published {
     at: Instant,
-    /// A bit for each endpoint that has not received it.
+    /// A bit for each endpoint that has not received the message yet.
     missing: u32,
 }
 
 impl Board {
-    /// For messages that go to this many endpoints each, at most 32.
+    /// Creates a tracker for messages that each go to `copies` endpoints, at most 32.
     pub fn new(copies: u32) -> Board {
         assert!((1..=u32::BITS).contains(&copies), "{copies} endpoints");
         Board {
@@ -60,7 +60,7 @@ impl Board {
         }
     }
 
-    /// Returns the number of a message whose publish begins now.
+    /// Records the start of a publish, and returns the new message's number.
     pub fn publish(&self) -> usize {
         let mut published = self.published.borrow_mut();
         published.push(Published { at: Instant::now(), missing: u32::MAX >> (u32::BITS - self.copies) });
@@ -68,7 +68,7 @@ impl Board {
         published.len() - 1
     }
 
-    /// The publish was refused, so this message will not arrive.
+    /// Stops expecting a message whose publish was refused.
     pub fn withdraw(&self, number: usize) {
         let missing = std::mem::take(&mut self.published.borrow_mut()[number].missing);
         self.outstanding.set(self.outstanding.get() - missing.count_ones() as usize);
@@ -88,12 +88,12 @@ impl Board {
         self.repeated.get()
     }
 
-    /// Waits until another message is delivered. Each delivery ends one wait.
+    /// Waits until another message is delivered. Each delivery wakes one waiter.
     pub async fn progress(&self) {
         self.progress.notified().await;
     }
 
-    /// Ends all waits.
+    /// Wakes all tasks that wait in [`Self::progress`].
     pub fn wake_all(&self) {
         self.progress.notify_waiters();
     }
@@ -102,7 +102,7 @@ impl Board {
         self.measured_from.set(measuring.then(|| self.published.borrow().len()));
     }
 
-    /// Returns what was measured so far, and starts again from zero.
+    /// Returns the latencies measured so far, and resets the histogram.
     pub fn take_latency_us(&self) -> Histogram<u64> {
         let mut latency_us = self.latency_us.borrow_mut();
         let taken = latency_us.clone();
@@ -127,7 +127,8 @@ impl Board {
     }
 }
 
-/// Listens on loopback within the current `LocalSet`, and returns its URL. Endpoints add their number to it.
+/// Starts a receiver on loopback in the current `LocalSet`, and returns its URL. Each endpoint appends its number to
+/// that URL.
 pub async fn listen(board: Rc<Board>) -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/", listener.local_addr()?);
@@ -143,7 +144,7 @@ pub async fn listen(board: Rc<Board>) -> io::Result<String> {
     Ok(url)
 }
 
-/// Accepts connections and never answers.
+/// Starts a receiver that accepts connections and never responds, and returns its URL.
 pub async fn listen_dead() -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("http://{}/", listener.local_addr()?);
@@ -182,7 +183,7 @@ async fn receive(mut stream: TcpStream, board: &Board) -> io::Result<()> {
     }
 }
 
-/// The length of the head and the body, once the head has arrived.
+/// Returns the total length of a request's head and body, once the head has arrived.
 fn request_length(bytes: &[u8]) -> io::Result<Option<usize>> {
     let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") else { return Ok(None) };
     let text = std::str::from_utf8(&bytes[..end]).map_err(io::Error::other)?;
@@ -194,7 +195,7 @@ fn request_length(bytes: &[u8]) -> io::Result<Option<usize>> {
     length.map(|length| Some(end + 4 + length)).ok_or_else(|| io::Error::other("a delivery without a length"))
 }
 
-/// The numbers of the endpoint and of the message.
+/// Extracts the endpoint number and the message number from a delivery.
 fn numbers(request: &[u8]) -> Option<(u32, usize)> {
     let path = request.strip_prefix(b"POST /")?.split(|byte| *byte == b' ').next()?;
     let mark = NUMBER_MARK.as_bytes();

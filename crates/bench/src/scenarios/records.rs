@@ -1,4 +1,4 @@
-//! The scenario of many idempotency records that expire at once.
+//! The `records` scenario: many idempotency records are created, and then expire at once.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use crate::{
     usage::{Spent, resident_mib},
 };
 
-/// The bytes of live rows over all nodes, without the log.
+/// Returns the size of the live rows on all nodes together, without the log.
 pub async fn live_bytes(target: &Target) -> f64 {
     let mut sum = 0.0;
     for api in &target.apis {
@@ -34,7 +34,7 @@ pub async fn records(target: &Target, options: &Options) {
     let before = live_bytes(target).await;
     report::resident(resident_mib(target));
     let (run, began) = (Run::new(options), Instant::now());
-    // Longer than it takes to create them, so that all records exist before the first one expires.
+    // The lifetime is longer than creating the records takes, so that all exist before the first one expires.
     let lifetime = Duration::from_secs(60) + Duration::from_micros(250) * count;
     make(&target.addresses, run, count, move |_| {
         format!(",\"ttl_ms\":{}", (lifetime.saturating_sub(began.elapsed())).as_millis().max(1_000))
@@ -60,7 +60,8 @@ pub async fn records(target: &Target, options: &Options) {
     report::resident(resident_mib(target));
 }
 
-/// Measures checks while `meanwhile` runs. They come from a few connections, far below what the cluster can do.
+/// Measures a light load of checks while `meanwhile` runs. It uses few connections, and stays far below the cluster's
+/// capacity.
 pub async fn light_checks(
     target: &Target,
     options: &Options,

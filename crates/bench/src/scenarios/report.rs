@@ -1,4 +1,4 @@
-//! How results are printed: a heading for each scenario, and a line for each result.
+//! Prints the results of scenarios: a heading for each scenario, and a line for each result.
 
 use hdrhistogram::Histogram;
 
@@ -19,7 +19,7 @@ pub fn resident(mib: Option<Vec<u64>>) {
     }
 }
 
-/// `what` is the name of one operation.
+/// Prints the throughput, latency, statuses and cost of a load. `what` is the name of one operation, such as "check".
 pub fn load(what: &str, measured: &Measured, spent: &Spent) {
     let operations = measured.decided();
     line(&format!("{what}s/s"), format!("{:.0}", operations.max(1) as f64 / spent.elapsed.as_secs_f64()));
@@ -33,7 +33,7 @@ pub fn latency(what: &str, latency_us: &Histogram<u64>) {
     line(what, format!("{:.1} / {:.1} / {:.1}", milliseconds(0.5), milliseconds(0.99), milliseconds(1.0)));
 }
 
-/// The cost of these operations.
+/// Prints the fsyncs, log entries, log bytes and CPU time per operation.
 pub fn spent(what: &str, operations: u64, spent: &Spent) {
     let operations = operations.max(1) as f64;
     line(&format!("fsyncs a {what}, all nodes"), format!("{:.4}", spent.fsyncs / operations));

@@ -1,4 +1,4 @@
-//! The scenario of one node whose disk becomes slow.
+//! The `slow-disk` scenario: the disk of one node becomes slow.
 
 use std::{
     fs,
@@ -54,7 +54,8 @@ pub async fn slow_disk(options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Begins each key when it is due, however long the others take. A call without an answer has the status 0.
+/// Begins new keys at a fixed rate, without waiting for earlier calls. A call that gets no response is counted as
+/// status 0.
 async fn begin_keys(api: Api, options: &Options) -> Measured {
     let (run, mut ticks, mut calls) =
         (Run::new(options), interval(Duration::from_secs(1) / RATE_PER_S), JoinSet::new());

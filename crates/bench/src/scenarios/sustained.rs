@@ -1,4 +1,4 @@
-//! The scenario of idempotency keys that come at full speed for much longer than they live.
+//! The `sustained` scenario: idempotency keys are created at full speed for much longer than their TTL.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! The scenarios of webhooks.
+//! The webhook scenarios.
 
 use std::{
     cell::Cell,
@@ -31,10 +31,10 @@ use crate::{
     usage::resident_mib,
 };
 
-/// Messages a second, and their way.
+/// The steady loads to measure: messages per second, and how they are routed.
 const STEADY: [(u32, Through); 3] = [(40, Through::Leader), (200, Through::Leader), (40, Through::AnyNode)];
 const DAY: Duration = Duration::from_secs(86_400);
-/// How many endpoints a message goes to if it goes to several.
+/// The number of endpoints that each message goes to in the fan-out measurements.
 const COPIES: u32 = 10;
 
 pub async fn webhooks(target: &Target, options: &Options, connections: usize) {
@@ -61,7 +61,8 @@ pub async fn webhooks(target: &Target, options: &Options, connections: usize) {
         .await;
 }
 
-/// Both kinds go to each node in turn, because a provider doesn't know the leaders.
+/// Compares webhooks received by gates with published messages. Both go to each node in turn, because a provider
+/// doesn't know the leaders.
 pub async fn received(target: &Target, options: &Options, connections: usize) -> anyhow::Result<()> {
     target.own().context("it needs a cluster of its own, without --url")?;
     report::heading("webhooks-received", &format!("{} endpoints and as many inboxes", options.endpoints));
@@ -93,8 +94,8 @@ pub async fn received(target: &Target, options: &Options, connections: usize) ->
     LocalSet::new().run_until(measuring).await
 }
 
-/// Publishes messages at a steady rate, however long the answers take. After warming up, it measures them while
-/// `meanwhile` runs. Returns their latency in µs.
+/// Publishes messages at a steady rate, however long the responses take. After a warm-up, it measures them while
+/// `meanwhile` runs. Returns their delivery latency in µs.
 async fn at_rate(
     target: &Target,
     apps: &Rc<Apps>,
@@ -136,7 +137,7 @@ async fn at_rate(
     board.take_latency_us()
 }
 
-/// Publishes as many messages as are delivered, and no more. Returns how many that are in a second.
+/// Publishes messages as fast as they are delivered, and no faster. Returns the deliveries per second.
 async fn sustained(
     target: &Target,
     options: &Options,
@@ -203,7 +204,8 @@ pub async fn pending(target: &Target, options: &Options, connections: usize) {
         .await;
 }
 
-/// A job sends what came while an endpoint was disabled, while new messages are published to it and to others.
+/// Measures a job that redelivers the messages that a disabled endpoint missed, while new messages are published to it
+/// and to other endpoints.
 pub async fn replay(target: &Target, options: &Options, connections: usize) {
     const LIVE_PER_S: u32 = 40;
     const SAME_PER_S: u32 = 7;
@@ -225,7 +227,8 @@ pub async fn replay(target: &Target, options: &Options, connections: usize) {
             call(target, Method::PATCH, &endpoint, &json!({ "disabled": false })).await;
             report::resident(resident_mib(target));
             let _expiring = let_keys_expire(target, &late, options.expiring).await;
-            // The disks are still busy with what was published. Beside that, the replay would look harmless.
+            // Wait until the disks are no longer busy with the published messages. Otherwise the baseline would be
+            // slow, and the replay would look harmless.
             tokio::time::sleep(SETTLE).await;
             let before_us = at_rate(target, &apps, &live, LIVE_PER_S, Through::Leader, wait(options.length())).await;
 
@@ -255,7 +258,8 @@ pub async fn replay(target: &Target, options: &Options, connections: usize) {
         .await;
 }
 
-/// Begins short-lived idempotency keys in the account of the first application, until the tasks are dropped.
+/// Keeps beginning short-lived idempotency keys in the first application's account, until the returned tasks are
+/// dropped.
 async fn let_keys_expire(target: &Target, apps: &Apps, per_s: u32) -> JoinSet<()> {
     let (mut tasks, callers) = (JoinSet::new(), per_s.min(32));
     for caller in 0..callers {

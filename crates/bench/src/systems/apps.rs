@@ -1,8 +1,8 @@
-//! The apps of `crates/bench/apps` do nothing but limit each user or store each response, so they show what such
-//! middleware costs an application.
+//! Runs the sample apps in `crates/bench/apps`. They only rate-limit each user or store each response, so they show
+//! what such middleware costs an application.
 //!
-//! Each is one worker process. Its environment has `LIMITER` (`onceward`, `keys`, `redis` or `none`), the limiter's
-//! `ADDRESSES` with commas between them, and the `RATE`.
+//! Each app is one worker process. It is configured by the environment variables `LIMITER` (`onceward`, `keys`, `redis`
+//! or `none`), `ADDRESSES` (the limiter's, separated by commas) and `RATE`.
 
 use std::{cell::OnceCell, path::Path, process::Command, rc::Rc};
 
@@ -22,7 +22,7 @@ use crate::{
 
 pub const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/apps");
 const PYTHON_CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../clients/python/src");
-/// No user reaches it. The Express app takes the period to be a minute.
+/// A rate that no user reaches. The Express app assumes that the period is a minute.
 const RATE: &str = "1000000/minute";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -35,9 +35,9 @@ pub enum Framework {
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Limiter {
-    /// The middleware of this checkout, with its default options.
+    /// Onceward's rate-limit middleware from this checkout, with its default options.
     Onceward,
-    /// Its middleware for idempotency keys instead.
+    /// Onceward's idempotency middleware.
     Keys,
     /// The framework's [usual library](Framework::usual_library).
     Redis,
@@ -63,7 +63,7 @@ impl Framework {
         let mut server;
         match self {
             Framework::Fastapi => {
-                // uvicorn takes uvloop and httptools because they are installed.
+                // uvicorn uses uvloop and httptools automatically, because they are installed.
                 server = python()?;
                 server.args(["uvicorn", "fastapi_app:app", "--host", "127.0.0.1", "--port", port]);
                 server.args(["--workers", "1", "--no-access-log"]);
@@ -103,12 +103,12 @@ pub fn installed(language: &str) -> anyhow::Result<String> {
     Ok(std::path::absolute(path)?.display().to_string())
 }
 
-/// An app that runs, until it is dropped.
+/// A running sample app, which is stopped when dropped.
 pub struct App {
     pub framework: Framework,
     pub address: String,
     pub limiter: Limiter,
-    /// The first wrong answer, also if it came while the app warmed up.
+    /// The first unexpected response, including during the warm-up.
     wrong: Rc<OnceCell<String>>,
     process: Process,
     _home: Home,
@@ -134,7 +134,7 @@ impl App {
         self.process.pid()
     }
 
-    /// What each connection sends: requests of users that are drawn evenly.
+    /// Returns a generator for each connection, which sends requests of uniformly random users.
     pub fn requests(&self, keys: &Keys, connections: usize) -> Vec<Box<dyn Requests>> {
         let (first, count) = (keys.first, keys.count);
         let connection = |mut draw: Draw| -> Box<dyn Requests> {
@@ -144,7 +144,8 @@ impl App {
         (1..=connections as u64).map(Draw::new).map(connection).collect()
     }
 
-    /// What each connection sends instead: requests with new idempotency keys, of a thousand users in turn.
+    /// Returns a generator for each connection, which sends requests with new idempotency keys for a thousand users in
+    /// turn.
     pub fn requests_with_keys(&self, keys: &Keys, connections: usize) -> Vec<Box<dyn Requests>> {
         let key = format!("idempotency-key: {:x}-{KEY_SLOT}", keys.run.id);
         let request =
@@ -177,7 +178,7 @@ fn request() -> Vec<u8> {
     format!("GET / HTTP/1.1\r\nhost: localhost\r\nx-user: {KEY_SLOT}\r\n\r\n").into_bytes()
 }
 
-/// Keeps the first wrong answer to these requests.
+/// A wrapper around a request generator that records the first unexpected response.
 struct Judged<R> {
     requests: R,
     limiter: Limiter,

@@ -1,4 +1,4 @@
-//! This module lists the systems that are compared, and starts them.
+//! The systems that the benchmark compares, and how to start them.
 
 pub mod apps;
 pub mod nothing;
@@ -58,12 +58,12 @@ impl System {
         }
     }
 
-    /// Whether it is a build of Onceward with its default settings.
+    /// Returns whether this is a build of Onceward with its default settings.
     pub fn is_build(self) -> bool {
         matches!(self, System::Onceward | System::OncewardOther)
     }
 
-    /// Says how to install it if it is missing.
+    /// Returns whether the system is installed. If it isn't, prints how to install it.
     pub fn is_installed(self) -> bool {
         let missing = match self {
             System::Onceward | System::OncewardOther | System::OncewardLogged | System::Nothing => None,
@@ -77,7 +77,7 @@ impl System {
         missing.is_none()
     }
 
-    /// The name and version of what others made.
+    /// Returns the name and version of a third-party system, and `None` for our own.
     pub fn version(self) -> Option<String> {
         let (name, program) = match self {
             System::Onceward | System::OncewardOther | System::OncewardLogged | System::Nothing => return None,

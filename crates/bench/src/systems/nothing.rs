@@ -1,4 +1,5 @@
-//! The ceiling: an HTTP server that reads a check and answers as Onceward does, without deciding anything.
+//! A no-op HTTP server that reads a check and responds like Onceward, without deciding anything. It shows the upper
+//! bound for throughput.
 
 use std::{net::Ipv4Addr, path::Path};
 
@@ -22,7 +23,7 @@ use crate::{
 const ALLOWED: &str = r#"{"allowed":true,"results":[{"policy":"bench-ample","key":"k000000000","allowed":true,"limit":1000000,"remaining":999999,"retry_after_ms":0,"reset_after_ms":1,"degraded":null}]}"#;
 const DENIED: &str = r#"{"allowed":false,"results":[{"policy":"bench-scarce","key":"k000000000","allowed":false,"limit":10,"remaining":0,"retry_after_ms":3153600000,"reset_after_ms":31536000000,"degraded":null}]}"#;
 
-/// Serves on loopback until the process ends, with a thread for every core.
+/// Serves on loopback until the process exits, with a thread for each core.
 pub fn serve(port: u16) -> anyhow::Result<()> {
     let answer = |status: StatusCode, body: &'static str| {
         post(move |_request: Bytes| async move { (status, [(CONTENT_TYPE, "application/json")], body) })
@@ -52,7 +53,7 @@ pub async fn start() -> anyhow::Result<Nothing> {
     let home = Home::new()?;
     let port = free_port().to_string();
     let address = format!("127.0.0.1:{port}");
-    // This program under its own name, whatever it is called.
+    // Run this same executable again, whatever its file name is.
     let mut server = home.command(Path::new("/proc/self/exe"));
     server.args(["--serve-nothing", &port]);
     let mut process = home.start("nothing", &mut server, Signal::TERM)?;

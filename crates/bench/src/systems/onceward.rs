@@ -1,4 +1,5 @@
-//! Onceward itself: a cluster that is started here, whose processes can be examined, or one at given URLs.
+//! Onceward as a system under test: either a cluster started here, whose processes can be inspected, or one at the
+//! given URLs.
 
 use std::{
     cell::Cell,
@@ -30,15 +31,15 @@ use crate::{
 };
 
 const KEY_BATCH: &str = "/v1/idempotency-batch";
-/// So many logged checks outnumber all else that an idle shard logs meanwhile.
+/// The number of probe checks. Their log entries outnumber everything else that an idle shard logs meanwhile.
 const PROBES: usize = 32;
-/// An election takes far less.
+/// How long to wait for every shard to have a leader. An election takes far less.
 const LEADERLESS_MAX: Duration = Duration::from_secs(60);
 
 pub struct Target {
-    /// For what the measurements need. The load itself must cost less than a library.
+    /// The client for setup calls. The load itself doesn't use it, because it must be cheaper than a client library.
     pub client: Onceward,
-    /// For what is read of each node.
+    /// A client for each node, to read its status and metrics.
     pub apis: Vec<Api>,
     /// `host:port` of every node.
     pub addresses: Vec<String>,
@@ -50,15 +51,15 @@ pub struct Target {
     is_logged: bool,
 }
 
-/// How a cluster differs from this build with its usual policies.
+/// How a cluster differs from this build with the default policies.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Variant<'a> {
     Usual,
-    /// No check is answered from memory.
+    /// Escrow is off, so no check is answered from memory.
     Logged,
-    /// The nodes also listen for requests to gates.
+    /// The nodes also run a listener for gates.
     WithGates,
-    /// The nodes run this program.
+    /// The nodes run this executable instead of the current build.
     Other(&'a Path),
 }
 
@@ -79,7 +80,7 @@ impl Target {
         }
         let is_logged = variant == Variant::Logged;
         for limit in [USUAL, SECOND, AMPLE, SCARCE, ENDLESS] {
-            // What is not decided exactly would not be comparable.
+            // Fail closed, because degraded decisions would make the systems incomparable.
             let policy = json!({
                 "rate": format!("{}/{}s", limit.tokens, limit.period_s), "burst": limit.burst,
                 "on_unavailable": "deny", "timeout_ms": 2000, "escrow": if is_logged { "off" } else { "auto" },
@@ -106,7 +107,7 @@ impl Target {
         })
     }
 
-    /// The cluster, if it was started here.
+    /// Returns the cluster if the benchmark started it, and `None` for a cluster at `--url`.
     pub fn own(&self) -> Option<&Cluster> {
         self.own.as_ref()
     }
@@ -115,7 +116,7 @@ impl Target {
         self.own.as_mut()
     }
 
-    /// Returns the leader of each data shard, as an index of [`Target::addresses`].
+    /// Returns the leader of each data shard, as an index into [`TargetCluster::addresses`].
     pub async fn leaders(&self) -> anyhow::Result<Vec<usize>> {
         let deadline = Instant::now() + LEADERLESS_MAX;
         loop {
@@ -153,8 +154,8 @@ pub fn builder(options: &Options, variant: Variant<'_>) -> Builder {
     builder
 }
 
-/// Finds out how a build places buckets, which the API doesn't tell. It checks keys that one placement puts on shard 1
-/// and the other on shard 2, and looks which of the two logs grows.
+/// Detects how a build assigns buckets to shards, which the API doesn't report. It checks keys that one placement puts
+/// on shard 1 and the other on shard 2, and sees which of the two logs grows.
 async fn observe_placement(api: &Api, data_shards: u16) -> anyhow::Result<Placement> {
     let lead_of_first = async || {
         let shards = api.cluster().await.shards;
@@ -174,7 +175,7 @@ async fn observe_placement(api: &Api, data_shards: u16) -> anyhow::Result<Placem
     Ok(if gained > 0 { Placement::Key } else { Placement::PolicyAndKey })
 }
 
-/// The body of a check that takes a token from each of these buckets.
+/// Builds the body of a check that takes a token from each of these buckets.
 pub fn check_body<'a>(buckets: impl IntoIterator<Item = (&'a Limit, impl AsRef<str>)>) -> String {
     let items =
         buckets.into_iter().map(|(limit, key)| format!(r#"{{"policy":"{}","key":"{}"}}"#, limit.name, key.as_ref()));
@@ -186,7 +187,7 @@ fn batch(limit: &Limit) -> Vec<u8> {
     post("/v1/limits/batch", &format!(r#"{{"requests":[{requests}]}}"#))
 }
 
-/// Each line of the answer has the status of one check. A check without such a line counts as failed.
+/// Reads the status of each check from the lines of a batch response. A check without a line counts as failed.
 fn batch_statuses(status: u16, answer: &[u8], statuses: &mut Vec<u16>) {
     if status == 200 {
         let body = body(answer);
@@ -200,7 +201,8 @@ struct PairBatches {
     run: Run,
     numbers: Rc<Cell<u32>>,
     records: Vec<Record>,
-    /// It is set while the records are begun. One that failed has 0, so its completion fails too.
+    /// The fencing tokens of the current batch, set between its `begin` and its `complete`. A failed `begin` has 0, so
+    /// its completion fails too.
     tokens: Option<[u64; BATCH]>,
     request: Vec<u8>,
 }

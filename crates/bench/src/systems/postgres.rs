@@ -1,6 +1,6 @@
-//! PostgreSQL as people use it for both: a row for each bucket and each idempotency key, one statement a request.
-//! Alone, or with two standbys, one of which must have a commit on its disk before it is answered: as Onceward, two of
-//! three.
+//! PostgreSQL as it is commonly used for rate limits and idempotency keys: a row for each bucket and each key, and one
+//! statement per request. It runs alone, or with two standbys. Then a commit must be on one standby's disk before it
+//! returns, which is two of three as in Onceward.
 
 use std::{cell::Cell, path::PathBuf, process::Command, rc::Rc};
 
@@ -21,7 +21,7 @@ use crate::{
     usage::Meter,
 };
 
-/// Room on a page lets an update leave the index as it is.
+/// The schema. The low fill factor leaves free space on each page, so that an update needn't touch the index.
 const TABLES: &str = "
 CREATE TABLE buckets (key text PRIMARY KEY, full_at timestamptz NOT NULL) WITH (fillfactor = 50);
 CREATE TABLE records (account text, key text, fingerprint text NOT NULL, token bigint NOT NULL, lease_until timestamptz
@@ -29,7 +29,7 @@ CREATE TABLE records (account text, key text, fingerprint text NOT NULL, token b
     PRIMARY KEY (account, key)) WITH (fillfactor = 50);
 CREATE INDEX for_expiry ON records (created_at);";
 
-/// Returns a row if the caller has the key now.
+/// Begins a key. It returns a row if the caller has acquired the key.
 const BEGIN: &str = "
 INSERT INTO records AS r (account, key, fingerprint, token, lease_until) VALUES ($1, $2, $3, 1, now() + '30 s')
 ON CONFLICT (account, key) DO UPDATE SET token = r.token + 1, lease_until = excluded.lease_until
@@ -39,7 +39,7 @@ const COMPLETE: &str = "
 UPDATE records SET response = $4, completed_at = now()
 WHERE account = $1 AND key = $2 AND token = $3 AND completed_at IS NULL";
 
-/// The same for many keys. Each parameter has one value per line.
+/// Like [`BEGIN`], but for many keys. Each parameter has one value per line.
 const BEGIN_MANY: &str = "
 INSERT INTO records AS r (account, key, fingerprint, token, lease_until) SELECT *, 1, now() + '30 s'
 FROM unnest(string_to_array($1, E'\\n'), string_to_array($2, E'\\n'), string_to_array($3, E'\\n'))
@@ -52,8 +52,8 @@ FROM unnest(string_to_array($1, E'\\n'), string_to_array($2, E'\\n'), string_to_
     AS given (account, key, response)
 WHERE r.account = given.account AND r.key = given.key AND token = 1 AND completed_at IS NULL";
 
-/// Takes a token and returns a row, or returns none. A bucket is the time at which it will be full again. What is
-/// denied at the first look writes and locks nothing.
+/// Returns a statement that takes a token and returns a row, or returns no row if the check is denied. A bucket is
+/// stored as the time at which it will be full again. A check that the initial read denies writes and locks nothing.
 fn token_bucket(limit: &Limit) -> String {
     let interval = format!("interval '{} us'", limit.interval_us());
     let enough = format!("full_at <= now() + {interval} * {}", limit.burst - 1);
@@ -125,8 +125,8 @@ async fn start(standbys: usize) -> anyhow::Result<Postgres> {
     Ok(Postgres { address, processes, _home: home })
 }
 
-/// Settings beyond the defaults: connections for everybody, memory for a million rows, no checkpoint while we measure,
-/// and the faster compression.
+/// Builds the server command. Its settings allow enough connections, cache a million rows, avoid checkpoints during a
+/// measurement, and use the faster compression.
 fn server(home: &Home, program: &std::path::Path, data: &str, port: &str) -> Command {
     let mut server = home.command(program);
     server.args(["-D", data, "-p", port, "-h", "127.0.0.1", "-k", ""]);
@@ -172,7 +172,7 @@ impl Running for Postgres {
     }
 }
 
-/// Begins a key, completes it, takes the next.
+/// A request generator that begins a key, completes it, and moves on to the next key.
 struct Pairs {
     run: Run,
     numbers: Rc<Cell<u32>>,
@@ -216,7 +216,7 @@ struct PairBatches {
 
 impl Requests for PairBatches {
     fn protocol(&self) -> Protocol {
-        // The plan is made while the table is empty, and must still use the index when it has grown.
+        // The query plan is made while the table is empty, and must still use the index when the table has grown.
         let mut protocol = protocol(&[("begin", BEGIN_MANY), ("complete", COMPLETE_MANY)]);
         protocol
             .greeting

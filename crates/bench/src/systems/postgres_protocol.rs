@@ -1,5 +1,5 @@
-//! The protocol of PostgreSQL (version 3), as far as statements go that were prepared when the connection began. One
-//! request is one transaction.
+//! A minimal implementation of PostgreSQL's wire protocol (version 3), for statements that are prepared when the
+//! connection opens. Each request is one transaction.
 //!
 //! <https://www.postgresql.org/docs/current/protocol-message-formats.html>
 
@@ -10,10 +10,10 @@ use crate::connection::Protocol;
 /// Version 3.0.
 const VERSION: i32 = 3 << 16;
 
-/// Connects as `postgres`, who needs no password, and prepares the statements under their names.
+/// Returns a protocol that connects as `postgres` without a password, and prepares the statements under their names.
 pub fn protocol(statements: &[(&str, &str)]) -> Protocol {
     let parameters = b"user\0postgres\0database\0postgres\0\0";
-    // The first message has no kind.
+    // The startup message has no type byte.
     let startup = message(b' ', &[&VERSION.to_be_bytes(), parameters]).split_off(1);
     let prepare = |(name, sql): &(&str, &str)| {
         let types = 0_i16.to_be_bytes();
@@ -23,12 +23,12 @@ pub fn protocol(statements: &[(&str, &str)]) -> Protocol {
     Protocol::new(greeting, status_and_length)
 }
 
-/// Runs statements as they are, without parameters.
+/// Encodes a simple query, which has no parameters.
 pub fn query(sql: &str) -> Vec<u8> {
     message(b'Q', &[sql.as_bytes(), b"\0"])
 }
 
-/// Runs a prepared statement; parameters and results are text.
+/// Encodes the execution of a prepared statement. Parameters and results use the text format.
 pub fn execute(statement: &str, parameters: &[&str]) -> Vec<u8> {
     let mut values = (parameters.len() as i16).to_be_bytes().to_vec();
     for value in parameters {
@@ -51,7 +51,8 @@ fn message(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     [&[kind][..], &length, &body].concat()
 }
 
-/// An error is 500, a statement that found or changed no row 429, all else 200.
+/// Parses a response and maps it to an HTTP status: 500 for an error, 429 if no row was found or changed, and otherwise
+/// 200.
 fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let (mut status, mut rest) = (200, bytes);
     while let Some((&[kind, a, b, c, d], after)) = rest.split_first_chunk::<5>() {

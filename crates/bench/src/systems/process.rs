@@ -1,5 +1,5 @@
-//! Servers of others as processes of ours: found where their packages put them, listening on loopback alone, keeping
-//! everything in a temporary directory, and gone with it when dropped.
+//! Runs third-party servers as child processes. They are found where their packages install them, listen only on
+//! loopback, and keep their files in a temporary directory. Both are cleaned up on drop.
 
 use std::{
     fs::{self, File},
@@ -15,14 +15,15 @@ use tempfile::TempDir;
 
 use crate::connection::{Connection, Protocol};
 
-/// Generous: a standby copies its primary first, and the machine may be busy.
+/// How long to wait for a server to be ready. It is generous, because a standby first copies its primary and the
+/// machine may be busy.
 const READY_MAX: Duration = Duration::from_secs(60);
-/// A process that was asked to end and still runs after this is killed.
+/// A process that is still running this long after the stop signal is killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// The end of a log that tells why its process failed.
+/// How many of the last log lines are shown when a process fails.
 const LOG_LINES_SHOWN: usize = 10;
 
-/// A program in one of `more` directories, on the path, or where cargo installs.
+/// Looks for a program in the directories `more`, then on the `PATH`, then in cargo's `bin` directory.
 pub fn find(program: &str, more: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let cargo = std::env::var_os("CARGO_HOME").map(PathBuf::from);
@@ -32,7 +33,7 @@ pub fn find(program: &str, more: &[PathBuf]) -> Option<PathBuf> {
     directories.map(|directory| directory.join(program)).find(|file| file.is_file())
 }
 
-/// What a program tells of itself.
+/// Returns the version number that a program prints for `--version`.
 pub fn version(program: &Path) -> Option<String> {
     let output = Command::new(program).arg("--version").output().ok()?;
     version_in(&String::from_utf8_lossy(&output.stdout)).map(str::to_owned)
@@ -43,10 +44,10 @@ fn version_in(text: &str) -> Option<&str> {
     numbers.into_iter().find(|number| number.contains('.'))
 }
 
-/// Where a system keeps everything.
+/// The temporary directory in which a system under test keeps its files and runs its processes.
 pub struct Home {
     dir: TempDir,
-    /// User and group of the processes, where it is not ours.
+    /// The uid and gid to run the processes as, if they differ from ours.
     owner: Option<(u32, u32)>,
 }
 
@@ -56,7 +57,7 @@ impl Home {
         Ok(Home { dir, owner: None })
     }
 
-    /// For programs that refuse to run as root: then they run as `user`.
+    /// Creates a directory for programs that refuse to run as root. If we are root, they run as `user`.
     pub fn of_user(user: &str) -> anyhow::Result<Home> {
         let mut home = Home::new()?;
         if getuid().is_root() {
@@ -81,14 +82,14 @@ impl Home {
         command
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion, and returns an error if it fails.
     pub fn run(&self, command: &mut Command) -> anyhow::Result<()> {
         let output = command.output().with_context(|| format!("{command:?}"))?;
         ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 
-    /// Starts a server whose log is the file of this name. `stop`: the signal at which it ends at once.
+    /// Starts a server that logs to `<name>.log`. `stop` is the signal that makes it exit at once.
     pub fn start(&self, name: &str, command: &mut Command, stop: Signal) -> anyhow::Result<Process> {
         let log = self.path(&format!("{name}.log"));
         let out = File::create(&log)?;
@@ -98,13 +99,13 @@ impl Home {
     }
 }
 
-/// From a line of `/etc/passwd`.
+/// Looks up a user's uid and gid in the text of `/etc/passwd`.
 fn user_and_group(passwd: &str, user: &str) -> Option<(u32, u32)> {
     let mut fields = passwd.lines().map(|line| line.split(':')).find(|fields| fields.clone().next() == Some(user))?;
     Some((fields.nth(2)?.parse().ok()?, fields.next()?.parse().ok()?))
 }
 
-/// Is stopped when dropped.
+/// A child process that is stopped when dropped.
 pub struct Process {
     child: Child,
     log: PathBuf,
@@ -151,14 +152,14 @@ impl Drop for Process {
                 let _ = self.child.wait();
                 return;
             }
-            // Again and again: one that has only just started may not have heard the first.
+            // Keep sending the signal, because a process that has only just started may miss the first one.
             let _ = kill_process(pid, self.stop);
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 }
 
-/// CPU time of a process and of all that it began, those that ended too.
+/// Returns the CPU time of a process and its children, including those that have exited.
 pub fn cpu_time_with_children(pid: u32) -> Duration {
     let of = |pid: u32| fs::read_to_string(format!("/proc/{pid}/stat")).ok().and_then(|stat| ticks(&stat));
     let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
@@ -167,9 +168,9 @@ pub fn cpu_time_with_children(pid: u32) -> Duration {
     Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// User and system time, of the process itself and of its children that ended.
+/// Returns the user and system time in clock ticks from `/proc/<pid>/stat`, including that of exited children.
 fn ticks(stat: &str) -> Option<u64> {
-    // The second field is the command in parentheses and may hold anything; these are the fields 14 to 17.
+    // The second field is the command in parentheses, and may contain anything. The times are fields 14 to 17.
     let after_command = &stat[stat.rfind(')')? + 2..];
     after_command.split(' ').skip(11).take(4).map(|field| field.parse::<u64>().ok()).sum()
 }

@@ -18,10 +18,10 @@ use crate::{
     usage::Meter,
 };
 
-/// A bucket is the time at which it will be full again, in µs: one read, and one write if a token is taken. `ARGV` is
-/// the time in which a token comes back, and the burst. The answer is whether it was allowed, the tokens left, and the
-/// ms after which to ask again. The row outlives its use by a second, so that a key in use is not deleted and made
-/// again.
+/// The Lua script for one check. A bucket is stored as the time in µs at which it will be full again, so a check is one
+/// read, plus one write if it takes a token. `ARGV` has the refill interval of one token, and the burst. The script
+/// returns whether the check was allowed, the tokens left, and the ms after which to retry. The key expires a second
+/// after the bucket is full, so that a key in use isn't deleted and recreated.
 const TOKEN_BUCKET: &str = "
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
@@ -32,7 +32,8 @@ if left < 0 then return {0, 0, math.ceil(-left / 1000)} end
 redis.call('SET', KEYS[1], full_at, 'PX', math.ceil((full_at - now) / 1000) + 1000)
 return {1, math.floor(left / interval), 0}";
 
-/// This script takes a token from each bucket in `KEYS`, or from none. `ARGV` has the two numbers of each bucket.
+/// The Lua script that takes a token from each bucket in `KEYS`, or from none. `ARGV` has the refill interval and the
+/// burst of each bucket.
 const ALL_OR_NOTHING: &str = "
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
@@ -49,7 +50,7 @@ for n, key in ipairs(KEYS) do
 end
 return answer";
 
-/// Until replicas have copied a primary that is empty.
+/// How long to wait for the replicas to sync with the empty primary.
 const REPLICATED_MAX_MS: &str = "30000";
 
 pub struct Redis {
@@ -104,7 +105,7 @@ async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
     Ok(Redis { address, token_bucket, all_or_nothing, processes, _home: home })
 }
 
-/// Loads a script, and returns its name.
+/// Loads a script, and returns the hash by which it is called.
 async fn load(connection: &mut Connection, script: &str) -> anyhow::Result<String> {
     let loaded = connection.call(&command(&["SCRIPT", "LOAD", script])).await?;
     let answer = String::from_utf8_lossy(connection.answer());

@@ -1,4 +1,4 @@
-//! The protocol of Redis (RESP 2), as far as commands and their answers go.
+//! A minimal implementation of the Redis protocol (RESP 2): commands and their replies.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use super::running::BATCH;
 use crate::connection::Protocol;
 
 pub const RESP: Protocol = Protocol::new(Vec::new(), status_and_length);
-/// Each request is [`BATCH`] commands.
+/// The pipelined protocol, in which each request is [`BATCH`] commands.
 pub const PIPELINED: Protocol = Protocol {
     greeting: Vec::new(),
     status_and_length: |bytes| Ok(read_pipeline(bytes, |_| {})?.map(|length| (200, length))),
@@ -15,7 +15,7 @@ pub const PIPELINED: Protocol = Protocol {
     },
 };
 
-/// A command, as bytes.
+/// Encodes a command.
 pub fn command(words: &[&str]) -> Vec<u8> {
     let mut command = format!("*{}\r\n", words.len());
     for word in words {
@@ -24,8 +24,8 @@ pub fn command(words: &[&str]) -> Vec<u8> {
     command.into_bytes()
 }
 
-/// An error is 500. A list that begins with the number 0 is 429, as a limiter answers that lists first whether it
-/// allows. All else is 200.
+/// Parses a reply and maps it to an HTTP status. An error is 500. An array that begins with 0 is 429, because the
+/// limiters return whether they allow the request first. Everything else is 200.
 fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let Some(length) = length(bytes)? else { return Ok(None) };
     let status = match bytes[0] {
@@ -36,7 +36,7 @@ fn status_and_length(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     Ok(Some((status, length)))
 }
 
-/// Hands out the status of each answer of a pipeline. Returns their length, once all of them are there.
+/// Passes the status of each reply in a pipeline to `take`. Returns their total length once all have arrived.
 fn read_pipeline(bytes: &[u8], mut take: impl FnMut(u16)) -> io::Result<Option<usize>> {
     let mut read = 0;
     for _ in 0..BATCH {
@@ -47,7 +47,7 @@ fn read_pipeline(bytes: &[u8], mut take: impl FnMut(u16)) -> io::Result<Option<u
     Ok(Some(read))
 }
 
-/// The length of the value at the beginning, once all of it is there.
+/// Returns the length of the value at the start of `bytes`, once all of it has arrived.
 fn length(bytes: &[u8]) -> io::Result<Option<usize>> {
     let Some((line, mut rest)) = line(bytes) else { return Ok(None) };
     let malformed = || io::Error::other("not an answer in RESP");
@@ -56,7 +56,7 @@ fn length(bytes: &[u8]) -> io::Result<Option<usize>> {
     match kind {
         b'+' | b'-' | b':' => {}
         b'$' => {
-            // A string of length -1 is none, and has no end of line.
+            // A length of -1 is the null string, which has no data and no line ending.
             let needed = usize::try_from(count()?).map_or(0, |count| count + 2);
             let Some(after) = rest.get(needed..) else { return Ok(None) };
             rest = after;
@@ -72,7 +72,7 @@ fn length(bytes: &[u8]) -> io::Result<Option<usize>> {
     Ok(Some(bytes.len() - rest.len()))
 }
 
-/// The first line, without its end, and what comes after it.
+/// Splits off the first line, without its line ending.
 fn line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let end = bytes.windows(2).position(|window| window == b"\r\n")?;
     Some((&bytes[..end], &bytes[end + 2..]))

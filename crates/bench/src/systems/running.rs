@@ -1,4 +1,4 @@
-//! This module defines what each compared system must offer once it runs, and the limits that it is given.
+//! The interface that every system under test implements, and the rate limits that it is configured with.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -16,34 +16,35 @@ use crate::{
 /// How many checks a batch or a pipeline has.
 pub const BATCH: usize = 32;
 
-/// A limit that every system is given. Its name must not be that of a user's policy in a cluster at `--url`.
+/// A rate limit that every system is configured with. Its name must not collide with a user's policy in a cluster at
+/// `--url`.
 pub struct Limit {
     pub name: &'static str,
     pub burst: u64,
-    /// So many tokens come back in `period_s`.
+    /// The number of tokens that are refilled in `period_s`.
     pub tokens: u64,
     pub period_s: u64,
 }
 
-/// Users have limits like this one: 100 a minute.
+/// A typical limit of 100 requests a minute.
 pub const USUAL: Limit = Limit { name: "bench-usual", burst: 100, tokens: 100, period_s: 60 };
-/// A check of two limits names this one after [`USUAL`].
+/// The second limit in a check of two limits. The first is [`TYPICAL_LIMIT`].
 pub const SECOND: Limit = Limit { name: "bench-second", ..USUAL };
-/// No key reaches it, however fast the machine.
+/// A limit that no key reaches, however fast the machine is.
 pub const AMPLE: Limit = Limit { name: "bench-ample", burst: 1_000_000, tokens: 100_000, period_s: 1 };
-/// Who used it up stays denied.
+/// A small limit that refills so slowly that a key stays denied once it has used it up.
 pub const SCARCE: Limit = Limit { name: "bench-scarce", burst: 10, tokens: 10, period_s: 365 * 24 * 3600 };
-/// Its buckets never run out, and are never full again during a scenario.
+/// A limit whose buckets never run out, and never become full again during a scenario.
 pub const ENDLESS: Limit = Limit { name: "bench", burst: 1_000_000_000_000, tokens: 1, ..SCARCE };
 
 impl Limit {
-    /// The time in which one token comes back.
+    /// Returns the time that it takes to refill one token.
     pub fn interval_us(&self) -> u64 {
         self.period_s * 1_000_000 / self.tokens
     }
 }
 
-/// Says which shard has a key, so that a workload can choose its keys by shard.
+/// Maps keys to shards, so that a workload can choose its keys by shard.
 #[derive(Clone, Copy)]
 pub struct Shards {
     pub placement: Placement,
@@ -60,58 +61,59 @@ impl Shards {
         usize::from(self.placement.shard(limit.name, key, self.count).0) - 1
     }
 
-    /// Returns the same for the idempotency keys of an account.
+    /// Returns the index of the data shard that has an account's idempotency keys, from 0.
     pub fn of_account(self, account: &str) -> usize {
         usize::from(Placement::Key.shard("", account, self.count).0) - 1
     }
 }
 
-/// A system that runs, until it is dropped.
+/// A running system under test, which is stopped when dropped.
 pub trait Running {
-    /// Where connections go to, in turn.
+    /// Returns the addresses over which connections are spread.
     fn addresses(&self) -> Vec<String>;
 
     fn meter(&self) -> Meter;
 
     fn protocol(&self) -> Protocol;
 
-    /// A request that takes a token from the bucket of [`crate::keys::KEY_SLOT`]: answered 200 or 429.
+    /// Returns a request that takes a token from the bucket of [`crate::keys::KEY_PLACEHOLDER`]. Its response is 200 or
+    /// 429.
     fn check(&self, limit: &Limit) -> Vec<u8>;
 
-    /// A request that takes a token from two buckets or from neither, each with a key slot of its own. It is `None` if
-    /// the system has no such request.
+    /// Returns a request that takes a token from two buckets or from neither, with a key placeholder for each. Returns
+    /// `None` if the system doesn't support that.
     fn check_both(&self, _limits: [&Limit; 2]) -> Option<Vec<u8>> {
         None
     }
 
-    /// A request with [`BATCH`] independent checks, and the protocol that reads its answer. It is `None` if the system
-    /// has no such request.
+    /// Returns a request with [`BATCH`] independent checks, and the protocol that parses its response. Returns `None`
+    /// if the system doesn't support that.
     fn batch(&self, _limit: &Limit) -> Option<(Protocol, Vec<u8>)> {
         None
     }
 
-    /// A system without shards gets the same keys as a cluster of Onceward with the default settings.
+    /// Returns the mapping of keys to shards. A system without shards gets the same keys as a default Onceward cluster.
     fn shards(&self) -> Shards {
         Shards { placement: Placement::Key, count: 8 }
     }
 
-    /// The cluster, if the system is Onceward.
+    /// Returns the cluster if the system is Onceward.
     fn onceward(&mut self) -> Option<&mut Target> {
         None
     }
 
-    /// Begins and completes idempotency keys. New ones get their numbers from the counter. It is `None` if the system
-    /// has no such keys.
+    /// Returns a generator that begins and completes idempotency keys. New keys get their numbers from the counter.
+    /// Returns `None` if the system doesn't support the pattern.
     fn idempotency(&self, _pattern: Pattern, _run: Run, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
         None
     }
 
-    /// Begins [`BATCH`] new keys in one request, and completes them in the next.
+    /// Returns a generator that begins [`BATCH`] new keys in one request, and completes them in the next.
     fn pair_batches(&self, _run: Run, _numbers: Rc<Cell<u32>>) -> Option<Box<dyn Requests>> {
         None
     }
 
-    /// How an app limits its users with this system, if it can.
+    /// Returns the middleware with which a sample app uses this system, if there is one.
     fn limiter(&self) -> Option<Limiter> {
         None
     }

@@ -1,4 +1,5 @@
-//! throttlecrab, a rate limiter in memory, by the protocol of Redis: the fastest of those it speaks.
+//! throttlecrab, an in-memory rate limiter. It is called over the Redis protocol, which is the fastest that it
+//! supports.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! Makes one change with the calls of the API. Each call is safe to repeat.
+//! Applies one configuration change through the API. Each call is idempotent.
 
 use hyper::Method;
 use onceward_yaml::Node;
@@ -15,7 +15,8 @@ use crate::{
     output::note,
 };
 
-/// An entry gets its owner before it is written, and loses it after it is deleted. So nobody else prunes it meanwhile.
+/// Applies a change. An entry's owner is set before the entry is written, and cleared after it is deleted, so that
+/// another owner's run can't prune it in between.
 pub async fn make(client: &Client, change: &Change, configuration: &Configuration) -> Result<(), Failure> {
     if change.action == Action::Delete {
         write(client, change, configuration).await?;
@@ -45,14 +46,15 @@ async fn write(client: &Client, change: &Change, configuration: &Configuration) 
     };
     match answer.status {
         202 => note(&format!("{}: some nodes can't be reached, and learn of the change later", change.title())),
-        // An earlier try has deleted it.
+        // An earlier attempt has already deleted the entry.
         404 if change.action == Action::Delete => {}
         _ => drop(answer.succeeded()?),
     }
     Ok(())
 }
 
-/// Only a new endpoint takes its secret and its headers with its other fields.
+/// Creates or updates an operational endpoint. An update needs separate calls for the secret and the headers, which
+/// only a creation accepts inline.
 async fn write_endpoint(client: &Client, change: &Change, entry: &Node) -> Result<(), Failure> {
     let call = async |method: Method, below: &[&str], body: &Node| {
         client.insist(&ApiRequest::new(method, &change.section.path(below), None).with_body(body)?).await
@@ -61,7 +63,7 @@ async fn write_endpoint(client: &Client, change: &Change, entry: &Node) -> Resul
     endpoint.set("uid", Node::text(&change.name));
     if change.action == Action::Create {
         let answer = call(Method::POST, &[], &endpoint).await?;
-        // With 409, an earlier try or another run has created it, and it is updated like any other.
+        // A 409 means that an earlier attempt or another run has created the endpoint, so fall through and update it.
         if answer.status != 409 {
             return answer.succeeded().map(drop);
         }

@@ -1,4 +1,5 @@
-//! Has a node check a configuration, and tells its findings with the files and lines that they are about.
+//! Has a node validate a configuration and compare it with the cluster. Errors and warnings are reported with their
+//! file and line.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -19,11 +20,11 @@ use crate::{
     output::{cut, joined, note, print},
 };
 
-/// A node may have to read a thousand event types, and to compile their schemas.
+/// The extra timeout for a comparison. A node may have to read a thousand event types and compile their schemas.
 const COMPARISON_MAX: Duration = Duration::from_secs(120);
-/// An update shows this much of each value.
+/// How many characters of each old and new value are shown for an update.
 const VALUE_CHARS_MAX: usize = 200;
-/// A node reports no more errors.
+/// The most errors that a node reports.
 const ERRORS_MAX: usize = 16;
 
 #[derive(Serialize)]
@@ -55,11 +56,11 @@ pub struct Change {
     pub action: Action,
     pub section: Section,
     pub name: String,
-    /// The id of an endpoint that exists.
+    /// The id of the endpoint, if the entry is an endpoint that already exists.
     pub id: Option<String>,
     pub fields: Vec<FieldChange>,
     loses: Option<String>,
-    /// The owner that the entry is to get. It is empty for none.
+    /// The entry's new owner. An empty string means no owner.
     pub owner: Option<String>,
 }
 
@@ -70,7 +71,7 @@ pub struct FieldChange {
     after: Option<Value>,
 }
 
-/// An error or a warning.
+/// An error or a warning about one field of the configuration.
 #[derive(Deserialize)]
 struct Finding {
     /// A path like `policies["api"].rate`.
@@ -108,7 +109,7 @@ impl Comparison {
         Err(refused(&errors.iter().map(|error| error.text(configuration, " ")).chain(more).collect::<Vec<_>>()))
     }
 
-    /// The changes go to the standard output, and all else to the standard error.
+    /// Prints the changes to standard output, and the warnings and notices to standard error.
     pub fn print(&self, configuration: &Configuration) -> Result<(), Failure> {
         self.warnings.iter().for_each(|warning| note(&format!("warning: {}", warning.text(configuration, ": "))));
         if let Some(titles) = joined(self.unlisted.iter().map(Change::title), ", ") {
@@ -157,7 +158,7 @@ impl Change {
 }
 
 impl Finding {
-    /// `separator` stands between a field and its message.
+    /// Formats the finding with its file and line. `separator` goes between the field and the message.
     fn text(&self, configuration: &Configuration, separator: &str) -> String {
         let mut entries = configuration
             .sections
@@ -175,7 +176,8 @@ impl Finding {
     }
 }
 
-/// A message about a domain ends with a place in its text. Returns the line of the file, and the rest of the message.
+/// Maps the position at the end of a message about an Envoy domain back to the source file. Returns that line number,
+/// and the message without the position.
 fn line_in_domain<'m>(entry: &Entry, message: &'m str) -> Option<(u64, &'m str)> {
     let (message, place) = message.rsplit_once(" at line ")?;
     let number: usize = place.split(',').next()?.parse().ok()?;

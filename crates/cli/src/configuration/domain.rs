@@ -1,4 +1,4 @@
-//! Writes a domain of Envoy as the text that the cluster stores.
+//! Serializes an Envoy rate limit domain to the YAML text that the cluster stores.
 //!
 //! Envoy compares a value like `1.10` or `0x1F` as text, so each number stays as it was written.
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 #[derive(Default)]
 pub struct DomainText {
     pub text: String,
-    /// The line in the file for each line of the text.
+    /// For each line of `text`, its line number in the source file.
     pub lines: Vec<u64>,
 }
 
@@ -22,7 +22,7 @@ impl DomainText {
         written
     }
 
-    /// `lead` is the name of a member with its colon, or the dash of an element.
+    /// Writes a node and its children. `lead` is a member's name with its colon, or the dash of a list element.
     fn write(&mut self, lead: &str, node: &Node, indent: usize) {
         let value = match &node.content {
             Content::Scalar(Scalar::Null, _) => String::new(),

@@ -1,4 +1,5 @@
-//! `onceward export`: prints what the cluster has as a file for `apply`. Each secret becomes a reference to a variable.
+//! `onceward export`: prints the cluster's configuration as a file for `apply`. Each secret is replaced by a reference
+//! to an environment variable.
 
 use std::process::ExitCode;
 
@@ -14,7 +15,7 @@ use crate::{
     target::Target,
 };
 
-/// A page of this many event types fits into one document, even with the largest schemas.
+/// The page size for lists. This many event types fit into one document, even with the largest schemas.
 const PAGE_LENGTH: u32 = 25;
 
 #[derive(Args)]
@@ -31,7 +32,7 @@ pub struct ExportArgs {
 
 struct Export {
     client: Client,
-    /// The variables that stand for secrets.
+    /// The names of the environment variables that replace secrets.
     variables: Vec<String>,
 }
 
@@ -45,7 +46,8 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
     print_exactly(&match as_json {
         true => json(&serde_json::to_string_pretty(&file).expect("names are strings")),
         false => match file.to_yaml().map_err(Failure::new)? {
-            // Printing trims the text. The dots end the document, so that its last value keeps its white space.
+            // Printing trims trailing white space. Add YAML's end-of-document marker, so that the last value keeps its
+            // own.
             yaml if yaml.trim_end().len() + 1 < yaml.len() => yaml + "...",
             yaml => yaml,
         },
@@ -84,7 +86,7 @@ impl Export {
 
     async fn get(&self, question: &ApiRequest) -> Result<Node, Failure> {
         let answer = self.client.insist(question).await?.succeeded()?;
-        // YAML allows no control characters, which JSON does.
+        // Escape control characters, which JSON allows and YAML doesn't.
         Node::read(&json(&answer.text)).map_err(|why| Failure::new(format!("cannot read the answer: {why}")))
     }
 
@@ -107,7 +109,7 @@ impl Export {
         }
     }
 
-    /// Returns a reference to a new variable, whose name has these words.
+    /// Returns a reference to a new variable, with a unique name built from these words.
     fn variable(&mut self, words: &[&str]) -> String {
         let letter = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_uppercase() } else { '_' };
         let stem: String = words.join("_").chars().map(letter).collect();
@@ -122,7 +124,7 @@ impl Export {
         gate.retain(|field, _| field != "upstream" || !has_several);
         tidy(gate, &["name", "revision", "warnings"], &["cors_origins"]);
         for route in gate.get_mut("routes").map(Node::children_mut).unwrap_or_default() {
-            // A route with either of these has other methods by default.
+            // A route with `idempotency` or `receive` has different default methods, so an empty list must be kept.
             let has_own_default = route.get("idempotency").or(route.get("receive")).is_some();
             tidy(route, &[], if has_own_default { &["exempt", "limits"] } else { &["exempt", "limits", "methods"] });
             route.get_mut("idempotency").into_iter().for_each(|keys| tidy(keys, &[], &["required", "events"]));
@@ -159,14 +161,14 @@ impl Export {
         let sensitive =
             answer.get("sensitive").map(Node::elements).unwrap_or_default().iter().filter_map(Node::as_text);
         let mut names: Vec<&str> = shown.chain(sensitive).collect();
-        // A file has credentials in a header, and not in the URL.
+        // In a file, credentials belong in a header and not in the URL.
         if let Some(Node { content: Content::Text(url), .. }) = endpoint.get_mut("url")
             && let Some(plain) = without_credentials(url)
         {
             *url = plain;
             names.push("Authorization");
         }
-        // A chat's URL is its password.
+        // The URL of a chat webhook is itself a secret.
         if endpoint.get("preset").or(endpoint.get("template")).is_some() {
             endpoint.set("url", Node::text(self.variable(&["endpoint", name, "url"])));
         }
@@ -189,7 +191,7 @@ fn tidy_event_type(event_type: &mut Node) {
     tidy(event_type, &of_answers, &["archived", "deprecated", "validatePayloads"]);
 }
 
-/// Removes the members that are null, those that only answers have, and those that are empty `by_default` and here.
+/// Removes the members that are null, those in `response_only`, and those in `by_default` whose value is empty.
 fn tidy(entry: &mut Node, of_answers: &[&str], by_default: &[&str]) {
     entry.retain(|field, value| {
         !(value.is_null() || of_answers.contains(&field) || by_default.contains(&field) && is_empty(value))
@@ -205,7 +207,7 @@ fn is_empty(node: &Node) -> bool {
     }
 }
 
-/// Returns `None` if the URL has no user.
+/// Removes the user and password from a URL. Returns `None` if it has none.
 fn without_credentials(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_once("://")?;
     let at = rest.split('/').next()?.rfind('@')?;

@@ -21,33 +21,33 @@ use crate::{
     output::note,
 };
 
-/// The values in all files, with their aliases expanded. Each takes about 200 bytes of memory.
+/// The most values in all files together, after YAML aliases are expanded. Each takes about 200 bytes of memory.
 const VALUES_MAX: usize = 1_000_000;
 
 #[derive(Default)]
 pub struct Configuration {
-    /// The sections that the files have, even without an entry.
+    /// The entries of each section that appears in the files, including sections without entries.
     pub(super) sections: BTreeMap<Section, BTreeMap<String, Entry>>,
-    /// The sections and the entries in the files of each owner. The empty name stands for none.
+    /// For each owner, the sections and entry names in its files. The empty name means no owner.
     pub(super) owners: BTreeMap<String, BTreeMap<Section, Vec<String>>>,
     pub(super) secrets: Secrets,
-    /// The size and the number of values of the files that were read.
+    /// The total bytes and the total number of values of the files read so far.
     size: (usize, usize),
     has_bare_section: bool,
 }
 
 pub(super) struct Entry {
     pub file: String,
-    /// The entry as the file has it, with its references.
+    /// The entry as it is written in the file, with its references unresolved.
     pub written: Node,
-    /// The entry as the API gets it.
+    /// The entry as it is sent to the API.
     pub body: Node,
-    /// If the entry is a domain that was written as a mapping, these are the file's lines for the lines of its text.
+    /// For an Envoy domain that is written as a mapping, the source line of each line of its generated text.
     pub domain_lines: Vec<u64>,
 }
 
 impl Configuration {
-    /// The failure lists the mistakes of all files.
+    /// Reads the files and folders. The error lists the mistakes in all of them.
     pub fn read(paths: &[PathBuf], prunes: bool) -> Result<Configuration, Failure> {
         let (mut configuration, mut errors, mut seen) = (Configuration::default(), Vec::new(), BTreeSet::new());
         for path in paths {
@@ -58,7 +58,7 @@ impl Configuration {
             }
             files.retain(|file| seen.insert(file.canonicalize().unwrap_or_else(|_| file.clone())));
             let bytes: u64 = files.iter().flat_map(fs::metadata).map(|metadata| metadata.len()).sum();
-            // A file in UTF-16 has twice the size of its text.
+            // A UTF-16 file is twice as large as its text in UTF-8.
             if files.len() > 1 && bytes > 2 * DOCUMENT_BYTES_MAX as u64 {
                 return Err(too_large(path));
             }
@@ -107,7 +107,7 @@ impl Configuration {
             owner.map_err(|why| refuse(node.line, format!("owner: {why}"))).ok()
         };
         let named: Vec<_> = documents.iter().map(&mut owner_in).collect();
-        // A document that names none has the owner of the one before it, or else the file's first.
+        // A document without an `owner` inherits that of the previous document, or else the first one in the file.
         let mut owner = named.iter().flatten().next().cloned().unwrap_or_default();
         for (mut document, named) in documents.into_iter().zip(named) {
             owner = named.unwrap_or(owner);

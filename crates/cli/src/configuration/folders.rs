@@ -9,13 +9,14 @@ use std::{
 use crate::{failure::Failure, output::note};
 
 pub const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
-/// A name with another ending may be that of a folder, like `shop.example.com`.
+/// Extensions that clearly belong to files. A name with any other extension may be a folder, like `shop.example.com`.
 const OF_FILES: &str = "bak crt csv env html key lock log md pdf pem pid png py rst sh sock toml txt";
-/// An editor's copy of the schema may lie among the files.
+/// Files with this suffix are skipped, because a copy of the JSON schema for an editor may be among the configuration
+/// files.
 const SCHEMA_ENDING: &str = ".schema.json";
 
-/// Hidden entries are left out, because Kubernetes keeps a second copy of each file in one. Links are followed, and
-/// each folder is `seen` once.
+/// Returns the configuration files in a folder and its subfolders. Hidden entries are skipped, because Kubernetes keeps
+/// a second copy of each file in one. Symlinks are followed, and `seen` makes sure that each folder is visited once.
 pub fn files_in(folder: &Path, prunes: bool, seen: &mut BTreeSet<PathBuf>) -> Result<Vec<PathBuf>, Failure> {
     let failure = |error: std::io::Error| Failure::new(error.to_string()).at(folder.display());
     let mut files = Vec::new();

@@ -1,11 +1,12 @@
 //! `onceward apply`, `diff` and `export`: the configuration of a cluster as files.
 //!
-//! - `files`, `references`, `domain`: read the files
-//! - `comparison`: has a node check them, and says what differs
-//! - `calls`: makes the changes
+//! - `files`, `references`, `envoy_domain`: read the files
+//! - `comparison`: has a node validate them, and reports the differences
+//! - `apply_change`: makes the changes
 //! - `export`: writes a file
 //!
-//! No state is kept between runs. Each run compares anew, so it goes on where an interrupted one has ended.
+//! No state is kept between runs. Each run compares the files with the cluster again, so it continues where an
+//! interrupted run stopped.
 
 mod calls;
 mod comparison;

@@ -1,4 +1,4 @@
-//! `${NAME}` and `${file:PATH}` in the names and values of a configuration.
+//! Resolves `${NAME}` and `${file:PATH}` references in the names and values of a configuration.
 
 use std::{collections::BTreeMap, env, path::Path};
 
@@ -8,25 +8,25 @@ use super::types;
 use crate::input::{DOCUMENT_BYTES_MAX, Lines};
 
 const OPENING: &str = "${";
-/// A file writes this for an [`OPENING`] that begins no reference.
+/// The escape sequence for a literal [`OPENING`].
 const ESCAPED: &str = "$${";
 const ALLOWED: &str = "a reference is ${NAME} or ${file:PATH}; write $${ for the two characters themselves";
-/// A shorter value is no secret, and occurs in any text by chance.
+/// The shortest value that is redacted. A shorter one is no real secret, and would match unrelated text by chance.
 const HIDDEN_BYTES_MIN: usize = 4;
-/// A node quotes at least this much of a value that it cuts short.
+/// The shortest prefix of a secret that is redacted. A node that truncates a value quotes at least this much of it.
 const BEGINNING_BYTES_MIN: usize = 24;
 
 #[derive(Default)]
 pub struct Secrets {
-    /// The references that were resolved, by their values.
+    /// The references resolved so far, keyed by their values.
     references: BTreeMap<String, String>,
-    /// What they have added to the files.
+    /// The total size of the values that references have added to the files.
     pub bytes: usize,
 }
 
 impl Secrets {
-    /// Replaces the references in all names and strings of a node, and converts its values. Paths of files begin at
-    /// `folder`.
+    /// Resolves the references in all names and strings of a node, and converts its values to their fields' types. File
+    /// paths are relative to `folder`.
     pub fn resolve(&mut self, node: &mut Node, at: &str, folder: &Path, refuse: &mut impl FnMut(u64, String)) {
         match &mut node.content {
             Content::Text(text) => match self.resolved(text, folder) {
@@ -74,8 +74,8 @@ impl Secrets {
         Ok(text + rest)
     }
 
-    /// Puts the references back in the place of their values. A node's message may quote a value with escapes, or
-    /// only its beginning.
+    /// Replaces each resolved value in `text` with its reference. It also finds values that a node's message quotes
+    /// with escapes, or truncates.
     pub fn hide(&self, text: &str) -> String {
         let mut secrets: Vec<_> = self.references.iter().filter(|(value, _)| value.len() >= HIDDEN_BYTES_MIN).collect();
         secrets.sort_by_key(|(value, _)| std::cmp::Reverse(value.len()));
@@ -93,7 +93,8 @@ impl Secrets {
     }
 }
 
-/// Finds the words that are written like `$NAME` or `$(NAME)`, and tells their lines and names.
+/// Finds words that look like a misspelt reference (`$NAME` or `$(NAME)`), and passes the line and name of each to
+/// `found`.
 pub fn misspelt(node: &Node, found: &mut impl FnMut(u64, &str)) {
     let words = node.as_text().unwrap_or_default().split([' ', '/', ':', '=', '&', '@']);
     for name in words.filter_map(|word| Some(word.strip_prefix('$')?.trim_matches(['(', ')']))) {
@@ -106,7 +107,8 @@ pub fn misspelt(node: &Node, found: &mut impl FnMut(u64, &str)) {
     node.elements().iter().chain(node.members().iter().map(|(_, it)| it)).for_each(|child| misspelt(child, found));
 }
 
-/// An empty value is refused, because a pipeline that lacks a secret often has one.
+/// Returns the value of a reference. An empty value is an error, because CI pipelines often supply one for a missing
+/// secret.
 fn look_up(reference: &str, folder: &Path) -> Result<String, String> {
     if let Some(path) = reference.strip_prefix("file:") {
         let text = Lines::open(&Path::new(".").join(folder).join(path.trim())).and_then(|mut lines| lines.whole());
@@ -130,7 +132,7 @@ pub fn has_reference(node: &Node) -> bool {
         || node.members().iter().any(|(_, member)| has_reference(member))
 }
 
-/// Rewrites the names and strings of a node so that they are read back as they are.
+/// Escapes `${` in all names and strings of a node, so that it isn't read back as a reference.
 pub fn escape(node: &mut Node) {
     match &mut node.content {
         Content::Text(text) => *text = text.replace(OPENING, ESCAPED),

@@ -1,4 +1,4 @@
-//! The sections of a configuration, and where the API has their entries.
+//! The sections of a configuration file, and the API paths of their entries.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ impl Section {
     pub const ALL: [Section; 5] =
         [Section::Policies, Section::Gates, Section::EventTypes, Section::EnvoyDomains, Section::OperationalEndpoints];
 
-    /// Returns the name in a file, the noun for one entry, and the path of the API.
+    /// Returns the section's name in a file, the noun for one of its entries, and its API path.
     fn described(self) -> (&'static str, &'static str, &'static [&'static str]) {
         match self {
             Section::Policies => ("policies", "policy", &["v1", "policies"]),
@@ -38,7 +38,7 @@ impl Section {
         self.described().1
     }
 
-    /// Returns the path of the API for the section, followed by these segments.
+    /// Returns the section's API path, followed by the segments `below`.
     pub fn path<'p>(self, below: &[&'p str]) -> Vec<&'p str> {
         [self.described().2, below].concat()
     }

@@ -1,22 +1,23 @@
-//! Gives a value the type of its field, where it has only one meaning.
+//! Converts configuration values between strings and numbers to match their field's type, where that is unambiguous.
 
 use onceward_yaml::{Content, Node, Scalar};
 
 use super::section::Section;
 
-/// These fields take numbers or flags, or lists of them, and so do those that end in `_ms`. Elsewhere, a reference is a
-/// string whatever it has.
+/// The fields that take numbers or booleans, or lists of them. So do all fields that end in `_ms`. In any other field,
+/// a reference resolves to a string, whatever it contains.
 const NO_STRINGS: &str = "archived background burst concurrency cost counts deprecated disabled frees guesses \
     include_usage keep_periods limit max min notify_at notify_below overage rate_limit requests_per_unit required \
     resets retryScheduleSeconds shadow shadow_mode throttleRate tolerance_s unlimited validatePayloads";
-/// The members of these fields have names that a user chooses.
+/// The fields whose members have user-chosen names.
 const FREE_FIELDS: [&str; 3] = [".headers.", ".metadata.", ".schemas."];
 
-/// These fields take strings that often look like numbers.
+/// The fields that take strings which often look like numbers.
 const STRINGS: [&str; 8] =
     ["audience", "channels", "description", "exempt", "featureFlag", "groupName", "plan", "policy"];
 
-/// Reads a quoted number as a number, and a number in the place of a name as it is written.
+/// Converts a quoted number or boolean where the field takes no string, and a number to its text where the field takes
+/// a string. `at` is the field's path.
 pub fn convert(node: &mut Node, at: &str) {
     // A filter, a template and a gate's refusal are the user's own JSON.
     let is_users = |field: &str| at.contains(&format!(".{field}.")) || at.contains(&format!(".{field}["));
@@ -42,7 +43,7 @@ pub fn convert(node: &mut Node, at: &str) {
     }
 }
 
-/// An event type needs nothing but its name.
+/// Adds an empty description to an event type that has none, so that a name alone is a valid entry.
 pub fn complete(section: Section, entry: &mut Node) {
     if section == Section::EventTypes && entry.get("description").is_none_or(Node::is_null) {
         if entry.is_null() {
@@ -58,7 +59,7 @@ fn field_of(at: &str) -> &str {
 
 fn takes_no_string(at: &str) -> bool {
     let field = field_of(at);
-    // The `exempt` of a route is a flag, and that of a policy a list of keys.
+    // A route's `exempt` is a boolean, but a policy's is a list of keys.
     (at.ends_with(".exempt") || field.ends_with("_ms") || NO_STRINGS.split(' ').any(|name| name == field))
         && !FREE_FIELDS.iter().any(|free| at.contains(free))
 }

@@ -1,13 +1,13 @@
-//! `onceward dev --expose`: nodes that listen on all addresses, and so need a token.
+//! `onceward dev --expose`: makes the nodes listen on all addresses, and protects them with an API token.
 
 use std::{env, fs, io, path::Path};
 
 use crate::{failure::Failure, local};
 
-/// The least length that nodes accept.
+/// The shortest API token that nodes accept.
 const TOKEN_BYTES_MIN: usize = 8;
 
-/// The token of an exposed cluster, which is also in a file of the cluster's directory.
+/// The API token of an exposed cluster. It is also stored in a file in the cluster's directory.
 pub struct Exposed {
     pub token: String,
     /// Whether the user has chosen the token, so that it need not be printed.
@@ -16,11 +16,11 @@ pub struct Exposed {
 }
 
 impl Exposed {
-    /// Takes the token from `ONCEWARD_TOKEN`, or from an earlier run in `dir`, or makes one.
+    /// Takes the token from `ONCEWARD_TOKEN`, or from an earlier run in `dir`, or generates one.
     pub fn new(dir: &Path) -> Result<Exposed, Failure> {
         let file = dir.join("token");
         let error = |error: io::Error| Failure::new(format!("{}: {error}", file.display()));
-        // A compose file passes a variable that is not set as an empty one.
+        // Docker Compose passes an unset variable as an empty one.
         let chosen = env::var_os("ONCEWARD_TOKEN").filter(|token| !token.is_empty());
         let (token, source) = match &chosen {
             Some(token) => (token.to_string_lossy().into_owned(), "ONCEWARD_TOKEN".to_owned()),
@@ -35,8 +35,8 @@ impl Exposed {
         Ok(Exposed { token, is_chosen: chosen.is_some(), file: file.display().to_string() })
     }
 
-    /// Returns the options of `onceward start` for the node with this HTTP port. Its file of settings stays as it is,
-    /// so a later run without `--expose` listens only on loopback. The port for peers always does.
+    /// Returns the options of `onceward start` for the node with this HTTP port. The settings file isn't changed, so a
+    /// later run without `--expose` listens only on loopback. The peer port always stays on loopback.
     pub fn options(&self, port: u16) -> Vec<String> {
         let file = toml::Value::from(self.file.as_str());
         vec![

@@ -1,4 +1,4 @@
-//! Presses of Enter.
+//! Detects when the user presses Enter.
 
 use std::{io, thread, time::Duration};
 
@@ -14,16 +14,17 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Returns a channel that gets a message for each line of standard input.
 pub fn presses() -> mpsc::Receiver<()> {
     let (sender, presses) = mpsc::channel(1);
-    // A read through tokio would keep the process from exiting.
+    // Use a plain thread, because a pending read through tokio would keep the process from exiting.
     thread::spawn(move || while read_line() && sender.blocking_send(()).is_ok() {});
     presses
 }
 
-/// Returns `false` at the end of the input. Ctrl-D doesn't end that of a terminal.
+/// Reads one line, and returns `false` at the end of the input. On a terminal, Ctrl-D doesn't count as the end.
 fn read_line() -> bool {
     let (stdin, mut byte) = (io::stdin(), [0]);
     while byte != *b"\n" {
-        // A terminal stops a job that reads in the background, also if the read began in the foreground.
+        // Read only in the foreground and when input is ready. A terminal suspends a job that reads in the background,
+        // even if the read began in the foreground.
         while tcgetpgrp(&stdin).is_ok_and(|foreground| foreground != getpgrp() || ioctl_fionread(&stdin) == Ok(0)) {
             thread::sleep(LOOK_EVERY);
         }

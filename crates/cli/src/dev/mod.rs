@@ -1,4 +1,4 @@
-//! `onceward dev`: a cluster on this machine for as long as the command runs.
+//! `onceward dev`: runs a cluster on this machine for as long as the command runs.
 
 mod exposed;
 mod keyboard;
@@ -37,16 +37,16 @@ use crate::{
     target::node_url,
 };
 
-/// How long all nodes together may take until they are ready. They need a second or two, even on a slow machine.
+/// How long to wait for the nodes to be ready. They need a second or two, even on a slow machine.
 const READY_MAX: Duration = Duration::from_secs(60);
 const READY_PAUSE: Duration = Duration::from_millis(20);
-/// How long nodes may take to stop in order, before they are killed.
+/// How long nodes may take to shut down gracefully before they are killed.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// How long a killed node stays away, so that one can watch what the others do meanwhile.
+/// The delay before a killed node is restarted, so that the user can watch how the others react.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// How far apart the ports of two clusters are.
+/// The distance between the base ports that are tried for a new cluster.
 const NEXT_PORTS: u16 = 10;
-/// The last lines of a log that are shown if its node has ended.
+/// How many of the last log lines are shown when a node exits.
 const LOG_LINES: usize = 10;
 
 /// Runs a cluster on this machine until Ctrl-C. It needs no configuration and no root.
@@ -78,15 +78,15 @@ pub struct DevArgs {
     no_restart: bool,
 }
 
-/// Where the cluster keeps its data, and where it listens.
+/// The cluster's directory and ports.
 struct Site {
     dir: PathBuf,
-    /// Deletes the directory in the end.
+    /// The guard that deletes the directory on exit, if it is temporary.
     temporary: Option<TempDir>,
     ports: Vec<u16>,
-    /// Keeps others from choosing the same ports, until the nodes use them.
+    /// A UDP socket that keeps another `onceward dev` from choosing the same ports before the nodes bind them.
     _reservation: UdpSocket,
-    /// Whether the cluster exists already.
+    /// Whether the cluster has already been bootstrapped.
     founded: bool,
 }
 
@@ -113,7 +113,7 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     outcome
 }
 
-/// The signals that end the command.
+/// Listeners for the signals that stop the command.
 struct Stop([tokio::signal::unix::Signal; 3]);
 
 impl Stop {
@@ -160,7 +160,7 @@ impl Site {
         Ok(Site { dir, temporary: None, ports, _reservation: reservation, founded })
     }
 
-    /// A place for a new cluster.
+    /// Chooses the ports for a new cluster, and writes its settings to `dir`.
     fn new(dir: PathBuf, temporary: Option<TempDir>, nodes: Option<u16>, port: Option<u16>) -> Result<Site, Failure> {
         let nodes = nodes.unwrap_or(3);
         let (first, reservation) = match port {
@@ -185,21 +185,21 @@ impl Site {
     }
 }
 
-/// Takes the ports of a cluster, or returns one that another program uses. Two commands that begin at the same moment
-/// both find the ports free, but only one of them gets the UDP port, which no node uses.
+/// Reserves a cluster's ports, or returns one that another program uses. Two commands that start at the same moment
+/// would both find the TCP ports free, but only one of them can bind the UDP port, which no node uses.
 fn reserve(nodes: u16, first: u16) -> Result<UdpSocket, u16> {
     let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, first)).map_err(|_| first)?;
     local::taken(nodes, first).map_or(Ok(reservation), Err)
 }
 
-/// The nodes as processes.
+/// The child processes that run the nodes.
 struct Nodes {
     program: PathBuf,
     dir: PathBuf,
     ports: Vec<u16>,
     exposed: Option<Exposed>,
     settings: Vec<Setting>,
-    /// Ends with the id of a node and why its process ended.
+    /// A task for each process, which returns the node's id and exit status.
     running: JoinSet<(u16, io::Result<ExitStatus>)>,
     pids: Vec<(u16, Pid)>,
 }
@@ -224,12 +224,13 @@ impl Nodes {
         let mut command = Command::new(&self.program);
         command.args(args).arg("--config").arg(local::settings_file(&self.dir, node));
         command.args(self.settings.iter().map(Setting::option));
-        // The settings in the environment of this process may be meant for another node.
+        // Don't pass on `ONCEWARD_*` variables, which may be meant for another node.
         for (name, _) in env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ONCEWARD_")) {
             command.env_remove(name);
         }
         command.stdin(Stdio::null()).stdout(log.try_clone().map_err(error)?).stderr(log);
-        // Ctrl-C is for this process alone. It stops the nodes in order.
+        // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the nodes
+        // gracefully.
         command.process_group(0).kill_on_drop(true);
         Ok(command)
     }
@@ -253,7 +254,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Waits until a node ends. Returns why.
+    /// Waits until a node exits, and returns its id and exit status.
     async fn next_end(&mut self) -> (u16, Option<ExitStatus>) {
         let (node, status) = match self.running.join_next().await {
             Some(Ok((node, status))) => (node, status.ok()),
@@ -264,7 +265,8 @@ impl Nodes {
         (node, status)
     }
 
-    /// Waits until a node is killed or stopped by a signal. A node that fails is an error.
+    /// Waits until a node is killed or stopped by a signal, and returns its id. Returns an error if a node fails
+    /// instead.
     async fn next_kill(&mut self) -> Result<u16, Failure> {
         match self.next_end().await {
             (node, Some(status)) if status.code().is_none_or(|code| code == 0) => Ok(node),
@@ -284,11 +286,11 @@ impl Nodes {
 
     async fn stop(&mut self) {
         for (_, pid) in &self.pids {
-            // It may have ended by itself.
+            // The node may have exited already.
             let _ = kill_process(*pid, Signal::TERM);
         }
         let all = async { while self.running.join_next().await.is_some() {} };
-        // Whatever still runs after that is killed when it is dropped.
+        // A process that is still running after the timeout is killed when it is dropped.
         let _ = timeout(STOP_MAX, all).await;
         self.running.shutdown().await;
     }
@@ -297,7 +299,7 @@ impl Nodes {
         self.dir.join(format!("node-{node}.log"))
     }
 
-    /// Why everything ends, with the last lines of a log, which may be deleted soon.
+    /// Builds an error that includes the last lines of a node's log, because the log may be deleted soon.
     fn ended(&self, node: u16, what: &str) -> Failure {
         let log = fs::read_to_string(self.log(node)).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();

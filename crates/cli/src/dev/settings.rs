@@ -10,7 +10,8 @@ use crate::{
     failure::Failure,
 };
 
-/// The container image sets this for `onceward start`, so it says nothing about what the user wants.
+/// The variable and value that the container image sets for `onceward start`. The user didn't set it, so it gets no
+/// warning.
 const SET_BY_IMAGE: (&str, &str) = ("ONCEWARD_NODE__DATA_DIR", "/var/lib/onceward");
 
 #[derive(Clone)]
@@ -20,7 +21,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// Reads `KEY=VALUE`.
+    /// Parses `KEY=VALUE`.
     pub fn parse(text: &str) -> Result<Setting, String> {
         let (name, value) = text.split_once('=').ok_or("it must be KEY=VALUE, e.g. webhooks.ca=ca.pem")?;
         let (name, value) = (name.trim().to_owned(), value.to_owned());
@@ -37,7 +38,7 @@ impl Setting {
     }
 }
 
-/// Says why the nodes can't have this setting, and what to do instead.
+/// If `onceward dev` doesn't allow this setting, returns why, and what to do instead.
 fn obstacle(name: &str) -> Option<&'static str> {
     Some(match Vec::from_iter(name.split('.'))[..] {
         ["node", "data_dir"] => "each node has its own directory; choose their place with --data",
@@ -51,8 +52,8 @@ fn obstacle(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns a warning for each setting in the environment that `--set` doesn't override. None has a value, since that
-/// may be a secret.
+/// Returns a warning for each setting in the environment that `--set` doesn't override. The warnings omit the values,
+/// which may be secrets.
 pub fn ignored_variables(given: &[Setting]) -> Vec<String> {
     let variables = env::vars_os().filter(|(variable, value)| variable != SET_BY_IMAGE.0 || value != SET_BY_IMAGE.1);
     let warn = |variable: String| {
@@ -64,7 +65,8 @@ pub fn ignored_variables(given: &[Setting]) -> Vec<String> {
     variables.filter_map(|(variable, _)| warn(variable.into_string().ok()?)).collect()
 }
 
-/// Refuses another number of shards than the cluster has. A node reads that setting only to found a cluster.
+/// Fails if `--set` gives a different number of shards than the cluster has. A node reads that setting only to
+/// bootstrap a cluster.
 pub async fn check_shards(given: &[Setting], client: &Client) -> Result<(), Failure> {
     #[derive(Deserialize)]
     struct Cluster {

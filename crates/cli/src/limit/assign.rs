@@ -1,5 +1,5 @@
-//! `onceward limit assign`, and which policies get an assignment. A plan usually stands in several policies: a rate, a
-//! quota and so on.
+//! `onceward limit assign`, and the choice of the policies that an assignment goes to. A plan usually exists in several
+//! policies, such as a rate and a quota.
 
 use std::{collections::BTreeSet, process::ExitCode};
 
@@ -53,7 +53,7 @@ pub struct Only {
     policies: Vec<String>,
 }
 
-/// What to change for a key.
+/// The changes to make to one key's plan and anchor.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Assignment {
     pub key: String,
@@ -68,16 +68,16 @@ pub enum Change {
     Set(String),
 }
 
-/// The policies that assignments may go to.
+/// The policies that assignments may be written to.
 pub struct Policies {
     all: Vec<Policy>,
-    /// Somebody has named them, so each must have the plan.
+    /// Whether the user has named these policies explicitly, in which case each must have the plan.
     are_named: bool,
-    /// The plans that were looked at for a warning, without and with an anchor.
+    /// The plans that have been checked for warnings already, each with whether it came with an anchor.
     seen: BTreeSet<(String, bool)>,
 }
 
-/// The fields that one policy gets of an assignment.
+/// The fields of an assignment that are sent to one policy.
 pub type Fields = Map<String, Value>;
 
 pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
@@ -115,7 +115,7 @@ impl Change {
 }
 
 impl Assignment {
-    /// Finds what a node would refuse, so that no policy gets an assignment that the next one refuses.
+    /// Validates the key up front, so that an assignment isn't stored in one policy and then rejected by the next.
     fn check(&self) -> Result<(), String> {
         if !(1..=KEY_BYTES_MAX).contains(&self.key.len()) {
             return Err(format!("a key has 1 to {KEY_BYTES_MAX} bytes, and this one has {}", self.key.len()));
@@ -124,7 +124,7 @@ impl Assignment {
     }
 }
 
-/// Returns the anchor as a node takes it.
+/// Converts an anchor to the ISO format that a node accepts.
 fn read_anchor(text: &str, order: Option<DateOrder>) -> Result<String, String> {
     let read = |order| {
         let iso = spreadsheet::iso_date(text, order);
@@ -151,7 +151,8 @@ impl Policies {
         Ok(Policies { all, are_named: !names.is_empty(), seen: BTreeSet::new() })
     }
 
-    /// Returns the policies that the assignment changes, each with its fields. Only calendars get the anchor.
+    /// Returns the policies that the assignment changes, each with the fields that it gets. Only calendar policies get
+    /// the anchor.
     pub fn divide(
         &mut self,
         assignment: &mut Assignment,
@@ -160,7 +161,7 @@ impl Policies {
         if let Change::Set(anchor) = &mut assignment.anchor {
             *anchor = read_anchor(anchor, order)?;
         }
-        // No plan has a capital in its name.
+        // Plan names are always lower case, so accept any capitalization.
         if let Change::Set(plan) = &mut assignment.plan
             && self.expect(&plan.to_ascii_lowercase()).is_ok()
         {
@@ -202,8 +203,8 @@ impl Policies {
         Ok(())
     }
 
-    /// Says once for each plan what stays as it is. After a downgrade, a key could otherwise keep its old plan
-    /// unnoticed.
+    /// Warns once for each plan about the policies that won't change. Otherwise a downgraded key could keep its old
+    /// plan there unnoticed.
     fn warn(&mut self, plan: &str, has_anchor: bool) {
         let is_new = !self.seen.iter().any(|(seen, _)| seen == plan);
         if !self.seen.insert((plan.to_owned(), has_anchor)) {

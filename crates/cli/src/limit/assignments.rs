@@ -1,4 +1,4 @@
-//! `onceward limit assignments`: all assignments of a policy, in the forms that the import reads.
+//! `onceward limit assignments`: lists all assignments of a policy, in the formats that `import` reads.
 
 use std::{
     io::{self, IsTerminal},
@@ -32,7 +32,8 @@ pub struct AssignmentsArgs {
     target: Target,
 }
 
-/// What a key doesn't have is left out, because null would remove it from other policies in an import.
+/// One key's assignment. Missing fields are omitted, because an import would take null to mean removing them from other
+/// policies.
 #[derive(Deserialize, Serialize)]
 struct Listed {
     key: String,

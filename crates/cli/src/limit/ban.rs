@@ -1,4 +1,4 @@
-//! `onceward limit ban`: refuses a key for a time.
+//! `onceward limit ban`: bans a key for a given time.
 
 use std::process::ExitCode;
 

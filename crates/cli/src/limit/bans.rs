@@ -1,4 +1,4 @@
-//! `onceward limit bans`: the keys that are banned now.
+//! `onceward limit bans`: lists the keys that are currently banned.
 
 use std::process::ExitCode;
 

@@ -1,25 +1,28 @@
 //! Splits a row of CSV into its cells. Spaces around a cell are dropped, and those within quotes are kept.
 //!
-//! The reader of the crate `csv` can't tell these spaces apart, and takes a quote that is never closed. So this asks
-//! its parser for one cell at a time.
+//! The `csv` crate's reader can't tell these spaces apart, and accepts a quote that is never closed. So this module
+//! drives the underlying parser one cell at a time.
 
 use csv_core::{ReadFieldResult, ReaderBuilder};
 
 use crate::failure::Failure;
 
-/// A row may have columns that nobody reads. The bound ends a row whose quote is never closed.
+/// The longest row. It is generous, because a row may have unused columns, and it stops a row whose quote is never
+/// closed.
 pub const ROW_BYTES_MAX: usize = 1 << 20;
-/// The parser separates by one byte. So this one and the file's separator change places while it reads.
+/// The ASCII unit separator. The parser only supports a one-byte delimiter, so this character and the file's separator
+/// are swapped while it parses.
 const UNIT: char = '\u{1f}';
 
-/// Finds the separator of the first row. A file with tabs or semicolons may have commas in its fields without quotes.
+/// Detects the separator from the first row. Tabs and semicolons win over commas, because such a file may have unquoted
+/// commas in its fields.
 pub fn separator(line: &str) -> char {
     let is_outside_quotes = |separator: &char| line.trim().split('"').step_by(2).any(|part| part.contains(*separator));
     ['\t', ';'].into_iter().find(is_outside_quotes).unwrap_or(',')
 }
 
-/// Splits the row that begins with this line, and takes more lines while a quote is open. The inner error says what is
-/// wrong with it.
+/// Splits the row that begins with this line, and reads more lines while a quote is open. The inner error describes a
+/// malformed row.
 pub fn split(
     line: String,
     separator: char,

@@ -107,7 +107,7 @@ struct CheckResult {
     remaining: u64,
     retry_after_ms: Option<u64>,
     reset_after_ms: u64,
-    /// What decided instead of the limit, if the shard is unavailable.
+    /// The fallback that decided the check, if the shard was unavailable.
     degraded: Option<String>,
     plan: Option<String>,
     billing: Option<serde::de::IgnoredAny>,
@@ -115,7 +115,7 @@ struct CheckResult {
     reserved: u64,
     #[serde(default)]
     debt: u64,
-    /// Only a quota has one.
+    /// The current period, which only a quota has.
     period: Option<Value>,
     denied_by: Option<String>,
     reason: Option<String>,
@@ -128,7 +128,7 @@ fn further(text: &str) -> Result<(String, Option<u64>), String> {
     Ok((policy.to_owned(), Some(cost)))
 }
 
-/// The API wants a field left out, and not null.
+/// Removes the null fields from a JSON object. The API wants optional fields to be omitted, and not null.
 fn given(mut object: Value) -> Value {
     if let Value::Object(fields) = &mut object {
         fields.retain(|_, value| !value.is_null());
@@ -173,7 +173,7 @@ pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: Set
 }
 
 impl Limits {
-    /// Each policy with its cost. `cost` is that of the first one.
+    /// Returns each policy with its cost. `cost` applies to the first one.
     fn policies(&self, cost: Option<u64>) -> impl Iterator<Item = (&String, Option<u64>)> {
         [(&self.bucket.policy, cost)].into_iter().chain(self.and.iter().map(|(policy, cost)| (policy, *cost)))
     }
@@ -186,7 +186,7 @@ impl Limits {
         self.policies(cost).map(item).collect()
     }
 
-    /// One line for each result. If there are several, each begins with its policy.
+    /// Formats one line for each result. If there are several, each line begins with its policy.
     fn lines(&self, results: &[CheckResult], text: impl Fn(&CheckResult) -> String) -> String {
         let line = |((policy, _), result)| match self.and.is_empty() {
             true => text(result),
@@ -196,9 +196,9 @@ impl Limits {
     }
 
     fn checked(&self, answer: &ApiResponse, has_plan: bool) -> Result<(String, ExitCode), Failure> {
-        // A refused check has a body like any other.
+        // A denied check (429) has a normal response body.
         if !answer.is_success() && answer.status != 429 {
-            // Otherwise a plan or another policy may be what is missing.
+            // With a plan or several policies, a 404 may not be about this policy, so the advice could mislead.
             let is_plain = self.and.is_empty() && !has_plan;
             let failure = answer.failure();
             return Err(if is_plain {

@@ -24,11 +24,11 @@ use crate::{
     target::Target,
 };
 
-/// A node takes this many assignments in one call.
+/// The most assignments that a node accepts in one call.
 const BATCH_ROWS_MAX: u64 = 1_000;
-/// A node takes a body of 1 MiB, and a byte of a key may need six bytes in JSON.
+/// The most key bytes in one batch. A node accepts a body of 1 MiB, and each byte of a key may need six bytes in JSON.
 const BATCH_KEY_BYTES_MAX: usize = 128 << 10;
-/// The file is kept in memory, because a pipe can't be read twice. This is over ten million rows.
+/// The largest input, which is over ten million rows. The file is kept in memory, because a pipe can't be read twice.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Args)]
@@ -54,15 +54,16 @@ struct Import {
     policies: Policies,
     rows: Rows,
     date_order: Option<DateOrder>,
-    /// How many assignments each policy has got from the rows that were read.
+    /// The number of assignments for each policy in the rows read so far.
     by_policy: BTreeMap<String, u64>,
-    /// The policies for which warnings were shown. Only those of their first such batch are.
+    /// The policies whose warnings have been shown. Only the first batch with warnings is reported for each.
     warned: BTreeSet<String>,
 }
 
 #[derive(Default)]
 struct Batch {
-    /// The changes by policy and key, each with its last line. A node takes a key only once in a call.
+    /// The changes by policy and key, each with the last line that affected it. They are merged, because a node accepts
+    /// each key only once in a call.
     parts: BTreeMap<String, BTreeMap<String, (u64, Fields)>>,
     rows: u64,
     key_bytes: usize,
@@ -77,7 +78,7 @@ struct Refusal {
 
 #[derive(Deserialize)]
 struct FieldError {
-    /// It is like `assignments[17].anchor`.
+    /// The path of the field, like `assignments[17].anchor`.
     field: String,
     message: String,
 }
@@ -113,12 +114,12 @@ pub async fn run(ImportArgs { file, only, date_order, dry_run, target }: ImportA
 }
 
 impl Import {
-    /// Checks all rows, here and with a dry run on a node. The error names the first bad one.
+    /// Validates all rows, locally and with a dry run on a node. The error names the first bad row.
     async fn check(&mut self, checked: &mut Progress) -> Result<(), Failure> {
         loop {
             let mut batch = Batch::default();
             let has_more = self.fill(&mut batch);
-            // The node may refuse an earlier row than the one that has ended the batch.
+            // Send the batch before reporting a local error, because the node may reject an earlier row.
             self.send(&batch, true).await?;
             checked.add(batch.rows);
             if !has_more? {
@@ -127,7 +128,7 @@ impl Import {
         }
     }
 
-    /// Stores the rows, which have been checked. It can still fail if the cluster does, or if a policy changes.
+    /// Stores the validated rows. That can still fail if the cluster is unavailable, or if a policy changes.
     async fn store(&mut self, stored: &mut Progress) -> Result<(), Failure> {
         loop {
             let mut batch = Batch::default();

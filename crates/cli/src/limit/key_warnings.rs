@@ -1,4 +1,4 @@
-//! Shows a node's warnings about a key that requests probably don't have. They go to the standard error.
+//! Prints a node's warnings that a key is probably not the one that real requests use. They go to standard error.
 
 use std::net::Ipv6Addr;
 
@@ -27,14 +27,16 @@ pub fn show(found: &[String]) {
     }
 }
 
-/// Reads the warnings from the key's usage, for a call whose own response has none. A token may not be allowed that.
+/// Fetches and prints the warnings from the key's usage, for a call whose own response has none. Errors are ignored,
+/// because the API token may lack the permission.
 pub async fn look_up(client: &Client, policy: &str, key: &str) {
     if let Ok(answer) = client.ask(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
         show(&of(&answer));
     }
 }
 
-/// Works like [`look_up`] for a key that may have an IPv6 address. Any other key is one that checks have, once it is checked.
+/// Like [`fetch_and_show`], but only for a key that may contain an IPv6 address. Any other key needs no warning,
+/// because checking it makes it a key in use.
 pub async fn before_check(client: &Client, policy: &str, key: &str) {
     if key.contains("::") || key.parse::<Ipv6Addr>().is_ok() {
         look_up(client, policy, key).await;

@@ -1,4 +1,4 @@
-//! `onceward limit`: the limits of single keys.
+//! `onceward limit`: checks and manages the limits of individual keys.
 
 mod assign;
 mod assignments;
@@ -69,12 +69,12 @@ pub struct Bucket {
     key: String,
 }
 
-/// No name of a policy has a slash or a space.
+/// Returns whether the argument is an inline rate like `100/min`. A policy name never has a slash or a space.
 fn is_rate(policy: &str) -> bool {
     policy.contains(['/', ' '])
 }
 
-/// A policy or a rate, as a path names it.
+/// Returns the URL path segment for a policy name or an inline rate.
 fn in_path(policy: &str) -> String {
     if is_rate(policy) { format!("={policy}") } else { policy.to_owned() }
 }

@@ -75,7 +75,7 @@ struct Page {
     namesakes: Namesakes,
 }
 
-/// The other policies of the name that have charged something in the month or on the day.
+/// The earlier generations of this policy name that charged something in the requested month or day.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Namesakes {
@@ -101,7 +101,7 @@ struct Period {
 }
 
 impl Period {
-    /// Returns the cells behind the key. `no_plan` stands for the default.
+    /// Returns the cells that follow the key. `no_plan` is the text for a key with the default plan.
     fn cells(&self, no_plan: &str) -> [String; 9] {
         let [start, end] = [&self.start, &self.end].map(|instant| instant.replace(".000Z", "Z"));
         let [limit, charged, prepaid, overage] =
@@ -177,7 +177,7 @@ impl Selection {
         }
     }
 
-    /// Returns the commands that export these policies of the name, each on a line of its own.
+    /// Returns the export command for each of these policy ids, one on each line.
     fn commands(&self, ids: impl IntoIterator<Item = u64>) -> String {
         let (policy, period) = (escape::line(&self.policy), escape::line(self.period.trim()));
         let flag = if self.must_be_final { " --final" } else { "" };
@@ -185,7 +185,8 @@ impl Selection {
         ids.into_iter().map(command).collect()
     }
 
-    /// Names the deleted policies if the name has no live one that keeps periods.
+    /// Adds advice to an error. If the name has no live policy that keeps periods, the advice lists its deleted
+    /// policies.
     async fn explain(&self, failure: Failure, client: &Client) -> Failure {
         let commands = self.commands(policy::deleted_ids(client, &self.policy).await);
         let advice = format!("These commands export the deleted policies of this name:{commands}");
@@ -197,7 +198,7 @@ impl Selection {
         }
     }
 
-    /// Says what a list lacks however long one waits, and what can be done about it.
+    /// If the export is permanently incomplete, returns the reason and advice.
     fn lack(&self, is_truncated: bool, namesakes: &Namesakes) -> Option<(String, String)> {
         let (Namesakes { policy_id, deleted, purged }, period) = (namesakes, escape::line(&self.period));
         if !deleted.is_empty() {
@@ -217,7 +218,7 @@ impl Selection {
     }
 }
 
-/// Says why a list may still change.
+/// Returns why the export may still change, or `None` if it is final.
 fn doubt(period: &str, open: u64, is_complete: bool) -> Option<String> {
     match open {
         _ if !is_complete => Some(format!(

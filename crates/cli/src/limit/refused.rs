@@ -1,4 +1,4 @@
-//! `onceward limit refused`: the keys that were refused in the last day.
+//! `onceward limit refused`: lists the keys that were refused in the last 24 hours.
 
 use std::process::ExitCode;
 

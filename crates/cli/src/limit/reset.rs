@@ -1,4 +1,4 @@
-//! `onceward limit reset`: gives a key its whole limit again.
+//! `onceward limit reset`: refills a key's bucket, and lifts its ban.
 
 use std::process::ExitCode;
 
@@ -23,7 +23,7 @@ pub struct ResetArgs {
     target: Target,
 }
 
-/// What a key had under a limit before a command changed it.
+/// A key's usage of a limit, read before a command changes it.
 #[derive(Deserialize)]
 pub(super) struct Usage {
     used: u64,
@@ -34,13 +34,14 @@ pub(super) struct Usage {
 }
 
 impl Usage {
-    /// Returns `None` if it can't be read: a token may be allowed to change a key, but not to look.
+    /// Fetches the usage. Returns `None` if that fails, because an API token may be allowed to change a key but not to
+    /// read it.
     pub(super) async fn of(client: &Client, policy: &str, key: &str) -> Option<Usage> {
         let answer = client.ask(&ApiRequest::get(&["v1", "limits", policy, key])).await;
         answer.and_then(ApiResponse::succeeded).and_then(|answer| answer.parse()).ok()
     }
 
-    /// Says that this is probably not the key that requests have, if it is unused.
+    /// If the key is unused, returns a warning that it is probably not the key that real requests use.
     pub(super) fn doubt(&self, key: &str) -> Option<String> {
         let (shown, argument) = (escape::line(key), escape::argument(key));
         matches!(self, Usage { used: 0, reserved: 0, banned_for_ms: None, .. }).then(|| {

@@ -1,5 +1,5 @@
-//! Reads assignments from CSV or JSON lines, as people and their spreadsheets write them. The first line that isn't
-//! blank tells the form.
+//! Reads assignments from CSV or JSON lines, as people and their spreadsheets write them. The first non-blank line
+//! determines the format.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +14,9 @@ use crate::{failure::Failure, input::Lines, output::note};
 
 /// A file without a header has its columns in this order.
 const COLUMNS: [&str; 3] = ["key", "plan", "anchor"];
-/// A header may call the keys like this instead, also with `id` behind it.
+/// Other header names that are accepted for the key column, optionally followed by `id`.
 const KEY_NAMES: [&str; 5] = ["customer", "account", "tenant", "user", ""];
-/// The unknown columns that get a warning.
+/// The most unknown columns to warn about.
 const WARNINGS_MAX: usize = 10;
 
 pub struct Rows {
@@ -24,14 +24,14 @@ pub struct Rows {
     is_json: Option<bool>,
     separator: Option<char>,
     columns: Option<Columns>,
-    /// The line of the first row, if the file is CSV without a header.
+    /// The line number of the first row, if the file is CSV without a header.
     first_row: Option<u64>,
-    /// The unknown columns or fields that got a warning.
+    /// The unknown columns or fields that have been warned about.
     ignored: BTreeSet<String>,
 }
 
 struct Columns {
-    /// The places of [`COLUMNS`].
+    /// The index in the file of each of the [`COLUMNS`].
     places: [Option<usize>; 3],
     count: usize,
 }
@@ -41,7 +41,7 @@ impl Rows {
         Rows { lines, is_json: None, separator: None, columns: None, first_row: None, ignored: BTreeSet::new() }
     }
 
-    /// Begins again with the same text, without repeating its warnings.
+    /// Starts over with a new reader of the same text, without repeating its warnings.
     pub fn restart(&mut self, lines: Lines) {
         *self = Rows { ignored: std::mem::take(&mut self.ignored), ..Rows::new(lines) };
     }
@@ -72,7 +72,8 @@ impl Rows {
         if self.is_json.is_none() { Err(self.lines.empty()) } else { Ok(None) }
     }
 
-    /// Says what is wrong with an assignment. The first row of a file without a known header may be an unknown one.
+    /// Builds the error for a bad assignment. For the first row of a file without a known header, it adds that the row
+    /// may be an unrecognized header.
     pub fn failure(&self, line: u64, why: String) -> Failure {
         let failure = self.lines.failure(line, why);
         match self.first_row == Some(line) {
@@ -112,7 +113,7 @@ impl Rows {
 
     /// Splits the row that begins with this line. It reads more lines while a quote is open.
     fn cells(&mut self, line: String) -> Result<Vec<String>, Failure> {
-        // Excel reads and writes this first line.
+        // Excel names the separator in a first line like `sep=;`.
         if let (None, Some(named)) = (self.separator, line.strip_prefix("sep=")) {
             self.separator = named.chars().next();
             return Ok(Vec::new());
@@ -122,7 +123,7 @@ impl Rows {
         cells::split(line, separator, || lines.next(ROW_BYTES_MAX))?.map_err(|why| self.lines.failure(number, why))
     }
 
-    /// Returns `None` for the header, and for a row without content.
+    /// Converts a row's cells to an assignment. Returns `None` for the header and for an empty row.
     fn of_cells(&mut self, mut cells: Vec<String>) -> Result<Option<Assignment>, String> {
         let Some(last) = cells.iter().rposition(|cell| !cell.is_empty()) else { return Ok(None) };
         if self.columns.is_none() && self.read_header(&cells)? {
@@ -156,16 +157,16 @@ impl Rows {
         Ok(Some(Assignment { key, plan: change(plan), anchor: change(anchor) }))
     }
 
-    /// Takes the columns from the first row, if that is a header.
+    /// Takes the columns from the first row if that is a header, and returns whether it is.
     fn read_header(&mut self, cells: &[String]) -> Result<bool, String> {
         let names: Vec<String> = cells.iter().map(|cell| cell.trim().to_lowercase()).collect();
         let mut places = COLUMNS.map(|column| names.iter().position(|name| name == column));
         let mut keys = (0..names.len()).filter(|&at| is_name_of_keys(&names[at]));
-        // With two such columns, only the author knows which one has the keys.
+        // Accept another name for the key column only if there is exactly one candidate.
         if let (None, Some(at), None) = (places[0], keys.next(), keys.next()) {
             places[0] = Some(at);
         }
-        // Without a column of keys, this may be a row with a plan of that name.
+        // Accept `tier` only next to a key column. Otherwise this may be a data row with a plan of that name.
         if places[0].is_some() && places[1].is_none() {
             places[1] = names.iter().position(|name| name == "tier");
         }

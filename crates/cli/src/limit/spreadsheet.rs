@@ -1,11 +1,12 @@
-//! What a spreadsheet makes of a cell. An apostrophe before a key keeps it text: the export writes it, and the import
-//! drops it.
+//! Protects keys and dates from the conversions that spreadsheets make. A leading apostrophe makes a spreadsheet keep a
+//! key as text, so the export writes one and the import drops it.
 
 use clap::ValueEnum;
 
 use crate::escape;
 
-/// Returns whether this is how a spreadsheet writes a long number, like `1.23457E+11`. The other digits are lost.
+/// Returns whether the cell is a long number that a spreadsheet has rounded, like `1.23457E+11`. Its other digits are
+/// lost.
 pub fn is_rounded(cell: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let Some((digits, exponent)) = cell.split_once("E+").or_else(|| cell.split_once("e+")) else { return false };
@@ -13,14 +14,15 @@ pub fn is_rounded(cell: &str) -> bool {
     first.len() == 1 && [first, rest, exponent].into_iter().all(is_number)
 }
 
-/// Apostrophes of the key itself are skipped, so that no two keys get the same cell.
+/// Returns whether a spreadsheet would take the key for a formula or a rounded number. The key's own leading
+/// apostrophes are ignored here, so that no two keys get the same cell.
 fn needs_apostrophe(key: &str) -> bool {
     let key = key.trim_start_matches('\'');
     key.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) || is_rounded(key)
 }
 
-/// Writes a line of CSV that begins with a key. CSV has no escapes, so only a terminal gets them. A file gets the exact
-/// key.
+/// Formats a CSV line that begins with a key. Control characters are escaped only for a terminal. CSV has no escapes,
+/// so a file gets the exact key.
 pub fn line(key: &str, other_cells: &str, is_terminal: bool) -> String {
     let is_special = |letter: char| letter.is_control() || letter.is_whitespace() || ",;\"\u{feff}".contains(letter);
     let cell = cell_of(key);
@@ -59,8 +61,8 @@ pub enum DateOrder {
     MonthFirst,
 }
 
-/// Writes a date that has one meaning as ISO 8601 does: `15 Mar 2026 9:30` becomes `2026-03-15 09:30`, and ` UTC`
-/// becomes `Z`. Other text stays, such as `03/04/2026` without an `order`.
+/// Converts an unambiguous date to ISO 8601: `15 Mar 2026 9:30` becomes `2026-03-15 09:30`, and ` UTC` becomes `Z`.
+/// Other text is returned unchanged, such as `03/04/2026` without an `order`.
 pub fn iso_date(text: &str, order: Option<DateOrder>) -> String {
     let converted = || {
         let end = text.find(':').map_or(Some(text.len()), |colon| text[..colon].rfind([' ', 'T']))?;
@@ -74,7 +76,7 @@ pub fn iso_date(text: &str, order: Option<DateOrder>) -> String {
     converted().unwrap_or_else(|| text.to_owned())
 }
 
-/// Returns the year, the month and the day. Without an `order`, dates with dots have the day first.
+/// Parses a date into year, month and day. Without an `order`, a date with dots has the day first.
 fn numbers_of(date: &str, order: Option<DateOrder>) -> Option<[usize; 3]> {
     let words = date.split(|it: char| it.is_whitespace() || "-/.,".contains(it)).filter(|word| !word.is_empty());
     let words: [&str; 3] = words.collect::<Vec<_>>().try_into().ok()?;

@@ -1,4 +1,4 @@
-//! `onceward limit usage`: what a key has used of its limits.
+//! `onceward limit usage`: shows how much of its limits a key has used.
 
 use std::{collections::BTreeSet, process::ExitCode};
 
@@ -15,7 +15,7 @@ use crate::{
     target::Target,
 };
 
-/// So much remains of a quota whose overage has no cap.
+/// The `remaining` value that a node reports for a quota with unlimited overage.
 const UNLIMITED: u64 = 1_000_000_000_000;
 
 #[derive(Args)]
@@ -92,7 +92,8 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
         }
         let (mut is_used, mut doubts) = (false, BTreeSet::new());
         for (policy, mut answer, lacks_plan) in first {
-            // A rate or slots forget the plan that checks name as soon as the key is idle.
+            // Rate and concurrency policies forget the plan that checks name as soon as the key is idle. So retry with
+            // the plan that another policy reports.
             if lacks_plan && named.is_some() {
                 answer = ask(&policy, named.as_deref()).await.unwrap_or(answer);
             }
@@ -129,7 +130,7 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
     reading.repeat(read).await
 }
 
-/// The names of all policies, or of those that have the plan.
+/// Returns the names of all policies, or of those that have the plan.
 async fn with_plan(client: &Client, plan: Option<&str>) -> Result<Vec<String>, Failure> {
     let mut policies = policy::all(client).await?;
     policies.retain(|policy| plan.is_none_or(|plan| policy.plans.contains_key(plan)));

@@ -1,4 +1,4 @@
-//! The options of `onceward policy set`, and what they change in a stored policy.
+//! The options of `onceward policy set`, and how they are applied to a stored policy.
 
 use clap::{Args, ValueEnum};
 use serde_json::{Map, Value, json};
@@ -130,7 +130,7 @@ fn own_limit(text: &str) -> Result<(String, Value), String> {
 }
 
 impl Change {
-    /// Whether it says what a key without a plan gets.
+    /// Returns whether the options set the limit for keys without a plan.
     pub fn has_limit(&self) -> bool {
         self.rate.is_some() || self.limit.is_some() || self.default.is_some()
     }
@@ -145,7 +145,7 @@ impl Change {
         if let Some(algorithm) = algorithm {
             prepare_for(algorithm, policy);
         }
-        // A burst that is the default follows its rate.
+        // If the burst equals the old rate's amount, it is the default. Remove it, so that it follows the new rate.
         let amount = policy.get("rate").and_then(|rate| rate.as_str()?.split('/').next()?.parse::<u64>().ok());
         if self.rate.is_some() && policy.get("burst").and_then(Value::as_u64) == amount {
             policy.remove("burst");
@@ -192,7 +192,7 @@ impl Change {
             overrides.extend(self.deny.into_iter().map(|key| (key, json!("deny"))));
             overrides.extend(self.overrides);
         }
-        // A node of an earlier release refuses this field, even if it is empty.
+        // Add `plans` only if needed, because a node of an earlier release rejects the field even if it is empty.
         if !self.plans.is_empty() {
             policy.entry("plans").or_insert_with(|| json!({}));
         }
@@ -203,7 +203,7 @@ impl Change {
     }
 }
 
-/// Removes what the new algorithm doesn't have, and the defaults of the old one.
+/// Removes the fields that the new algorithm doesn't support, and the defaults of the old one.
 fn prepare_for(algorithm: &str, policy: &mut Map<String, Value>) {
     let is_rate = |algorithm: &str| matches!(algorithm, "token_bucket" | "sliding_window");
     let was_rate = policy.get("algorithm").and_then(Value::as_str).is_none_or(is_rate);

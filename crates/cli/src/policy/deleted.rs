@@ -60,7 +60,7 @@ async fn list(client: &Client, name: &str) -> Result<List, Failure> {
     client.insist(&ApiRequest::get(&["v1", "policies", name, "deleted"])).await?.succeeded()?.parse()
 }
 
-/// Returns the ids of the deleted policies of a name, as far as they can be read.
+/// Returns the ids of the deleted policies with this name, or an empty list if they can't be fetched.
 pub(crate) async fn deleted_ids(client: &Client, name: &str) -> Vec<u64> {
     list(client, name).await.unwrap_or_default().deleted.iter().map(|it| it.id).collect()
 }
@@ -76,7 +76,7 @@ pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Resul
     }
     answer.succeeded().map_err(|failure| failure.advise("not_found", unknown(&name)))?;
     print(&id.map_or(format!("deleted the policy {name}"), |id| format!("purged the deleted policy {id} of {name}")))?;
-    // An older node has no such list.
+    // Ignore errors, because an older node doesn't have this list.
     let List { deleted, deletions_are_final } = list(&client, &name).await.unwrap_or_default();
     if let Some(Deleted { id, deleted_at, restorable_until: until, replaced, .. }) = deleted.last() {
         let choice = if deleted.len() > 1 || *replaced { format!(" --id {id}") } else { String::new() };
@@ -90,12 +90,13 @@ pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Resul
     Ok(ExitCode::SUCCESS)
 }
 
-/// Without an id, it purges only the last policy that had the name. So a repeated command doesn't reach earlier ones.
+/// Purges a deleted policy. Without an id, it only purges the last policy that had the name, so that repeating the
+/// command doesn't purge earlier ones.
 async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<ApiResponse, Failure> {
     let all = list(client, name).await?.deleted;
     let meant: Vec<_> = all.iter().filter(|it| id.map_or(it.last, |id| it.id == id)).collect();
     match (&meant[..], all.len()) {
-        // Before format 6, a cluster can only purge all of them.
+        // Before format 6, a cluster can only purge all deleted policies of a name at once.
         ([_], 1) => client.ask(&ApiRequest::delete(&["v1", "policies", name, "deleted"])).await,
         ([only], _) => {
             let answer =
@@ -132,7 +133,8 @@ pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> R
     Ok(ExitCode::SUCCESS)
 }
 
-/// One that has made way for a restore is never chosen, so a repeated command doesn't undo the first.
+/// Returns the id of the only candidate for a restore. A policy that an earlier restore replaced is never chosen, so
+/// that repeating the command doesn't undo that restore.
 fn only_one(name: &str, all: &[Deleted]) -> Result<u64, Failure> {
     match all.iter().filter(|it| !it.replaced).collect::<Vec<_>>()[..] {
         [only] => Ok(only.id),

@@ -1,4 +1,4 @@
-//! `onceward policy`: the policies of rate limits, quotas and slots.
+//! `onceward policy`: manages the policies of rate limits, quotas and slots.
 
 mod change;
 mod deleted;
@@ -94,10 +94,11 @@ impl Policy {
     }
 }
 
-/// Returns all policies by name.
+/// Fetches all policies.
 pub async fn all(client: &Client) -> Result<Vec<Policy>, Failure> {
     let question = ApiRequest::get(&["v1", "policies"]);
-    // A cluster that is there gets time for an election, but a wrong address fails at once.
+    // Retry only if a node has responded. A reachable cluster gets time for an election, but a wrong address fails at
+    // once.
     let answer = client.ask(&question).await?;
     let answer = if answer.status < 500 { answer } else { client.insist(&question).await? };
     let Policies { policies } = answer.succeeded()?.parse()?;
@@ -122,7 +123,7 @@ pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
     }
 }
 
-/// What to type if there is no such policy.
+/// Returns the advice for a policy that doesn't exist.
 pub fn unknown(name: &str) -> String {
     format!(
         "`onceward policy list` shows all policies. To create this one: onceward policy set {} 10/min",

@@ -1,4 +1,4 @@
-//! `onceward policy set`: reads a policy, changes it, and writes it back unless somebody else was faster.
+//! `onceward policy set`: reads a policy, changes it, and writes it back with optimistic concurrency control.
 
 use std::{process::ExitCode, time::Duration};
 
@@ -21,9 +21,10 @@ use crate::{
     target::Target,
 };
 
-/// Each try that fails means that another write has succeeded, so this many commands can run at once.
+/// The most attempts. Each conflict means that another write has succeeded, so this many commands can run at once.
 const TRIES_MAX: u32 = 200;
-/// The longest pause between two tries. It is random, so that commands which have collided don't meet again.
+/// The longest backoff between attempts. The backoff is random, so that commands that have collided don't collide
+/// again.
 const PAUSE_MS_MAX: u32 = 500;
 
 #[derive(Args)]
@@ -71,7 +72,8 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// Until its upgrade is finished, a cluster sends no `ETag`, and refuses conditions with 409.
+/// Writes the policy on the condition that it hasn't changed. Until its upgrade is finished, a cluster sends no `ETag`,
+/// and rejects conditional requests with 409.
 async fn write(
     client: &Client,
     path: &[&str],
@@ -87,7 +89,7 @@ async fn write(
     }
 }
 
-/// Says which counts an edit loses. The two kinds of rates keep each other's.
+/// Describes the counts that an edit would lose, if any. Switching between token bucket and sliding window loses none.
 fn lost_counts(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<String> {
     let counts = |policy: &Map<String, Value>| match policy.get("algorithm")?.as_str()? {
         "calendar" => Some("each key's credits and its count in this period"),
@@ -96,7 +98,7 @@ fn lost_counts(before: &Map<String, Value>, after: &Map<String, Value>) -> Optio
     };
     let kept = |policy: &Map<String, Value>| policy.get("keep_periods").and_then(Value::as_u64).unwrap_or(0);
     match counts(before).filter(|_| counts(before) != counts(after)) {
-        // The cluster refuses another algorithm for a policy that keeps periods.
+        // No warning is needed if the policy keeps periods, because the cluster then rejects a change of algorithm.
         Some(all) => (kept(before) == 0).then(|| all.to_owned()),
         None if kept(after) >= kept(before) => None,
         None if kept(after) == 0 => Some("all closed periods".to_owned()),

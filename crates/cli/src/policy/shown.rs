@@ -1,4 +1,4 @@
-//! Policies as people read them.
+//! Renders policies as text.
 
 use std::{collections::BTreeMap, process::ExitCode};
 
@@ -21,7 +21,7 @@ impl Limit {
         self.overage.as_ref().map(|units| units.as_str().map_or_else(|| units.to_string(), str::to_owned))
     }
 
-    /// The limit without its burst.
+    /// Formats the limit without its burst.
     fn text(&self) -> String {
         let slots = self.limit.map(|limit| format!("{limit} at once"));
         self.rate().or(slots).unwrap_or_else(|| "denied".to_owned())
@@ -79,7 +79,7 @@ pub fn described(answer: &ApiResponse) -> Result<String, Failure> {
     Ok(described + &warnings(&policy.warnings))
 }
 
-/// The plans or the overrides of a policy.
+/// Formats the plans or the overrides of a policy.
 fn limits(by_name: &BTreeMap<String, Value>) -> Option<String> {
     let limits = by_name.iter().map(|(name, value)| {
         let limit = Limit::deserialize(value).unwrap_or_default();

@@ -1,9 +1,9 @@
-//! The key of a client's address.
+//! Turns a client's IP address into a rate-limit key.
 
 use std::net::{IpAddr, Ipv6Addr};
 
-/// The key that [`super::RateLimit`] gives a client by default, for an address that a proxy of yours reports. A port,
-/// brackets and a zone make no difference. `None` if the text is no address.
+/// Returns the key that [`super::RateLimit`] would use by default for this address, such as one that your proxy
+/// reports. A port, brackets and an IPv6 zone are ignored. Returns `None` if the text is not an address.
 pub fn address_key(text: &str) -> Option<String> {
     let text = text.trim();
     let without_port = match text.strip_prefix('[') {
@@ -14,7 +14,8 @@ pub fn address_key(text: &str) -> Option<String> {
     without_zone.parse().ok().map(key_of_address)
 }
 
-/// One customer has all addresses of an IPv6 /64.
+/// Returns the key for an address. An IPv6 address is reduced to its /64, because one customer has all addresses in
+/// that.
 pub(super) fn key_of_address(address: IpAddr) -> String {
     match address.to_canonical() {
         IpAddr::V4(address) => address.to_string(),

@@ -1,7 +1,7 @@
-//! A request that holds a lease, until its response ends.
+//! Holds the lease of an admitted request until its response ends.
 //!
-//! The lease is settled before the last bytes leave. A client that has the whole response may send its next request at
-//! once, and must find its slot free.
+//! The lease is settled before the last bytes are sent. A client that has the complete response may send its next
+//! request at once, and must find its slot free.
 
 use std::{
     panic::{AssertUnwindSafe, resume_unwind},
@@ -23,17 +23,18 @@ use http_body_util::{BodyExt, StreamBody};
 use super::{Next, RateLimit, run};
 use crate::{Cost, Error, leases::Lease, lock};
 
-/// If it is dropped before its response has ended, the client has hung up.
+/// A guard for an admitted request's lease. If it is dropped before the response has ended, the client has
+/// disconnected.
 pub(super) struct Admission {
     limit: Arc<RateLimit>,
     lease: Mutex<Lease>,
     cost: Cost,
     status: OnceLock<StatusCode>,
-    /// Whether a layer further inside has answered instead of the handler.
+    /// Whether an inner layer has responded instead of the handler.
     is_waived: AtomicBool,
 }
 
-/// The admissions of the limits further outside, as an extension of the request.
+/// A request extension with the admissions of the outer rate-limit layers.
 #[derive(Clone, Default)]
 struct Outer(Vec<Weak<Admission>>);
 
@@ -42,7 +43,7 @@ pub(super) fn admissions(extensions: &Extensions) -> Vec<Arc<Admission>> {
     extensions.get::<Outer>().iter().flat_map(|outer| &outer.0).filter_map(Weak::upgrade).collect()
 }
 
-/// Notes that the request never reaches its handler, so that its estimates come back.
+/// Records that the request won't reach its handler, so that its estimates are refunded.
 pub(super) fn waive(admissions: &[Arc<Admission>]) {
     admissions.iter().for_each(|admission| admission.is_waived.store(true, Relaxed));
 }
@@ -53,7 +54,7 @@ impl Admission {
         Arc::new(Admission { limit, lease, cost, status, is_waived })
     }
 
-    /// Runs the handler. The body of its response keeps the admission.
+    /// Runs the handler. The response body keeps the admission alive.
     pub(super) async fn run(self: Arc<Self>, next: Next, mut request: Request) -> Response {
         request.extensions_mut().get_or_insert_default::<Outer>().0.push(Arc::downgrade(&self));
         let is_head = request.method() == Method::HEAD;
@@ -72,7 +73,7 @@ impl Admission {
             let _ = self.end(true).await;
             return Response::from_parts(head, body);
         }
-        // The new body doesn't know its length.
+        // Set `Content-Length` explicitly, because the wrapped body has no size hint.
         head.headers.extend(length.map(|length| (CONTENT_LENGTH, length.into())));
         Response::from_parts(head, self.watch(body, length))
     }
@@ -96,10 +97,10 @@ impl Admission {
         Body::new(StreamBody::new(frames.fuse()))
     }
 
-    /// Settles the lease, and logs a failure. A response that breaks off costs at least its estimate.
+    /// Settles the lease, and logs a failure. An incomplete response costs at least its estimate.
     fn end(&self, is_whole: bool) -> impl Future<Output = Result<(), Error>> + use<> {
         let RateLimit { slots, reserves, counts, timeout, .. } = &*self.limit;
-        // Without a status, the request counts. Otherwise a client could guess for free by hanging up.
+        // A request without a response status counts. Otherwise a client could guess for free by disconnecting.
         let is_counted =
             counts.as_ref().zip(self.status.get()).is_none_or(|(counts, status)| counts.contains(&status.as_u16()));
         let cost_of = |policy: &str, estimate: u64| {

@@ -1,5 +1,5 @@
-//! How a limit layer asks the nodes. It tells an outage, in which requests may pass, from overload, in which they must
-//! not.
+//! Sends the checks of a rate-limit layer to the nodes. It distinguishes an outage, in which requests may fail open,
+//! from overload, in which they must not.
 
 use std::{
     sync::Mutex,
@@ -18,11 +18,11 @@ use crate::{
     transport::CHECK,
 };
 
-/// How long a lease is renewed. After that, the slot of a response that never ends is free again.
+/// How long a lease is renewed. After that, the slot of a response that never ends is freed.
 const RENEW_MAX: Duration = Duration::from_secs(3_600);
-/// How often a check is sent to each URL.
+/// The most times that a check is sent to each URL.
 const ROUNDS_MAX: usize = 3;
-/// Each kind of trouble is logged at most this often.
+/// The shortest interval between two log messages of the same kind.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 
 pub(super) struct Checker {
@@ -35,7 +35,7 @@ pub(super) struct Checker {
 
 pub(super) enum Checked {
     Answered(Answer),
-    /// No node answers at all.
+    /// No node responds at all.
     Outage,
     /// The nodes or this process are overloaded.
     Undecided,
@@ -63,7 +63,7 @@ impl Checker {
         checked
     }
 
-    /// An admission sets `lease`.
+    /// Sends a check with a lease. If it is admitted, the lease is stored in `lease`.
     pub(super) async fn check_with_lease(
         &self,
         limits: &[Limit<'_>],
@@ -79,7 +79,7 @@ impl Checker {
         checked
     }
 
-    /// Clears a key under these policies. If that fails, the key only keeps its count.
+    /// Resets a key under these policies. A failure is only logged, and the key keeps its count.
     pub(super) async fn reset(&self, policies: &[String], key: &str, timeout: Duration) {
         let onceward = self.onceward.clone().with_deadline(timeout);
         for policy in policies {
@@ -90,7 +90,8 @@ impl Checker {
         }
     }
 
-    /// Asks each node once. If none answers although one of them is alive, it asks each again.
+    /// Tries each node once. If none responds although one of them is alive, it tries them all again, for up to
+    /// [`ROUNDS_MAX`] rounds.
     async fn ask(&self, call: &mut Call<'_>, timeout: Duration) -> Checked {
         call.skips_silent = true;
         let (transport, mut reason) = (&self.onceward.transport, String::new());
@@ -100,7 +101,7 @@ impl Checker {
             for _ in 0..transport.node_count() {
                 match self.onceward.try_next(&mut last_node, call, timeout).await {
                     Ok(Ok(answer)) if answer.status < 500 => return Checked::Answered(answer),
-                    // A policy that denies without a quorum. Another node may still reach one.
+                    // The policy fails closed, and this node has no quorum. Another node may still reach one.
                     Ok(Ok(answer)) if answer.decision().is_some() => denial = Some(answer),
                     Ok(Ok(answer)) => (is_busy, reason) = (true, answer.refused().to_string()),
                     Ok(Err(failure)) if !is_busy => {
@@ -137,7 +138,7 @@ impl Checker {
         Checked::Undecided
     }
 
-    /// A limit that can never be checked must not let everything pass.
+    /// Logs a misconfigured limit and returns a 503. A limit that can never be checked must not let everything pass.
     pub(super) fn misconfigured(&self, reason: &str) -> Problem {
         if self.mistakes.is_due() {
             error!(reason, "a limit can't be checked");

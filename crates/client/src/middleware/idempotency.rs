@@ -36,7 +36,7 @@ use crate::{
 /// With a key, the handler runs in a task of its own, which [`Onceward::shutdown`] waits for. It has the request's span
 /// and extensions, but no task-locals of outer layers.
 ///
-/// A mistake in its options is a panic.
+/// Invalid options cause a panic.
 #[derive(Clone)]
 pub struct Idempotency {
     onceward: Onceward,
@@ -44,7 +44,7 @@ pub struct Idempotency {
     when: OfRequest<bool>,
     scope: String,
     required: bool,
-    /// It is a valid name, as the user has spelled it.
+    /// The name of the key's header in the user's spelling. It has been validated.
     key_header: String,
     fingerprint: Option<Fingerprint>,
     lease: Duration,
@@ -53,7 +53,7 @@ pub struct Idempotency {
     on_lease_expiry: OnLeaseExpiry,
     frees: Vec<u16>,
     max_body_bytes: usize,
-    /// The options that were set, as far as a layer further outside can override them.
+    /// The names of the explicitly set options that an outer layer would override, for a warning.
     given: Vec<&'static str>,
     warning: Arc<Once>,
 }
@@ -103,7 +103,7 @@ impl Attempt {
         Ok(())
     }
 
-    /// Says that the handler did nothing. Its response is not stored, and a retry runs it again.
+    /// Declares that the handler had no effect. Its response is not stored, and a retry runs it again.
     pub fn release(&self) {
         self.state().is_released = true;
     }
@@ -114,8 +114,8 @@ impl Attempt {
 }
 
 impl Idempotency {
-    /// `account` says whose request it is. Whoever can name an account gets its replays, so take it from verified
-    /// credentials. A request with a key and without an account gets 401.
+    /// Creates the layer. `account` returns the account that a request belongs to. Anyone who can name an account gets
+    /// its replays, so derive it from verified credentials. A request with a key but no account gets 401.
     pub fn new(onceward: &Onceward, account: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> Idempotency {
         Idempotency {
             onceward: onceward.clone(),
@@ -141,17 +141,18 @@ impl Idempotency {
         Idempotency { when: Arc::new(when), ..self }
     }
 
-    /// The name of this API. It is part of the fingerprint, so that APIs that share accounts never replay each other.
+    /// Sets the name of this API. It is part of the fingerprint, so that APIs that share accounts never replay each
+    /// other's responses.
     pub fn scope(self, scope: impl Into<String>) -> Idempotency {
         Idempotency { scope: scope.into(), ..self.giving("scope") }
     }
 
-    /// Whether a request without a key gets 400. By default, it passes.
+    /// Sets whether a request without a key gets 400. By default, it passes.
     pub fn required(self, required: bool) -> Idempotency {
         Idempotency { required, ..self }
     }
 
-    /// The header that has the key. Default: `Idempotency-Key`.
+    /// Sets the name of the header that has the key. Default: `Idempotency-Key`.
     #[track_caller]
     pub fn key_header(self, name: impl Into<String>) -> Idempotency {
         let key_header = name.into();
@@ -162,38 +163,38 @@ impl Idempotency {
         Idempotency { key_header, ..self.giving("key_header") }
     }
 
-    /// Returns what a retry must repeat, instead of the query and the body. The method and the path always count. With
-    /// `None`, the query and the body do too.
+    /// Sets a function that returns the bytes that must match in a retry, instead of the query and the body. The method
+    /// and the path must always match. If it returns `None`, the query and the body are compared as usual.
     pub fn fingerprint(self, of: impl Fn(&Parts, &[u8]) -> Option<Vec<u8>> + Send + Sync + 'static) -> Idempotency {
         Idempotency { fingerprint: Some(Arc::new(of)), ..self.giving("fingerprint") }
     }
 
-    /// How long the key stays held after this process dies. Default: 30 s.
+    /// Sets how long the key stays held after this process dies. Default: 30 s.
     #[track_caller]
     pub fn lease(self, lease: Duration) -> Idempotency {
         assert!((100..=3_600_000).contains(&lease.as_millis()), "lease must be 100 ms to 1 hour");
         Idempotency { lease, ..self.giving("lease") }
     }
 
-    /// How long a response is kept. Default: a day.
+    /// Sets how long a response is kept. Default: a day.
     #[track_caller]
     pub fn ttl(self, ttl: Duration) -> Idempotency {
         assert!((1_000..=365 * 86_400_000).contains(&ttl.as_millis()), "ttl must be 1 s to 365 days");
         Idempotency { ttl, ..self.giving("ttl") }
     }
 
-    /// How long a retry waits for the first request before it gets 409. Default: 5 s.
+    /// Sets how long a retry waits for the first request before it gets 409. Default: 5 s.
     pub fn wait(self, wait: Duration) -> Idempotency {
         Idempotency { wait, ..self.giving("wait") }
     }
 
-    /// Default: [`OnLeaseExpiry::Hold`].
+    /// Sets what happens to a key whose lease expires without an outcome. Default: [`OnLeaseExpiry::Hold`].
     pub fn on_lease_expiry(self, on_lease_expiry: OnLeaseExpiry) -> Idempotency {
         Idempotency { on_lease_expiry, ..self.giving("on_lease_expiry") }
     }
 
-    /// The statuses with which the handler did nothing, so that the key is free again. Default: 401 and 429. The
-    /// redirects 307 and 308 always free it.
+    /// Sets the statuses which mean that the handler had no effect, and which therefore free the key. Default: 401 and
+    /// 429. The redirects 307 and 308 always free it.
     #[track_caller]
     pub fn frees(self, statuses: impl IntoIterator<Item = u16>) -> Idempotency {
         let frees: Vec<u16> = statuses.into_iter().collect();
@@ -201,7 +202,7 @@ impl Idempotency {
         Idempotency { frees, ..self.giving("frees") }
     }
 
-    /// A request with a key and a larger body gets 413. Default: 1 MiB.
+    /// Sets the largest body of a request with a key. A larger one gets 413. Default: 1 MiB.
     pub fn max_body_bytes(self, max_body_bytes: usize) -> Idempotency {
         Idempotency { max_body_bytes, ..self.giving("max_body_bytes") }
     }
@@ -211,7 +212,7 @@ impl Idempotency {
         Idempotency { warning: Arc::new(Once::new()), ..self }
     }
 
-    /// A layer further outside has begun the key, so its options count instead of these.
+    /// Warns once about options that have no effect, because an outer layer has already begun the key with its own.
     fn warn_of_ignored_options(&self, outer: &Attempt, head: &Parts) {
         if self.warning.is_completed() {
             return;
@@ -262,13 +263,13 @@ impl Idempotency {
             Ok(body) => body,
             Err(problem) => return refuse(problem),
         };
-        // The server drops this future if the client hangs up. The task goes on, and keeps its slots.
+        // The server drops this future if the client disconnects. The task continues, and keeps its slots.
         let onceward = self.onceward.clone();
         let task = async move { self.run_once(&account, &key, head, body, next, &outer).await.into_response() };
         onceward.uninterrupted(task).await.unwrap_or_else(|| Problem::handler_failed().into_response())
     }
 
-    /// The account and the key of a request. `None` if the layer leaves it alone.
+    /// Returns the account and the key of a request, or `None` if the layer should just pass it on.
     fn names(&self, head: &Parts) -> Result<Option<(String, String)>, Problem> {
         if head.method.is_safe() || !(self.when)(head) {
             return Ok(None);
@@ -348,7 +349,7 @@ impl Idempotency {
         let renewal = held.renew(lease, Some(RENEW_MAX));
         let attempt = Attempt { held, layer: self.clone(), state: Arc::default() };
         head.extensions.insert(attempt.clone());
-        // A retry may come from a client that reads no compressed responses.
+        // Ask for an uncompressed response, because a retry may come from a client that can't decompress it.
         head.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         let handled = async { stored::capture(run(next, Request::from_parts(head, body.into())).await).await };
         let mut panic = None;
@@ -368,7 +369,8 @@ impl Idempotency {
         finished.map(|()| response)
     }
 
-    /// Ends the attempt. The client gets the handler's response only afterwards, so that no retry gets another one.
+    /// Completes or frees the key. The client gets the handler's response only afterwards, so that no retry can get a
+    /// different one.
     async fn finish(&self, attempt: Attempt, status: StatusCode, stored: Value) -> Result<(), Problem> {
         let ended = AttemptState { has_ended: true, ..AttemptState::default() };
         let AttemptState { mut messages, is_released, .. } = std::mem::replace(&mut *attempt.state(), ended);
@@ -384,7 +386,7 @@ impl Idempotency {
         }
         match attempt.held.complete(stored, messages).await {
             Ok(Completed::Stored | Completed::NotKept) => Ok(()),
-            // Another attempt took over, or a person settled the key. That response counts.
+            // Another attempt took over, or a person settled the key. Their response is the valid one.
             Ok(Completed::Fenced) => Err(Problem::in_progress()),
             Err(error) => {
                 warn!(%error, "the response of an idempotency key is not stored yet");
@@ -401,7 +403,7 @@ fn not_begun(error: Error) -> Problem {
     Problem::unavailable("the Idempotency-Key can't be checked now")
 }
 
-/// Why a `begin` did not get the key.
+/// Converts the response to a `begin` that didn't acquire the key into an error response for the client.
 fn refusal(answer: &Answer) -> Problem {
     let refusal = answer.refusal();
     match refusal.code.as_str() {

@@ -1,4 +1,4 @@
-//! Limits and idempotency keys as tower layers for axum. They answer as gates do.
+//! Tower layers for axum that apply rate limits and idempotency keys. They give the same responses as a gate.
 
 mod address;
 mod admission;
@@ -27,12 +27,12 @@ pub use idempotency::{Attempt, AttemptEnded, Idempotency};
 pub use rate_limit::RateLimit;
 use tower::{Layer, Service, ServiceExt, util::BoxCloneService};
 
-/// A function of the head of a request.
+/// A user-supplied function that computes a value from a request's head.
 type OfRequest<T> = Arc<dyn Fn(&Parts) -> T + Send + Sync>;
-/// The service behind a layer.
+/// The inner service that a layer wraps.
 type Next = BoxCloneService<Request, Response, Infallible>;
 
-/// The service that [`RateLimit`] and [`Idempotency`] put around another one.
+/// The service that the [`RateLimit`] and [`Idempotency`] layers wrap around an inner service.
 #[derive(Clone)]
 pub struct Guarded<S> {
     guard: Guard,
@@ -73,7 +73,7 @@ where
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Response, Infallible>>;
 
-    /// The inner service is polled only for requests that reach it.
+    /// Always ready. The inner service is polled only for requests that reach it.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }

@@ -1,6 +1,6 @@
-//! Whether a node would accept a text as a policy's name or a rate, so that a mistake shows when a layer is set up.
+//! Validates policy names and rates as a node would, so that a mistake shows up when a layer is built.
 //!
-//! This crate is published without the node's own parser. A test compares the two.
+//! This crate is published without the node's own parser, so the rules are duplicated here. A test compares the two.
 
 const DAY_MS: u128 = 86_400_000;
 /// The words for a period, the number of units in it, and the length of such a unit in milliseconds.
@@ -17,11 +17,12 @@ const PERIODS: [(&str, u128, u128); 8] = [
 const AMOUNT_MAX: u128 = 1_000_000_000_000;
 const AMOUNT_PER_MS_MAX: u128 = 1_000_000;
 
-/// The policies that a text names: one, or several rates with `;`, `,` or `|` between them.
+/// Splits a text into its policies: one name or rate, or several rates separated by `;`, `,` or `|`. Panics if it is
+/// invalid.
 #[track_caller]
 pub(super) fn list(text: &str) -> Vec<String> {
     let parts: Vec<&str> = text.split([';', ',', '|']).map(str::trim).collect();
-    // A name is never part of a list, or `1,500/hour` would be the policy `1` and a rate.
+    // Only rates may form a list. Otherwise `1,500/hour` would parse as the policy `1` and a rate.
     if parts.len() > 1 && parts.iter().all(|part| is_valid_rate(part)) {
         return parts.into_iter().map(str::to_owned).collect();
     }
@@ -53,7 +54,7 @@ fn is_valid_rate(text: &str) -> bool {
         })
 }
 
-/// The whole number of tokens, and their window in milliseconds.
+/// Parses a rate into a whole number of tokens and their window in milliseconds.
 fn read_rate(text: &str) -> Option<(u128, u128)> {
     let (amount, window) = text.split_once('/').or_else(|| text.split_once("per"))?;
     let ((amount, noun), (every, word)) = (number_and_word(amount), number_and_word(window));
@@ -70,10 +71,10 @@ fn number_and_word(text: &str) -> (&str, &str) {
     (&text[..text.len() - word.len()], word.trim_start())
 }
 
-/// A decimal number in lowest terms.
+/// Parses a decimal number into a reduced fraction.
 fn fraction(number: &str) -> Option<(u64, u64)> {
     let (whole, decimals) = number.split_once('.').unwrap_or((number, ""));
-    // `1.500` may mean fifteen hundred.
+    // Reject `1.500` as ambiguous, because it may mean fifteen hundred.
     if decimals.len() == 3 && (1..=3).contains(&whole.len()) && !whole.starts_with('0') {
         return None;
     }

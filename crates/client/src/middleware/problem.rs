@@ -1,4 +1,4 @@
-//! The middleware's own error responses. They have the statuses and codes of a gate's.
+//! The middleware's own error responses (problem details). They have the same statuses and codes as a gate's.
 
 use axum::{
     http::{HeaderValue, StatusCode, header},

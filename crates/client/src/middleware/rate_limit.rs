@@ -29,12 +29,12 @@ const KEY_BYTES_MAX: usize = 512;
 const LEASE_DEFAULT: Duration = Duration::from_secs(30);
 const CHECKS_MAX: usize = 16;
 
-/// Makes the response to a refused request.
+/// A function that builds the response to a denied request.
 type Refusal = Arc<dyn Fn(&Parts, &Decision) -> Response + Send + Sync>;
 
-/// Answers 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
+/// A layer that responds with 429 to requests over a limit, and adds the `RateLimit` headers to all responses.
 ///
-/// A mistake in its options is a panic, at the latest when it is put around a service.
+/// Invalid options cause a panic, at the latest when the layer is applied to a service.
 #[derive(Clone)]
 pub struct RateLimit {
     checker: Arc<Checker>,
@@ -47,27 +47,28 @@ pub struct RateLimit {
     pub(super) timeout: Duration,
     plan: Option<OfRequest<Option<String>>>,
     pub(super) slots: Vec<String>,
-    /// The policies whose cost is known afterwards, with their estimates.
+    /// The policies whose cost is only known after the request, each with its estimator.
     pub(super) reserves: Vec<(String, OfRequest<u64>)>,
     pub(super) counts: Option<Vec<u16>>,
     resets: Option<Vec<u16>>,
     lease: Option<Duration>,
     refusal: Refusal,
-    /// A router sets a layer up for each of its routes, but it warns only once.
+    /// Makes sure that the setup warning is logged only once, although a router applies the layer to each of its
+    /// routes.
     warning: Arc<Once>,
     reset_warning: Arc<Once>,
 }
 
 impl RateLimit {
-    /// `policy` is the name of a stored policy, a rate like `100/minute`, or several rates like
-    /// `200 per day; 50 per hour`. Each client address has its own bucket, which needs
+    /// Creates the layer. `policy` is the name of a stored policy, a rate like `100/minute`, or several rates like `200
+    /// per day; 50 per hour`. Each client address has its own bucket, which needs
     /// `into_make_service_with_connect_info::<SocketAddr>()`.
     #[track_caller]
     pub fn new(onceward: &Onceward, policy: impl Into<String>) -> RateLimit {
         RateLimit::empty(onceward).and(policy)
     }
 
-    /// A layer that has only what [`RateLimit::slots`] and [`RateLimit::reserve`] add.
+    /// Creates a layer without a rate, for use with [`RateLimit::slots`] and [`RateLimit::reserve`].
     pub fn empty(onceward: &Onceward) -> RateLimit {
         RateLimit {
             checker: Arc::new(Checker::new(onceward)),
@@ -90,19 +91,21 @@ impl RateLimit {
         }
     }
 
-    /// A further policy or rate in the same check: a request takes tokens from all or from none.
+    /// Adds another policy or rate to the same check. A request takes tokens from all of them or from none.
     #[track_caller]
     pub fn and(mut self, policy: impl Into<String>) -> RateLimit {
         self.policies.extend(policies::list(&policy.into()));
         self
     }
 
-    /// Names the bucket of a request. For `None`, it is the client's address.
+    /// Sets the function that returns a request's rate-limit key. If it returns `None`, the key is the client's
+    /// address.
     pub fn key(self, key: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
         RateLimit { key: Some(Arc::new(key)), ..self }
     }
 
-    /// The tokens that a request takes from the policies of `new` and `and`. With 0, they are not checked.
+    /// Sets the function that returns how many tokens a request takes from the policies of `new` and `and`. If it
+    /// returns 0, they are not checked.
     pub fn cost(self, cost: impl Fn(&Parts) -> u64 + Send + Sync + 'static) -> RateLimit {
         RateLimit { cost: Some(Arc::new(cost)), ..self }
     }
@@ -112,17 +115,17 @@ impl RateLimit {
         RateLimit { when: Arc::new(when), ..self }
     }
 
-    /// Stands before each key. Limits with the same rate and key share a bucket unless their scopes differ.
+    /// Sets a prefix for each key. Limits with the same rate and key share a bucket unless their scopes differ.
     pub fn scope(self, scope: impl Into<String>) -> RateLimit {
         RateLimit { scope: Some(scope.into()), ..self }
     }
 
-    /// Whether requests pass when no node answers, which is the default. Otherwise they get 503.
+    /// Sets whether requests pass when no node responds, which is the default. Otherwise they get 503.
     pub fn fail_open(self, fail_open: bool) -> RateLimit {
         RateLimit { fail_open, ..self }
     }
 
-    /// How long to wait for each node. Default: 1 s.
+    /// Sets how long to wait for each node. Default: 1 s.
     #[track_caller]
     pub fn timeout(self, timeout: Duration) -> RateLimit {
         assert!(timeout >= Duration::from_millis(1), "timeout must be at least 1 ms");
@@ -137,20 +140,21 @@ impl RateLimit {
         RateLimit { refusal: Arc::new(move |head, decision| refusal(head, decision).into_response()), ..self }
     }
 
-    /// Names the plan of a request, which each stored policy of this layer must have. For `None`, it is the assigned
-    /// one.
+    /// Sets the function that returns a request's plan, which each stored policy of this layer must have. If it returns
+    /// `None`, the key's assigned plan applies.
     pub fn plan(self, plan: impl Fn(&Parts) -> Option<String> + Send + Sync + 'static) -> RateLimit {
         RateLimit { plan: Some(Arc::new(plan)), ..self }
     }
 
-    /// A request holds one slot of this policy until its response ends.
+    /// Makes each request hold one slot of this policy until its response ends.
     #[track_caller]
     pub fn slots(mut self, policy: impl Into<String>) -> RateLimit {
         self.slots.push(policies::one(policy.into()));
         self
     }
 
-    /// A request reserves an estimate under this policy. Its handler takes `Extension<Cost>`, and sets the real cost.
+    /// Makes each request reserve an estimated cost under this policy. Its handler takes `Extension<Cost>`, and sets
+    /// the real cost.
     #[track_caller]
     pub fn reserve(
         mut self,
@@ -161,19 +165,21 @@ impl RateLimit {
         self
     }
 
-    /// Only responses with these statuses cost tokens. Each request takes them first, and the others give them back.
+    /// Charges tokens only for responses with these statuses. Every request takes its tokens first, and any other
+    /// status refunds them.
     pub fn counts(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
         RateLimit { counts: Some(statuses.into_iter().collect()), ..self }
     }
 
-    /// A response with one of these statuses clears the key, as after a login. All other statuses count.
+    /// Resets the key after a response with one of these statuses, such as a successful login. All other statuses
+    /// count.
     ///
-    /// It needs a [`key`](RateLimit::key), and never clears a client's address or a quota.
+    /// It needs a [`key`](RateLimit::key), and never resets a client's address or a quota.
     pub fn resets(self, statuses: impl IntoIterator<Item = u16>) -> RateLimit {
         RateLimit { resets: Some(statuses.into_iter().collect()), ..self }
     }
 
-    /// How long slots and estimates stay held after this process dies. Default: 30 s.
+    /// Sets how long slots and estimates stay held after this process dies. Default: 30 s.
     pub fn lease(self, lease: Duration) -> RateLimit {
         RateLimit { lease: Some(lease), ..self }
     }
@@ -258,14 +264,14 @@ impl RateLimit {
                 });
             }
         }
-        // The headers of a limit further inside count more.
+        // The headers of an inner rate-limit layer take precedence.
         if let Some(decision) = decision.filter(|_| !response.headers().contains_key("ratelimit-limit")) {
             response.headers_mut().extend(decision.headers);
         }
         response
     }
 
-    /// The policies of a request, each with its cost and whether that is reserved.
+    /// Returns the policies to check for a request, each with its cost and whether that is a reservation.
     fn costs(&self, head: &Parts) -> Vec<(&str, u64, bool)> {
         if !(self.when)(head) {
             return Vec::new();
@@ -274,12 +280,13 @@ impl RateLimit {
         let policies =
             self.policies.iter().filter(|_| cost > 0).map(|name| (name.as_str(), cost, self.counts.is_some()));
         let slots = self.slots.iter().map(|name| (name.as_str(), 1, true));
-        // Without a reservation, the real cost could not be settled.
+        // Reserve at least 1, because without a reservation the real cost couldn't be settled.
         let reserves = self.reserves.iter().map(|(name, estimate)| (name.as_str(), estimate(head).max(1), true));
         policies.chain(slots).chain(reserves).collect()
     }
 
-    /// `None` if the request passes without a decision. An admission with something to settle sets `lease`.
+    /// Checks the request's limits. Returns `None` if it passes unchecked. If it is admitted with something to settle,
+    /// `lease` is set.
     async fn decide(&self, head: &Parts, lease: &mut Option<Lease>) -> Result<Option<Decision>, Problem> {
         let costs = self.costs(head);
         if costs.is_empty() {
@@ -329,7 +336,7 @@ impl RateLimit {
     }
 }
 
-/// Tells the layers further outside that the request never reaches its handler.
+/// Notifies the outer layers that the request won't reach its handler.
 fn turn_away(head: &Parts) {
     waive(&admissions(&head.extensions));
     head.extensions.get::<Attempt>().inspect(|attempt| attempt.release());

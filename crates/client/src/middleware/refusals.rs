@@ -1,5 +1,5 @@
-//! Checks that the nodes refuse again and again. The middleware repeats such a refusal for a moment, so that a flood on
-//! one key costs few calls. It never admits a request that way.
+//! A short-lived cache of denials. When the nodes keep denying the same check, the middleware reuses the denial for a
+//! moment, so that a flood on one key costs few calls. The cache never admits a request.
 
 use std::{
     collections::HashMap,
@@ -8,22 +8,22 @@ use std::{
 
 use crate::{Answer, FAKE};
 
-/// This many refusals in a row within [`STREAK_WITHIN`] let the middleware repeat the last one.
+/// The number of consecutive denials within [`STREAK_WITHIN`] after which the last one is cached.
 const STREAK_MIN: u32 = 10;
 const STREAK_WITHIN: Duration = Duration::from_secs(1);
-/// A refusal is repeated for this long at most, and never beyond the wait that it names.
+/// The longest time that a denial is cached. It is never cached beyond its retry time.
 const REPEAT_FOR: Duration = Duration::from_millis(100);
-/// With more checks than this, the memory starts again.
+/// The most checks that are tracked. When the map is full, it is cleared.
 const STREAKS_MAX: usize = 1_000;
 
-/// The streaks, by the body of their check.
+/// The streaks of denials, keyed by the body of their check.
 #[derive(Default)]
 pub(super) struct Refusals(HashMap<String, Streak>);
 
 struct Streak {
     begun: Instant,
     length: u32,
-    /// The refusal to repeat, and until when.
+    /// The cached denial, and when it expires.
     repeated: Option<(Answer, Instant)>,
 }
 
@@ -33,7 +33,7 @@ impl Refusals {
         (now < *until).then(|| answer.clone())
     }
 
-    /// Notes what a node answered to a check that was sent at `asked`.
+    /// Records a node's response to a check that was sent at `sent_at`.
     pub(super) fn note(&mut self, check: String, answer: &Answer, asked: Instant, now: Instant) {
         let decision =
             (answer.status == 429 && !answer.headers.contains_key(FAKE)).then(|| answer.decision()).flatten();
@@ -71,8 +71,8 @@ mod tests {
     fn only_ten_refusals_in_a_row_within_a_second_are_repeated_and_not_beyond_their_wait() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
-        // Each case has the statuses of the answers, the time between them, their wait, and how long the last is
-        // repeated.
+        // Each case has the response statuses, the time between them, their retry time, and how long the last one is
+        // cached.
         for (statuses, every_ms, wait_ms, repeated_ms) in [
             (vec![429; 10], 1, 5_000, 100),
             (vec![429; 10], 1, 30, 30),

@@ -1,4 +1,4 @@
-//! Responses of handlers: as they are kept under a key, and as they are replayed.
+//! Captures a handler's response for storage under an idempotency key, and rebuilds it for a replay.
 
 use axum::{
     body::{Body, Bytes, HttpBody},
@@ -14,12 +14,12 @@ use serde_json::{Map, Value, json};
 use super::problem::Problem;
 use crate::attempts::{NOT_KEPT, not_kept};
 
-/// The largest body that a cluster keeps.
+/// The largest response body that a cluster stores.
 const BODY_BYTES_MAX: usize = 256 << 10;
-/// The most headers that a cluster keeps, and their bytes.
+/// The most headers that a cluster stores, and their largest total size.
 const HEADERS_MAX: usize = 32;
 const HEADER_BYTES_MAX: usize = 8 << 10;
-/// These headers are for one client, one connection or one moment.
+/// The headers that are never stored, because they are specific to one client, one connection or one moment.
 const UNKEPT: [&str; 10] = [
     "connection",
     "content-length",
@@ -35,7 +35,7 @@ const UNKEPT: [&str; 10] = [
 const UNKEPT_PREFIXES: [&str; 2] = ["onceward-", "ratelimit"];
 const CORS_PREFIX: &str = "access-control-";
 
-/// Reads as much of the body as is kept. Returns what to store, and the response for the client.
+/// Buffers the body, up to the size that can be stored. Returns the value to store, and the response for the client.
 pub(super) async fn capture(response: Response) -> Result<(Value, Response), axum::Error> {
     let (head, body) = response.into_parts();
     let is_sized = body.size_hint().exact().is_some();
@@ -60,7 +60,7 @@ pub(super) async fn capture(response: Response) -> Result<(Value, Response), axu
     let body = match trailers {
         None => first.into(),
         Some(trailers) if is_sized => Body::new(Body::from(first).with_trailers(async { Some(Ok(trailers)) })),
-        // HTTP/1.1 sends trailers only after a body without a length.
+        // HTTP/1.1 sends trailers only after a body of unknown length.
         Some(trailers) => joined(first, stream::iter([Ok(Frame::trailers(trailers))])),
     };
     Ok((stored, Response::from_parts(head, body)))
@@ -70,10 +70,10 @@ fn joined(first: Vec<u8>, rest: impl Stream<Item = Result<Frame<Bytes>, axum::Er
     Body::new(StreamBody::new(stream::iter([Ok(Frame::data(first.into()))]).chain(rest)))
 }
 
-/// `None` if a value is not text.
+/// Returns the headers to store, or `None` if a value is not UTF-8.
 fn kept_headers(headers: &HeaderMap) -> Option<Map<String, Value>> {
     let bytes: usize = headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    // A replay without CORS headers is better than none.
+    // Drop the CORS headers if they might exceed the limits. A replay without them is better than no replay.
     let keeps_cors = headers.len() <= HEADERS_MAX && bytes <= HEADER_BYTES_MAX;
     let is_kept = |name: &str| {
         let is_unkept = UNKEPT.contains(&name) || UNKEPT_PREFIXES.iter().any(|start| name.starts_with(start));
@@ -86,7 +86,8 @@ fn kept_headers(headers: &HeaderMap) -> Option<Map<String, Value>> {
     kept.collect()
 }
 
-/// The response for a retry with these headers. It has the stored CORS headers if they allow the retry's origin.
+/// Builds the replayed response for a retry that has the headers `retry`. The stored CORS headers are included only if
+/// they allow the retry's origin.
 pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
     if stored["headers"].get(NOT_KEPT).is_some() {
         let detail = "the first request with this Idempotency-Key was answered, and its answer could not be kept";
@@ -111,7 +112,7 @@ pub(super) fn replay(stored: &Value, retry: &HeaderMap) -> Response {
         let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with(CORS_PREFIX)).cloned().collect();
         names.iter().for_each(|name| drop(headers.remove(name)));
     }
-    // A person may have settled the key with any headers.
+    // A person who settled the key may have stored any headers, so remove those that affect framing.
     headers.remove(header::CONTENT_LENGTH);
     headers.remove(header::TRANSFER_ENCODING);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -1,4 +1,4 @@
-//! Idempotency keys. Their leases and results end by the real clock.
+//! The fake cluster's idempotency keys. Their leases and results expire by the real clock.
 
 use std::{
     collections::HashMap,
@@ -18,7 +18,7 @@ pub(super) struct Keys {
 struct Record {
     begin: Value,
     completion: Option<Value>,
-    /// The end of the lease, or of the completion.
+    /// When the lease expires, or the stored result if the key is completed.
     ends_at: Instant,
 }
 
@@ -50,7 +50,7 @@ impl Keys {
         (201, json!({ "state": "started", "token": token }))
     }
 
-    /// Also returns the messages to publish.
+    /// Handles `extend`, `abandon` or `complete`. Returns the response, and the messages to publish.
     pub(super) fn end<'b>(&mut self, call: &str, body: &'b Value) -> (Reply, &'b [Value]) {
         let name = name(text(&body["account"]), text(&body["key"]));
         let Some(known) = self.records.get_mut(&name).filter(|_| body["token"] == self.tokens[&name]) else {
@@ -82,7 +82,7 @@ impl Keys {
     }
 }
 
-/// A key in quotes is the same as without them.
+/// Returns the map key for an account and an idempotency key. Quotes around the key are ignored.
 fn name(account: &str, key: &str) -> (String, String) {
     (account.to_owned(), key.strip_prefix('"').and_then(|key| key.strip_suffix('"')).unwrap_or(key).to_owned())
 }

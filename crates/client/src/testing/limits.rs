@@ -1,4 +1,4 @@
-//! What keys have used and reserved.
+//! The fake cluster's rate limits: the usage, reservations and bans of each key.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ pub(super) struct Limits {
     used: HashMap<Name, u64>,
     /// The admitted checks of each bucket, by their request id and whether they have a lease.
     admitted: HashMap<Name, HashMap<(String, bool), Admitted>>,
-    /// The length of each ban. No time passes here, so it lasts until a reset.
+    /// The length of each ban in milliseconds. No time passes in the fake, so a ban lasts until a reset.
     bans: HashMap<Name, u64>,
 }
 
@@ -24,13 +24,13 @@ struct Admitted {
     result: Value,
     cost: u64,
     is_leased: bool,
-    /// The cost of its settlement, or what a refund has given back.
+    /// The settled cost, or the refunded amount. It is `None` until then.
     ended: Option<u64>,
 }
 
 impl Limits {
-    /// Checks, or with `settles`, settles or extends. It asks about each shadow alone, and adds its result to the answer
-    /// about the other limits.
+    /// Handles a check (`settles` is `None`), a settlement (`true`) or an extension (`false`). Each shadow policy is
+    /// evaluated separately, and its result is merged into the response for the other limits.
     pub(super) fn ask(&mut self, policies: &Policies, body: &Value, settles: Option<bool>) -> Reply {
         let buckets: Vec<_> = list(&body["checks"]).iter().map(|item| policies.bucket(item)).collect();
         let mut ask = |shadow: Option<&Name>| {
@@ -94,7 +94,7 @@ impl Limits {
         }))
     }
 
-    /// Bans a key whose own spending has caused this result, and returns the result as it is then.
+    /// Bans the key if its own spending caused this denial, and returns the updated result.
     fn ban(&mut self, bucket: &Bucket, cost: u64, mut result: Value) -> Value {
         let spent = self.used.get(&bucket.name).copied().unwrap_or(0);
         let is_used_up = number(&result["limit"]).checked_sub(cost).is_some_and(|spare| spare < spent);
@@ -118,7 +118,7 @@ impl Limits {
         result
     }
 
-    /// A token bucket keeps its remaining tokens.
+    /// Creates or replaces a policy. The keys of a token bucket keep their remaining tokens.
     pub(super) fn put(&mut self, policies: &mut Policies, policy: &str, spec: &Value) -> Reply {
         let bucket = |policies: &Policies, name: &Name| policies.bucket(&json!({ "policy": policy, "key": name.1 }));
         let used = self.used.iter_mut().filter(|(name, used)| name.0 == policy && **used > 0);
@@ -200,7 +200,7 @@ impl Limits {
         *used = used.saturating_add(if bucket.is_exempt { 0 } else { cost });
     }
 
-    /// With a `cost`, it says whether that fits.
+    /// Builds the result for one bucket. With a `cost`, the result says whether that fits.
     fn result(&self, bucket: &Bucket, cost: Option<u64>, has_lease: bool) -> Value {
         let usage = self.usage(bucket);
         let [limit, remaining, used] = ["limit", "remaining", "used"].map(|name| number(&usage[name]));
@@ -225,7 +225,7 @@ impl Limits {
             note_ban(&mut result, *ban_ms);
             result["denied_by"] = "usage".into();
         } else if let Some(cost) = refused {
-            // A limit of 0 stands for an empty bucket.
+            // A limit of 0 simulates an empty bucket, so it still has a retry time.
             let ever_passes = bucket.limit.is_some_and(|limit| cost <= limit || limit == 0 || bucket.is_refused);
             result["retry_after_ms"] = ever_passes.then_some(1_000).into();
             result["reason"] = bucket.limit.map_or("no_plan", |_| kind).into();

@@ -1,4 +1,4 @@
-//! What a node refuses, and the fake only warns of.
+//! Finds the mistakes in a request that a real node would reject. The fake cluster only warns about them.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! A cluster in memory, for the tests of services that use Onceward.
+//! An in-memory fake of a cluster, for testing services that use Onceward.
 
 mod keys;
 mod limits;
@@ -26,10 +26,10 @@ use tokio::{net::TcpListener, task::AbortHandle};
 use self::{keys::Keys, limits::Limits, policies::Policies};
 use crate::{calls::RAW, lock};
 
-/// Answers limits, idempotency keys and messages as a node does, but its buckets don't refill. If it accepts what a node
-/// refuses, it warns on standard error. It stops when it is dropped.
+/// A fake cluster that handles limits, idempotency keys and messages like a node, except that its buckets don't refill.
+/// If it accepts a request that a real node would reject, it warns on standard error. It stops when it is dropped.
 pub struct FakeCluster {
-    /// Pass it to [`crate::Onceward::new`].
+    /// The URL to pass to [`crate::Onceward::new`].
     pub url: String,
     known: Arc<Mutex<Known>>,
     serving: AbortHandle,
@@ -44,7 +44,7 @@ struct Known {
     messages: Vec<(String, Value)>,
 }
 
-/// A status and a body.
+/// The status and JSON body of a response.
 type Reply = (u16, Value);
 
 impl FakeCluster {
@@ -57,7 +57,7 @@ impl FakeCluster {
         Ok(FakeCluster { url, known, serving })
     }
 
-    /// Each key of the policy gets this many tokens. A policy without a limit admits everything.
+    /// Gives each key of the policy this many tokens. A policy without a limit admits everything.
     pub fn limit(&self, policy: &str, tokens: u64) {
         lock(&self.known).policies.specs.entry(policy.to_owned()).or_default()["burst"] = tokens.into();
     }
@@ -135,7 +135,7 @@ impl Known {
             ("POST", ["v1", "idempotency", call @ ("extend" | "abandon" | "complete")]) => {
                 let (reply, messages) = keys.end(call, body);
                 for message in messages {
-                    // The clients create the application for these.
+                    // The client libraries create the application when a completion has messages, so do that here too.
                     self.apps.insert(text(&body["account"]).to_owned());
                     self.publish(text(&body["account"]), message);
                 }

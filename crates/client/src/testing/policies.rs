@@ -1,4 +1,4 @@
-//! Which limit a key has.
+//! The fake cluster's policies, and how they determine a key's effective limit.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{Reply, list, number, text};
 
-/// A policy or a rate, and a key.
+/// Identifies a bucket: a policy name or a rate, and a key.
 pub(super) type Name = (String, String);
 
 #[derive(Default)]
@@ -18,12 +18,13 @@ pub(super) struct Policies {
 pub(super) struct Bucket {
     pub name: Name,
     pub algorithm: String,
-    /// `None` if the key is denied.
+    /// The key's limit, or `None` if the key is denied.
     pub limit: Option<u64>,
     pub plan: Option<String>,
     pub is_exempt: bool,
     pub assignment: Option<Value>,
-    /// Without plans and billing, a cost above the limit is a mistake of the caller.
+    /// Whether a real node would reject the cost as invalid. It does so if the cost is above the limit and the policy
+    /// has no plans or billing.
     pub is_refused: bool,
     pub is_shadow: bool,
     pub ban_ms: u64,
@@ -64,12 +65,12 @@ impl Policies {
     }
 }
 
-/// The tokens of a rate, and one name for its usual spellings.
+/// Parses a rate into its number of tokens, and a canonical name that is the same for its usual spellings.
 pub(super) fn rate(text: &str) -> Option<(u64, String)> {
     let text = text.to_lowercase().replace(' ', "").replace("per", "/");
     let (amount, window) = text.split_once('/')?;
     let amount: f64 = amount.split('r').next()?.parse().ok()?;
-    // 2.5 an hour are 5 in two hours.
+    // Scale a fractional amount to a whole number: 2.5 an hour are 5 in two hours.
     let tokens =
         (1..=1_000_000).map(|windows| amount * f64::from(windows)).find(|it| (it - it.round()).abs() < 1e-9)?;
     let (every, word) = window.split_at(window.find(char::is_alphabetic)?);

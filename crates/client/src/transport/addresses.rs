@@ -1,4 +1,5 @@
-//! The addresses of a name. Each new connection looks it up, but the last addresses serve if that fails or takes long.
+//! A DNS cache for one host name. Each new connection triggers a lookup, but the cached addresses are used if that
+//! fails or is slow.
 
 use std::{
     io,
@@ -16,7 +17,7 @@ use tokio::{
 
 use crate::lock;
 
-/// Once a lookup has taken this long, connections go to the last addresses.
+/// How long a connection waits for a lookup before it uses the cached addresses.
 const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(250);
 
 pub(super) struct Addresses {
@@ -26,13 +27,13 @@ pub(super) struct Addresses {
 
 #[derive(Default)]
 struct Known {
-    /// Calls go to the first one that takes a connection.
+    /// The cached addresses. Calls go to the first one that accepts a connection.
     addresses: Vec<IpAddr>,
     turns: usize,
     lookup: Option<Lookup>,
 }
 
-/// A lookup that is running. Its channel tells its error, or is closed without one.
+/// A DNS lookup in progress. Its channel delivers the error, or is closed on success.
 #[derive(Clone)]
 struct Lookup {
     begun: Instant,
@@ -42,7 +43,7 @@ struct Lookup {
 #[derive(Clone)]
 pub(super) struct Resolver {
     pub addresses: Arc<Addresses>,
-    /// Whether each connection begins with another address.
+    /// Whether each new connection starts with the next address, round-robin.
     pub takes_turns: bool,
 }
 
@@ -59,7 +60,7 @@ impl Addresses {
         rotate(&mut lock(&self.known).addresses, 1);
     }
 
-    /// Returns whether another address was the first.
+    /// Moves `address` to the front. Returns whether that changed the order.
     pub(super) fn prefer(&self, address: IpAddr) -> bool {
         let addresses = &mut lock(&self.known).addresses;
         let index = addresses.iter().position(|known| *known == address).unwrap_or(0);
@@ -86,7 +87,7 @@ impl Addresses {
             known.lookup = None;
             match found {
                 Ok(mut found) => {
-                    // Resolvers shuffle their answers, and the known addresses keep their order.
+                    // Resolvers shuffle their results, so keep the known addresses in their previous order.
                     found.sort_by_key(|new| known.addresses.iter().position(|old| old == new).unwrap_or(usize::MAX));
                     known.addresses = found;
                 }

@@ -1,4 +1,5 @@
-//! One call with one or more requests. Each caller gets its answer as soon as its line has arrived.
+//! Sends one or more requests in a single HTTP call. Each caller gets its response as soon as its line of the batch
+//! response has arrived.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -14,13 +15,13 @@ use crate::Answer;
 pub(crate) const CHECK: &str = "/v1/limits/check";
 pub(crate) const BEGIN: &str = "/v1/idempotency/begin";
 pub(crate) const COMPLETE: &str = "/v1/idempotency/complete";
-/// The bounds of a node for one batch. Some bytes are left for the envelope.
+/// A node's limits for one batch: the number of requests, and their total size. Some bytes are left for the envelope.
 pub(super) const REQUESTS_MAX: usize = 1_000;
 pub(super) const ITEMS_BYTES_MAX: usize = (1 << 20) - 64;
-/// What a batch adds to the body of each request.
+/// The most bytes that a batch adds around the body of each request.
 pub(super) const WRAPPING_BYTES_MAX: usize = 16;
 
-/// The requests that can share a call. Each kind has its own queue, so new work delays no completion.
+/// The kinds of requests that can be batched. Each kind has its own queue, so that new work doesn't delay completions.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Check,
@@ -29,7 +30,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// How many calls are in flight at most. Each has a connection.
+    /// Returns the most calls of this kind that may be in flight. Each takes a connection.
     pub(super) fn in_flight_max(self) -> u32 {
         if self == Kind::Check { 32 } else { 64 }
     }
@@ -53,14 +54,14 @@ impl Kind {
     }
 }
 
-/// A batch that a node refused as a whole. It took nothing.
+/// A batch that a node rejected as a whole. None of its requests had any effect.
 pub(super) struct Refusal {
     pub node: usize,
     pub status: u16,
     pub batch: Vec<Waiting>,
 }
 
-/// What a line has beside the body of a single answer.
+/// The fields that a line of a batch response has in addition to the body of a single response.
 #[derive(Deserialize)]
 struct Line {
     index: usize,
@@ -69,7 +70,8 @@ struct Line {
     headers: HashMap<String, String>,
 }
 
-/// Sends requests that have the same kind and terms, and answers their callers unless the batch is refused.
+/// Sends requests that have the same kind and options, and passes each response to its caller. If the node rejects the
+/// whole batch, returns it instead.
 pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Waiting>) -> Option<Refusal> {
     let (terms, is_single) = (batch[0].request.terms.clone(), batch.len() == 1);
     let bodies: Vec<_> = batch.iter().map(|waiting| waiting.request.body.as_str()).collect();
@@ -95,7 +97,8 @@ pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Wait
     None
 }
 
-/// Takes each request out of `open` when its line arrives. Returns the answer for the others.
+/// Streams a batch response, and removes each request from `open` and responds to it when its line arrives. Returns the
+/// response for the requests that remain.
 async fn hand_out(
     transport: &Transport,
     node: usize,

@@ -1,4 +1,4 @@
-//! The connections to one URL. reqwest can't be told to close one, so its whole pool is replaced.
+//! The connection pool for one URL. reqwest can't close a single connection, so the whole pool is replaced instead.
 
 use std::{
     net::SocketAddr,
@@ -14,17 +14,19 @@ use reqwest::{
 use super::addresses::{Addresses, Resolver};
 use crate::lock;
 
-/// How long an unused connection is kept. Nodes, balancers and firewalls keep theirs longer.
+/// How long an idle connection is kept. Nodes, load balancers and firewalls keep theirs longer.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-/// The addresses of a name share this time.
+/// The connect timeout, which is shared among all addresses of a host name.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// An address that answers with errors is kept for this long, so that overload causes no flood of new connections.
+/// The shortest time before switching away from an address that responds with errors, so that overload doesn't cause a
+/// flood of new connections.
 const STAY_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct Connections {
-    /// It opens a connection for each request, to one address after the other, unless it is the user's.
+    /// A client without a pool, which opens a connection for each request and rotates through the addresses. If the
+    /// user supplied a client, it is that one.
     pub fresh: Client,
-    /// The user's client looks names up by itself.
+    /// The DNS cache. It is `None` for a user-supplied client, which resolves names itself.
     addresses: Option<Arc<Addresses>>,
     is_tls: bool,
     pool: Mutex<Pool>,
@@ -51,7 +53,7 @@ impl Connections {
         Connections { fresh: http, addresses: None, is_tls: false, pool: Mutex::default() }
     }
 
-    /// Returns the client that keeps its connections.
+    /// Returns the client that pools its connections.
     pub(super) fn kept(&self) -> reqwest::Result<Client> {
         let Some(addresses) = &self.addresses else { return Ok(self.fresh.clone()) };
         let http = &mut lock(&self.pool).http;
@@ -65,7 +67,7 @@ impl Connections {
         *lock(&self.pool) = Pool { http: None, closed_at: Some(Instant::now()) };
     }
 
-    /// Goes on with new connections to the next address, unless that has happened since a failed call was `sent`.
+    /// Switches to the next address with a new pool, unless that has already happened since the failed call was `sent`.
     pub(super) fn leave(&self, sent: Instant) {
         let is_current = lock(&self.pool).closed_at.is_none_or(|at| at <= sent);
         if is_current && let Some(addresses) = &self.addresses {
@@ -74,7 +76,8 @@ impl Connections {
         }
     }
 
-    /// Like [`Connections::leave`], for an address that has answered with an error.
+    /// Like [`Connections::switch_address`], for an address that has responded with an error. It switches at most once
+    /// in [`SWITCH_INTERVAL_MIN`].
     pub(super) fn try_another_address(&self, sent: Instant) {
         let has_stayed = lock(&self.pool).closed_at.is_none_or(|at| at.elapsed() >= STAY_MIN);
         if has_stayed && self.addresses.as_ref().is_some_and(|addresses| addresses.count() > 1) {
@@ -82,7 +85,7 @@ impl Connections {
         }
     }
 
-    /// Sends later calls to an address at which a probe was answered.
+    /// Sends later calls to the address at which a probe succeeded.
     pub(super) fn prefer(&self, address: Option<SocketAddr>) {
         if self.addresses.as_ref().zip(address).is_some_and(|(addresses, address)| addresses.prefer(address.ip())) {
             self.close();
@@ -101,11 +104,12 @@ fn client(addresses: &Arc<Addresses>, is_tls: bool, is_fresh: bool) -> reqwest::
             .pool_idle_timeout(IDLE_MAX)
             .pool_max_idle_per_host(if is_fresh { 0 } else { usize::MAX })
     };
-    // On a system without CAs, a client that could speak TLS can't be built.
+    // Building a client with TLS support fails on a system without CA certificates. Plain HTTP doesn't need any.
     builder().build().or_else(|error| if is_tls { Err(error) } else { builder().tls_certs_only([]).build() })
 }
 
-/// Any crate of a program may turn on reqwest's TLS. Its own method of this name then takes precedence.
+/// A no-op fallback for when reqwest is built without TLS. If any crate of the program enables reqwest's TLS, its
+/// inherent method of this name takes precedence.
 #[allow(dead_code)]
 trait WithoutTls: Sized {
     fn tls_certs_only(self, _: [(); 0]) -> Self {

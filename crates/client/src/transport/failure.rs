@@ -1,4 +1,4 @@
-//! Why a try got no answer from a node, and whether the node or this process is to blame.
+//! Classifies why a try got no response from a node, and whether the node or this process is at fault.
 
 use std::{
     error::Error,
@@ -14,14 +14,14 @@ use crate::Answer;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The node refuses connections, or there is no way to it.
+    /// The node refuses connections, or there is no route to it.
     Unreachable,
-    /// A connection ended without an answer. Another one may work.
+    /// A connection closed without a response. Another connection may work.
     Broken,
-    /// A proxy answered with an error of its own.
+    /// A proxy responded with its own error.
     Proxy,
     TimedOut,
-    /// This process lacks something or is set up wrongly, which says nothing about the node.
+    /// This process lacks a resource or is misconfigured, which says nothing about the node.
     Own,
 }
 
@@ -59,10 +59,10 @@ impl From<reqwest::Error> for Failure {
         let chain = || successors(Some(first), |&error| behind(error));
         let io = chain().filter_map(|error| error.downcast_ref::<io::Error>()).last();
         let reason = chain().last().unwrap_or(first).to_string();
-        // Only what is known to come from the other side counts against a node.
+        // Count an error against the node only if it is known to come from the remote side.
         let cause = match io.map(io::Error::kind) {
             _ if error.is_connect() && error.is_timeout() => Cause::TimedOut,
-            // Something answers, but not in HTTP, as a node with TLS does to a URL with `http://`.
+            // The peer responds, but not in HTTP. A node with TLS does that if the URL has `http://`.
             _ if chain().filter_map(|error| error.downcast_ref()).any(hyper::Error::is_parse) => {
                 return Failure::new(Cause::Own, format!("{reason}; a node with TLS needs https://"), true);
             }
@@ -86,7 +86,8 @@ impl From<reqwest::Error> for Failure {
     }
 }
 
-/// The `source` of an `io::Error` leaves out the error that it wraps.
+/// Returns the next error in the chain. It unwraps an `io::Error` explicitly, because its `source` skips the error that
+/// it wraps.
 fn behind<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
     match error.downcast_ref::<io::Error>() {
         Some(io) => Some(io.get_ref()?),
@@ -94,7 +95,7 @@ fn behind<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'stat
     }
 }
 
-/// A try that is worth a retry.
+/// A failed try that may be retried, with the delay that the server asked for.
 #[derive(Clone)]
 pub(crate) struct Failed {
     pub retry_after: Duration,
@@ -109,7 +110,7 @@ impl From<&Answer> for Failed {
     }
 }
 
-/// A request that can't be built is worth no retry.
+/// Converts a transport error to a retryable one, unless the request couldn't be built.
 impl TryFrom<reqwest::Error> for Failed {
     type Error = crate::Error;
 

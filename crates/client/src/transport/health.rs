@@ -1,6 +1,6 @@
-//! What a process has seen of a URL, and the probes that find out whether it is down.
+//! Tracks the health of one URL, and sends the probes that find out whether it is down.
 //!
-//! All clients follow the rule of "What counts as an outage" in `docs/middleware.md`, with the same numbers.
+//! All client libraries follow the rules in "What counts as an outage" in `docs/middleware.md`, with the same numbers.
 
 use std::{
     collections::VecDeque,
@@ -15,11 +15,12 @@ use crate::lock;
 
 /// For this long after a failure, calls try the other nodes first.
 const AVOID_FOR: Duration = Duration::from_secs(1);
-/// A URL is down after this many probes in a row have failed.
+/// The number of consecutive probe misses at which a URL counts as down.
 const MISSES_MIN: u32 = 40;
-/// A probe that is refused or times out counts this many times, because a balancer that sheds load does neither.
+/// The number of misses that a refused or timed-out probe counts as. It weighs more, because a load balancer that sheds
+/// load does neither.
 const PLAIN_MISS: u32 = 5;
-/// Misses are forgotten if nothing fails for this long.
+/// The miss count is reset if nothing fails for this long.
 const MISSES_KEPT_FOR: Duration = Duration::from_secs(5);
 const PROBES_OPEN_MAX: usize = 8;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,21 +29,21 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(2);
 const PAUSE_WHILE_DOWN: Duration = Duration::from_millis(500);
 /// The probes stop if no call has needed the URL for this long.
 const UNUSED_MAX: Duration = Duration::from_secs(10);
-/// A timeout has this many steps. A stall of the process uses up only one of them.
+/// The number of sleeps that a timeout is split into. A stall of this process uses up only one of them.
 const LISTEN_STEPS: u32 = 5;
 
 #[derive(Default)]
 pub(super) struct Health {
-    /// It grows whenever a node sends something.
+    /// A counter that increases whenever a node sends any data.
     pub heard: u64,
-    /// It grows whenever this process is to blame for a failure.
+    /// A counter of the failures that this process caused itself.
     pub own_failures: u64,
-    /// It grows whenever a call times out while nothing arrives.
+    /// A counter of the calls that timed out while no data arrived at all.
     pub silences: u64,
-    /// The last failure since a node was heard.
+    /// The last failure and its time, if there was one since a node last sent data.
     pub failure: Option<(Failure, Instant)>,
     misses: u32,
-    /// The longest timeout that has passed since a node was heard.
+    /// The longest timeout that has elapsed since a node last sent data.
     silence: Duration,
     is_watched: bool,
     used_at: Option<Instant>,
@@ -81,7 +82,8 @@ impl Health {
         self.failure.as_ref().is_some_and(|(_, at)| at.elapsed() < time)
     }
 
-    /// Returns whether more probes are needed. Checks themselves find out when a URL that fails at once is back.
+    /// Records a failed probe, and returns whether to keep probing. A URL that is down and fails immediately needs no
+    /// probes, because checks notice when it is back.
     fn note_miss(&mut self, failure: &Failure) -> bool {
         self.note_failure(failure);
         self.misses = self.misses.saturating_add(match failure.cause {
@@ -94,7 +96,7 @@ impl Health {
         is_silent || !self.is_down()
     }
 
-    /// Returns the timeout of the next probe, and the pause after it.
+    /// Returns the timeout of the next probe, and the delay after it.
     fn pace(&self) -> (Duration, Duration) {
         match &self.failure {
             _ if self.is_down() => (self.silence.max(PROBE_TIMEOUT), PAUSE_WHILE_DOWN),
@@ -104,7 +106,8 @@ impl Health {
     }
 }
 
-/// Waits for this much time in which the thread could have received an answer.
+/// Sleeps for `time` in several steps, so that a stall of this process doesn't count as time in which a response could
+/// have arrived.
 pub(super) async fn listen(time: Duration) {
     for _ in 0..LISTEN_STEPS {
         sleep(time / LISTEN_STEPS).await;
@@ -118,7 +121,8 @@ impl Node {
         lock(&self.health)
     }
 
-    /// The failure that a call would meet, if the URL is being probed and has been silent for its whole timeout already.
+    /// Returns a timeout error if the URL is being probed and has already been silent for `timeout`, so that a call
+    /// needn't wait again.
     pub(super) fn known_silence(&self, timeout: Duration) -> Option<Failure> {
         let health = self.health();
         let is_silent = health.is_watched && health.silence >= timeout;
@@ -144,7 +148,8 @@ impl Node {
         let is_needed =
             |health: &Health| health.heard == heard && health.used_at.is_some_and(|at| at.elapsed() < UNUSED_MAX);
         while is_needed(&self.health()) {
-            // Probes count in the order in which they were sent, so quick failures don't outrun a slow answer.
+            // Evaluate probes in the order in which they were sent, so that quick failures don't overtake a slow
+            // success.
             if let Some(first) = probes.front_mut().filter(|first| first.is_finished()) {
                 match first.await {
                     Ok(Err(failure)) if self.health().note_miss(&failure) => probes.pop_front(),

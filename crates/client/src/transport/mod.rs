@@ -1,7 +1,8 @@
-//! The way to the nodes: one try of a call, and what it tells about the node. Retries belong to the callers.
+//! The transport to the nodes. It makes single tries of calls, and tracks what they reveal about each node's health.
+//! Retries are up to the callers.
 //!
-//! All connections and timeouts live on one thread of the client's own. So a runtime of the application that is
-//! blocked, idle or gone neither holds up another caller nor makes a node look silent.
+//! All connections and timeouts run on the client's own thread. So an application runtime that is blocked, idle or shut
+//! down neither delays other callers nor makes a node look unresponsive.
 
 mod addresses;
 mod batch;
@@ -35,14 +36,14 @@ use tracing::Instrument;
 
 use crate::{Answer, Error, lock};
 
-/// The nodes of a cluster, and the requests that wait for them.
+/// The nodes of a cluster, and the queues of requests that wait for them.
 pub(crate) struct Transport {
     runtime: Handle,
     nodes: Vec<Arc<Node>>,
     queues: [OnceLock<queue::Queue>; 3],
 }
 
-/// What all requests in one call to a node have in common.
+/// The API token and the timeout of a call. Only requests with equal options share a batch.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Terms {
     pub token: Option<Arc<str>>,
@@ -57,7 +58,7 @@ impl Transport {
         Ok(Arc::new(Transport { runtime, nodes, queues: Default::default() }))
     }
 
-    /// The same nodes, over other connections.
+    /// Returns a transport to the same nodes that uses the given HTTP client.
     pub(crate) fn with_http(&self, http: &reqwest::Client) -> Arc<Transport> {
         let nodes = self.nodes.iter().map(|node| node.with_http(http.clone())).collect();
         Arc::new(Transport { runtime: self.runtime.clone(), nodes, queues: Default::default() })
@@ -79,7 +80,7 @@ impl Transport {
         self.nodes[node].request(method, path, terms)
     }
 
-    /// Sends a request that shares no batch, and gives it up if the future is dropped.
+    /// Sends an unbatched request. Dropping the future cancels it.
     pub(crate) async fn call(
         &self,
         node: usize,
@@ -90,19 +91,19 @@ impl Transport {
         self.run(self.nodes[node].clone().call(request, timeout, lane)).await
     }
 
-    /// Runs the future on the client's thread, also if the caller's runtime ends.
+    /// Spawns the future on the client's thread, where it continues even if the caller's runtime shuts down.
     pub(crate) fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         self.runtime.spawn(future.in_current_span())
     }
 
-    /// Runs the future on the client's thread, for as long as the caller waits for it.
+    /// Runs the future on the client's thread. It is cancelled if the caller stops waiting.
     async fn run<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> T {
         let mut task = JoinSet::new();
         task.spawn_on(future, &self.runtime);
         task.join_all().await.pop().expect("the set has one task")
     }
 
-    /// `None` if the future takes longer than this, by the clock of the client's thread.
+    /// Awaits the future with a timeout that runs on the client's thread. Returns `None` if it times out.
     pub(crate) async fn within<T>(&self, time: Duration, future: impl Future<Output = T>) -> Option<T> {
         let limited = {
             let _entered = self.runtime.enter();
@@ -112,14 +113,14 @@ impl Transport {
     }
 }
 
-/// The runtime that all clients of a process share. Its thread starts with the first client.
+/// Returns the runtime that all clients of a process share. Its thread starts with the first client.
 fn runtime() -> io::Result<Handle> {
     static RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
     let mut known = lock(&RUNTIME);
     if let Some(handle) = &*known {
         return Ok(handle.clone());
     }
-    // The thread builds its runtime itself, because one that is dropped inside the caller's would panic.
+    // The thread builds the runtime itself, because dropping a runtime inside the caller's runtime would panic.
     let (sender, started) = std::sync::mpsc::channel();
     thread::Builder::new().name("onceward-client".to_owned()).spawn(move || {
         match Builder::new_current_thread().enable_all().build() {

@@ -1,4 +1,5 @@
-//! One URL of the cluster, and one exchange with it. The URL may lead to several nodes.
+//! One URL of the cluster, and the execution of a single request on it. Behind a load balancer, the URL may lead to
+//! several nodes.
 
 use std::{
     collections::BTreeMap,
@@ -19,11 +20,12 @@ use super::{
 };
 use crate::{Answer, Error, lock};
 
-/// How many calls of one [`Lane`] are in flight at most.
+/// The most calls of one [`TrafficClass`] that may be in flight.
 const CALLS_MAX: usize = 64;
-/// If a call takes longer, a probe on another connection tells a slow call from a silent node.
+/// How long a call may take before a probe is sent on another connection, to distinguish a slow call from an
+/// unresponsive node.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
-/// With more URLs than this, a process forgets those that no client has.
+/// The size of the process-wide URL cache at which it drops the URLs that no client uses.
 const SHARED_MAX: usize = 1_000;
 
 pub(super) struct Node {
@@ -35,11 +37,12 @@ pub(super) struct Node {
     lanes: [Semaphore; 4],
 }
 
-/// Calls that share no batch wait only behind those of their own kind. So a flood of new work delays no completion.
+/// The class of an unbatched call. Each class has its own concurrency limit, so that a flood of new work doesn't delay
+/// completions.
 #[derive(Clone, Copy)]
 pub(crate) enum Lane {
     Begin,
-    /// A `begin` that waits on its node for another attempt.
+    /// A `begin` that long-polls on its node for another attempt to finish.
     WaitingBegin,
     /// A call that renews or ends a lease.
     Lease,
@@ -72,13 +75,14 @@ impl Node {
     }
 
     pub(super) fn request(&self, method: Method, path: &str, terms: &Terms) -> RequestBuilder {
-        // `supervise` ends a call, so a timeout of the user's HTTP client must not.
+        // Disable any timeout of the user's HTTP client, because `supervise` enforces ours.
         let request = self.connections.fresh.request(method, format!("{}{path}", self.url)).timeout(Duration::MAX);
-        // The node should give up first, because its 503 or 504 tells more than no answer.
+        // Give the node a shorter timeout than ours, because its 503 or 504 says more than no response.
         let timeout_ms = u32::try_from((terms.timeout / 5 * 4).as_millis()).unwrap_or(u32::MAX);
         let request = request.header("onceward-timeout-ms", timeout_ms.max(1));
         let Some(token) = &terms.token else { return request };
-        // `bearer_auth` takes only ASCII, so it only reports a token that is no header at all.
+        // `bearer_auth` accepts only ASCII, so use it just to produce the error for a token that isn't a valid header
+        // value.
         let Ok(mut value) = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()) else {
             return request.bearer_auth(token);
         };
@@ -104,7 +108,7 @@ impl Node {
         Ok(Answer::read(self.send(request).await?).await?)
     }
 
-    /// Returns the head of the node's answer.
+    /// Sends the request, and returns the response as soon as its head has arrived.
     pub(super) async fn send(&self, request: RequestBuilder) -> Result<Response, Failure> {
         let (http, sent) = (self.connections.kept()?, Instant::now());
         let response = http.execute(request.build()?).await?;
@@ -114,7 +118,7 @@ impl Node {
         self.hear(response).await
     }
 
-    /// Asks on a new connection whether any node is alive.
+    /// Calls `/livez` on a new connection, to find out whether any node behind the URL is alive.
     pub(super) async fn probe(self: Arc<Self>, timeout: Duration) -> Result<(), Failure> {
         let asking = async {
             let response = self.request(Method::GET, "/livez", &Terms { token: None, timeout }).send().await?;
@@ -128,7 +132,7 @@ impl Node {
         }
     }
 
-    /// An error of a proxy before the node is no answer.
+    /// Records a response as a sign of life. A 5xx from a proxy in front of the node is a failure instead.
     async fn hear(&self, response: Response) -> Result<Response, Failure> {
         if response.status().is_server_error() && !response.headers().contains_key("onceward-node") {
             return Err(Failure::of_proxy(&Answer::read(response).await?));
@@ -137,7 +141,7 @@ impl Node {
         Ok(response)
     }
 
-    /// Ends an exchange at its timeout, and notes a failure.
+    /// Runs an exchange with a timeout, starts probing if the node stays silent, and records any failure.
     pub(super) async fn supervise<T>(
         self: &Arc<Self>,
         timeout: Duration,
@@ -172,10 +176,10 @@ impl Node {
     }
 }
 
-/// A node without a scheme has `http://`.
+/// Parses a node's URL. The scheme defaults to `http://`.
 fn parse(text: &str) -> Result<Url, Error> {
     let given = text.trim();
-    // A URL may write an address as one number, but a user means a port by that.
+    // A URL parser would accept a bare number as an IP address, but the user most likely means a port.
     let is_host = !given.contains(":/") && !given.bytes().all(|byte| byte.is_ascii_digit());
     let url = Url::parse(&if is_host { format!("http://{given}") } else { given.to_owned() }).ok().filter(|url| {
         let has_scheme = matches!(url.scheme(), "http" | "https") && (is_host || given.contains("://"));

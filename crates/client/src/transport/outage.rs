@@ -1,4 +1,4 @@
-//! Whether no node answers at all. A check that fails proves no outage, so probes decide.
+//! Detects a total outage, in which no node responds. A failed check doesn't prove that, so probes decide.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,11 +6,12 @@ use tokio::time::sleep;
 
 use super::Transport;
 
-/// The pauses between two looks at the probes double from the first to the longest.
+/// The first and the longest interval at which the probes' results are polled. The interval doubles each time.
 const LOOK_FIRST: Duration = Duration::from_millis(2);
 const LOOK_MAX: Duration = Duration::from_millis(250);
 
-/// It changes with everything that speaks against an outage: an answer of a node, or a failure of this process.
+/// A counter that changes with any evidence against an outage: a response from a node, or a failure that this process
+/// caused.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Signs(u64);
 
@@ -19,7 +20,8 @@ impl Transport {
         Signs(self.nodes.iter().map(|node| node.health()).map(|health| health.heard + health.own_failures).sum())
     }
 
-    /// Waits until every URL is down, and returns each with its reason. `None` as soon as the signs have changed.
+    /// Waits until every URL is down, and returns the URLs with their reasons. Returns `None` as soon as the counter
+    /// differs from `liveness`.
     pub(crate) async fn outage(self: &Arc<Self>, signs: Signs) -> Option<String> {
         let transport = self.clone();
         self.run(async move {

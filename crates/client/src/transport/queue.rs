@@ -1,4 +1,4 @@
-//! The queues of a client, one for each [`Kind`] of request. A lone request is sent at once, and those that arrive
+//! The batching queues of a client, one for each [`BatchKind`]. A lone request is sent at once, and those that arrive
 //! meanwhile share the next call.
 
 use std::{
@@ -19,35 +19,36 @@ use super::{
 };
 use crate::Answer;
 
-/// How many checks may wait for a call.
+/// The most checks that may wait in the queue.
 const WAITING_MAX: usize = 10_000;
-/// A call holds up the next one for this long, times the number of calls in flight. Then the connections last for a
-/// second even if each call has a slow request.
+/// The delay between two calls, multiplied by the number of calls in flight. With it, the connections last for a second
+/// even if every call contains a slow request.
 const LINGER: Duration = Duration::from_millis(2);
-/// For this long, a node that refused a batch gets smaller ones, or single requests.
+/// How long a node that rejected a batch gets smaller batches, or single requests.
 const REFUSAL_KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// One try of a request.
+/// One try of a request that can be batched.
 pub(crate) struct Request {
     pub kind: Kind,
-    /// The body of the single call.
+    /// The body that the request would have as a single call.
     pub body: String,
     pub route: Route,
     pub terms: Terms,
-    /// Whether it fails at once at a node that has been silent for its timeout.
+    /// Whether to fail at once at a node that has already been silent for the whole timeout.
     pub skips_silent: bool,
-    /// Its call goes on if the caller is gone. This is dropped when the node has answered it, or the call has failed.
+    /// A guard that is dropped when the node has responded to this request, or its call has failed. The call continues
+    /// even if the caller is cancelled.
     pub _in_flight: Option<watch::Receiver<()>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// This node, unless it has just failed. A request may also ride along to another one.
+    /// This node, unless it has failed recently. The request may also join a batch for another node.
     Preferably(usize),
     Exactly(usize),
 }
 
-/// The node that a request went to, and what came of it.
+/// The index of the node that a request was sent to, and the result.
 pub(crate) type Tried = (usize, Result<Answer, Failure>);
 
 pub(super) struct Queue {
@@ -59,24 +60,25 @@ pub(super) struct Waiting {
     pub request: Request,
     pub caller: oneshot::Sender<Tried>,
     since: Instant,
-    /// It is set after a batch was refused as a whole, so that each of its requests gets its own answer.
+    /// Whether to send the request unbatched. It is set after its batch was rejected as a whole, so that each request
+    /// gets its own response.
     goes_alone: bool,
     permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Forms the calls. It runs on the client's thread.
+/// Groups the queued requests into batches and sends them. It runs on the client's thread.
 #[derive(Default)]
 struct Dispatcher {
     waiting: VecDeque<Waiting>,
     calls: JoinSet<Option<Refusal>>,
     /// When each call in flight began.
     begun: HashMap<Id, Instant>,
-    /// The most requests that a node takes in one call, and since when that is known.
+    /// For each node that rejected a batch, the most requests that it accepts in one call, and when that was learned.
     batch_max: HashMap<usize, (usize, Instant)>,
 }
 
 impl Transport {
-    /// Puts a request into its queue, and waits for its outcome. `None` if the queue of checks is full.
+    /// Queues a request, and waits for its result. Returns `None` if the queue of checks is full.
     pub(crate) async fn enqueue(self: &Arc<Self>, request: Request) -> Option<Tried> {
         let queue = self.queues[request.kind as usize].get_or_init(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
@@ -87,7 +89,8 @@ impl Transport {
             Route::Preferably(node) if request.kind == Kind::Check => {
                 (node, Some(queue.capacity.clone().try_acquire_owned().ok()?))
             }
-            // A retry was let in with its first try, and the request of a key waits until its deadline.
+            // These are never rejected for capacity. A retry was already admitted with its first try, and a request for
+            // an idempotency key waits until its deadline.
             Route::Preferably(node) | Route::Exactly(node) => (node, queue.capacity.clone().try_acquire_owned().ok()),
         };
         let (caller, outcome) = oneshot::channel();
@@ -107,7 +110,8 @@ impl Transport {
     }
 }
 
-/// It holds the transport only while it has work, so it ends when the client is dropped.
+/// Runs the dispatcher of one queue. It holds the transport only while it has work, so it exits when the client is
+/// dropped.
 async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, Waiting)>) {
     let mut dispatcher = Dispatcher::default();
     while let Some((transport, first)) = arrivals.recv().await {
@@ -119,7 +123,8 @@ async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, Waiting
                 break;
             }
             tokio::select! {
-                // Further requests change nothing while the first one waits, so they needn't wake this thread.
+                // While requests are already waiting, further arrivals change nothing, so they needn't wake this
+                // thread.
                 Some((_, next)) = arrivals.recv(), if dispatcher.waiting.is_empty() => dispatcher.waiting.push_back(next),
                 Some(ended) = dispatcher.calls.join_next_with_id() => {
                     let (id, refusal) = ended.unwrap_or_else(|panic| (panic.id(), None));
@@ -133,7 +138,8 @@ async fn dispatch(mut arrivals: mpsc::UnboundedReceiver<(Arc<Transport>, Waiting
 }
 
 impl Dispatcher {
-    /// Returns when the next call is due, unless that depends on a call's end or a request's arrival.
+    /// Sends all batches that are due. Returns when the next one is due, or `None` if that depends on a call finishing
+    /// or a request arriving.
     fn send_what_is_due(&mut self, transport: &Arc<Transport>) -> Option<Instant> {
         while let Some(first) = self.waiting.pop_front() {
             if first.caller.is_closed() {
@@ -148,7 +154,8 @@ impl Dispatcher {
             }
             let requests_max = if first.goes_alone { 1 } else { self.requests_max(node) };
             let (in_flight, in_flight_max) = (self.calls.len() as u32, first.request.kind.in_flight_max());
-            // A request that did not fit into the newest call has waited for its turn already.
+            // Don't linger for a request that was already queued when the newest call began. It didn't fit, and has
+            // waited long enough.
             let newest = self.begun.values().max().filter(|newest| **newest < first.since && requests_max > 1);
             let due = newest.map(|newest| *newest + LINGER * in_flight).filter(|due| *due > Instant::now());
             if in_flight >= in_flight_max || due.is_some() {
@@ -167,7 +174,7 @@ impl Dispatcher {
         known.map_or(batch::REQUESTS_MAX, |(requests_max, _)| *requests_max)
     }
 
-    /// Takes the requests out of the queue that can share a call with `first`.
+    /// Removes the requests that can share a call with `first` from the queue, and returns the batch.
     fn batch_with(&mut self, first: Waiting, requests_max: usize) -> Vec<Waiting> {
         let item_bytes = |request: &Request| request.body.len() + batch::WRAPPING_BYTES_MAX;
         let (mut bytes, mut batch, mut others) = (item_bytes(&first.request), vec![first], Vec::new());
@@ -196,7 +203,7 @@ impl Dispatcher {
         let requests_max = match status {
             404 | 405 => Some(1),
             413 => Some(self.requests_max(node).min(batch.len() / 2)),
-            // It may be about the token of these requests only.
+            // The error may only concern the API token of these requests, so don't limit the node's batch size.
             _ => None,
         };
         self.batch_max.extend(requests_max.map(|requests_max| (node, (requests_max, Instant::now()))));

@@ -1,4 +1,4 @@
-//! Checks that arrive together share calls and connections, and each gets its own answer.
+//! Tests that concurrent checks share calls and connections, and that each gets its own response.
 
 use std::{collections::HashSet, pin::Pin, task::Poll, thread, time::Duration};
 
@@ -23,7 +23,7 @@ async fn begun<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<Pin<Box<F
     begun
 }
 
-/// Checks the keys at the same time. The node is frozen until all are in the queue, and then has this mode.
+/// Checks the keys concurrently. The node is frozen until all checks are queued, and then switches to `mode`.
 async fn together(onceward: &Onceward, node: &Node, mode: Mode, keys: &[String]) -> Vec<Result<Decision, Error>> {
     node.set(Mode::Frozen);
     let checks = begun(keys.iter().map(|key| onceward.check("api", key))).await;
@@ -31,7 +31,7 @@ async fn together(onceward: &Onceward, node: &Node, mode: Mode, keys: &[String])
     join_all(checks).await
 }
 
-/// Keys of different lengths, which begin with each of the `kinds` in turn.
+/// Returns keys of different lengths, which begin with each of the `kinds` in turn.
 fn keys(count: usize, kinds: &[&str]) -> Vec<String> {
     (0..count).map(|n| format!("{}-{n}{}", kinds[n % kinds.len()], "x".repeat(n % 50))).collect()
 }
@@ -178,11 +178,11 @@ fn a_client_depends_on_no_runtime_that_has_used_it() {
     let onceward = client(&[&node.url]);
     let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
     let app = app(limit(&onceward));
-    // This runtime stays, but nobody runs it any more.
+    // This runtime stays alive, but is no longer driven.
     let idle = runtime();
     assert_eq!(idle.block_on(status(&app, "empty")), 429);
     assert_eq!(runtime().block_on(status(&app, "empty")), 429);
-    // These runtimes end while a check of theirs is on its way.
+    // These runtimes shut down while one of their checks is in flight.
     let unfinished = || runtime().block_on(async { drop(begun([status(&app, "slow")]).await) });
     thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(unfinished))));
     assert_eq!(runtime().block_on(status(&app, "empty")), 429);

@@ -1,4 +1,5 @@
-//! What the layers do beside other layers, after a hang-up, and with requests that they refuse.
+//! Tests of the middleware layers: in combination with other layers, after a client disconnects, and with requests that
+//! they reject.
 
 use std::{
     convert::Infallible,

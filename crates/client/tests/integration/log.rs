@@ -1,4 +1,4 @@
-//! What the client logs, as text.
+//! Captures the client's log output as text.
 
 use std::{
     io::{self, Write},

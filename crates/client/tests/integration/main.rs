@@ -1,4 +1,4 @@
-//! The client and its layers against mock nodes. The black-box tests run them against a real cluster.
+//! Tests of the client and its layers against mock nodes. The black-box tests run them against a real cluster.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,7 +17,7 @@ use axum::{Router, body::Body, extract::Request, http::request::Parts, response:
 use onceward_client::{Onceward, middleware::RateLimit};
 use tower::ServiceExt;
 
-/// How long a test waits for what must happen.
+/// How long a test waits for something that must eventually happen.
 const WAIT_MAX: Duration = Duration::from_secs(100);
 
 fn client(urls: &[&str]) -> Onceward {
@@ -28,7 +28,7 @@ fn header(head: &Parts, name: &str) -> Option<String> {
     Some(head.headers.get(name)?.to_str().ok()?.to_owned())
 }
 
-/// A limit with default options, whose key is the header `x-user`.
+/// Returns a rate-limit layer with default options, whose key is the header `x-user`.
 fn limit(onceward: &Onceward) -> RateLimit {
     RateLimit::new(onceward, "api").key(|head| header(head, "x-user"))
 }

@@ -1,7 +1,8 @@
-//! A node that a test controls. It has its own thread, so that it goes on while the test's runtime is blocked.
+//! A mock node that a test controls. It has its own thread, so that it keeps running while the test's runtime is
+//! blocked.
 //!
-//! The beginning of a check's key chooses the answer: `empty` gets 429, `unknown` gets 404, `slow` waits for
-//! [`Node::release`], and `flaky` gets 503 from a node in [`Mode::Flaky`]. Every other key is admitted.
+//! The prefix of a check's key selects the response: `empty` gets 429, `unknown` gets 404, `slow` waits for
+//! [`MockNode::release`], and `flaky` gets 503 from a node in [`MockMode::Flaky`]. Every other key is admitted.
 
 use std::{
     convert::Infallible,
@@ -25,7 +26,7 @@ use tokio::{
     sync::{oneshot, watch},
 };
 
-/// Nobody listens here.
+/// A URL on which nothing listens.
 pub const DEAD: &str = "http://127.0.0.1:1";
 const FROM_NODE: [(&str, &str); 1] = [("onceward-node", "1")];
 
@@ -33,15 +34,15 @@ const FROM_NODE: [(&str, &str); 1] = [("onceward-node", "1")];
 pub enum Mode {
     Healthy,
     Flaky,
-    /// It answers everything with 503.
+    /// The node responds to everything with 503.
     Overloaded,
-    /// It answers nothing until its mode changes.
+    /// The node doesn't respond until its mode changes.
     Frozen,
-    /// A proxy answers everything with 502.
+    /// The node is down, and a proxy in front of it responds to everything with 502.
     Gone,
-    /// It answers a batch of more than this many checks with this status.
+    /// The node rejects a batch of more than this many checks with this status.
     RefusesBatches(usize, u16),
-    /// It ends the answer to a batch after its first line.
+    /// The node cuts off a batch response after its first line.
     BreaksOff,
 }
 
@@ -61,7 +62,7 @@ struct Shared {
     calls: Arc<Mutex<Vec<Call>>>,
 }
 
-/// It stops when it is dropped.
+/// A running mock node, which stops when it is dropped.
 pub struct Node {
     pub url: String,
     shared: Shared,
@@ -96,12 +97,12 @@ impl Node {
         self.shared.is_released.send_replace(true);
     }
 
-    /// The calls that had a body.
+    /// Returns the recorded calls that had a body.
     pub fn calls(&self) -> Vec<Call> {
         self.shared.calls.lock().unwrap().clone()
     }
 
-    /// How often a check of this key has arrived.
+    /// Returns how many checks of this key have arrived.
     pub fn checks_of(&self, key: &str) -> usize {
         self.calls().iter().flat_map(|call| &call.keys).filter(|known| *known == key).count()
     }
@@ -149,7 +150,8 @@ async fn answer(
     }
 }
 
-/// The limit in an answer is the length of the key, so that a test can tell whose answer it is.
+/// Builds the result of one check. Its limit is the length of the key, so that a test can tell which check a result
+/// belongs to.
 async fn decide(shared: Shared, mode: Mode, index: usize, key: String) -> Value {
     if key.starts_with("slow") {
         shared.is_released.subscribe().wait_for(|is_released| *is_released).await.unwrap();

@@ -1,4 +1,4 @@
-//! Wrong options are told when a client or a layer is set up.
+//! Tests that invalid options are reported when a client or a layer is built.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -14,7 +14,7 @@ use onceward_core::limits::{PolicyName, Rate, bounds::BURST_MAX};
 
 use crate::{app, client, mock::DEAD, status};
 
-/// The message of the panic, if there is one.
+/// Runs `set_up`, and returns its panic message if it panics.
 fn mistake<T>(set_up: impl FnOnce() -> T) -> Option<String> {
     let panic = catch_unwind(AssertUnwindSafe(set_up)).err()?;
     panic.downcast_ref::<String>().cloned().or(panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))

@@ -1,4 +1,4 @@
-//! Requests pass unchecked if no node answers, and for no other reason.
+//! Tests that the rate-limit layer fails open if no node responds, and for no other reason.
 
 use std::{env, fs::File, process::Command, thread, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{
     ping, status,
 };
 
-/// For nodes that never answer, so that a test needn't wait long for them.
+/// A short timeout for nodes that never respond, so that a test needn't wait long for them.
 const SHORT: Duration = Duration::from_millis(100);
 
 #[tokio::test]
@@ -43,7 +43,7 @@ async fn a_stalled_runtime_opens_no_door() {
     assert_eq!(statuses, [429; 20]);
 }
 
-/// A node that answers this many requests on each connection with a refusal, and closes it at the next one.
+/// Starts a node that denies this many requests on each connection, and closes the connection at the next one.
 async fn node_that_closes(answers: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -140,7 +140,7 @@ async fn nobody_waits_for_a_frozen_node_until_it_answers_again() {
     let onceward = client(&[&node.url]);
     let (hasty, patient) = (app(limit(&onceward).timeout(SHORT)), app(limit(&onceward).timeout(WAIT_MAX)));
     assert_eq!((status(&hasty, "empty-1").await, status(&hasty, "empty-2").await), (200, 200));
-    // The silence is shorter than the timeout of this limit.
+    // The node has been silent for less than this layer's timeout, so the layer still calls it.
     let thaw = async {
         eventually("the patient limit asks", async || node.checks_of("empty-3") > 0).await;
         node.set(Mode::Healthy);

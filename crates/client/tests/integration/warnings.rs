@@ -1,4 +1,4 @@
-//! An option that has no effect causes one warning, which names the remedy.
+//! Tests that an option that has no effect causes exactly one warning, which says how to fix it.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Work whose caller leaves, that fails or hangs, or whose result is large.
+//! Tests of idempotent work whose caller disconnects, that fails or hangs, or whose result is large.
 
 use std::{
     future::pending,

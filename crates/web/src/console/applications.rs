@@ -31,21 +31,21 @@ use crate::{
     portal::{self, deliveries::Health},
 };
 
-/// No index has the names, so the list reads this many pages of applications and sorts them.
+/// How many pages of applications the list reads and then sorts by name, because names have no index.
 const PAGES_READ: u32 = 8;
-/// A search goes on for up to this many pages, while it has half of its time left.
+/// The most pages that a search reads. It also stops when half of its time is used up.
 const PAGES_SEARCHED: u32 = 400;
 const APPLICATIONS_SHOWN: usize = 50;
-/// How long the portal of an application stays open.
+/// How long a portal session that the console opens stays valid.
 const PORTAL_TTL: Duration = Duration::from_secs(3_600);
 
 /// One page of the applications that were found.
 pub struct Listed {
     pub items: Vec<AppView>,
-    /// The index of the first item, and the number of all that were found.
+    /// The index of the first item among all matches. `found` is their total number.
     pub first: usize,
     pub found: usize,
-    /// The applications before this one were not read.
+    /// The cursor for the older applications that were not read, if there are any.
     pub older: Option<AppId>,
 }
 
@@ -57,7 +57,7 @@ pub async fn list(
 ) -> Result<Markup, ErrorPage> {
     session.check(Unbound(Right::Webhooks))?;
     let (mut items, older) = search(&console.api, &shown.q, AppId::parse(&shown.before), deadline).await?;
-    // An id or a uid finds its application however old it is.
+    // An exact id or uid finds its application even if the search didn't read that far back.
     let named = find(&console.api, shown.q.trim(), deadline).await?;
     let named = named.filter(|named| items.iter().all(|app| app.id != named.id));
     items.extend(named);
@@ -67,7 +67,8 @@ pub async fn list(
     Ok(session.page(pages::APPLICATIONS, pages::applications::content(&Listed { items, first, found, older }, &shown)))
 }
 
-/// Returns the applications before `older` whose name or account contains the text, and where the reading has stopped.
+/// Returns the applications before the cursor `older` whose name or account contains the text, and the cursor at which
+/// the search stopped.
 pub async fn search(
     app: &App,
     text: &str,

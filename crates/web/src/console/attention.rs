@@ -1,4 +1,4 @@
-//! What needs a person's attention, as far as the session may see it.
+//! Collects the problems that need an operator's attention, limited to those that the session may see.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -16,23 +16,25 @@ use crate::page::{
     ui::Tone,
 };
 
-/// The alert `OncewardBackupIsOld` has the same limit.
+/// The backup age above which a warning is shown. The alert `OncewardBackupIsOld` uses the same threshold.
 const BACKUP_AGE_MS_MAX: u64 = 26 * 3_600_000;
-/// The alerts `OncewardEventsRefused` and `OncewardEventsWait` have the same limits.
+/// How long a refused webhook is reported, and the longest that an event may wait unreported. The alerts
+/// `OncewardEventsRefused` and `OncewardEventsWait` use the same thresholds.
 const REFUSAL_SHOWN_MS: u64 = 3_600_000;
 const WAITING_S_MAX: u64 = 900;
-/// The first page must open while a shard has no leader.
+/// The timeout for reading the indeterminate keys. It is short, because the overview must load even while a shard has
+/// no leader.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Finding {
     pub tone: Tone,
     pub text: String,
-    /// The address and the name of the page that helps.
+    /// The URL and the label of a link to the page that helps.
     pub link: Option<(String, &'static str)>,
 }
 
-/// The most urgent comes first.
+/// Returns all findings, the most urgent first.
 pub async fn findings(console: &Console, session: &Session, status: &ClusterStatus) -> Vec<Finding> {
     let (reports, keys, inboxes, endpoints) = tokio::join!(
         nodes::reports(console),
@@ -52,7 +54,8 @@ pub async fn findings(console: &Console, session: &Session, status: &ClusterStat
     all
 }
 
-/// The API tells the time of the last backup in its status and as a metric.
+/// Returns the time of the last backup if the session may see it. The API reveals it in the backup status and as a
+/// metric, so either permission is enough.
 fn last_backup_ms(console: &Console, session: &Session) -> Option<u64> {
     let may_see = session.may(Right::Backups) || session.may(Right::Metrics);
     console.api.service.stats().last_backup_ms.filter(|_| may_see)
@@ -107,13 +110,13 @@ async fn of_inboxes(console: &Console, session: &Session) -> Vec<Finding> {
     refusing.chain(waiting).collect()
 }
 
-/// Returns the last refusal that may have lost an event.
+/// Returns an inbox's latest refusal that may have lost a real event.
 fn worrying_refusal<'v>(of_nodes: &[&'v Verifications], now_ms: u64) -> Option<&'v Refused> {
     let verified_ms = of_nodes.iter().map(|of_node| of_node.last_verified_wall_ms).max()?;
     let is_recent = |at_ms| now_ms.saturating_sub(at_ms) < REFUSAL_SHOWN_MS;
     let worrying = of_nodes.iter().flat_map(|of_node| &of_node.refusals).filter(|(cause, refused)| match cause {
         Cause::Secret | Cause::Time => is_recent(refused.last_wall_ms) || refused.last_wall_ms > verified_ms,
-        // Scanners send requests without a signature.
+        // Scanners send requests without a signature, so these matter only if no request was verified recently.
         Cause::Header => is_recent(refused.last_wall_ms) && !is_recent(verified_ms),
         Cause::TooLarge => is_recent(refused.last_wall_ms),
         Cause::Failed => false,

@@ -26,12 +26,12 @@ pub async fn list(
 ) -> Result<Markup, ErrorPage> {
     session.check(Right::Cluster)?;
     let (app, text, section) = (&console.api, shown.q.trim(), Section::parse(&shown.section));
-    // A call names an application by its id or by its uid.
+    // An audit event may refer to an application by its id or by its uid, so search for both.
     let application = applications::find(app, text, deadline).await.ok().flatten();
     let names = application.into_iter().flat_map(|found| [found.id.to_string(), found.account()]);
     let texts = Vec::from_iter(names.chain([text.to_owned()]).map(|text| text.to_lowercase()));
 
-    // No index has the names, so a search reads on while it has half of its time left.
+    // Names have no index, so keep scanning until half of the time is used up.
     let half_time = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
     let (mut entries, mut older) = (Vec::new(), shown.before.parse().ok());
     loop {
@@ -51,7 +51,7 @@ pub async fn list(
     Ok(session.page(pages::AUDIT, page.content()))
 }
 
-/// Returns whether the event contains one of these texts in lower case, in its path, its names or its actor.
+/// Returns whether the event's path, subjects or actor contain one of the lower-case `texts`.
 fn mentions(event: &Event, texts: &[String]) -> bool {
     let path = percent_decode_str(&event.path).decode_utf8_lossy();
     let names = event.about.iter().map(|(_, value)| value.as_str());

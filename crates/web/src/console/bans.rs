@@ -1,4 +1,4 @@
-//! Lists the running bans, and bans a key.
+//! Lists the active bans, and bans a key.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ use super::{
 };
 use crate::page::{Form, duration};
 
-/// The bans that a page about customers shows.
+/// The most bans that a customer page shows.
 const FOUND_SHOWN: usize = 20;
 
 pub async fn list(
@@ -52,7 +52,7 @@ pub async fn list(
     Ok(session.page(pages::BANS, pages::bans::content(&found, &bannable, &shown)))
 }
 
-/// Finds the running bans for a page about customers, the best matches first.
+/// Finds the active bans for a customer page, with the best matches first.
 pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> FoundBans {
     if !session.may(Right::Policies) && !session.may(Right::Support) {
         return FoundBans::default();
@@ -72,7 +72,7 @@ pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: I
     FoundBans { bans, incomplete }
 }
 
-/// Without a page to go back to, this shows the key's own.
+/// Bans a key, and redirects back to the page that had the form, or else to the key's customer page.
 pub async fn ban(
     State(console): State<Arc<Console>>,
     session: Session,

@@ -1,5 +1,5 @@
-//! Lists and searches customers: the keys that have an assignment. A search also finds the accounts of applications, a
-//! whole key that has used a limit, and refusals.
+//! Lists and searches customers, which are the keys that have an assignment. A search also finds the accounts of
+//! applications, an exact key that has used a limit, and refusals.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,19 +36,19 @@ use super::{
 use crate::page::{Form, usage::Meter};
 
 const CUSTOMERS_SHOWN: usize = 50;
-/// A search by name finds the refusals and the most used limit of this many customers. Each costs a question to all
-/// nodes and policies.
+/// The most customers for which a search by name looks up refusals and usage. Each costs a query to all nodes and
+/// policies.
 const NAMES_LOOKED_UP: usize = 10;
-/// No index has the plans or the parts of keys, so a search reads this many assignments of each policy for one page.
+/// How many assignments of each policy a search scans for one page. There is no index by plan or by substring.
 pub const ASSIGNMENTS_READ: usize = 1_000;
 
 #[derive(Default)]
 pub struct Customer<'p> {
-    /// The name of its application.
+    /// The name of the customer's application.
     pub name: Option<String>,
-    /// The policies in which it has each plan.
+    /// For each of the customer's plans, the policies in which it is assigned.
     pub plans: BTreeMap<&'p str, Vec<&'p Policy>>,
-    /// Its usage under one of them: a quota, if it has one.
+    /// The customer's usage under one policy, preferably a quota.
     pub meter: Option<Meter>,
 }
 
@@ -118,13 +118,14 @@ pub async fn list(
     Ok(session.page(pages::CUSTOMERS, content))
 }
 
-/// Returns the gates whose accounts give no API key away, so that they may stand in a URL.
+/// Returns the gates whose account ids don't reveal the API key, and so are safe to put in a URL.
 fn gates(app: &App) -> Vec<Arc<Gate>> {
     let here = app.service.gates_here();
     here.iter().flat_map(|gates| gates.all()).filter(|gate| gate.spec.hides_credential()).cloned().collect()
 }
 
-/// Opens the page of the customer who has an API key. The key comes in the body, and is neither logged nor shown.
+/// Redirects to the page of the customer who has an API key. The key is sent in the body, and is neither logged nor
+/// shown.
 pub async fn find_by_credential(
     State(console): State<Arc<Console>>,
     session: Session,
@@ -144,7 +145,7 @@ async fn most_used(app: &App, key: &str, deadline: Instant) -> Result<Option<Met
     Ok(used.min_by_key(|it| u128::from(it.usage.remaining) * 1_000 / u128::from(it.usage.limit.max(1))))
 }
 
-/// Reads `count` assignments of each policy. Keys behind `more_after` may lack some of their plans.
+/// Reads `count` assignments of each policy. Keys after `more_after` may be missing some of their plans.
 async fn assigned<'p>(
     app: &App,
     policies: &'p [Policy],
@@ -171,7 +172,7 @@ async fn assigned<'p>(
 }
 
 impl Customer<'_> {
-    /// Adds the name and the usage. What can't be read stays empty.
+    /// Loads the customer's name and usage. A value that can't be read stays empty.
     async fn complete(&mut self, app: &App, key: &str, sees_names: bool, deadline: Instant) {
         if sees_names && self.name.is_none() {
             self.name = applications::find(app, key, deadline).await.ok().flatten().map(|found| found.spec.name);

@@ -1,6 +1,7 @@
-//! Customers: their plans and usage, their idempotency keys and their endpoints.
+//! The handlers of a customer's page: plans and usage, idempotency keys, and endpoints.
 //!
-//! Nothing stores a customer. It is a name, which is a key of limits, an account, and the uid of an application.
+//! A customer is not stored anywhere. It is just a name that is used as a rate-limit key, as an account, and as the uid
+//! of an application.
 
 use std::sync::Arc;
 
@@ -36,15 +37,15 @@ use super::{
 };
 use crate::page::{self, Form, usage::Meter};
 
-/// Policies whose usage a customer's page reads. Those with plans come first.
+/// The most policies whose usage a customer's page reads. Those with plans come first.
 const POLICIES_SHOWN: usize = 100;
-/// Policies that are read at the same time.
+/// The number of policies that are read concurrently.
 pub const AT_ONCE: usize = 8;
 const KEYS_SHOWN: u32 = 10;
-/// In the form, this stands for no plan. No plan can have this name.
+/// The form value that means "no plan". No plan can have this name.
 pub const NO_PLAN: &str = "-";
 
-/// Each part of the page needs its own right, and fails by itself.
+/// Shows a customer's page. Each section needs its own permission, and can fail without affecting the others.
 pub async fn show(
     State(console): State<Arc<Console>>,
     session: Session,
@@ -75,7 +76,7 @@ pub async fn meter(app: &App, policy: &Policy, key: &str, deadline: Instant) -> 
     Meter::read(app, policy, &key, deadline).await
 }
 
-/// A customer's usage under the policies.
+/// A customer's usage under each policy.
 pub struct Usage {
     pub policies: Vec<(Policy, Result<Meter, Problem>)>,
     pub left_out: usize,
@@ -93,7 +94,7 @@ pub async fn meters(app: &App, key: &str, deadline: Instant) -> Result<Usage, Pr
     Ok(Usage { policies: policies.into_iter().zip(meters).collect(), left_out })
 }
 
-/// Some idempotency keys of an account, and whether there are more. Those that wait for a decision come first.
+/// Returns some idempotency keys of an account, and whether there are more. Indeterminate keys come first.
 async fn records(app: &App, account: &str, deadline: Instant) -> Result<(Vec<RecordSummary>, bool), Problem> {
     let Ok(account) = Account::parse(account) else { return Ok((Vec::new(), false)) };
     let read = |state| app.service.records(account.clone(), state, None, KEYS_SHOWN, deadline);
@@ -105,7 +106,7 @@ async fn records(app: &App, account: &str, deadline: Instant) -> Result<(Vec<Rec
     Ok((records, all.next.is_some()))
 }
 
-/// Gives a customer a plan or an anchor, in one policy or in all that have such a thing.
+/// Gives a customer a plan or an anchor, in one policy or in all to which it applies.
 pub async fn assign(
     State(console): State<Arc<Console>>,
     session: Session,
@@ -132,7 +133,7 @@ pub async fn assign(
     if let Some(fault) = fault {
         return Err(Problem::invalid(fault).into());
     }
-    // Anchors go first, so that nothing is stored if the anchor is not valid.
+    // Write the changes with an anchor first, so that nothing is stored if the anchor is invalid.
     changes.sort_by_key(|(_, change)| !change.contains_key("anchor"));
     for (policy, change) in changes {
         let body = Value::from(change).to_string();
@@ -141,7 +142,7 @@ pub async fn assign(
     Ok(Redirect::to(&format!("/console/customer?{}", page::query(&[("key", key), ("done", "assigned")]))))
 }
 
-/// The part of the form that applies to a policy, as the API takes it.
+/// Returns the part of the form that applies to a policy, as a body for the API.
 fn change(policy: &Policy, plan: &str, anchor: &str) -> Map<String, Value> {
     let (spec, mut change) = (&policy.spec, Map::new());
     if plan == NO_PLAN && !spec.plans.is_empty() {

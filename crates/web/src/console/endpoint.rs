@@ -1,5 +1,5 @@
-//! Shows what became of an endpoint's messages, and resends one. The right `support` is enough, so nothing here reads a
-//! payload, a response or a secret. The portal has those.
+//! Shows the delivery status of an endpoint's messages, and resends one. The permission `support` is enough for this,
+//! so nothing here reads a payload, a response or a secret. The portal shows those.
 
 use std::sync::Arc;
 

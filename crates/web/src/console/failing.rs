@@ -1,7 +1,7 @@
-//! The endpoints that fail now, and those that are slowed down.
+//! Lists the endpoints that are currently failing, and those that are throttled.
 //!
-//! A node reports an endpoint until one of its own attempts succeeds. Meanwhile the endpoint may be deleted, get
-//! another URL, or answer a new leader. So the console checks each report against the endpoint's shard.
+//! A node reports an endpoint as failing until one of its own attempts succeeds. Meanwhile the endpoint may be deleted,
+//! get another URL, or succeed under a new leader. So the console checks each report against the endpoint's shard.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -21,12 +21,13 @@ use super::{
 };
 use crate::slowed;
 
-/// Endpoints in the list.
+/// The most failing endpoints that are listed.
 const ROWS_MAX: usize = 100;
 const SLOWED_ROWS_MAX: usize = 20;
-/// Reports that are checked at once. The API's lists use the same readers, and must not wait for the console.
+/// The number of reports that are checked concurrently. The API's lists use the same readers, and must not wait for the
+/// console.
 const CHECKS_AT_ONCE: usize = 8;
-/// How long all checks may take. A report that can't be checked in time is shown as it is.
+/// The timeout for all checks together. A report that can't be checked in time is shown unverified.
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The endpoints that have been failing for the longest time.
@@ -39,9 +40,9 @@ pub struct FailingList {
 #[derive(Clone)]
 pub struct FailingRow {
     pub reported: FailingEndpoint,
-    /// As much of its URL as the console shows.
+    /// The part of the endpoint's URL that the console may show.
     pub address: String,
-    /// `None` if the shard didn't answer.
+    /// The endpoint's account, or `None` if its shard didn't respond.
     pub account: Option<String>,
     pub is_disabled: bool,
 }
@@ -51,13 +52,13 @@ pub struct Cache(Mutex<Checked>);
 
 #[derive(Default)]
 struct Checked {
-    /// The last list, and when it was made.
+    /// The last list, and when it was built.
     last: Option<(Instant, FailingList)>,
     /// Reports that turned out to be outdated. They are not checked again.
     outdated: HashSet<ReportKey>,
 }
 
-/// An endpoint, and the time of its last failure.
+/// Identifies a report: an endpoint, and the time of its last failure.
 type ReportKey = (EndpointId, u64);
 
 fn key(report: &FailingEndpoint) -> ReportKey {
@@ -97,7 +98,8 @@ pub async fn list(console: &Console) -> FailingList {
     list
 }
 
-/// `None` if the endpoint has another URL by now, or has answered since. A deleted one is the problem `not_found`.
+/// Checks that a report is still valid. Returns `None` if the endpoint has a different URL or has succeeded since, and
+/// a `not_found` error if it is deleted.
 async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result<Option<FailingRow>, Problem> {
     let app = owner(report.app);
     let endpoint = EndpointRef::Id(report.endpoint);
@@ -120,11 +122,11 @@ async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result
 pub struct SlowedRow {
     pub slowed: SlowedEndpoint,
     pub address: String,
-    /// `None` for an operational endpoint.
+    /// The endpoint's account, or `None` for an operational endpoint.
     pub account: Option<String>,
 }
 
-/// Returns some slowed endpoints, and how many more there are.
+/// Returns the first throttled endpoints, and how many more there are.
 pub async fn slowed_rows(api: &App) -> (Vec<SlowedRow>, usize) {
     let (all, deadline) = (slowed::find(api, None).await, Instant::now() + CHECKS_TIMEOUT);
     let row = async |slowed: &SlowedEndpoint| {

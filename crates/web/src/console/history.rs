@@ -1,6 +1,6 @@
-//! What a node did in the last minutes, for the charts of deliveries and nodes.
+//! A time series of a node's activity in the last ten minutes, for the charts of deliveries and nodes.
 //!
-//! The node's counters only grow. A task reads them every second, and notes by how much.
+//! The node's counters only grow. A task samples them every second, and records the increase.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,21 +12,21 @@ use serde::{Deserialize, Serialize};
 use super::Console;
 
 pub const SLOT_S: u64 = 5;
-/// Ten minutes.
+/// The number of time slots that are kept, which cover ten minutes.
 pub const SLOTS: u64 = 120;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Activity {
-    /// Attempts to deliver a webhook.
+    /// The successful webhook delivery attempts. `failed` counts the others.
     pub delivered: u64,
     pub failed: u64,
-    /// What the node decided and logged for the shards that it leads.
+    /// The checks that the node decided for the shards that it leads. `commands` counts what it logged for them.
     pub checks: u64,
     pub commands: u64,
 }
 
 impl Activity {
-    /// Everything since the node started.
+    /// Returns the totals since the node started.
     fn totals(app: &App) -> Activity {
         let (node, sent) = (app.service.stats(), app.dispatch_stats());
         let rejected = sent.attempts_3xx + sent.attempts_4xx + sent.attempts_5xx + sent.attempts_other;
@@ -45,7 +45,7 @@ pub struct History(Mutex<Noted>);
 #[derive(Debug, Default)]
 struct Noted {
     totals: Activity,
-    /// By the number of the slot, counted from 1970, so that all nodes mean the same slots.
+    /// The activity in each time slot. Slots are numbered from the Unix epoch, so that they line up across nodes.
     slots: BTreeMap<u64, Activity>,
 }
 
@@ -54,7 +54,7 @@ impl History {
         let now = now_ms / 1_000 / SLOT_S;
         let mut noted = self.0.lock();
         let before = std::mem::replace(&mut noted.totals, totals);
-        // Slots lie in the future if the clock was set back.
+        // Drop old slots, and future ones, which exist if the clock was set back.
         noted.slots.retain(|number, _| *number <= now && now - number <= SLOTS);
         let slot = noted.slots.entry(now).or_default();
         slot.delivered += totals.delivered.saturating_sub(before.delivered);
@@ -63,7 +63,7 @@ impl History {
         slot.commands += totals.commands.saturating_sub(before.commands);
     }
 
-    /// The last slots that are over, the oldest first.
+    /// Returns the most recent finished slots, oldest first.
     pub fn until(&self, now_ms: u64) -> Vec<Activity> {
         let now = now_ms / 1_000 / SLOT_S;
         let noted = self.0.lock();
@@ -71,7 +71,7 @@ impl History {
     }
 }
 
-/// Starts the task. It ends with the console, and doesn't keep it.
+/// Starts the sampling task. It holds only a weak reference to the console, and exits when that is dropped.
 pub fn record(console: &Arc<Console>) {
     let console = Arc::downgrade(console);
     tokio::spawn(vital(async move {

@@ -35,7 +35,7 @@ use crate::{
     portal::deliveries::{Deliveries, attempts_of_message},
 };
 
-/// Returns the inbox with these names, and what is stored of it after its first event.
+/// Returns the inbox with these names, and its stored state, which exists once it has received an event.
 async fn find(
     console: &Console,
     gate: &str,
@@ -53,7 +53,7 @@ fn no_inbox() -> Problem {
     Problem::not_found("there is no such inbox")
 }
 
-/// Returns the inbox of an event, the endpoint that stands for its upstream, and the event's id.
+/// Returns the inbox of an event, the endpoint that represents its upstream, and the event's id.
 async fn find_event(
     console: &Console,
     (gate, name, event): &(String, String, String),

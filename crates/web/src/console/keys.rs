@@ -1,4 +1,4 @@
-//! Shows an idempotency key, lists those that wait for a decision, and takes the decision.
+//! Shows an idempotency key, lists the indeterminate keys, and settles them.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use super::{
 };
 use crate::page::Form;
 
-/// Keys of each shard that are shown at once. When they are settled, the next ones appear.
+/// The most indeterminate keys of each shard that are shown at once. When they are settled, the next ones appear.
 pub const UNSETTLED_MAX: u32 = 50;
 
 pub async fn list(
@@ -53,7 +53,7 @@ pub async fn show(
     Ok(session.page_in(pages::KEYS, "Idempotency key", content))
 }
 
-/// The work of a key was done, or it was not.
+/// Resolves an indeterminate key: `done` stores a response for it, and `free` releases it.
 pub async fn settle(
     State(console): State<Arc<Console>>,
     session: Session,

@@ -1,6 +1,6 @@
-//! The console: pages where the operators of a cluster see what happens and act on it. Every node serves it.
+//! The console: the web UI in which operators monitor a cluster and act on it. Every node serves it.
 //!
-//! What all nodes know together is asked in [`nodes`].
+//! [`nodes`] collects the data that is spread over all nodes.
 
 mod applications;
 mod attention;
@@ -53,7 +53,7 @@ use crate::page::{self, Form, ui};
 pub struct Console {
     pub(crate) api: App,
     gateway: Arc<Gateway>,
-    /// What the console asked the nodes last.
+    /// The cached responses to the console's recent queries of all nodes.
     asked: nodes::Asked,
     failing: failing::Cache,
     history: history::History,
@@ -65,8 +65,8 @@ impl Console {
         Arc::new(Console { api, gateway, asked, failing, history })
     }
 
-    /// Starts to record the node's history, and returns how the node answers the questions of other consoles. The node
-    /// keeps that, so it must not keep the node.
+    /// Starts recording the node's history, and returns the handler for queries from other nodes' consoles. The node
+    /// keeps that handler, so it holds only a weak reference, to avoid a cycle.
     pub fn answer(self: &Arc<Console>) -> impl Fn(&[u8]) -> Bytes + Send + Sync + use<> {
         history::record(self);
         let console = Arc::downgrade(self);
@@ -117,7 +117,7 @@ pub fn pages() -> Pages<Arc<Console>> {
         .route("/", get(root), Unaudited)
 }
 
-/// Leads a browser to the console. Programs find nothing here.
+/// Redirects a browser to the console. Other clients get a 404.
 async fn root(headers: HeaderMap) -> Result<Redirect, Problem> {
     match headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()) {
         Some(accept) if accept.contains("text/html") => Ok(Redirect::to("/console")),
@@ -127,7 +127,7 @@ async fn root(headers: HeaderMap) -> Result<Redirect, Problem> {
     }
 }
 
-/// The query of a page.
+/// The URL query parameters of the console's pages. Each page uses some of them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Shown {
@@ -138,22 +138,22 @@ pub struct Shown {
     /// The ids of an application and of one of its endpoints.
     app: String,
     endpoint: String,
-    /// What a list is searched for.
+    /// The search text of a list.
     q: String,
-    /// Only customers with this plan are listed.
+    /// Filters the customers by this plan.
     plan: String,
-    /// Only refusals or bans of this policy are listed. With the order `count`, the most frequent refusals come first.
+    /// Filters the refusals or bans by this policy. If `order` is `count`, the most frequent refusals come first.
     policy: String,
     order: String,
-    /// With `failed`, only such events are listed.
+    /// If this is `failed`, only failed events are listed.
     status: String,
-    /// A list goes on after this row.
+    /// The pagination cursor: the list continues after this row.
     after: String,
-    /// Only what is older than this is listed.
+    /// The pagination cursor of a newest-first list: only older rows are listed.
     before: String,
     /// A section of the audit log.
     section: String,
-    /// What was done before this page was shown.
+    /// The action that redirected to this page, for which a confirmation is shown.
     done: String,
 }
 

@@ -1,4 +1,4 @@
-//! What the console of a node asks all nodes, this one too, and what each answers.
+//! The queries that a console sends to all nodes, including its own, and how each node responds to them.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,30 +21,30 @@ use tokio::{sync::Mutex, time::Instant};
 use super::{Console, history::Activity};
 use crate::slowed;
 
-/// Answers are used again for this long, however many people look.
+/// How long the nodes' responses are cached, so that the load doesn't grow with the number of viewers.
 pub const FRESH: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Question {
-    /// → [`Now`]
+    /// Requests the current traffic, as a [`Now`].
     Now,
-    /// → the last hour of each policy
+    /// Requests the totals of each policy in the last hour.
     Policies,
-    /// → [`Hour`]
+    /// Requests one policy's last hour, as an [`Hour`].
     Policy(String),
-    /// → [`NodeReport`]
+    /// Requests a [`NodeReport`].
     Node,
-    /// → a list of [`FailingEndpoint`]
+    /// Requests a list of [`FailingEndpoint`].
     Failing,
-    /// → a list of [`Activity`]. Format 3.
+    /// Requests a list of [`Activity`]. It needs format 3.
     Activity,
-    /// → [`Refusals`]. Format 4.
+    /// Requests the [`Refusals`] of an inbox. It needs format 4.
     Refusals(Inbox),
-    /// → [`GatesReport`]. Format 5.
+    /// Requests a [`GatesReport`]. It needs format 5.
     Gates,
 }
 
-/// What a node knows of routes and inboxes.
+/// One node's statistics of gate routes and inboxes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct GatesReport {
     pub last_hour: ByRoute,
@@ -52,22 +52,22 @@ pub struct GatesReport {
     pub backlogs: Vec<Backlog>,
 }
 
-/// How a node is.
+/// One node's status: its disk, its queues and its replicas.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct NodeReport {
     pub disk_free_bytes: Option<u64>,
     pub disk_is_low: bool,
     pub log_bytes: u64,
     pub data_bytes: u64,
-    /// Commands that wait for a log entry.
+    /// The number of commands that are waiting for a log entry.
     pub commands_queued: u64,
-    /// Deliveries to receivers.
+    /// The number of webhook deliveries in flight.
     pub in_flight: u64,
     pub expiry_late_s: u64,
     pub replicas: Vec<Replica>,
 }
 
-/// A node's copy of a shard.
+/// The state of a node's replica of one shard.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Replica {
     pub shard: u16,
@@ -79,11 +79,11 @@ pub struct Replica {
 
 type Answers = Arc<BTreeMap<NodeId, Bytes>>;
 
-/// The answers of the last second.
+/// A cache of the nodes' responses from the last second, keyed by the encoded query.
 #[derive(Debug, Default)]
 pub struct Asked(Mutex<HashMap<Bytes, (Instant, Answers)>>);
 
-/// How this node answers another one. Empty if it doesn't know the question.
+/// Returns this node's response to a console's query. It is empty if the query is unknown.
 pub fn answer(console: &Console, question: &[u8]) -> Bytes {
     let answerers = [refused::answer, slowed::answer, token_renewal::answer];
     if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, question)) {
@@ -140,7 +140,8 @@ fn gates_here(console: &Console) -> GatesReport {
     }
 }
 
-/// All that this node remembers, because any number of them may be deleted by now.
+/// Returns all failing endpoints that this node knows. The list isn't truncated, because any number of them may have
+/// been deleted since.
 fn failing_here(console: &Console) -> Vec<FailingEndpoint> {
     console.api.dispatch.get().map(Dispatch::failing).unwrap_or_default()
 }
@@ -158,7 +159,7 @@ async fn ask<T: DeserializeOwned>(console: &Console, question: Question) -> BTre
         }
     };
     drop(asked);
-    // A node of another version may answer something else.
+    // Skip responses that can't be decoded, which a node of another version may send.
     answers.iter().filter_map(|(node, answer)| Some((*node, codec::decode(answer).ok()?))).collect()
 }
 
@@ -168,7 +169,7 @@ pub async fn now(console: &Console) -> Now {
     sum
 }
 
-/// The checks of each policy in the last hour.
+/// Returns the check counts of each policy in the last hour, summed over all nodes.
 pub async fn policies(console: &Console) -> BTreeMap<String, Tally> {
     let mut sum: BTreeMap<String, Tally> = BTreeMap::new();
     for (name, tally) in ask::<BTreeMap<String, Tally>>(console, Question::Policies).await.into_values().flatten() {
@@ -189,10 +190,11 @@ pub async fn reports(console: &Console) -> BTreeMap<NodeId, NodeReport> {
     ask(console, Question::Node).await
 }
 
-/// What each node did in the last minutes.
+/// The recent activity of each node, by time slot.
 pub type Activities = BTreeMap<NodeId, Vec<Activity>>;
 
-/// Before format 3, other nodes may not know the question, so there is only this node's answer.
+/// Returns each node's recent activity. Before format 3, other nodes may not know the query, so only this node's is
+/// returned.
 pub async fn activity(console: &Console) -> Activities {
     if !console.api.service.format().has(Capability::NodeActivity) {
         return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
@@ -200,7 +202,7 @@ pub async fn activity(console: &Console) -> Activities {
     ask(console, Question::Activity).await
 }
 
-/// Before format 5, there is only this node's report.
+/// Returns each node's gate statistics. Before format 5, only this node's are returned.
 pub async fn gates(console: &Console) -> Vec<GatesReport> {
     if !console.api.service.format().has(Capability::GateTraffic) {
         return vec![gates_here(console)];
@@ -208,7 +210,7 @@ pub async fn gates(console: &Console) -> Vec<GatesReport> {
     ask(console, Question::Gates).await.into_values().collect()
 }
 
-/// The requests that all nodes have refused for an inbox.
+/// Returns the requests that were refused for an inbox, summed over all nodes.
 pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
     let mut sum = Refusals::new();
     for (cause, mut refused) in
@@ -225,7 +227,8 @@ pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
     sum
 }
 
-/// Failing endpoints, the oldest trouble first. A former leader may still know one: what was tried last counts.
+/// Returns the failing endpoints, longest failing first. If a previous leader still reports one too, the report with
+/// the latest attempt wins.
 pub async fn failing(console: &Console) -> Vec<FailingEndpoint> {
     let mut all: Vec<FailingEndpoint> =
         ask::<Vec<FailingEndpoint>>(console, Question::Failing).await.into_values().flatten().collect();

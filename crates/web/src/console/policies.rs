@@ -38,10 +38,10 @@ use crate::page::{
     ui::{self, Tone},
 };
 
-/// The form of a policy has all keys that are exempt or denied, as they were shown and as they are sent. A browser may
-/// send three bytes for each of theirs.
+/// The largest policy form. It has all exempt and denied keys twice, as they were first shown and as they are
+/// submitted, and a browser may percent-encode each byte into three.
 const FORM_BYTES_MAX: usize = 8 * SPEC_BYTES_MAX;
-/// Assignments that a policy's page shows. The page *Customers* has all.
+/// The most assignments that a policy's page shows. The *Customers* page lists all.
 const ASSIGNMENTS_SHOWN: usize = 10;
 
 pub async fn list(
@@ -91,7 +91,7 @@ async fn store_new(console: &Console, name: &str, form: &Form, deadline: Instant
     policies::put(&console.api, name, spec, condition(console, Condition::Absent), deadline).await.map(drop)
 }
 
-/// Checks a form as the API checks a body.
+/// Builds the policy that a form describes, and validates it as the API validates a request body.
 fn wanted(name: &PolicyName, stored: &Value, form: &Form) -> Result<PolicySpec, Problem> {
     policies::parse(name, policy_form::changed(stored, form)?.to_string().as_bytes())
 }
@@ -113,7 +113,7 @@ pub async fn show(
     Ok(render(&console, &session, &policy, &form, &shown, None, deadline).await)
 }
 
-/// `told`: what a changed policy would have done, or why it can't be.
+/// Renders a policy's page. `form_feedback` is the preview of an edit, or the reason why it wasn't saved.
 async fn render(
     console: &Console,
     session: &Session,
@@ -181,7 +181,8 @@ pub async fn change(
         }
         let wanted = match wanted(&before.name, &as_json(&before), &form) {
             Ok(wanted) => wanted,
-            // The audit log takes the outcome from this, because the form is shown again with the status 200.
+            // Attach the problem for the audit log, which can't take the outcome from the status, because the form is
+            // shown again with 200.
             Err(problem) => break (before, None, ui::error(&problem), Some(Extension(problem))),
         };
         if let Some(told) = instead_of_saving(&console, &before, &wanted, &form, deadline).await? {
@@ -202,12 +203,14 @@ pub async fn change(
     Ok((refused, render(&console, &session, &policy, form, &shown, Some(told), deadline).await).into_response())
 }
 
-/// Until the upgrade is finished, a write can't have a condition.
+/// Returns the condition if the cluster's format supports conditional writes, which it doesn't until the upgrade is
+/// finished.
 fn condition(console: &Console, condition: Condition) -> Option<Condition> {
     console.api.service.format().has(Capability::ConditionalPolicies).then_some(condition)
 }
 
-/// Returns the preview that the form asks for, or a question if it would lose something.
+/// Returns what to show instead of saving: the preview that the form asks for, or a confirmation prompt if the edit
+/// would lose data.
 async fn instead_of_saving(
     console: &Console,
     before: &Policy,
@@ -216,7 +219,8 @@ async fn instead_of_saving(
     deadline: Instant,
 ) -> Result<Option<Markup>, Problem> {
     if form.one("try") == "true" {
-        // The sample knows neither the plans of its keys, nor what they used before the hour, nor their leases.
+        // Only plain rates have a preview. The traffic sample doesn't include the keys' plans, their usage before that
+        // hour, or their leases.
         if !(before.spec.is_plain_rate() && wanted.is_plain_rate()) {
             return Ok(Some(ui::notice(Tone::Info, "Only rates without plans have a preview. Nothing is saved yet.")));
         }
@@ -230,7 +234,7 @@ async fn instead_of_saving(
     Ok((!is_confirmed).then(|| pages::policy::drop_warning(plans.as_deref(), counts.as_deref(), &all)))
 }
 
-/// Names the plans that an edit removes, if customers have them or may have them.
+/// Returns the names of the plans that an edit removes, if customers have them or may have them.
 async fn dropped_plans(
     console: &Console,
     before: &Policy,

@@ -1,6 +1,6 @@
-//! Turns a policy, as the API shows it, into the fields of a form and back.
+//! Converts between a policy's JSON in the API and the fields of its form.
 //!
-//! What the form doesn't have stays as it is stored, so that saving never drops an override or a plan.
+//! Anything that the form doesn't contain stays as it is stored, so that saving never drops an override or a plan.
 
 use onceward_api::policies::NO_RATE;
 use onceward_core::limits::Rate;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::page::{Form, duration};
 
-/// The form has these as the API shows them, except that a duration has a unit.
+/// The fields that have the same name and value in the form as in the API, except that a duration has a unit.
 pub const PLAIN_FIELDS: [&str; 11] = [
     "algorithm",
     "rate",
@@ -33,18 +33,19 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// What is not a number stays text, so that the API's check names the field.
+/// Parses a number. Anything else stays a string, so that the API's validation reports the field.
 fn number(text: &str) -> Value {
     text.parse::<u64>().map_or_else(|_| text.into(), Value::from)
 }
 
-/// A burst that is the default stays empty, so that it follows an edit of the rate.
+/// Returns the text of the burst field. It is empty for the default burst, so that the burst follows an edit of the
+/// rate.
 fn burst(limit: &Value) -> String {
     let amount = limit["rate"].as_str().and_then(|rate| rate.parse::<Rate>().ok()).map(|rate| rate.amount);
     if limit["burst"].as_u64() == amount { String::new() } else { text(&limit["burst"]) }
 }
 
-/// Writes one key on each line. A key that a line would change is written as a string of JSON.
+/// Writes one key on each line. A key that wouldn't survive that unchanged is written as a JSON string.
 pub fn key_lines<'k>(keys: impl Iterator<Item = &'k str>) -> String {
     let is_plain = |key: &str| key.trim() == key && !key.starts_with('"') && !key.contains(char::is_control);
     let line = |key: &str| if is_plain(key) { key.to_owned() } else { Value::from(key).to_string() };
@@ -56,8 +57,8 @@ pub fn keys(lines: &str) -> Vec<String> {
     lines.map(|line| serde_json::from_str(line).unwrap_or_else(|_| line.to_owned())).collect()
 }
 
-/// The fields that can be changed. Each plan has one value in `plan_name`, `plan_limit`, `plan_burst` and
-/// `plan_overage`.
+/// Builds the form with a policy's editable fields. Each plan has one value in `plan_name`, `plan_limit`, `plan_burst`
+/// and `plan_overage`.
 pub fn of_policy(stored: &Value) -> Form {
     let list = |name: &str| stored[name].as_array().into_iter().flatten().map(text).collect::<Vec<_>>();
     let denied = stored["overrides"].as_object().into_iter().flatten().filter(|(_, value)| value.is_string());
@@ -81,7 +82,7 @@ pub fn of_policy(stored: &Value) -> Form {
     Form(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
 }
 
-/// The name, limit, burst and overage of each plan that has a name or a limit.
+/// Returns the name, limit, burst and overage of each plan row that has a name or a limit.
 pub fn plans(form: &Form) -> impl Iterator<Item = [&str; 4]> {
     let [bursts, overages] = ["plan_burst", "plan_overage"].map(|name| form.all(name).chain(std::iter::repeat("")));
     let rows = form.all("plan_name").zip(form.all("plan_limit")).zip(bursts.zip(overages));
@@ -89,7 +90,7 @@ pub fn plans(form: &Form) -> impl Iterator<Item = [&str; 4]> {
     rows.filter(|row| row[..2] != ["", ""])
 }
 
-/// A limit with the members that this algorithm has.
+/// Builds a limit's JSON, with only the members that this algorithm supports.
 fn limit(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<String, Value> {
     let members = match algorithm {
         "concurrency" => vec![("limit", number(slots))],
@@ -100,7 +101,7 @@ fn limit(algorithm: &str, [rate, burst, slots, overage]: [&str; 4]) -> Map<Strin
     members.into_iter().filter(|(_, value)| value != "").map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// The policy with the fields of the form, as the API takes it.
+/// Applies the form to the stored policy, and returns the result as a body for the API.
 pub fn changed(stored: &Value, form: &Form) -> Result<Value, Problem> {
     let mut policy = stored.as_object().cloned().unwrap_or_default();
     let (algorithm, one) = (form.one("algorithm"), |name: &str| form.one(name).trim());
@@ -218,7 +219,7 @@ mod tests {
         let denied: Map<_, _> = keys.iter().map(|key| ((*key).to_owned(), "deny".into())).collect();
         let stored = json!({ "algorithm": "token_bucket", "rate": "5/s", "exempt": keys, "overrides": denied });
         let mut sent = of_policy(&stored);
-        // Browsers send every line end like this.
+        // Browsers send every line ending as CRLF.
         sent.0.iter_mut().for_each(|(_, value)| *value = value.replace('\r', "\n").replace('\n', "\r\n"));
         assert_eq!(changed(&stored, &sent).unwrap(), stored);
     }

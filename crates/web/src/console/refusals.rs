@@ -37,7 +37,7 @@ use super::{
 };
 use crate::page::Form;
 
-/// The rows that a policy's page shows.
+/// The most refused keys that a policy's page shows.
 const OF_POLICY_SHOWN: usize = 10;
 
 pub async fn list(
@@ -53,7 +53,8 @@ pub async fn list(
     Ok(session.page(pages::REFUSALS, pages::refusals::content(&table, &search, &shown.done)))
 }
 
-/// Returns the searches for the keys that contain `text`, and for those that have one of the `customers` as a whole part.
+/// Returns the searches for the keys that contain `text` anywhere, and for those that have one of the `customers` as a
+/// complete segment.
 pub fn searches(text: Option<&str>, customers: &[&str]) -> Vec<Search> {
     let wanted = customers.iter().map(|key| (*key, true)).chain(text.map(|text| (text, false)));
     wanted.map(|(text, only_parts)| Search { text: text.to_owned(), only_parts, ..Search::default() }).collect()
@@ -80,20 +81,20 @@ fn add_new<T, K: PartialEq>(all: &mut Vec<T>, more: Vec<T>, identity: impl Fn(&T
     all.extend(more.into_iter().filter(|it| !known.contains(&identity(it))));
 }
 
-/// Finds the keys that a policy has refused most often, and says whether there are more.
+/// Returns the keys that a policy has refused most often, and whether there are more.
 pub async fn of_policy(
     app: &App,
     session: &Session,
     policy: &Policy,
     deadline: Instant,
 ) -> Result<(RefusalTable, bool), Problem> {
-    // A shadow may have refused keys before it became one.
+    // For a shadow policy, leave out the real refusals from before it became one.
     let selection =
         Selection { policy: Some(policy.name.to_string()), by_count: true, only_shadow: policy.spec.is_shadow };
     let mut found = refused::list(app, &Search { selection, ..Search::default() }).await?;
     let has_more = found.data.len() > OF_POLICY_SHOWN;
     found.data.truncate(OF_POLICY_SHOWN);
-    // The policy's own warnings include these.
+    // The policy's page already shows these among the policy's own warnings.
     found.warnings.clear();
     Ok((table(app, session, found, deadline).await, has_more))
 }

@@ -1,5 +1,5 @@
-//! Who looks at the console: the holder of a configured token with the right `cluster` or `support`. The token lies in a
-//! cookie.
+//! Authenticates console users. A user needs a configured API token with the permission `cluster` or `support`, which
+//! is kept in a cookie.
 
 use std::sync::Arc;
 
@@ -29,12 +29,13 @@ const NAME: &str = "onceward-console";
 
 pub struct Session {
     caller: Caller,
-    /// False at a machine whose node has no tokens.
+    /// Whether the user has signed in with a token. It is false for a local browser on a node without configured
+    /// tokens.
     has_token: bool,
 }
 
 impl Session {
-    /// Checks that the session may do what an operation of the API with this access does.
+    /// Checks that the session has the access that the equivalent API operation requires.
     pub fn check(&self, access: impl Into<Access>) -> Result<Caller, Problem> {
         self.caller.check_access(access.into())?;
         Ok(self.caller.clone())
@@ -52,12 +53,13 @@ impl Session {
         self.may(Right::Policies) && policy.spec.kind.is_rate() && !policy.spec.is_shadow
     }
 
-    /// Works like [`Session::with`] for a part of a customer's page, which the right `support` sees too.
+    /// Like [`ConsoleSession::if_permitted`], for a section of a customer's page, which the permission `support` may
+    /// also see.
     pub async fn about_customer<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
         self.with(if self.may(right) { right } else { Right::Support }, read).await
     }
 
-    /// Reads a part of a page only if the session has the right for it.
+    /// Runs `read` only if the session has the permission, and otherwise returns `None`.
     pub async fn with<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
         if self.may(right) { Some(read.await) } else { None }
     }
@@ -66,7 +68,7 @@ impl Session {
         self.page_in(link, link.name, content)
     }
 
-    /// A page that lies below a link of the navigation. The navigation has only the pages that the session may open.
+    /// Renders a subpage of a navigation link. The navigation lists only the pages that the session may open.
     pub fn page_in(&self, link: Link, title: &str, content: Markup) -> Markup {
         let links: Vec<Link> = pages::LINKS
             .iter()
@@ -82,8 +84,8 @@ impl Session {
 impl FromRequestParts<Arc<Console>> for Session {
     type Rejection = Response;
 
-    /// Without a token that opens the console, the answer is the page to sign in. Without configured tokens, the
-    /// programs on this machine may do everything, and so may its browser.
+    /// Authenticates the request, and responds with the sign-in page if it has no valid token. If no tokens are
+    /// configured, local clients may do everything, and that includes a local browser.
     async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<Session, Response> {
         let client = context(&parts.extensions).client;
         let mut headers = parts.headers.clone();
@@ -117,7 +119,7 @@ fn sign_in(why: Option<&Problem>) -> Response {
     (status, pages::frame("Sign in").around(&pages::sign_in(why))).into_response()
 }
 
-/// Takes the token that somebody has entered. Whether it opens the console turns out at the next page.
+/// Stores the entered token in the cookie. It is validated when the next page loads.
 pub async fn open(State(console): State<Arc<Console>>, form: Form) -> Result<Response, ErrorPage> {
     enter(&console, form.one("token").trim())
 }

@@ -1,4 +1,4 @@
-//! Merges a policy's form with what somebody else has saved since it was shown.
+//! A three-way merge of a policy's form with the changes that somebody else has saved since the form was shown.
 
 use std::{array, collections::BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::page::Form;
 const PLAN: [&str; 4] = ["plan_name", "plan_limit", "plan_burst", "plan_overage"];
 const LISTS: [&str; 2] = ["exempt", "deny"];
 
-/// What can be changed by itself: a field, a key in one of the [`LISTS`], or a plan.
+/// The unit of merging: a field, a key in one of the [`LISTS`], or a plan.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Setting {
     Field(&'static str, String),
@@ -25,7 +25,8 @@ impl Setting {
         }
     }
 
-    /// Returns a plan with `theirs` in the cells that are still as in the `original`.
+    /// Merges a plan cell by cell, taking `theirs` wherever this one is unchanged from `original`. Any other setting is
+    /// returned as it is.
     fn on_top_of(&self, original: &[Setting], theirs: &[Setting]) -> Setting {
         match (self, [original, theirs].map(|all| all.iter().find(|it| it.is_version_of(self)))) {
             (Setting::Plan(mine), [Some(Setting::Plan(original)), Some(Setting::Plan(theirs))]) => {
@@ -35,7 +36,7 @@ impl Setting {
         }
     }
 
-    /// Says that it is new, or else that it is gone.
+    /// Describes this setting as newly set if `is_new`, and otherwise as removed.
     fn describe(&self, is_new: bool) -> String {
         match (self, if is_new { "now" } else { "no longer" }) {
             (Setting::Field(name, value), _) if is_new => format!("the field {name} is now {value}"),
@@ -53,7 +54,7 @@ impl Setting {
     }
 }
 
-/// Returns the settings that are not empty.
+/// Returns the form's non-empty settings.
 fn settings(form: &Form) -> Vec<Setting> {
     let names = PLAIN_FIELDS.into_iter().chain(["burst", "notify_at"]).filter(|name| !form.one(name).trim().is_empty());
     let fields = names.map(|name| Setting::Field(name, form.one(name).trim().to_owned()));
@@ -62,14 +63,14 @@ fn settings(form: &Form) -> Vec<Setting> {
     fields.chain(listed).chain(plans(form).map(|row| Setting::Plan(row.map(str::to_owned)))).collect()
 }
 
-/// Returns those of `all` that `others` lacks.
+/// Returns the settings in `all` that are not in `others`.
 fn without<'s>(all: &'s [Setting], others: &[Setting]) -> Vec<&'s Setting> {
     let others = BTreeSet::from_iter(others);
     all.iter().filter(|setting| !others.contains(setting)).collect()
 }
 
-/// Returns the `stored` form with the changes that were `typed`, and a phrase for each of the other changes. It is
-/// `None` if there are no others.
+/// Applies the user's edits in `typed` on top of the `stored` form. Also returns a description of each concurrent
+/// change. Returns `None` if there are no concurrent changes.
 pub fn merge(typed: &Form, stored: &Form) -> Option<(Form, Vec<String>)> {
     let original = typed.original()?;
     let [original, mine, theirs] = [&original, typed, stored].map(settings);

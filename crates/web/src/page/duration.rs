@@ -4,7 +4,7 @@ use jiff::{Span, SpanRelativeTo};
 use onceward_core::limits::bounds::{BAN_MS_MAX, BAN_MS_MIN};
 use onceward_http::{json::shown, problem::Problem};
 
-/// Reads a duration as milliseconds. It must have a unit, because a number alone could mean any.
+/// Parses a duration into milliseconds. It must have a unit, because a bare number would be ambiguous.
 fn read(text: &str) -> Option<u64> {
     let length = text.trim().parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
     length.as_millis().try_into().ok()

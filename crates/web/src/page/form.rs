@@ -1,4 +1,4 @@
-//! Forms, as browsers send them.
+//! Parses the URL-encoded forms that browsers submit.
 
 use axum::extract::{FromRequest, Request};
 use onceward_http::{
@@ -7,14 +7,15 @@ use onceward_http::{
 };
 use url::form_urlencoded;
 
-/// Enough for a hundred event types with the longest names, a filter and a template, as they were shown and as they are
-/// sent.
+/// The largest form. It fits a hundred event types with the longest names, a filter and a template, both as first shown
+/// and as submitted.
 const FORM_BYTES_MAX: usize = 384 << 10;
 
-/// The value of this field is another field with its value, written as a query.
+/// The name of a field that wraps another field's name and value in query encoding, so that browsers don't alter them.
 pub(super) const ENCODED: &str = "encoded";
 
-/// This hidden field has the others as they were first shown, so that a save can tell what the person has changed.
+/// The name of the hidden field that holds the form's initial values, so that a save can tell what the user has
+/// changed.
 pub(super) const ORIGINAL: &str = "original";
 
 /// The fields of a form. A field may have several values.
@@ -41,7 +42,7 @@ impl Form {
         Ok(Form(fields(&body).into_iter().flat_map(decoded).collect()))
     }
 
-    /// Returns the form as it was first shown. A page of an older node doesn't say.
+    /// Returns the form as it was first shown, or `None` for a page from an older node, which doesn't include that.
     pub fn original(&self) -> Option<Form> {
         serde_json::from_str(self.one(ORIGINAL)).ok().map(Form)
     }
@@ -54,13 +55,13 @@ impl Form {
         self.all(name).next().is_some()
     }
 
-    /// The value of a field; empty if there is none.
+    /// Returns the first value of a field, or an empty string if there is none.
     pub fn one(&self, name: &str) -> &str {
         self.all(name).next().unwrap_or_default()
     }
 }
 
-/// The query with these parameters, without the empty ones.
+/// Builds a query string from these parameters, leaving out the empty ones.
 pub fn query(parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
     form_urlencoded::Serializer::new(String::new()).extend_pairs(given).finish()

@@ -1,4 +1,4 @@
-//! What is around the content of every page: its files, the navigation, and the button to sign out.
+//! The layout around the content of every page: its stylesheets and scripts, the navigation, and the sign-out button.
 
 use maud::{DOCTYPE, Markup, html};
 
@@ -10,7 +10,7 @@ use super::{
 /// An entry of the navigation.
 #[derive(Debug, Clone, Copy)]
 pub struct Link {
-    /// The heading that it stands under, or nothing.
+    /// The heading of the link's group, or an empty string.
     pub group: &'static str,
     pub address: &'static str,
     pub name: &'static str,
@@ -18,17 +18,17 @@ pub struct Link {
 }
 
 pub struct Frame<'p> {
-    /// Where the pages lie: `/portal` or `/console`.
+    /// The base path of the pages: `/portal` or `/console`.
     pub root: &'static str,
-    /// Whose pages they are.
+    /// The brand name in the header and the page title.
     pub name: &'p str,
     pub logo: Markup,
     pub title: &'p str,
-    /// Without links, the content is one card in the middle of the screen.
+    /// The navigation links. Without any, the content is one card in the middle of the screen.
     pub links: &'p [Link],
     /// The name of the link that this page belongs to.
     pub current: &'p str,
-    /// The address of the button to sign out, if there is one.
+    /// The URL that the sign-out button posts to, if there is one.
     pub sign_out: Option<String>,
     pub styles: &'static [&'static str],
     pub scripts: &'static [&'static str],
@@ -62,7 +62,7 @@ impl Frame<'_> {
         }
     }
 
-    /// On a narrow screen the menu is a popover, which needs no script.
+    /// Renders the navigation. On a narrow screen it is a popover, which needs no JavaScript.
     fn navigation(&self) -> Markup {
         html! {
             button.opens-menu type="button" popovertarget="menu" { (icon::MENU) "Menu" }

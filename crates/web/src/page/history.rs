@@ -1,4 +1,4 @@
-//! What one key was charged in the periods that its quotas keep.
+//! Renders what one key was charged in each period that its quotas keep.
 
 use maud::{Markup, html};
 use onceward_api::limits::periods::KeyPeriodBody;
@@ -10,7 +10,7 @@ use super::{
     usage::Meter,
 };
 
-/// The present period, and the twelve before it. Older ones are folded.
+/// The number of periods shown: the current one and the twelve before it. Older ones are collapsed.
 const PERIODS_SHOWN: usize = 13;
 
 /// Returns a card for each meter that has periods.

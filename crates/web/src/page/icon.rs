@@ -1,4 +1,4 @@
-//! The icons. Each is one path on a grid of 24 by 24, and stands beside a text that says the same.
+//! The SVG icons. Each is one path on a 24 by 24 grid, and always appears next to a text label with the same meaning.
 
 use maud::{Markup, Render, html};
 

@@ -1,9 +1,10 @@
-//! JSON for people to read. Only the white space between tokens changes, so numbers, escapes, the order of members and
+//! Pretty-prints JSON. Only the white space between tokens changes, so numbers, escapes, the order of members and
 //! duplicate members stay as they were sent. Parsing the text into values would lose all of these.
 
 use maud::{Markup, html};
 
-/// Indentation can make deeply nested JSON a hundred times as long. Beyond this size, the text is shown without it.
+/// The largest indented output. Indentation can make deeply nested JSON a hundred times as long, and beyond this size
+/// the text is shown as it is.
 const INDENTED_BYTES_MAX: usize = 4 << 20;
 
 pub fn json(text: &[u8]) -> Markup {
@@ -15,7 +16,7 @@ pub fn json(text: &[u8]) -> Markup {
 fn indented(text: &str) -> Option<String> {
     let mut out = String::with_capacity(text.len());
     let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
-    // The last character outside of strings that was no white space.
+    // The last character outside of strings that wasn't white space.
     let mut previous = ' ';
     for char in text.chars() {
         if in_string {

@@ -1,8 +1,8 @@
-//! What the pages for people have in common: the [portal](crate::portal) for customers and the
-//! [console](crate::console) for operators.
+//! The code that the web UIs share: the [portal](crate::portal) for customers and the [console](crate::console) for
+//! operators.
 //!
-//! Everything that a page needs comes from the node that serves it. The pages work without JavaScript; htmx keeps lists
-//! up to date.
+//! All assets of a page come from the node that serves it. The pages work without JavaScript, and htmx keeps lists up
+//! to date.
 
 pub mod duration;
 mod form;
@@ -47,7 +47,8 @@ pub const VIEWER_STYLE: &str = "swagger-ui-5.36.0.css";
 pub const REFERENCE: &str = concat!("reference-", env!("CARGO_PKG_VERSION"), ".js");
 pub const REFERENCE_STYLE: &str = concat!("reference-", env!("CARGO_PKG_VERSION"), ".css");
 
-/// Only what the node itself serves may run or be shown, and no page of another site may change anything.
+/// Middleware that rejects cross-site requests other than GET, and adds security headers. The CSP allows only content
+/// from the node itself.
 pub async fn protect(request: Request, next: Next) -> Response {
     const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                           form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
@@ -64,7 +65,7 @@ pub async fn protect(request: Request, next: Next) -> Response {
     response
 }
 
-/// Files of the pages. Their names contain a version, so browsers may keep them.
+/// Serves a static asset. The file names contain a version, so browsers may cache them.
 pub async fn asset(PathSegments(file): PathSegments<String>) -> Result<Response, Problem> {
     let (kind, text) = match file.as_str() {
         STYLE => ("text/css", include_str!("../../assets/style.css")),
@@ -84,14 +85,14 @@ pub async fn asset(PathSegments(file): PathSegments<String>) -> Result<Response,
     Ok((headers, text).into_response())
 }
 
-/// The value of a cookie; `None` if it is missing or empty.
+/// Returns the value of a cookie, or `None` if it is missing or empty.
 pub fn cookie<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     let pairs = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = pairs.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
     pairs.find(|(found, _)| *found == name).map(|(_, value)| value).filter(|value| !value.is_empty())
 }
 
-/// Keeps a token in a cookie that no script can read. It ends with the browser's session. An empty value removes it.
+/// Builds a `Set-Cookie` value that stores a token in an `HttpOnly` session cookie. An empty value removes the cookie.
 pub fn set_cookie(app: &App, root: &str, name: &str, value: &str) -> Result<HeaderValue, Problem> {
     let is_https = app.frontend.settings.tls.cert.is_some()
         || app.webhooks.portal_url.as_ref().is_some_and(|url| url.starts_with("https:"));

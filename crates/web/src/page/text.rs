@@ -1,12 +1,12 @@
-//! How the pages write numbers, times and errors.
+//! Formats numbers, times and errors for the pages.
 
 use maud::{Markup, html};
 use onceward_api::{instant::Instant, now_ms};
 
-/// Stands where there is no value.
+/// The placeholder for a missing value.
 pub const NONE: &str = "–";
 
-/// A problem's text, as a person reads it.
+/// Turns an error message into a sentence, with a capital letter and a full stop.
 pub fn sentence(text: &str) -> String {
     let mut chars = text.chars();
     let first = chars.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
@@ -17,12 +17,13 @@ pub fn time(wall_ms: u64) -> Markup {
     instant(Instant::of_wall_ms(wall_ms))
 }
 
-/// Writes how far an instant is from now. Its tooltip has the instant, and `live.js` keeps the text true.
+/// Renders an instant as a relative time like "3 min ago", with the exact time in a tooltip. `live.js` keeps the text
+/// up to date.
 pub fn instant(at: Instant) -> Markup {
     html! { time datetime=(at.to_string()) title=(on_clock(at, "UTC")) { (from_now(at.wall_ms(), now_ms())) } }
 }
 
-/// Works like [`instant`], and also shows the instant, because a phone has no tooltips.
+/// Like [`instant`], but also shows the exact time, because a phone has no tooltips.
 pub fn exact_instant(at: Instant) -> Markup {
     html! { (instant(at)) div.quiet { (on_clock(at, "UTC")) } }
 }
@@ -31,7 +32,7 @@ pub fn exact_time(wall_ms: u64) -> Markup {
     exact_instant(Instant::of_wall_ms(wall_ms))
 }
 
-/// Writes an instant as the clocks of a zone show it.
+/// Renders an instant as the local time in a time zone.
 pub fn instant_in(at: Instant, zone: &str) -> Markup {
     html! { time datetime=(at.to_string()) { (on_clock(at, zone)) } }
 }
@@ -65,12 +66,12 @@ pub fn number(value: u64) -> String {
     text
 }
 
-/// Writes a number with its noun, whose plural ends in an s.
+/// Formats a number with its noun, which gets an "s" in the plural.
 pub fn count(value: u64, noun: &str) -> String {
     format!("{} {noun}{}", number(value), if value == 1 { "" } else { "s" })
 }
 
-/// Writes a rate. Only a small one has a decimal.
+/// Formats a rate, with one decimal if it is below 100.
 pub fn decimal(value: f64) -> String {
     if value > 0.0 && value < 100.0 { format!("{value:.1}") } else { number(value.round() as u64) }
 }
@@ -79,7 +80,7 @@ pub fn percent(part: u64, all: u64) -> String {
     if all == 0 { NONE.to_owned() } else { format!("{:.1}%", part as f64 * 100.0 / all as f64) }
 }
 
-/// Writes a duration in the largest unit that fits twice.
+/// Formats a duration in the largest unit of which it has at least two.
 pub fn duration(ms: u64) -> String {
     let units = [(86_400_000, "day"), (3_600_000, "hour"), (60_000, "minute")];
     match units.into_iter().find(|(unit_ms, _)| ms >= 2 * unit_ms) {
@@ -88,7 +89,7 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// Writes a rate of the API, like `100000/month`, with its digits in groups.
+/// Formats a rate from the API, like `100000/month`, with thousands separators.
 pub fn rate(text: &str) -> String {
     let grouped =
         text.split_once('/').and_then(|(amount, per)| Some(format!("{}/{per}", number(amount.parse().ok()?))));

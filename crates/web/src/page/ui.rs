@@ -1,4 +1,4 @@
-//! The parts that the pages are made of. `style.css` has a section for each.
+//! The UI components that the pages are made of. `style.css` has a section for each.
 
 use maud::{Markup, Render, html};
 use onceward_http::problem::Problem;
@@ -9,7 +9,7 @@ use super::{
     text::sentence,
 };
 
-/// What a colour means.
+/// The severity of a badge or notice, which determines its colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tone {
     Bad,
@@ -39,17 +39,17 @@ impl Tone {
     }
 }
 
-/// The title of a page, with a line below it and its buttons beside it.
+/// Renders the title of a page, with a description below it and its buttons next to it.
 pub fn heading(title: &str, about: impl Render, actions: impl Render) -> Markup {
     html! { div.heading { div { h1 { (title) } div.about { (about) } } div.actions { (actions) } } }
 }
 
-/// The link from a page to the list that it belongs to.
+/// Renders the link from a page back to the list that it belongs to.
 pub fn back(address: &str, name: &str) -> Markup {
     html! { a.back href=(address) { (icon::BACK) (name) } }
 }
 
-/// `aside` stands beside the title.
+/// Renders a card with a title. `aside` is shown next to the title.
 pub fn card(title: &str, aside: impl Render, body: Markup) -> Markup {
     html! { section.card { div.title { h2 { (title) } div.aside { (aside) } } (body) } }
 }
@@ -58,7 +58,7 @@ pub fn badge(tone: Tone, text: impl Render) -> Markup {
     html! { span class={ "badge " (tone.class()) } { (text) } }
 }
 
-/// The status code of an answer. 0 stands for no answer.
+/// Renders the status code of a response. 0 means that there was no response.
 pub fn status_code(code: u16) -> Markup {
     html! { span.code.good[(200..300).contains(&code)] { @if code == 0 { "No response" } @else { (code) } } }
 }
@@ -67,7 +67,7 @@ pub fn notice(tone: Tone, text: impl Render) -> Markup {
     html! { div class={ "notice " (tone.class()) } { (tone.icon()) div { (text) } } }
 }
 
-/// Says what a form has done.
+/// Renders the confirmation of a successful action.
 pub fn success(text: impl Render) -> Markup {
     html! { div role="status" { (notice(Tone::Good, text)) } }
 }
@@ -76,7 +76,7 @@ pub fn error(problem: &Problem) -> Markup {
     html! { div role="alert" { (notice(Tone::Bad, sentence(&problem.detail))) } }
 }
 
-/// A page that says only why a request failed.
+/// Renders the content of an error page, with a link to `home`.
 pub fn error_page(problem: &Problem, home: &str, name: &str) -> Markup {
     html! {
         h1 { (problem.status.canonical_reason().unwrap_or("Error")) }
@@ -85,17 +85,17 @@ pub fn error_page(problem: &Problem, home: &str, name: &str) -> Markup {
     }
 }
 
-/// Stands instead of a list that has no rows.
+/// Renders the placeholder for a list without rows.
 pub fn empty(icon: Icon, title: &str, hint: impl Render) -> Markup {
     html! { div.empty { (icon) strong { (title) } p { (hint) } } }
 }
 
-/// One figure, for a `div.stats`.
+/// Renders one statistic, for use in a `div.stats`.
 pub fn stat(name: &str, value: impl Render, note: impl Render) -> Markup {
     html! { div.stat { span { (name) } " " strong { (value) } " " small { (note) } } }
 }
 
-/// A field with its label and its hint.
+/// Renders a text field with its label and its hint.
 pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
     let hint_id = format!("{name}-hint");
     html! {
@@ -107,7 +107,7 @@ pub fn field(name: &str, label: &str, value: &str, hint: &str) -> Markup {
     }
 }
 
-/// A form with one field, which asks for a page again. `more` has its hidden fields.
+/// Renders a search form with one field, which is submitted with GET. `more` has its additional fields.
 pub fn search(action: &str, name: &str, label: &str, value: &str, more: impl Render) -> Markup {
     html! {
         form.search method="get" action=(action) role="search" aria-label=(label) {
@@ -123,8 +123,8 @@ pub fn hidden(name: &str, value: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
-/// Works like [`hidden`] for a POST. Browsers change line ends and NUL in fields, so a value with control characters is
-/// encoded.
+/// Like [`hidden`], but keeps the exact value in a POST. Browsers alter line endings and NUL in fields, so a value with
+/// control characters is encoded.
 pub fn hidden_exactly(name: &str, value: &str) -> Markup {
     match value.contains(char::is_control) {
         true => hidden(ENCODED, &query(&[(name, value)])),
@@ -132,18 +132,18 @@ pub fn hidden_exactly(name: &str, value: &str) -> Markup {
     }
 }
 
-/// The hidden field for [`Form::original`].
+/// Renders the hidden field for [`Form::original`].
 pub fn original(form: &Form) -> Markup {
     hidden(ORIGINAL, &serde_json::json!(form.0).to_string())
 }
 
-/// A button that opens a form above the page. It is a popover, which needs no script.
+/// A button that opens a form in a dialog. The dialog is a popover, which needs no JavaScript.
 pub struct Dialog<'d> {
-    /// It is unique on its page.
+    /// The HTML id, which must be unique on the page.
     pub id: &'d str,
     pub opener: &'d str,
     pub title: &'d str,
-    /// Where the form is sent.
+    /// The URL that the form is posted to.
     pub action: &'d str,
     pub confirm: &'d str,
     pub is_destructive: bool,
@@ -168,7 +168,8 @@ impl Dialog<'_> {
     }
 }
 
-/// A bar whose parts have widths in proportion to `whole`. It is an SVG, because the pages may have no inline styles.
+/// Renders a stacked bar, whose parts are sized as shares of `total`. It is an SVG, because the CSP forbids inline
+/// styles.
 pub fn bar(parts: &[(&str, u64)], whole: u64) -> Markup {
     let share = |value: u64| (value as f64 * 100.0 / whole.max(1) as f64).min(100.0);
     let mut before = 0_u64;
@@ -187,7 +188,7 @@ pub fn bar(parts: &[(&str, u64)], whole: u64) -> Markup {
     }
 }
 
-/// One entry of a `ul.legend`. The class gives it its colour.
+/// Renders one entry of a `ul.legend`. The CSS class gives it its colour.
 pub fn legend(class: &str, name: &str, value: &str) -> Markup {
     html! { li { i class=(class) {} (name) " " strong { (value) } } }
 }

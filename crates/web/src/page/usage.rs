@@ -1,4 +1,4 @@
-//! The meter of one key under one policy. Customers see it too, so it shows nothing but the key's own numbers.
+//! The usage meter of one key under one policy. Customers see it too, so it shows nothing but the key's own numbers.
 
 use maud::{Markup, Render, html};
 use onceward_api::{
@@ -20,10 +20,10 @@ use super::{
     ui::{Tone, badge, bar},
 };
 
-/// From this percentage on, a meter warns.
+/// The usage percentage from which a meter shows a warning colour.
 const WARN_AT_PERCENT: u64 = 80;
 
-/// Names an algorithm of the API.
+/// Returns the display name of an algorithm, given its name in the API.
 pub fn kind(algorithm: &str) -> &'static str {
     match algorithm {
         "sliding_window" => "Sliding window",
@@ -33,7 +33,7 @@ pub fn kind(algorithm: &str) -> &'static str {
     }
 }
 
-/// Writes the limit of a plan or an override.
+/// Formats the limit of a plan or an override.
 pub fn limit_text(spec: &PolicySpec, given: Override) -> String {
     let Override::Limit { rate, burst } = given else { return "Denied".to_owned() };
     match spec.kind.rate_text(rate).as_deref().map(text::rate) {
@@ -44,7 +44,7 @@ pub fn limit_text(spec: &PolicySpec, given: Override) -> String {
     }
 }
 
-/// Writes the limit of a plan, or of the default, with its overage.
+/// Formats the limit of a plan, or of the default, with its overage.
 pub fn plan_text(spec: &PolicySpec, plan: Option<&str>) -> String {
     let given = plan.and_then(|plan| spec.plans.get(plan)).copied().unwrap_or_else(|| default_limit(spec));
     match (limit_text(spec, given), spec.overage("", plan)) {
@@ -59,11 +59,11 @@ pub fn default_limit(spec: &PolicySpec) -> Override {
     if spec.denies_default { Override::Deny } else { Override::Limit { rate: spec.rate, burst: spec.burst } }
 }
 
-/// A key's usage, and its limit in words.
+/// A key's usage under one policy, with the description of its limit.
 pub struct Meter {
     pub usage: UsageBody,
     limit: String,
-    /// The periods of a quota begin by its clocks.
+    /// The time zone in which the quota's periods begin.
     pub zone: String,
     overage_cap: u64,
     is_shadow: bool,
@@ -71,7 +71,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Reads the meter of a valid key, under the plan that has counted its last check.
+    /// Reads the meter of an already validated key, under the plan that its last check was counted under.
     pub async fn read(app: &App, policy: &Policy, key: &str, deadline: Instant) -> Result<Meter, Problem> {
         let plan =
             if app.service.format().has(Capability::Support) { PlanChoice::Counted } else { PlanChoice::LastUsed };
@@ -92,19 +92,20 @@ impl Meter {
         used > 0 || reserved > 0 || banned_for_ms.is_some() || has_credits || !self.periods.is_empty()
     }
 
-    /// Returns the assigned plan if the key's checks name another.
+    /// Returns the assigned plan if the key's checks specify a different one.
     pub fn overruled_plan(&self) -> Option<&str> {
         let (assigned, counted) = (self.usage.assignment.as_ref()?.plan.as_deref()?, self.usage.plan.as_deref()?);
         (assigned != counted).then_some(assigned)
     }
 
-    /// A token bucket knows only what is left. After a change of its limit, the rest is not what the key has used.
+    /// Returns the remaining tokens if this is a token bucket. Only those are meaningful, because after a change of the
+    /// limit, the difference is not what the key has used.
     fn tokens(&self) -> Option<u64> {
         let UsageBody { algorithm, limit, used, reserved, .. } = self.usage;
         (algorithm == "token_bucket").then(|| limit.saturating_sub(used).saturating_sub(reserved))
     }
 
-    /// Writes the state in a few words.
+    /// Renders the usage in a few words.
     pub fn summary(&self) -> Markup {
         let limit = self.usage.limit;
         match self.tokens() {
@@ -114,12 +115,12 @@ impl Meter {
         }
     }
 
-    /// Returns what the plan includes, or `None` if the key is denied.
+    /// Returns the units that the plan includes, or `None` if the key is denied.
     fn allowance(&self) -> Option<u64> {
         self.usage.billing.map_or(Some(self.usage.limit).filter(|limit| *limit > 0), |billing| billing.allowance)
     }
 
-    /// `name` is the heading of the meter, and `footer` stands below it.
+    /// Renders the meter, with `name` as its heading and `footer` below it.
     pub fn show(&self, name: impl Render, footer: impl Render) -> Markup {
         let usage = &self.usage;
         html! {
@@ -148,7 +149,7 @@ impl Meter {
         }
     }
 
-    /// Only a limit that refuses now is red.
+    /// Returns the meter's colour. It is red only if the limit currently refuses requests.
     fn tone(&self, is_high: bool, is_reached: bool) -> Tone {
         match (is_high, is_reached) {
             _ if self.is_shadow => Tone::Neutral,
@@ -166,7 +167,7 @@ impl Meter {
         if self.is_shadow { "Every request would be denied" } else { "Every request is denied" }
     }
 
-    /// The bar shows the missing tokens, so that a full one means the same as for a quota.
+    /// Renders a token bucket. The bar shows the missing tokens, so that a full bar means the same as for a quota.
     fn bucket(&self, tokens: u64) -> Markup {
         let UsageBody { limit, reserved, debt, more_after_ms, reset_after_ms, .. } = self.usage;
         let is_low = u128::from(tokens) * 100 <= u128::from(limit) * u128::from(100 - WARN_AT_PERCENT);
@@ -189,7 +190,7 @@ impl Meter {
     fn amounts(&self, limit: u64) -> Markup {
         let UsageBody { used, remaining, reserved, debt, reset_after_ms, period, algorithm, billing, .. } = self.usage;
         let is_slots = algorithm == "concurrency";
-        // The lease of a slot is in `used` already.
+        // A leased slot is already counted in `used`.
         let reserved = if is_slots { 0 } else { reserved };
         let percent = (u128::from(used) * 100).checked_div(limit.into()).unwrap_or(0) as u64;
         let tone = self.tone(percent >= WARN_AT_PERCENT, remaining == 0);

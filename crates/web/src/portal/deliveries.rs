@@ -1,4 +1,4 @@
-//! What became of an endpoint's messages, and how the endpoint is doing.
+//! Reads the delivery status of an endpoint's messages, and the endpoint's health.
 //!
 //! A delivery is pending both before its first attempt and between retries. Only its attempts tell the two apart.
 
@@ -19,11 +19,11 @@ use tokio::time::Instant;
 
 use crate::slowed;
 
-/// Messages on a page.
+/// The number of messages on a page.
 const MESSAGES: u32 = 25;
-/// Queries that one list or one count may take. Each reads a bounded number of rows.
+/// The most queries for one list or one count. Each reads a bounded number of rows.
 const QUERIES_MAX: usize = 4;
-/// The success rate is that of the last attempts.
+/// The number of most recent attempts over which the success rate is computed.
 const ATTEMPTS_RATED: u32 = 100;
 const DAY_MS: u64 = 86_400_000;
 
@@ -43,19 +43,19 @@ impl Delivery {
     }
 }
 
-/// How an endpoint is doing now.
+/// An endpoint's current health: its last attempt, and whether it is throttled.
 pub struct Health {
     pub last_attempt: Option<AttemptView>,
     pub slowed: Option<SlowedEndpoint>,
 }
 
 pub struct Stats {
-    /// The last attempts, and how many of them succeeded.
+    /// The number of recent attempts that were sampled. `succeeded` is how many of them succeeded.
     pub attempts: u64,
     pub succeeded: u64,
-    /// Only attempts that got a response count.
+    /// The median response time. Only attempts that got a response count.
     pub median_ms: Option<u32>,
-    /// The messages of the last day. With `next`, there were too many to count them all.
+    /// The message counts of the last day. If its `next` is set, there were too many to count them all.
     pub messages: Tally,
 }
 
@@ -82,13 +82,13 @@ impl Deliveries<'_> {
         EndpointKey { app: self.owner, endpoint: self.endpoint.id }
     }
 
-    /// The endpoint's last attempt. An attempt at a former URL doesn't count.
+    /// Returns the endpoint's last attempt, unless that went to a previous URL.
     async fn last_attempt(self) -> Result<Option<AttemptView>, Problem> {
         let mut found = self.attempts(AttemptFilter::default(), newest(None, 1)).await?;
         Ok(found.items.pop().filter(|attempt| attempt.answer.url == self.endpoint.spec.url))
     }
 
-    /// A page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
+    /// Returns a page of the endpoint's attempts, newest first. `before` is the id of an attempt, or empty.
     pub async fn attempts_before(self, before: &str, count: u32) -> Result<Page<AttemptView>, Problem> {
         self.attempts(AttemptFilter::default(), newest(DeliveryAttemptId::parse(before).map(|id| id.0), count)).await
     }
@@ -124,9 +124,9 @@ impl Deliveries<'_> {
         })
     }
 
-    /// A page of messages, newest first. `search` is empty, or the id or event id of a message, a status code, or an
-    /// event type. With `only_failed`, the page has the messages that are exhausted, were withheld, or wait for a
-    /// retry.
+    /// Returns a page of messages, newest first. `search` is empty, or the id or event id of a message, a status code,
+    /// or an event type. With `only_failed`, the page has only the messages that are exhausted, were withheld, or are
+    /// waiting for a retry.
     pub async fn list(self, search: &str, only_failed: bool, before: Option<Id>) -> Result<Page<Delivery>, Problem> {
         let status_code = search.parse::<u16>().ok().filter(|code| (100..600).contains(code));
         let named = match MessageRef::parse(search) {
@@ -171,7 +171,8 @@ impl Deliveries<'_> {
             found.items.truncate(MESSAGES as usize);
             (found.done, found.cursor) = (false, found.items.last().map(|last| last.message.id.0));
         }
-        // The newest attempts belong to most of the newest messages, which saves a query for each.
+        // On the first page, fetch the newest attempts at once. They cover most of its messages, which saves a query
+        // for each.
         let recent = match before {
             None => self.latest_attempts(2 * MESSAGES).await?,
             Some(_) => Vec::new(),
@@ -180,7 +181,7 @@ impl Deliveries<'_> {
         Ok(Page { items, done: found.done, cursor: found.cursor })
     }
 
-    /// The messages whose last attempt got this status. The cursor is an attempt's.
+    /// Returns a page of the messages whose last attempt got this status code. The cursor is an attempt id.
     async fn with_status_code(self, code: u16, before: Option<Id>) -> Result<Page<Delivery>, Problem> {
         let filter = AttemptFilter { status_code_class: Some((code / 100) as u8), ..AttemptFilter::default() };
         let Page { items: attempts, done, cursor } = self.attempts(filter, newest(before, MESSAGES)).await?;
@@ -193,7 +194,7 @@ impl Deliveries<'_> {
         Ok(Page { items, done, cursor })
     }
 
-    /// `None` if there is no such message, or if it was not for this endpoint.
+    /// Returns the delivery of one message, or `None` if there is no such message or it was not for this endpoint.
     async fn one(self, message: MessageRef) -> Result<Option<Delivery>, Problem> {
         let query = WebhookQuery::Message { app: AppRef::Id(self.owner), message, with_payload: false };
         let message: MessageView = match ask(self.app, query, self.deadline).await {
@@ -217,18 +218,20 @@ impl Deliveries<'_> {
         }
     }
 
-    /// False for the usual kinds of backlog, so that it takes no query and no row of a page.
+    /// Returns whether a message may be waiting for a retry. It is false for the usual kinds of backlog, which then
+    /// cost no query and no row of a page.
     fn may_be_retrying(self, found: &EndpointMessageView) -> bool {
         found.status == DeliveryStatus::Pending
             && match found.next_attempt_wall_ms {
-                // A message is first due when it is published.
+                // The first attempt is due when the message is published, so any other time means a retry.
                 Some(next) => next != found.message.created_wall_ms,
-                // With an enabled endpoint, it waits behind others of its queue.
+                // If the endpoint is enabled, a message without a due time is just waiting behind others in its queue.
                 None => self.endpoint.spec.disabled,
             }
     }
 
-    /// `recent` has the endpoint's last attempts, newest first.
+    /// Adds the last attempt to a message. `recent` has the endpoint's latest attempts, newest first, which are
+    /// searched before a query is made.
     async fn with_attempt(self, message: EndpointMessageView, recent: &[AttemptView]) -> Result<Delivery, Problem> {
         let has_ended = matches!(message.status, DeliveryStatus::Succeeded | DeliveryStatus::Failed);
         if !has_ended && !self.may_be_retrying(&message) {
@@ -251,14 +254,14 @@ impl Deliveries<'_> {
     }
 }
 
-/// A page of an application's endpoints, newest first, and the last attempt of each.
+/// Returns a page of an application's endpoints, newest first, and the health of each.
 pub async fn endpoints(
     app: &App,
     owner: AppId,
     before: Option<Id>,
     deadline: Instant,
 ) -> Result<(Page<EndpointView>, Vec<Health>), Problem> {
-    /// Each endpoint takes a query.
+    /// The page size. Each endpoint takes one more query.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest(before, ENDPOINTS) };
     let found: Page<EndpointView> = ask(app, query, deadline).await?;
@@ -271,8 +274,8 @@ pub async fn endpoints(
     Ok((found, health))
 }
 
-/// A page of the attempts to deliver a message to one endpoint, newest first. `before` is the id of an attempt, or
-/// empty.
+/// Returns a page of the attempts to deliver a message to one endpoint, newest first. `before` is the id of an attempt,
+/// or empty.
 pub async fn attempts_of_message(
     app: &App,
     (key, message): (EndpointKey, MessageId),

@@ -1,4 +1,4 @@
-//! The forms of the portal.
+//! Converts between the portal's forms and the API's request bodies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,11 +16,11 @@ use serde_json::{json, value::RawValue};
 use crate::page::Form;
 
 const HOUR_MS: u64 = 3_600_000;
-/// As far back as `recover` in the API.
+/// How far back a recovery may reach, in hours. It is the same as for `recover` in the API.
 const HOURS_MAX: u64 = 14 * 24;
 
 impl Form {
-    /// The form for changing an endpoint.
+    /// Builds the form for editing an endpoint.
     pub fn of(endpoint: &EndpointView) -> Form {
         let field = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let types = endpoint.spec.event_types.iter().flatten().map(|name| field("eventTypes", name.as_str()));
@@ -50,7 +50,7 @@ impl Form {
         Form(texts.into_iter().chain(types).chain(options).chain(client).collect())
     }
 
-    /// Whether the receiver reads its messages, so that there is no address.
+    /// Returns whether this is a polled endpoint, which has no URL.
     pub fn polls(&self) -> bool {
         self.one("polling") == "true"
     }
@@ -59,31 +59,32 @@ impl Form {
         self.all("eventTypes").any(|chosen| chosen == name)
     }
 
-    /// The endpoint that the form describes, as the API takes it. It lacks the fields that are still as they were shown.
+    /// Returns the API request body for the endpoint that the form describes. Fields that the user hasn't changed are
+    /// left out.
     pub fn endpoint(&self) -> Result<Vec<u8>, Problem> {
         let original = self.original().map(|it| it.fields()).unwrap_or_default();
         object(self.fields().into_iter().filter(|(name, json)| original.get(name) != Some(json)))
     }
 
-    /// The fields that a preview needs, as the API takes them.
+    /// Returns an API request body with only the fields that a preview needs.
     pub fn previewed(&self) -> Result<Vec<u8>, Problem> {
         object(
             self.fields().into_iter().filter(|(name, _)| ["eventTypes", "filter", "template", "preset"].contains(name)),
         )
     }
 
-    /// Returns the JSON text of each field. Without a chosen event type, the endpoint gets all.
+    /// Returns the JSON text of each field. If no event type is chosen, the endpoint gets all of them.
     fn fields(&self) -> BTreeMap<&'static str, String> {
         let types = Some(BTreeSet::from_iter(self.all("eventTypes"))).filter(|types| !types.is_empty());
-        // Browsers drop the line ends in an input, and replace NUL.
+        // Normalize as browsers do, which drop the line endings in an input and replace NUL.
         let text = |name: &str| self.one(name).replace(['\r', '\n'], "").replace('\0', "\u{FFFD}").trim().to_owned();
         let optional = |name: &str| Some(text(name)).filter(|text| !text.is_empty());
         let mut fields = vec![("description", json!(text("description"))), ("eventTypes", json!(types))];
         fields.extend((!self.polls()).then(|| ("url", json!(text("url")))));
         fields.extend(optional("ordering").map(|ordering| ("ordering", json!(ordering))));
-        // What is not a number stays text, so that the API's check names the field.
+        // Anything that isn't a number stays a string, so that the API's validation reports the field.
         let rate = optional("throttleRate").map(|text| text.parse::<u64>().map_or(json!(text), |rate| json!(rate)));
-        // The form of an older node has none of the options.
+        // A form from an older node has none of these options, so include each only if it is present.
         fields.extend(self.has("throttleRate").then(|| ("throttleRate", json!(rate))));
         fields.extend(self.has("preset").then(|| ("preset", json!(optional("preset")))));
         let client = optional("oauth.tokenUrl").or(optional("oauth.clientId")).map(|_| {
@@ -105,7 +106,7 @@ impl Form {
         fields.into_iter().map(|(name, value)| (name, value.to_string())).chain(typed).collect()
     }
 
-    /// `hours` ago, in display time.
+    /// Returns the wall-clock time that lies as many hours back as the form's field `hours` says.
     pub fn since_wall_ms(&self) -> u64 {
         let hours = self.one("hours").parse::<u64>().unwrap_or(HOURS_MAX).min(HOURS_MAX);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
@@ -113,7 +114,7 @@ impl Form {
     }
 }
 
-/// Joins members into an object. Their texts stay as they were typed, so that numbers keep their digits.
+/// Joins members into a JSON object. Their texts stay as they were typed, so that numbers keep their digits.
 fn object(members: impl Iterator<Item = (&'static str, String)>) -> Result<Vec<u8>, Problem> {
     let checked = members.map(|(name, json)| {
         let fault = |error| FieldError { field: name.to_owned(), message: format!("must be JSON: {error}") };

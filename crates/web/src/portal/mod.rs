@@ -1,8 +1,8 @@
-//! The portal: pages where a customer manages the endpoints of one application and sees their usage, without an
-//! account.
+//! The portal: the web UI in which a customer manages the endpoints of one application and sees their usage, without a
+//! login of their own.
 //!
-//! A link with a token opens it. The token then lies in a cookie, and every page asks the token's shard again, so that
-//! a withdrawn token ends at once. The pages use the same functions as the API.
+//! It is opened by a link with a token, which is then kept in a cookie. Every page validates the token with its shard
+//! again, so that revoking it takes effect at once. The pages call the same functions as the API.
 
 pub mod deliveries;
 mod form;
@@ -100,7 +100,7 @@ async fn usage_page(
     Ok(page(Some(&session), "Usage", pages::usage::content(&meters)))
 }
 
-/// The event types that the customer may see, by name.
+/// Returns the event types that the customer may see, sorted by name.
 async fn catalogue(app: &App, session: &Session, deadline: Instant) -> Result<Vec<EventTypeView>, Problem> {
     event_type::all(app, |found| session.sees(&found.spec).then_some(found), deadline).await
 }
@@ -156,7 +156,7 @@ async fn preview_page(
     form_page(&app, &session, &uri, (&form, form.original().as_ref()), outcome, deadline).await
 }
 
-/// Shows the form of an endpoint, with what is wrong with it or with its preview. It is sent to the path that it came from.
+/// Renders an endpoint's form, with its errors or its preview. The form posts back to the path that it came from.
 async fn form_page(
     app: &App,
     session: &Session,
@@ -174,7 +174,7 @@ async fn form_page(
     Ok((status, page(Some(session), title, form)).into_response())
 }
 
-/// The endpoint in a path.
+/// Parses the endpoint id or uid in a URL path.
 fn named(text: &str) -> Result<EndpointRef, Problem> {
     EndpointRef::parse(text).map_err(|_| Problem::not_found("there is no such endpoint"))
 }
@@ -223,19 +223,19 @@ async fn edit(
     }
 }
 
-/// The query of a page.
+/// The URL query parameters of the portal's pages. Each page uses some of them.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Shown {
-    /// What the list of messages is searched for.
+    /// The search text for the list of messages.
     q: String,
-    /// `failed`, or everything.
+    /// If this is `failed`, only failed messages are listed.
     status: String,
-    /// Only messages, attempts or endpoints that are older than this one.
+    /// The pagination cursor: only older messages, attempts or endpoints are listed.
     before: String,
-    /// A job that was started on this page.
+    /// The id of a recovery job that was started on this page, whose progress is shown.
     job: String,
-    /// What was done before this page was shown.
+    /// The action that redirected to this page, for which a confirmation is shown.
     done: String,
 }
 
@@ -320,7 +320,7 @@ async fn endpoint_page(
     Ok(page(Some(&session), "Endpoint", shown.content()))
 }
 
-/// The buttons of an endpoint's page.
+/// Handles the buttons on an endpoint's page.
 async fn act(
     State(app): State<App>,
     session: Session,

@@ -19,11 +19,11 @@ pub const MESSAGES_SHOWN: u32 = 10;
 pub struct Previewed {
     pub message: MessageView,
     pub is_matched: bool,
-    /// An error completes "the template …".
+    /// The body that would be sent, or an error text that completes the sentence "The template …".
     pub body: Result<Vec<u8>, String>,
 }
 
-/// Tries the form on the latest messages of its event types and of the endpoint's channels.
+/// Applies the form's filter and template to the latest messages of its event types and of the endpoint's channels.
 pub async fn of(
     app: &App,
     owner: AppRef,

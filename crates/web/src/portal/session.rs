@@ -1,7 +1,7 @@
-//! Who looks at the portal: the token in the browser's cookie, and the application that it opens.
+//! Authenticates portal users: the token in the browser's cookie determines the application.
 //!
-//! All tabs of a browser share the cookie, so another link may have replaced it since a page was shown. Therefore an
-//! address that changes something names its application, unless it has the id of an endpoint.
+//! All tabs of a browser share the cookie, so another link may have replaced it since a page was shown. Therefore a URL
+//! that changes something includes its application's id, unless it has the id of an endpoint.
 
 use axum::{
     extract::{FromRequestParts, State},
@@ -29,7 +29,7 @@ const NAME: &str = "onceward-portal";
 
 pub struct Session {
     pub app: AppView,
-    /// The navigation has the page *Usage*.
+    /// Whether the navigation includes the *Usage* page.
     pub shows_usage: bool,
     token: PortalTokenId,
     caller: Caller,
@@ -40,12 +40,12 @@ impl Session {
         AppRef::Id(self.app.id)
     }
 
-    /// Returns an address for this path that works only for the signed-in application.
+    /// Returns a URL for this path that works only while the current application is signed in.
     pub fn own(&self, path: &str) -> String {
         format!("{path}?app={}", self.app.id)
     }
 
-    /// Refuses an address that was made for another application.
+    /// Rejects a URL that was made for another application.
     fn check_address(&self, uri: &Uri) -> Result<(), Problem> {
         let mut parameters = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
         if parameters.any(|(name, app)| name == "app" && app != self.app.id.to_string()) {
@@ -64,7 +64,7 @@ impl Session {
 impl FromRequestParts<App> for Session {
     type Rejection = Response;
 
-    /// Without a valid token, the answer is the page to sign in.
+    /// Authenticates the request, and responds with the sign-in page if it has no valid token.
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Session, Response> {
         let Some(text) = page::cookie(&parts.headers, NAME).map(str::to_owned) else { return Err(sign_in(None)) };
         let context = context(&parts.extensions);
@@ -74,7 +74,7 @@ impl FromRequestParts<App> for Session {
         };
         match recognised {
             Ok((token, view)) => {
-                // The parts that htmx reads have no navigation.
+                // The fragments that htmx loads have no navigation, so skip this lookup for them.
                 let shows_usage = !parts.headers.contains_key("hx-request") && usage::is_offered(app).await;
                 let session =
                     Session { app: view.app.clone(), shows_usage, token, caller: Caller::customer(token, view) };
@@ -94,12 +94,12 @@ fn sign_in(why: Option<&str>) -> Response {
     (StatusCode::UNAUTHORIZED, page(None, "Sign in", pages::sign_in(why))).into_response()
 }
 
-/// Opens the portal with this token.
+/// Stores the token in the cookie, and redirects to the portal.
 pub fn enter(app: &App, token: &str) -> Result<Response, Problem> {
     Ok(([(SET_COOKIE, page::set_cookie(app, "/portal", NAME, token)?)], Redirect::to("/portal")).into_response())
 }
 
-/// Takes the token that was in the link.
+/// Signs in with the token from a portal link.
 pub async fn open(
     State(app): State<App>,
     Deadline(deadline): Deadline,
@@ -114,7 +114,7 @@ pub async fn open(
     }
 }
 
-/// Withdraws the token.
+/// Signs out, and revokes the token.
 pub async fn close(
     State(app): State<App>,
     session: Session,
@@ -124,7 +124,7 @@ pub async fn close(
     Ok(enter(&app, "")?)
 }
 
-/// The address of the browser.
+/// An extractor for the client's IP address.
 pub struct Client(std::net::IpAddr);
 
 impl FromRequestParts<App> for Client {

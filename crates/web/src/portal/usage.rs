@@ -1,8 +1,8 @@
-//! Which limits a customer may see, and under which key.
+//! Decides which limits a customer may see in the portal, and under which key.
 //!
-//! Many limits are defences, such as one on failed logins, and even their names are the operator's business. So a
-//! customer sees only what is sold to them: a policy in which they have an assignment, or one with plans or billing
-//! that counts their requests.
+//! Many limits are defences, such as one on failed logins, and even their names are confidential. So a customer sees
+//! only the limits that are sold to them: a policy in which they have an assignment, or one with plans or billing that
+//! counts their requests.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -14,17 +14,19 @@ use tokio::time::Instant;
 
 use crate::page::usage::Meter;
 
-/// Policies that are read at the same time.
+/// The number of policies that are read concurrently.
 const AT_ONCE: usize = 8;
-/// The pages about webhooks wait no longer than this for the policies, which they need only for the navigation.
+/// How long the webhook pages wait for the list of policies, which they need only for the navigation.
 const POLICIES_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Only these policies can have assignments. A shadow limits nobody.
+/// Returns whether a policy may be sold: only those with plans or a calendar can have assignments, and a shadow policy
+/// limits nobody.
 fn may_be_sold(Policy { spec, .. }: &Policy) -> bool {
     !spec.is_shadow && (!spec.plans.is_empty() || spec.kind.calendar().is_some())
 }
 
-/// False for a cluster that sells no limits, whose portal is only about webhooks.
+/// Returns whether the portal has a usage page. It doesn't if the cluster sells no limits, and is then only about
+/// webhooks.
 pub async fn is_offered(app: &App) -> bool {
     app.service.policies(Instant::now() + POLICIES_TIMEOUT).await.is_ok_and(|all| all.iter().any(may_be_sold))
 }
@@ -47,7 +49,8 @@ pub async fn meters(app: &App, account: &str, deadline: Instant) -> Result<Vec<M
     Ok(meters)
 }
 
-/// `None` if the policy doesn't concern the account. `is_gated`: a gate counts each account's requests under it.
+/// Returns the account's meter, or `None` if the policy doesn't apply to it. `is_gated` says that a gate counts each
+/// account's requests under this policy.
 async fn meter(
     app: &App,
     policy: &Policy,
@@ -55,9 +58,10 @@ async fn meter(
     is_gated: bool,
     deadline: Instant,
 ) -> Result<Option<Meter>, Problem> {
-    // Elsewhere the key `a:b` belongs to the account `a`, as it does for bound tokens.
+    // Outside of gates, the key `a:b` belongs to the account `a`, as it does for bound tokens. So escape colons in the
+    // account's name.
     let key = if is_gated { account.to_owned() } else { account.replace('%', "%25").replace(':', "%3A") };
-    // The API's reason may name the policy.
+    // Replace the API's error, which may reveal the policy's name.
     let meter = Meter::read(app, policy, &key, deadline)
         .await
         .map_err(|_| Problem::unavailable("usage can't be read right now"))?;

@@ -1,4 +1,4 @@
-//! The page *Applications*: the receivers of webhooks, by name.
+//! The *Applications* page, which lists the customers that receive webhooks by name.
 
 use maud::{Markup, html};
 

@@ -14,9 +14,9 @@ use crate::page::{
 pub struct AuditPage<'p> {
     pub entries: &'p [Entry],
     pub section: Option<Section>,
-    /// What the events were searched for.
+    /// The search text.
     pub text: &'p str,
-    /// The number at which the next page begins, if there is one.
+    /// The event number at which the next page begins, if there is one.
     pub older: Option<u64>,
     pub frontend: &'p Frontend,
 }
@@ -90,7 +90,7 @@ fn row(Entry { number, event, .. }: &Entry, action: &Action<'_>) -> Markup {
     }
 }
 
-/// Turns the name of a parameter, like `endpoint_id`, into a word.
+/// Turns the name of a parameter, like `endpoint_id`, into a label.
 fn label(name: &str) -> String {
     match name.strip_suffix("_id").unwrap_or(name) {
         "app" => "Application".to_owned(),
@@ -108,7 +108,7 @@ fn word(name: &str) -> String {
     sentence(name).trim_end_matches('.').to_owned()
 }
 
-/// Shows a user's text. Characters that are invisible, or turn the direction of what follows, are written as escapes.
+/// Renders user-supplied text. Invisible characters, and those that change the text direction, are shown as escapes.
 fn text(text: &str) -> Markup {
     let shown = text.chars().map(|letter| match letter {
         ' '..='~' => letter.to_string(),

@@ -1,10 +1,11 @@
-//! Says in words what the call of an audit event does. For the API, that is the first line of its reference.
+//! Describes the action of an audit event in words. For an API call, that is the first line of its reference
+//! documentation.
 
 use onceward_core::audit::Event;
 use onceward_http::Frontend;
 use percent_encoding::percent_decode_str;
 
-/// The calls that the API's reference doesn't have.
+/// The method, path and description of each audited action that is not in the API reference.
 const OUTSIDE_API: [(&str, &str, &str); 29] = [
     ("POST", "/console/session", "Signs in to the console."),
     ("POST", "/console/sign-out", "Signs out of the console."),
@@ -39,7 +40,7 @@ const OUTSIDE_API: [(&str, &str, &str); 29] = [
 
 pub struct Action<'e> {
     pub summary: &'static str,
-    /// What the call was about, like the key `cus_1`: from its path, and from the event.
+    /// The subjects of the call as names and values, like the key `cus_1`. They come from its path and from the event.
     pub names: Vec<(&'e str, String)>,
 }
 
@@ -55,7 +56,7 @@ impl Action<'_> {
     }
 }
 
-/// Returns the values of the pattern's parameters, if the path fits it.
+/// Returns the values of the pattern's parameters if the path matches it.
 fn parameters<'p>(pattern: &'p str, path: &str) -> Option<Vec<(&'p str, String)>> {
     let (mut segments, mut found) = (path.split('/'), Vec::new());
     for wanted in pattern.split('/') {

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The session may ban keys under the policies that are `bannable`.
+/// Renders the page. `bannable` lists the policies under which the session may ban keys.
 pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
     let Shown { q, policy, after, .. } = shown;
     let (text, here) = (q.trim(), path(q, policy, after));
@@ -40,11 +40,11 @@ pub fn content(found: &BansBody, bannable: &[&str], shown: &Shown) -> Markup {
     }
 }
 
-/// The bans that a page about customers has found.
+/// The bans that were found for a customer page.
 #[derive(Default)]
 pub struct FoundBans {
     pub bans: Vec<BannedBody>,
-    /// Why there may be others.
+    /// The reason why the list may be incomplete, if it is.
     pub incomplete: Option<String>,
 }
 
@@ -53,7 +53,7 @@ impl FoundBans {
         self.bans.is_empty() && self.incomplete.is_none()
     }
 
-    /// `here` is the page that shows the card.
+    /// Renders the bans as a card. `here` is the URL of the page that shows it.
     pub fn card(&self, here: &str) -> Markup {
         let body = html! {
             @if !self.bans.is_empty() { (table(&self.bans, here)) }

@@ -1,4 +1,4 @@
-//! Charts of rates by time. `console.js` draws the lines, and the legend says the same without a script.
+//! Charts of rates over time. `console.js` draws the lines, and the legend shows the values without JavaScript.
 
 use maud::{Markup, html};
 use onceward_traffic::Tally;
@@ -10,15 +10,15 @@ use crate::page::{
     ui,
 };
 
-/// The present rate is the average over this time.
+/// The window in seconds over which the current rate is averaged.
 const RECENT_S: u64 = 10;
 
 #[derive(Serialize)]
 pub struct Series {
     pub name: String,
-    /// A class and a variable of the style.
+    /// The name of the colour, which is both a CSS class and a CSS variable.
     pub colour: &'static str,
-    /// By slot, the oldest first.
+    /// The count in each time slot, oldest first.
     pub counts: Vec<u64>,
 }
 
@@ -41,7 +41,7 @@ impl<'c> Chart<'c> {
         Chart { id, title: "Checks", slot_s, series }
     }
 
-    /// The counts of a series over the last seconds, or in the last slot if that is longer.
+    /// Returns the sum of a series over the last [`RECENT_S`] seconds, or its last slot if that is longer.
     pub fn recent(&self, series: usize) -> u64 {
         self.series[series].counts.iter().rev().take(self.recent_slots() as usize).sum()
     }
@@ -50,17 +50,18 @@ impl<'c> Chart<'c> {
         (RECENT_S / self.slot_s).max(1)
     }
 
-    /// Writes the rate that [`Chart::recent`] counts come to.
+    /// Formats a sum from [`Chart::recent`] as a rate per second.
     pub fn rate(&self, recent: u64) -> String {
         format!("{}/s", decimal(recent as f64 / (self.recent_slots() * self.slot_s) as f64))
     }
 
-    /// Shows rates per second, with the present ones in the legend.
+    /// Renders the chart in rates per second, with the current rates in the legend.
     pub fn card(&self) -> Markup {
         self.card_with(self.slot_s, "/s", |series| self.rate(self.recent(series)))
     }
 
-    /// The lines show the counts divided by `divisor`, and `value` writes the legend of a series.
+    /// Renders the chart. The lines show the counts divided by `divisor`, and `value` returns the legend text of a
+    /// series.
     pub fn card_with(&self, divisor: u64, unit: &str, value: impl Fn(usize) -> String) -> Markup {
         let slots = self.series.first().map_or(0, |series| series.counts.len()) as u64;
         let span = format!("Last {}", duration(slots * self.slot_s * 1_000));

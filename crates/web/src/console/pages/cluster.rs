@@ -35,7 +35,7 @@ pub fn content(now: &Markup) -> Markup {
     }
 }
 
-/// What an operator should look at.
+/// Returns a sentence for each problem that an operator should look at.
 pub fn problems(status: &ClusterStatus, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<String> {
     let mut problems: Vec<String> = status.warnings.iter().map(|warning| format!("Settings: {warning}.")).collect();
     problems.extend(status.broken_links.iter().chain(&status.notices).cloned());
@@ -84,7 +84,7 @@ fn is_draining(status: &ClusterStatus, node: NodeId) -> bool {
     member(status, node).is_some_and(|member| member.is_draining)
 }
 
-/// Returns false for a replica that joins or leaves. It may well be behind, or know no leader.
+/// Returns `false` for a replica that is joining or leaving, for which it is normal to lag or to know no leader.
 fn stays(status: &ClusterStatus, shard: u16, node: NodeId) -> bool {
     let Some(shard) = status.layout.as_ref().and_then(|layout| layout.shards.get(usize::from(shard))) else {
         return true;
@@ -92,7 +92,7 @@ fn stays(status: &ClusterStatus, shard: u16, node: NodeId) -> bool {
     shard.on(node).is_some_and(|replica| matches!(replica.role, Role::Voter | Role::Learner))
 }
 
-/// Says which nodes join or are drained, and which replica moves.
+/// Describes the layout changes in progress: nodes that are joining or draining, and replicas that are moving.
 fn changes(status: &ClusterStatus) -> Vec<String> {
     let Some(layout) = &status.layout else { return Vec::new() };
     let awaited = status
@@ -131,11 +131,11 @@ fn replica(report: &NodeReport, shard: u16) -> Option<&Replica> {
     report.replicas.iter().find(|replica| replica.shard == shard)
 }
 
-/// How many entries each node has still to apply.
+/// Returns how many entries of a shard each node has yet to apply.
 fn lags(shard: u16, reports: &BTreeMap<NodeId, NodeReport>) -> BTreeMap<NodeId, u64> {
     let replicas = reports.iter().filter_map(|(node, report)| Some((*node, replica(report, shard)?)));
     let replicas: Vec<(NodeId, &Replica)> = replicas.collect();
-    // What a leader has proposed is not yet committed, so the most that anybody has applied counts.
+    // Compare with the highest applied index, because the leader's last entries may not be committed yet.
     let newest = replicas.iter().map(|(_, replica)| replica.applied_index).max().unwrap_or(0);
     replicas.into_iter().map(|(node, replica)| (node, newest - replica.applied_index)).collect()
 }

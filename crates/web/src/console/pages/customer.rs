@@ -30,7 +30,7 @@ use crate::{
     portal,
 };
 
-/// A part of the page. `None` if the session may not see it.
+/// The data of one section of the page. It is `None` if the session may not see it.
 type Part<T> = Option<Result<T, Problem>>;
 
 pub struct CustomerPage<'p> {
@@ -38,7 +38,7 @@ pub struct CustomerPage<'p> {
     pub bans: FoundBans,
     pub refusals: Part<RefusalTable>,
     pub usage: Part<Usage>,
-    /// Some idempotency keys, and whether there are more.
+    /// The first idempotency keys, and whether there are more.
     pub keys: Part<(Vec<RecordSummary>, bool)>,
     pub application: Part<Option<Application>>,
     pub session: &'p Session,
@@ -100,14 +100,14 @@ impl CustomerPage<'_> {
         }
     }
 
-    /// Says why requests probably don't have this key, unless one has.
+    /// Returns the warnings that requests probably don't use this key. There are none if a request has used it.
     fn warnings(&self) -> BTreeSet<&str> {
         let meters = self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter);
         let is_used = meters.clone().any(|meter| meter.usage.used > 0 && meter.usage.warnings.is_empty());
         meters.flat_map(|meter| &meter.usage.warnings).filter(|_| !is_used).map(String::as_str).collect()
     }
 
-    /// Whether no part that the session may see has anything of this key.
+    /// Returns whether none of the sections that the session may see has any data for this key.
     pub fn is_blank(&self) -> bool {
         let is_unused = |(policy, meter): &(Policy, Result<Meter, Problem>)| {
             let is_fresh = |meter: &Meter| !meter.is_used() && meter.usage.assignment.is_none() && !meter.usage.exempt;
@@ -147,12 +147,13 @@ impl CustomerPage<'_> {
         }
     }
 
-    /// The page lists `cus_1` and `view:cus_1`. Only a person can tell whether `login_cus_1` is the same customer.
+    /// Renders a link to all refused keys that contain this one. The page itself lists `cus_1` and `view:cus_1`, but
+    /// only a person can tell whether `login_cus_1` is the same customer.
     fn similar_keys(&self) -> Markup {
         html! { a href={ (super::REFUSALS.address) "?" (query(&[("q", self.key)])) } { "All keys that contain this id" } }
     }
 
-    /// Returns the plan that the key's last refused check under this policy has named.
+    /// Returns the plan that the key's last refused check under this policy specified.
     fn named_plan(&self, policy: &str) -> Option<&str> {
         let refused = &self.refusals.as_ref()?.as_ref().ok()?.found.data;
         refused.iter().find(|it| it.policy == policy && it.key == self.key && it.names_plan)?.plan.as_deref()

@@ -1,4 +1,4 @@
-//! The page *Customers*: those who have a plan, and the way to any other.
+//! The *Customers* page, which lists the customers with a plan, and searches for any other.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -17,15 +17,15 @@ use crate::{
     },
 };
 
-/// What a search has found besides customers.
+/// The results of a search other than customers.
 pub struct Found {
-    /// It has not reached the oldest applications.
+    /// Whether the search stopped before it reached the oldest applications.
     pub has_unread_names: bool,
     pub bans: FoundBans,
     pub refusals: Option<RefusalTable>,
 }
 
-/// The `gates` know customers by API keys.
+/// Renders the page. `gates` are the gates that can identify a customer by an API key.
 pub fn content(
     customers: &Customers<'_>,
     Found { has_unread_names, bans, refusals }: &Found,
@@ -80,7 +80,8 @@ pub fn content(
     }
 }
 
-/// Unlike the search, this form is a POST, so that the key is in no URL.
+/// Renders the dialog that finds a customer by API key. Unlike the search it uses POST, so that the key never appears
+/// in a URL.
 fn find_by_credential(gates: &[Arc<Gate>]) -> Markup {
     let dialog = Dialog {
         id: "credential",

@@ -32,8 +32,8 @@ pub fn path(app: &str, endpoint: &str, more: &[(&str, &str)]) -> String {
     format!("/console/endpoint?{}", query(&[&[("app", app), ("endpoint", endpoint)], more].concat()))
 }
 
-/// The rest of a URL can be a secret. So a session that doesn't see URLs gets only the origin, and so does every session
-/// for a chat.
+/// Returns the endpoint's URL for display. Its path can be a secret, so only the origin is shown to a session that may
+/// not see URLs, and to every session for a chat endpoint.
 pub fn address(endpoint: &EndpointView, sees_urls: bool) -> String {
     match (sees_urls && !endpoint.spec.options.has_own_body()) || endpoint.spec.polled {
         true => endpoints::address(endpoint).to_owned(),

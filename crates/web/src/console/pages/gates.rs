@@ -1,4 +1,4 @@
-//! The page *Gates*: the routes of each gate, and what would happen to a request.
+//! The *Gates* page: the routes of each gate, and a form that explains how a request would be handled.
 
 use maud::{Markup, html};
 use onceward_core::{

@@ -1,4 +1,4 @@
-//! The pages of an inbox: its events with the requests that it has refused, and one event.
+//! The pages of an inbox: the list of its events and refused requests, and the details of one event.
 
 use maud::{Markup, html};
 use onceward_core::{

@@ -16,18 +16,18 @@ pub fn path(account: &str, key: &str) -> String {
     format!("{PATH}?{}", query(&[("account", account), ("key", key)]))
 }
 
-/// Looks up a key of any account.
+/// Renders the form that looks up a key of any account.
 pub fn search(account: &str, key: &str) -> Markup {
     let more = html! { input name="key" value=(key) placeholder="Key" aria-label="Key" spellcheck="false" required; };
     ui::search(PATH, "account", "Account", account, more)
 }
 
-/// Looks up a key of this account.
+/// Renders the form that looks up a key of this account.
 pub fn search_in(account: &str) -> Markup {
     ui::search(PATH, "key", "Whole key", "", ui::hidden("account", account))
 }
 
-/// Takes a state as the API names it.
+/// Renders the badge for a key's state, given its name in the API.
 fn state(name: &str) -> Markup {
     match name {
         "in_progress" => badge(Tone::Info, "In progress"),

@@ -1,4 +1,5 @@
-//! The buttons that reset and ban a key of a limit. Several pages have them, so each form names the page to go back to.
+//! The buttons that reset and ban a rate-limit key. They appear on several pages, so each form includes the page to
+//! return to.
 
 use axum::response::Redirect;
 use maud::{Markup, html};
@@ -9,7 +10,8 @@ use crate::page::{
     ui::{self, Dialog},
 };
 
-/// Leads to the page that has shown the form, or else to the key's. That page says what was `done`.
+/// Redirects to the page that showed the form, or else to the key's customer page. That page shows the confirmation for
+/// `done`.
 pub fn go_back(form: &Form, key: &str, done: &str) -> Redirect {
     let back = form.one("back");
     let is_own = back.starts_with("/console/") && back.bytes().all(|byte| byte.is_ascii_graphic());
@@ -17,13 +19,14 @@ pub fn go_back(form: &Form, key: &str, done: &str) -> Redirect {
     Redirect::to(&format!("{back}{}done={done}", if back.contains('?') { '&' } else { '?' }))
 }
 
-/// `id` is unique on its page, and `back` is the path and the query of that page.
+/// Renders the button and dialog that reset a key. `id` must be unique on the page, and `back` is that page's path and
+/// query.
 pub fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: &str) -> Markup {
     let dialog = Dialog {
         id,
         opener,
         title: &format!("Reset the usage of {}?", policy.trim_start_matches('=')),
-        // The name of a rate has a slash.
+        // The name of an inline rate contains a slash.
         action: &format!("/console/policy/{}/fill", policy.replace('/', "%2F")),
         confirm: "Reset",
         is_destructive: true,
@@ -38,7 +41,8 @@ pub fn reset(id: &str, opener: &str, (policy, key): (&str, &str), back: &str) ->
     })
 }
 
-/// Works like [`reset`]. The person chooses one of the `policies`, and enters the key unless it is given.
+/// Renders the button and dialog that ban a key, with `id` and `back` as in [`reset`]. The user chooses one of the
+/// `policies`, and enters the key unless it is given.
 pub fn ban(id: &str, policies: &[&str], key: Option<&str>, back: &str) -> Markup {
     if policies.is_empty() {
         return html! {};

@@ -1,4 +1,4 @@
-//! The page *Idempotency keys*: keys whose work may or may not be done.
+//! The *Idempotency keys* page, which lists the indeterminate keys: those whose work may or may not have been done.
 
 use maud::{Markup, html};
 use onceward_core::idempotency::{RecordSummary, Unsettled};

@@ -19,7 +19,7 @@ pub fn content(now: &Markup) -> Markup {
 }
 
 pub fn chart(now: &Now) -> Chart<'static> {
-    // The present second has just begun.
+    // Leave out the current second, which is incomplete.
     Chart::of_checks("seconds", &now.seconds[..now.seconds.len().saturating_sub(1)], 1)
 }
 
@@ -43,7 +43,7 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
                         @let path = policy_path(&rate.policy, &[("key", &rate.key)]);
                         tr {
                             td.name {
-                                // The id lets the focus stay on the link when the table is read again.
+                                // The id keeps the focus on the link when the table is reloaded.
                                 @if is_stored(&rate.policy) { a id={ (id) (rate.reason.map_or("", Reason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
                             }
                             td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, told(reason.as_str()))) } }
@@ -59,7 +59,7 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
     }
 }
 
-/// A check or an Envoy's descriptor may bring its own rate. Nobody stores a policy for it.
+/// Returns whether this names a stored policy. A check or an Envoy descriptor may have an inline rate instead.
 fn is_stored(policy: &str) -> bool {
     Policy::rate_in_name(policy).is_none()
 }

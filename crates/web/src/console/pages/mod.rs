@@ -1,4 +1,4 @@
-//! What the console looks like, with a file for each page. Nothing here asks or changes anything.
+//! The console's HTML templates, with a file for each page. Nothing here reads or changes the cluster's state.
 
 pub mod applications;
 pub mod audit;
@@ -51,7 +51,7 @@ pub const CLUSTER: Link = link("Operations", "Cluster", "/console/cluster", icon
 pub const AUDIT: Link = link("Operations", "Audit log", "/console/audit", icon::LIST);
 pub const REFERENCE: Link = link("Operations", "API reference", "/docs", icon::CODE);
 
-/// The navigation. Each page needs one of its rights.
+/// The navigation links. A session needs one of the listed permissions to see a link.
 pub const LINKS: [(Link, &[Right]); 12] = [
     (OVERVIEW, &[Right::Cluster]),
     (TRAFFIC, &[Right::Limits]),
@@ -67,7 +67,7 @@ pub const LINKS: [(Link, &[Right]); 12] = [
     (AUDIT, &[Right::Cluster]),
 ];
 
-/// An error, as a page.
+/// An error that is rendered as an HTML page.
 pub struct ErrorPage(Problem);
 
 impl From<Problem> for ErrorPage {
@@ -83,7 +83,7 @@ impl IntoResponse for ErrorPage {
     }
 }
 
-/// The frame of a page, without the navigation.
+/// Returns the layout of a console page, without the navigation.
 pub fn frame(title: &str) -> Frame<'_> {
     Frame {
         root: "/console",
@@ -126,7 +126,7 @@ fn warning(text: &str) -> Markup {
     ui::notice(Tone::Warning, html! { strong { "Warning:" } " " (text) })
 }
 
-/// Says what the form before this page has done.
+/// Renders the confirmation for the action that redirected to this page.
 fn done(what: &str) -> Markup {
     if what == "banned-unused" {
         return warning(
@@ -147,17 +147,17 @@ fn done(what: &str) -> Markup {
     })
 }
 
-/// A part that is read again every two seconds.
+/// Wraps a fragment that htmx reloads from `path` every two seconds.
 fn live(path: &str, part: &Markup) -> Markup {
     html! { div hx-get=(path) hx-trigger="every 2s" { (part) } }
 }
 
-/// The button that stops the updates of a [`live`] part.
+/// Renders the button that pauses the updates of a [`live`] fragment.
 fn pause() -> Markup {
     html! { button.live type="button" data-pause { "Pause updates" } }
 }
 
-/// `id` lets the focus stay on the button when its list is read again.
+/// Renders the button that opens an application's portal. `id` keeps the focus on it when its list is reloaded.
 fn open_portal(id: impl Render, app: impl Render, of: &str) -> Markup {
     html! {
         form method="post" action="/console/webhooks/open" {

@@ -20,7 +20,7 @@ pub fn content(now: &Markup) -> Markup {
     }
 }
 
-/// The checks and the activity are `None` if the session may not see them.
+/// Renders the auto-refreshing part of the page. `checks` and `activity` are `None` if the session may not see them.
 pub fn now(
     findings: &[Finding],
     status: &ClusterStatus,

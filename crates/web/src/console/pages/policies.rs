@@ -1,4 +1,4 @@
-//! The page *Policies*: all policies, and what each did in the last hour.
+//! The *Policies* page: all policies, with their checks in the last hour.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ use crate::page::{
     usage::{default_limit, kind, limit_text},
 };
 
-/// Policies in the list. Others are found by their name.
+/// The most policies that are listed. Others can be found by searching for their name.
 const POLICIES_SHOWN: usize = 200;
-/// Plans that a row names.
+/// The most plan names that a row shows.
 const PLANS_SHOWN: usize = 3;
 
 pub fn content(found: &[Policy], checks: &BTreeMap<String, Tally>, search: &str, may_create: bool) -> Markup {

@@ -23,19 +23,19 @@ use crate::{
     },
 };
 
-/// Overrides on one page. A policy may have a thousand.
+/// The number of overrides on one page. A policy may have a thousand.
 const OVERRIDES_SHOWN: usize = 50;
-/// The changes of somebody else that a stale form lists.
+/// The most concurrent changes that are listed when a stale form is submitted.
 const CHANGES_SHOWN: usize = 10;
 
 pub struct PolicyPage<'p> {
     pub policy: &'p Policy,
     pub warnings: Vec<String>,
-    /// The checks of the last hour.
+    /// The check counts for each minute of the last hour.
     pub minutes: &'p [Tally],
     /// The most frequent refusals, and whether there are more. `None` without the permission `support`.
     pub refusals: Option<Result<(RefusalTable, bool), Problem>>,
-    /// The usage of the key that was asked for.
+    /// The usage of the key that the user searched for.
     pub meter: Option<Result<Meter, Problem>>,
     /// The first assignments of a policy with plans.
     pub assignments: Option<Result<PageBody, Problem>>,
@@ -43,7 +43,7 @@ pub struct PolicyPage<'p> {
     /// The form of the policy as it is stored.
     pub original: &'p Form,
     pub shown: &'p Shown,
-    /// What the form would have done, or why it can't be saved.
+    /// The preview of the submitted form, or the reason why it wasn't saved.
     pub told: Option<Markup>,
     pub may_change: bool,
     pub may_reset: bool,
@@ -158,7 +158,8 @@ impl PolicyPage<'_> {
         let name = self.policy.name.as_str();
         let body = html! {
             @if let Some(told) = &self.told { (told) }
-            // After Back, a browser would restore what was typed beside a newer original.
+            // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer
+            // hidden original.
             form.policy #policy-form method="post" autocomplete="off" action={ (policy_path(name, &[])) "#settings" } {
                 (ui::hidden_exactly("key", &self.shown.key))
                 (ui::original(self.original))
@@ -172,7 +173,7 @@ impl PolicyPage<'_> {
         html! { div #settings { (ui::card("Settings", "", body)) } }
     }
 
-    /// One page of the overrides whose keys contain the search text, in the order of their keys.
+    /// Renders one page of the overrides whose keys contain the search text, ordered by key.
     fn overrides(&self) -> Markup {
         let (name, spec, Shown { q, after, .. }) = (self.policy.name.as_str(), &self.policy.spec, self.shown);
         let found: Vec<_> = spec.overrides.iter().filter(|(key, _)| key.contains(q.trim())).collect();
@@ -205,7 +206,7 @@ impl PolicyPage<'_> {
     }
 }
 
-/// What the present policy and another one would have done to the requests of the last hour.
+/// Renders the preview that compares how the current and the edited policy would have handled the last hour's requests.
 pub fn estimate(present: Estimate, wanted: Estimate) -> Markup {
     let Estimate { keys, keys_in_all, checks, .. } = wanted;
     html! {
@@ -227,7 +228,8 @@ pub fn estimate(present: Estimate, wanted: Estimate) -> Markup {
     }
 }
 
-/// Asks before an edit removes plans that customers have, or loses counts. The button sends `confirmation`.
+/// Renders the confirmation prompt for an edit that removes plans in use, or loses counts. Its button submits
+/// `confirmation`.
 pub fn drop_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &str) -> Markup {
     ui::notice(
         Tone::Warning,
@@ -238,14 +240,14 @@ pub fn drop_warning(plans: Option<&str>, counts: Option<&str>, confirmation: &st
                 "To keep them, add the new plan, assign it, and remove the old one afterwards. "
             }
             @if let Some(counts) = counts { "This loses " strong { (counts) } ". " }
-            // Enter in a field presses the form's first button.
+            // Pressing Enter in a field submits the form's first button, which must not be "Save anyway".
             button hidden form="policy-form" { "Save" }
             button.small form="policy-form" name="drops" value=(confirmation) { "Save anyway" }
         },
     )
 }
 
-/// Says what somebody else has saved since the form was shown.
+/// Renders the list of changes that somebody else has saved since the form was shown.
 pub fn stale_warning(changes: &[String]) -> Markup {
     let text = html! {
         p { "Nothing is saved yet, because somebody else has changed this policy:" }

@@ -1,4 +1,4 @@
-//! The form of a policy. It has the fields of all algorithms, and the style shows those of the chosen one.
+//! The form of a policy. It has the fields of all algorithms, and CSS shows only those of the selected one.
 
 use maud::{Markup, html};
 use onceward_http::problem::Problem;
@@ -23,7 +23,7 @@ const WHEN_UNAVAILABLE: [(&str, &str); 4] = [
     ("deny", "Deny all requests"),
 ];
 
-/// Empty rows for new plans.
+/// The number of empty rows for new plans.
 const NEW_PLANS: usize = 2;
 
 /// The page that creates a policy.
@@ -40,7 +40,7 @@ pub fn new(form: &Form, problem: Option<&Problem>) -> Markup {
     }
 }
 
-/// A stored policy is only offered the algorithms that count the same thing.
+/// Renders the form's fields. An existing policy is only offered the algorithms that can keep its counts.
 pub fn fields(form: &Form, is_new: bool) -> Markup {
     let chosen = form.one("algorithm");
     let is_rate = |algorithm: &str| matches!(algorithm, "token_bucket" | "sliding_window");

@@ -1,4 +1,4 @@
-//! The page *Refusals*. The pages about customers show the same table.
+//! The *Refusals* page, and its table, which the customer pages also show.
 
 use maud::{Markup, html};
 use onceward_api::limits::refused::{RefusalsBody, RefusedBody};
@@ -15,18 +15,18 @@ use crate::page::{
 
 pub struct RefusalTable {
     pub found: RefusalsBody,
-    /// One for each row.
+    /// The current state of each row's key, in the same order.
     pub states: Vec<RowState>,
 }
 
-/// A row tells of the past. This is what holds now.
+/// The current state of a refused key: whether it is banned, and what the session may do to it.
 pub struct RowState {
     pub may_reset: bool,
     pub may_ban: bool,
     pub ban: BanState,
 }
 
-/// It is read only for a key that a rate or a ban has refused.
+/// Whether a key is currently banned. It is looked up only for keys that a rate or a ban has refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum BanState {
     Running { left_ms: u64 },
@@ -54,7 +54,7 @@ pub fn content(table: &RefusalTable, Search { text, selection, .. }: &Search, wh
     }
 }
 
-/// Shows whom a policy has refused most often, or as a shadow would have.
+/// Renders the keys that a policy has refused most often, or that a shadow policy would have refused.
 pub fn of_policy(policy: &Policy, found: Result<&(RefusalTable, bool), &Problem>) -> Markup {
     let title =
         if policy.spec.is_shadow { "Would have refused in the last 24 hours" } else { "Refused in the last 24 hours" };
@@ -68,7 +68,7 @@ fn path(text: &str, policy: &str, order: &str) -> String {
 }
 
 impl RefusalTable {
-    /// `here` is the path and the query of the page that shows the table.
+    /// Renders the table. `here` is the path and the query of the page that shows it.
     pub fn show(&self, here: &str) -> Markup {
         let RefusalsBody { data, incomplete, warnings } = &self.found;
         html! {
@@ -90,7 +90,7 @@ impl RefusalTable {
 
 fn row(at: usize, refused: &RefusedBody, state: &RowState, here: &str) -> Markup {
     let (policy, key) = (refused.policy.as_str(), refused.key.as_str());
-    // A reset or a ban changes nothing about these.
+    // A reset or a ban has no effect on refusals with these reasons.
     let is_counted = !["no_plan", "unknown_plan", "unreadable"].contains(&refused.reason);
     html! {
         tr {
@@ -129,7 +129,7 @@ fn reason(refused: &RefusedBody, ban: BanState) -> Markup {
     }
 }
 
-/// Puts a reason of the API into words.
+/// Returns the label for a refusal reason from the API.
 pub(super) fn told(reason: &str) -> &'static str {
     match reason {
         "rate" => "Rate exceeded",

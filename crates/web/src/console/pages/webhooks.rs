@@ -37,7 +37,7 @@ pub fn chart(activity: &Activities) -> Chart<'static> {
     Chart { id: "deliveries", title: "Delivery attempts", slot_s: SLOT_S, series }
 }
 
-/// The attempts of a [`chart`] that succeeded and that failed.
+/// Returns the total successful and failed attempts in a [`chart`].
 fn totals(chart: &Chart<'_>) -> [u64; 2] {
     [0, 1].map(|series: usize| chart.series[series].counts.iter().sum())
 }

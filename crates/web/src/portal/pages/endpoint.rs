@@ -1,4 +1,4 @@
-//! The page of an endpoint: how it is doing, its messages, its secret and its headers.
+//! The page of an endpoint: its health, its messages, its secret and its headers.
 
 use maud::{Markup, html};
 use onceward_api::webhooks::{endpoint::warnings, headers::HeadersOut};
@@ -21,8 +21,8 @@ use crate::{
     slowed,
 };
 
-/// The API hides the values of a few well-known headers. A page is seen by more people, so it also hides those whose
-/// names contain one of these words.
+/// The words that mark a header's value as secret if its name contains one. The API hides only a few well-known
+/// headers, but a page is seen by more people.
 const SECRET_WORDS: [&str; 8] = ["auth", "credential", "key", "pass", "secret", "session", "signature", "token"];
 
 pub struct EndpointPage<'p> {
@@ -70,7 +70,8 @@ impl EndpointPage<'_> {
         }
     }
 
-    /// What is probably a mistake in the form that was just saved. The form offers no other field that can have one.
+    /// Returns warnings about probable mistakes in the filter that was just saved. No other field of the form can have
+    /// any.
     fn warnings(&self) -> Vec<String> {
         let is_saved = ["created", "changed"].contains(&self.shown.done.as_str());
         let filter = self.endpoint.spec.options.filter.as_ref().filter(|_| is_saved);
@@ -206,7 +207,7 @@ impl EndpointPage<'_> {
     }
 }
 
-/// How an endpoint is doing.
+/// Renders an endpoint's status, with notices if it is throttled or failing.
 pub fn state(endpoint: &EndpointView, health: &Health) -> Markup {
     html! {
         p.state { (status(endpoint, health)) span.quiet { "Subscribed to" } " " (event_types(endpoint, usize::MAX)) }
@@ -219,7 +220,7 @@ pub fn state(endpoint: &EndpointView, health: &Health) -> Markup {
         @if let Some(AttemptView { answer, message, .. }) = health.last_attempt.as_ref().filter(|attempt| has_failed(attempt)) {
             (ui::notice(Tone::Bad, html! {
                 "The last attempt, " (time(answer.started_wall_ms)) ", got "
-                // Without an answer, the body says what went wrong.
+                // If there was no response, the body holds the error message.
                 @if answer.status_code == 0 { "no response: " (answer.body) } @else { "status " (answer.status_code) }
                 ". "
                 a href=(endpoint_path(endpoint.id, &format!("/message/{message}"))) { "View message" }

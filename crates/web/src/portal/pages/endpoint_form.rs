@@ -15,7 +15,7 @@ use crate::{
     portal::preview::Previewed,
 };
 
-/// The orders of an endpoint, and what they are called here.
+/// The ordering modes of an endpoint, with their labels.
 const ORDERINGS: [(&str, &str); 3] = [
     ("best_effort", "None: each message as soon as possible"),
     ("fifo", "FIFO: one after the other"),
@@ -25,7 +25,8 @@ const ORDERINGS: [(&str, &str); 3] = [
 const PRESETS: [(&str, &str); 4] =
     [("", "None: send the event itself"), ("slack", "Slack"), ("discord", "Discord"), ("teams", "Microsoft Teams")];
 
-/// The fields that show their own errors, and their labels. The error of `oauth` as a whole stands beside the token URL.
+/// The fields that show their own errors, with their labels. An error for `oauth` as a whole is shown next to the token
+/// URL.
 const LABELS: [(&str, &str); 13] = [
     ("url", "Endpoint URL"),
     ("preset", "Chat message"),
@@ -42,7 +43,7 @@ const LABELS: [(&str, &str); 13] = [
     ("oauth.resource", "Resource"),
 ];
 
-/// Phrases in the API's errors that name its fields, and what this form says instead.
+/// Phrases in the API's error messages that refer to its JSON, with their replacements for this form.
 const REWORDED: [(&str, &str); 6] = [
     (", not a string", ""),
     (", not null", ""),
@@ -52,11 +53,11 @@ const REWORDED: [(&str, &str); 6] = [
     ("the origin of the endpoint's URL", "the host or port of the endpoint URL"),
 ];
 
-/// Why a form was not accepted.
+/// The validation errors of a submitted form.
 pub struct Faults<'p>(Option<&'p Problem>);
 
 impl Faults<'_> {
-    /// Returns what is wrong with a field. It completes "It …".
+    /// Returns the error for a field, as a phrase that completes the sentence "It …".
     pub fn of(&self, field: &str) -> Option<String> {
         let errors = self.0.into_iter().flat_map(|problem| &problem.errors);
         let is_its = |name: &str| name.starts_with(field) || (name, field) == ("oauth", "oauth.tokenUrl");
@@ -65,7 +66,7 @@ impl Faults<'_> {
         Some(reworded).filter(|text| !text.is_empty())
     }
 
-    /// Stands above the form, because the wrong field may be below the screen.
+    /// Renders the list of invalid fields above the form, because they may be scrolled out of view.
     fn summary(&self) -> Markup {
         let Some(problem) = self.0 else { return html! {} };
         let wrong = Vec::from_iter(LABELS.into_iter().filter(|(name, _)| self.of(name).is_some()));
@@ -82,14 +83,14 @@ impl Faults<'_> {
     }
 }
 
-/// What was done with a form before it is shown again.
+/// The result of submitting a form, which is shown with it.
 pub enum Outcome {
     None,
     Refused(Problem),
     Previewed(Vec<Previewed>),
 }
 
-/// The form is sent to the first of `actions`, and to the second for a preview. Without an `original`, it is for a new
+/// Renders the form. It posts to `action`, or to `preview_action` for a preview. Without an `original`, it is for a new
 /// endpoint.
 pub fn content(
     [action, preview_action]: [String; 2],
@@ -108,7 +109,8 @@ pub fn content(
         (ui::back("/portal", "Endpoints"))
         (ui::heading(title(original), "", ""))
         (faults.summary())
-        // After Back, a browser would restore what was typed beside a newer original.
+        // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer hidden
+        // original.
         form.card.narrow method="post" autocomplete="off" action=(action) {
             @if let Some(original) = original { (ui::original(original)) }
             @if form.polls() {
@@ -145,7 +147,7 @@ pub fn content(
                 (field("throttleRate", "Messages per second", "Optional. Without a limit, deliveries slow down when your server answers 429.", form.one("throttleRate"), wrong("throttleRate")))
             }
             (endpoint_options::fields(form, &faults))
-            // The Enter key presses the first button.
+            // Save comes first, because the Enter key submits with the first button.
             div.buttons {
                 a.button href="/portal" { "Cancel" }
                 button.primary { "Save" }

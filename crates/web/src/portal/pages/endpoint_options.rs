@@ -1,4 +1,5 @@
-//! The part of an endpoint's form that has its filter, its body and its OAuth client, and the preview of the first two.
+//! The part of an endpoint's form for its filter, its body template and its OAuth client, and the preview of the first
+//! two.
 
 use maud::{Markup, html};
 

@@ -11,10 +11,10 @@ use crate::page::{
 };
 use crate::portal::deliveries::{Health, has_failed};
 
-/// Event types that a row names. The endpoint's page has all.
+/// The most event types that a row lists. The endpoint's own page lists all.
 const TYPES_SHOWN: usize = 3;
 
-/// `health` has one entry for each endpoint.
+/// Renders the page. `health` has one entry for each endpoint.
 pub fn content(found: &Page<EndpointView>, health: &[Health], add_address: &str) -> Markup {
     let add = html! { a.button.primary href=(add_address) { (icon::PLUS) "Add endpoint" } };
     html! {
@@ -70,7 +70,7 @@ pub fn status(endpoint: &EndpointView, health: &Health) -> Markup {
     }
 }
 
-/// Names at most `max` of the event types that an endpoint gets.
+/// Renders at most `max` of the event types that an endpoint is subscribed to.
 pub fn event_types(endpoint: &EndpointView, max: usize) -> Markup {
     let narrowed = html! {
         @if let Some(channels) = &endpoint.spec.channels {

@@ -44,7 +44,7 @@ pub fn status(delivery: &Delivery) -> Markup {
     }
 }
 
-/// The messages of an endpoint, newest first, and what a job has done.
+/// Renders the messages of an endpoint, newest first, and the progress of a recovery job.
 pub fn list(endpoint: EndpointId, found: &Page<Delivery>, shown: &Shown, job: Option<&JobView>) -> Markup {
     html! {
         @if let Some(job) = job {
@@ -140,7 +140,7 @@ pub fn payload_and_attempts(message: &MessageView, attempts: &Page<AttemptView>)
     }
 }
 
-/// The link to the next page of attempts, if there is one.
+/// Renders the link to the next page of attempts, if there is one.
 pub fn older_attempts(attempts: &Page<AttemptView>, address: impl Fn(DeliveryAttemptId) -> String) -> Markup {
     html! {
         @if let Some(last) = attempts.cursor.filter(|_| !attempts.done) {

@@ -1,4 +1,4 @@
-//! What the portal looks like, with a file for each page. Nothing here asks or changes anything.
+//! The portal's HTML templates, with a file for each page. Nothing here reads or changes the cluster's state.
 
 pub mod endpoint;
 pub mod endpoint_form;
@@ -23,7 +23,7 @@ const ENDPOINTS: Link = Link { group: "", address: "/portal", name: "Endpoints",
 const EVENT_TYPES: Link = Link { group: "", address: "/portal/event-types", name: "Event types", icon: icon::LIST };
 const USAGE: Link = Link { group: "", address: "/portal/usage", name: "Usage", icon: icon::GAUGE };
 
-/// An error, as a page.
+/// An error that is rendered as an HTML page.
 pub struct ErrorPage(pub Problem);
 
 impl From<Problem> for ErrorPage {
@@ -79,7 +79,7 @@ pub fn sign_in(why: Option<&str>) -> Markup {
     }
 }
 
-/// Says what the form before this page has done.
+/// Renders the confirmation for the action that redirected to this page.
 pub fn done(what: &str) -> Markup {
     ui::success(match what {
         "created" => "The endpoint is ready. Send an example to test it.",

@@ -1,4 +1,4 @@
-//! The page *Usage*: what the customer has used of each limit.
+//! The *Usage* page: how much of each limit the customer has used.
 
 use maud::{Markup, html};
 
