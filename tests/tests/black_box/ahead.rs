@@ -1,4 +1,4 @@
-//! Checks that a leader answers from memory, and what becomes of their tokens when it dies or stops.
+//! Tests that a leader answers checks from memory, and of what happens to their tokens when it crashes or stops.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ use crate::{
 
 /// The advance of [`window`].
 const ADVANCE: u64 = 12;
-/// This is less than half of the advance, so a leader has no reason to log it.
+/// A number of tokens below half of the advance, so that a leader has no reason to flush them.
 const UNLOGGED: u64 = 5;
 
 /// Runs a step. Returns how many checks the nodes answered from memory meanwhile, how many waited for the log, and how
@@ -82,7 +82,7 @@ async fn checks_are_answered_from_memory_at_every_door_and_counted_exactly() {
         envoy(&cluster, &upstream, &ports).await;
     }
     until_undisturbed("a peek", async |n| peek_without_followers(&mut cluster, &format!("peeked-{n}")).await).await;
-    // These steps come last, because their rows expire, and that takes entries.
+    // These steps come last, because their rows expire, and that writes log entries.
     attempt("checks that wait", &cluster.apis(), async |n| slow_policies_and_escrow_off_wait(&cluster, n).await).await;
     attempt("a race over two shards", &cluster.apis(), async |n| race(&cluster, &format!("race-{n}")).await).await;
 }
@@ -149,7 +149,7 @@ async fn two_shards(cluster: &Cluster, policy: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// More checks arrive at once than the advance allows, so holds in memory and in the log meet.
+/// Sends more checks at once than the advance allows, so that holds in memory and in the log compete.
 async fn race(cluster: &Cluster, policy: &str) -> Result<(), String> {
     const FITS: u64 = 50;
     let apis = cluster.apis();
@@ -175,7 +175,7 @@ async fn change_and_reset(cluster: &Cluster, policy: &str) -> Result<(), String>
     from_memory(&cluster.apis(), take(3, 2 * LIMIT - UNLOGGED - 3)).await?;
     with_status(api.send("DELETE", &format!("/v1/limits/{policy}/{key}"), &[], Vec::new()).await.unwrap(), 204)?;
     from_memory(&cluster.apis(), take(2, 2 * LIMIT - 2)).await?;
-    // The log decides a cost above the advance, and must know of the two tokens.
+    // A cost above the advance is decided in the log, which must include the two tokens taken from memory.
     take(2 * LIMIT - 2, 0).await
 }
 
@@ -205,13 +205,14 @@ async fn envoy(cluster: &Cluster, upstream: &Receiver, ports: &[u16]) {
     .await;
 }
 
-/// No metric counts peeks. But only its memory lets a leader answer one while its followers are frozen.
+/// Checks that a leader answers a peek while its followers are frozen, which it can do only from memory. No metric
+/// counts peeks.
 async fn peek_without_followers(cluster: &mut Cluster, policy: &str) -> Result<(), Disturbed> {
     let watch = Watch::begin(&cluster.apis()).await;
     let key = &watch.judge(leave_unlogged(cluster, policy).await).await?[0];
     let leader = cluster.leader_of(policy, key).await;
     let followers = cluster.ids().filter(|id| *id != leader);
-    // The followers may start an election when they go on, so only the leader is asked, and before that.
+    // The followers may start an election when they resume, so query only the leader, and do it before that.
     let watch = Watch::begin(&[cluster.api(leader)]).await.despite_degraded();
     followers.clone().for_each(|id| cluster.node(id).pause());
     sleep(Duration::from_millis(50)).await;
@@ -221,7 +222,7 @@ async fn peek_without_followers(cluster: &mut Cluster, policy: &str) -> Result<(
     judged
 }
 
-/// A policy, its limit, its advance, and the most tokens that come back in a second.
+/// Returns the test cases: a policy, its limit, its advance, and the most tokens that refill in a second.
 fn crash_table() -> [(Value, u64, u64, f64); 7] {
     [
         (json!({ "rate": "100/min" }), 100, 12, 100.0 / 60.0),
@@ -234,7 +235,7 @@ fn crash_table() -> [(Value, u64, u64, f64); 7] {
     ]
 }
 
-/// The table in docs/limits.md. With `--nocapture`, the test prints what it has measured.
+/// Verifies the table in docs/limits.md. With `--nocapture`, the test prints its measurements.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
@@ -280,7 +281,7 @@ async fn a_crash_costs_a_key_at_most_its_advance_and_never_adds_a_token() {
         assert!(lacks <= most && lacks + refilled(killed) >= *advance, "{policy}: an idle key lacks {lacks}");
         assert!(busy + most >= untaken && busy <= untaken + refilled(began), "{policy}: {busy} of {untaken} are left");
     }
-    // Nothing comes back to this policy. A part of the debit pays for the tokens that were never logged.
+    // This policy refills nothing during the test. A part of the debit pays for the tokens that were never logged.
     let lacking = [peek(&exact, "idle").await, peek(&exact, &used).await].map(|left| LIMIT - left);
     let most = ADVANCE * (cluster.term(1).await - first_term);
     assert!((ADVANCE..=most).contains(&lacking[0]), "{lacking:?}");

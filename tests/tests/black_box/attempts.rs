@@ -1,6 +1,6 @@
-//! Steps that a busy machine can disturb. Such a step returns an error for a result that a disturbance could explain,
-//! and is repeated with new keys only if the nodes show one. It panics on what nothing explains, such as a limit that
-//! admits too much or a wrong bill.
+//! Retries for test steps that a busy machine can disturb. Such a step returns an error for a result that a disturbance
+//! could explain, and is retried with new keys only if the nodes show a disturbance. It panics on a result that nothing
+//! explains, such as a limit that admits too much or a wrong bill.
 
 use std::{fmt::Debug, time::Duration};
 
@@ -13,24 +13,24 @@ use serde_json::{Value, json};
 use crate::disturbances::{Disturbed, Watch};
 
 pub const ATTEMPTS: u32 = 4;
-/// After this time, an election is over and its debit is taken.
+/// The time after which an election is over and its debit is charged.
 const RECOVERY: Duration = Duration::from_secs(4);
 /// The limit of [`window`].
 pub const LIMIT: u64 = 2_880;
 
-/// A policy with an advance of 12 that gets nothing back while a test runs. A debit stays on all its keys, so each
-/// attempt needs its own policy.
+/// Returns a policy with an advance of 12 that refills nothing while a test runs. A debit stays on all its keys, so
+/// each attempt needs its own policy.
 pub fn window() -> Value {
     strict(json!({ "algorithm": "sliding_window", "rate": format!("{LIMIT}/h") }))
 }
 
-/// Makes a policy wait long for its shard, and refuse without it.
+/// Makes a policy wait long for its shard, and deny checks if the shard is unavailable.
 pub fn strict(mut policy: Value) -> Value {
     (policy["on_unavailable"], policy["timeout_ms"]) = (json!("deny"), json!(2_000));
     policy
 }
 
-/// Runs the step with the number of the attempt. It is repeated if it fails while these nodes show a disturbance.
+/// Runs `step` with the number of the attempt, and retries it if it fails while these nodes show a disturbance.
 pub async fn attempt<T>(what: &str, apis: &[Api], mut step: impl AsyncFnMut(u32) -> Result<T, String>) -> T {
     until_undisturbed(what, async |number| {
         let watch = Watch::begin(apis).await;
@@ -39,7 +39,7 @@ pub async fn attempt<T>(what: &str, apis: &[Api], mut step: impl AsyncFnMut(u32)
     .await
 }
 
-/// Works like [`attempt`] for a step that has its own [`Watch`], because it starts or ends nodes.
+/// Works like [`attempt`] for a step that has its own [`Watch`], because it starts or stops nodes.
 pub async fn until_undisturbed<T>(what: &str, mut step: impl AsyncFnMut(u32) -> Result<T, Disturbed>) -> T {
     for number in 0..ATTEMPTS {
         match Box::pin(step(number)).await {
@@ -57,7 +57,8 @@ pub fn same<T: PartialEq + Debug>(found: T, expected: T) -> Result<(), String> {
     if found == expected { Ok(()) } else { Err(format!("{place}: {found:?} instead of {expected:?}")) }
 }
 
-/// Compares what buckets have left. A disturbance may cost tokens, but never adds one.
+/// Compares the remaining tokens of buckets. Fewer than expected is an error that a disturbance may explain, and more
+/// is a panic.
 #[track_caller]
 pub fn same_left(found: impl AsRef<[u64]>, expected: impl AsRef<[u64]>) -> Result<(), String> {
     let (found, expected) = (found.as_ref(), expected.as_ref());

@@ -1,4 +1,5 @@
-//! The audit log: what it records, what it never contains, and what becomes of an event that can't be replicated.
+//! Tests of the audit log: what it records, what it never contains, and what happens to an event that can't be
+//! replicated.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,7 +12,7 @@ use tokio::{io::AsyncWriteExt, net::TcpStream, time::sleep};
 
 use crate::{WAIT_MAX, command, until};
 
-/// These operations are no GET, and yet they are not audited.
+/// The operations that are not audited although their method is not GET.
 const DATA_TRAFFIC: [&str; 17] = [
     "/v1/idempotency-batch",
     "/v1/limits/check",
@@ -47,7 +48,7 @@ async fn find(api: &Api, wanted: &Value) -> Option<Value> {
     lines(&page.body).into_iter().find(fits)
 }
 
-/// Waits for such an event, because a busy node may replicate it after it has answered.
+/// Waits for an event with all fields of `wanted`, because a busy node may replicate it after it has responded.
 async fn logged(api: &Api, wanted: Value) -> Value {
     let mut found = None;
     until(&format!("the audit log has {wanted}"), WAIT_MAX, async || {
@@ -58,7 +59,7 @@ async fn logged(api: &Api, wanted: Value) -> Value {
     found.unwrap()
 }
 
-/// Calls from behind a proxy, as a program or as a browser. It repeats the call while a shard has no leader.
+/// Sends a request as if through a proxy, as a program or as a browser. Retries while a shard has no leader.
 async fn call(api: &Api, token: &str, method: &str, path: &str, body: &str, id: &str) -> Answer {
     let credentials = match path.split('/').nth(1).unwrap() {
         pages @ ("console" | "portal") => ("cookie", format!("onceward-{pages}={token}")),
@@ -155,7 +156,7 @@ async fn every_change_and_every_read_of_a_secret_is_recorded_with_its_caller_and
         ("the-secret-of-monitor", json!({ "token": "monitor", "section": "forbidden", "status": 403 }));
     recorded(monitor, "POST", "/console/policy/api/fill", "key=ann", wanted).await;
 
-    // A token that lacks the rights tries every operation.
+    // A token without the permissions tries every operation.
     let document = call(&api, OPERATOR, "GET", "/openapi.json", "", "").await.json();
     let mut expected = BTreeSet::new();
     for (path, operations) in document["paths"].as_object().unwrap() {
@@ -225,7 +226,7 @@ async fn a_killed_node_leaves_a_trace_and_calls_go_on_while_the_system_shard_has
     assert!(call(&api, "", "PUT", &path, &endpoint.to_string(), "").await.status < 300);
     let secret = call(&api, "", "GET", &format!("{path}/secret"), "", "").await.expect_status(200).body;
 
-    // The node waits for the bodies of these calls when it is killed. It gives up on each after a while, so new ones
+    // The node is waiting for the bodies of these requests when it is killed. Each times out after a while, so new ones
     // follow.
     let head = "PUT /v1/policies/api HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\n";
     let (doomed, mut streams) = (cluster.api(killed[0]), Vec::new());

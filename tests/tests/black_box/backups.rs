@@ -1,4 +1,4 @@
-//! Taking backups of real clusters: by command and by schedule, while nodes die and disks fill.
+//! Tests of backing up real clusters, by command and by schedule, while nodes die and disks fill.
 
 use std::{
     fs,
@@ -26,7 +26,7 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Repeats a call until its outcome is known, and returns the answer.
+/// Retries a call until its outcome is known, and returns the response body.
 async fn settled(api: &Api, method: &str, path: &str, body: Value) -> Value {
     let mut last = None;
     until(path, WAIT_MAX, async || last.insert(api.try_json(method, path, &body).await.unwrap()).status < 500).await;
@@ -44,7 +44,7 @@ fn complete(place: &Path) -> Vec<Value> {
     list(place).into_iter().filter(|it| it["state"] == "complete").map(|it| it["manifest"].clone()).collect()
 }
 
-/// A backup that runs through node 1, and has the other nodes to fall back on.
+/// A running backup process. It uses node 1, and can fall back on the other nodes.
 struct Running(Child);
 
 impl Running {
@@ -78,7 +78,7 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
     let (api, place) = (cluster.api(1), cluster.dir().join("backups"));
     settled(&api, "POST", "/api/v1/app?get_if_exists=true", json!({ "name": "shop", "uid": "shop" })).await;
     settled(&api, "POST", "/api/v1/app/shop/endpoint", json!({ "url": "http://127.0.0.1:9/", "disabled": true })).await;
-    // These make several pieces, which take two seconds at the pace.
+    // These records fill several chunks, which take two seconds at the configured rate.
     for n in 0..10 {
         let (key, response) =
             (format!("key-{n}"), json!({ "status": 200, "body": Draw::new(n, "body").letters(220_000) }));
@@ -89,7 +89,7 @@ async fn a_backup_has_the_rows_of_the_cluster_and_outlasts_kills() {
     }
     assert_eq!(api.metric(LAST_GOOD).await, 0.0);
 
-    // It is taken through a follower, right after the last answer.
+    // The backup is taken through a follower, right after the last response.
     let acknowledged = applied_indexes(&cluster.apis()).await[&1];
     let follower = cluster.leader_of_shard(1).await % 3 + 1;
     let (status, printed) = command(&cluster, follower, &["backup", "--to", text(&place)]);
@@ -192,7 +192,7 @@ async fn a_backup_is_refused_with_the_cause_and_works_once_that_is_gone() {
     refused(back_up(&cluster, "cron", "ftp://127.0.0.1/backups"), "neither a directory nor");
     assert!(!place.exists());
 
-    // The disk exists only in a namespace, and goes with it.
+    // The disk exists only in a mount namespace, and disappears with it.
     if !rustix::process::geteuid().is_root() {
         return skip("mounting a small disk takes root");
     }

@@ -1,4 +1,4 @@
-//! Everything that can be wrong with a request gets a 4xx with a code and a helpful detail, and changes nothing.
+//! Tests that every invalid request gets a 4xx with a code and a helpful detail, and changes nothing.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use crate::{fixed, item};
 
 const JSON: &str = "application/json";
 
-/// A wrong request, and what its answer must name.
+/// An invalid request, and the response expected for it.
 struct Wrong {
     method: &'static str,
     path: String,
     content_type: &'static str,
     body: Vec<u8>,
     status: u16,
-    /// The answer must contain this: the field or the value that is wrong.
+    /// The text that the response must contain: the invalid field or value.
     names: String,
 }
 
@@ -103,7 +103,7 @@ fn policies() -> Vec<Wrong> {
     rows.push(put(r#"{"rate": "1/s", "rate": "2/s"}"#.to_owned(), "rate"));
     rows.push(put(r#"{"burst": 3}"#.to_owned(), "rate"));
     for (field, values) in POLICY_FIELDS {
-        // These are texts, because JSON libraries cannot represent some of the numbers.
+        // The values are strings, because JSON libraries cannot represent some of the numbers.
         let rate = if *field == "rate" { "" } else { r#""rate": "1/s", "# };
         for value in *values {
             rows.push(put(format!("{{{rate}\"{field}\": {value}}}"), field));
@@ -192,7 +192,7 @@ fn refunds_and_resets() -> Vec<Wrong> {
     rows
 }
 
-/// The key `k` of account `a` is held, and none of these requests may change that.
+/// Returns invalid idempotency requests. The key `k` of account `a` is in progress, and none of them may change that.
 fn idempotency() -> Vec<Wrong> {
     let long = "x".repeat(256);
     let controls = json!("a\u{0}b");
@@ -378,7 +378,7 @@ async fn every_wrong_field_of_every_request_is_told_by_name_and_changes_no_shard
     assert_eq!(after, before, "a refused request changed a state");
 }
 
-/// What is wrong with the answer, if anything.
+/// Returns what is wrong with the response, if anything.
 fn complaint(row: &Wrong, answer: &Answer) -> Option<String> {
     let Ok(body) = serde_json::from_str::<Value>(&answer.body) else { return Some(format!("{answer:?}")) };
     let filled = |field: &str| body[field].as_str().is_some_and(|text| !text.is_empty());
@@ -438,7 +438,8 @@ async fn broken_http_is_refused_and_the_node_serves_on() {
         let shown = &request[..request.len().min(120)];
         let mut stream = TcpStream::connect(&address).await.unwrap();
         let mut answer = Vec::new();
-        // The node may answer and hang up before it has read everything. A reset is an answer, too.
+        // The node may respond and close the connection before it has read everything. A connection reset is acceptable
+        // too.
         let _ = stream.write_all(request.as_bytes()).await;
         let _ = stream.shutdown().await;
         let _ = timeout(Duration::from_secs(40), stream.read_to_end(&mut answer)).await.expect("the node hangs up");

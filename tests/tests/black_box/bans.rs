@@ -1,4 +1,4 @@
-//! A key that a policy with `ban_ms` refuses, or that a person bans, stays refused.
+//! Tests that a key stays refused once a policy with `ban_ms` has refused it, or an operator has banned it.
 
 use onceward_tests::{
     client::{Answer, applied_indexes, indexes_at_rest},
@@ -14,7 +14,7 @@ fn login() -> Value {
     json!({ "rate": "1/h", "burst": 2, "ban_ms": DAY_MS, "on_unavailable": "deny", "timeout_ms": 2000 })
 }
 
-/// Returns the wait that the refusal of a banned key names.
+/// Asserts that a response refuses a banned key, and returns its wait in milliseconds.
 #[track_caller]
 fn banned(answer: Answer) -> u64 {
     let answer = answer.expect_status(429);

@@ -1,4 +1,5 @@
-//! `POST /v1/limits/batch`: each request is answered as it would be alone, and none waits for another.
+//! Tests of `POST /v1/limits/batch`: each request gets the response that it would get alone, and none waits for
+//! another.
 
 use std::collections::BTreeMap;
 

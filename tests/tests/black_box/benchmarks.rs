@@ -1,4 +1,4 @@
-//! The comparison from its command line to its tables.
+//! End-to-end test of the benchmark comparison, from its command line to its tables.
 
 use std::{fs, process::Command};
 

@@ -1,4 +1,4 @@
-//! Certificates and the peers' secret change while the cluster serves.
+//! Tests of rotating certificates and the peer secret while the cluster serves.
 
 use std::{
     fs,
@@ -20,7 +20,7 @@ pub fn authority() -> Authority {
     CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
 }
 
-/// Writes the files of a node into `dir`. Returns the certificate, and when it expires.
+/// Writes a node's certificate, key and CA files into `dir`. Returns the certificate, and when it expires.
 pub fn issue(dir: &Path, node: u16, authority: &Authority, year: i32) -> (String, f64) {
     let mut parameters = CertificateParams::new([format!("node-{node}.onceward"), "127.0.0.1".to_owned()]).unwrap();
     parameters.not_after = date_time_ymd(year, 1, 1);

@@ -1,10 +1,10 @@
-//! The real scripts, cargo and nextest, in checkouts whose workspace is a few lines long.
+//! Tests of the repository's scripts with the real cargo and nextest, in checkouts with a minimal workspace.
 
 use std::{env, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 use crate::docs::ROOT;
 
-/// It has the packages, features and targets that the scripts name.
+/// A minimal `Cargo.toml` with the packages, features and targets that the scripts refer to.
 const MANIFEST: &str = r#"
     workspace.members = ["client"]
     package = { name = "onceward-simulation", edition = "2024" }

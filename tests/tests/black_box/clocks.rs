@@ -1,5 +1,5 @@
-//! Wall clocks that jump. libfaketime moves them and leaves the monotonic clocks alone. Each test first proves that the
-//! node's clock has really moved.
+//! Tests with wall clocks that jump. libfaketime moves them and leaves the monotonic clocks alone. Each test first
+//! proves that the node's clock has really moved.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ async fn a_wall_clock_moved_by_an_hour_either_way_changes_no_level_and_no_expiry
             }
         }
     }
-    // Time still passes.
+    // Buckets still refill.
     cluster.api(1).put_policy("fast", strict(json!({ "rate": "10/s", "burst": 2 }))).await.expect_status(201);
     cluster.api(1).check_items(&[item("fast", "k", 2)], "enforce").await.expect_status(200);
     tokio::time::sleep(Duration::from_millis(250)).await;
@@ -176,7 +176,7 @@ async fn a_wall_clock_moved_by_an_hour_either_way_ends_no_lease_and_forgets_no_c
             }
         }
     }
-    // Time still passes.
+    // Leases still expire.
     let short = json!({ "account": "a", "key": "short", "fingerprint": "f", "lease_ms": 100 });
     let first = post(&cluster, 1, "begin", short.clone()).await.expect_status(201).json();
     tokio::time::sleep(Duration::from_millis(200)).await;

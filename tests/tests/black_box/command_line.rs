@@ -1,4 +1,4 @@
-//! The commands for plans, quotas and slots, for gates, and for webhooks.
+//! Tests of the CLI commands for plans, quotas, slots, gates and webhooks.
 
 use std::{
     io::Write,
@@ -24,7 +24,7 @@ impl Shell {
         Shell { urls: cluster.apis().iter().map(|api| api.url.as_str()).collect::<Vec<_>>().join(",") }
     }
 
-    /// Spaces separate the arguments.
+    /// Spawns the CLI with the arguments in `line`, which are separated by spaces.
     fn start(&self, line: &str) -> Child {
         let mut command = Command::new(binary());
         command.args(line.split(' ')).env("ONCEWARD_URL", &self.urls);
@@ -34,13 +34,13 @@ impl Shell {
     /// Returns the exit status, and all that the command prints.
     fn run(&self, line: &str, input: &str) -> (i32, String) {
         let mut process = self.start(line);
-        // A command that fails may not read all of it.
+        // A command that fails may not read all of its input.
         let _ = process.stdin.take().unwrap().write_all(input.as_bytes());
         finish(process)
     }
 
-    /// Expects a status and some parts of the output, in which several spaces count as one. It returns the exact
-    /// output.
+    /// Runs a command with `input` on its stdin, and asserts its exit status and some parts of its output, in which
+    /// several spaces count as one. Returns the exact output.
     #[track_caller]
     fn fed(&self, input: &str, line: &str, status: i32, parts: &[&str]) -> String {
         let (actual, text) = self.run(line, input);
@@ -218,7 +218,7 @@ async fn an_import_says_what_it_stored_and_reads_what_the_list_prints() {
     let good: String = (1..=1_500).map(|n| format!("key-{n},pro\n")).collect();
     let parts = ["standard input, line 1501: no policy has the plan \"\\u{1b}[2J\"", "Nothing was stored"];
     shell.fed(&format!("{good}key-a,\x1b[2J\nkey-b,pro\n"), "limit import -", 3, &parts);
-    // Only a node knows the range of anchors.
+    // Only a node knows the valid range of anchors.
     let parts = ["line 1501: for daily, the anchor must be", "Nothing was stored"];
     shell.fed(&format!("{good}key-0,pro,1969-01-01\n"), "limit import -", 3, &parts);
     std::fs::write(&file, format!("{good}key-1,pro,31/01/2026\nkey-2,pro,04/03/2026\n")).unwrap();

@@ -1,4 +1,4 @@
-//! The pages where operators see what a cluster does.
+//! Tests of the web console for operators.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus
     works(script, &mut cluster).await;
 }
 
-/// Asks as a browser that keeps this token.
+/// Sends a request as a browser that has this token in its cookie.
 async fn ask(api: &Api, token: &str, method: &str, path: &str, site: &str) -> Answer {
     let cookie = format!("onceward-console={token}");
     let kind = ("content-type", "application/x-www-form-urlencoded");
@@ -202,7 +202,7 @@ async fn an_endpoint_leaves_the_failing_ones_when_it_is_deleted_or_moved_or_answ
         .await;
     };
 
-    // The oldest failures are more than the list holds.
+    // Create more old failures than the list can hold.
     api.create_app("closed").await;
     for _ in 0..101 {
         let endpoint = json!({ "url": receiver.url("/closed") });

@@ -1,4 +1,5 @@
-//! A node with a damaged file exits and names it. It never makes a majority forget acknowledged writes.
+//! Tests that a node with a damaged file exits and names the file, and never makes a majority forget acknowledged
+//! writes.
 
 use std::{fs, ops::Range, path::PathBuf};
 
@@ -14,7 +15,7 @@ use serde_json::json;
 
 use crate::{WAIT_MAX, old_copies::post, until};
 
-/// The first has its responses in table files.
+/// The formats to test. The first stores responses in table files, not in blob files.
 const FORMATS: [u16; 2] = [5, Format::NEWEST.0];
 
 async fn begin(api: &Api, key: u32) -> Answer {
@@ -75,12 +76,13 @@ fn table_of(node: &Node, family: &str) -> PathBuf {
     files(&node.data_dir, "sst").into_iter().rfind(has_rows).unwrap()
 }
 
-/// Flips a bit so far into the newest file that has responses, and returns its name.
+/// Flips a bit `percent` of the way into the newest file that has responses, and returns the file's name.
 pub fn damage_rows(node: &Node, percent: usize) -> String {
     flip_bit(values_of(node, "state"), percent)
 }
 
-/// Returns the newest file with the large values of a column family. A blob file has its number in the header.
+/// Returns the newest file with the large values of a column family. A blob file has the number of its column family in
+/// its header.
 fn values_of(node: &Node, family: &str) -> PathBuf {
     files(&node.data_dir, "blob")
         .into_iter()
@@ -96,7 +98,7 @@ fn flip_bit(table: PathBuf, percent: usize) -> String {
     table.display().to_string()
 }
 
-/// Makes the whole directory unreadable.
+/// Deletes RocksDB's manifests, which makes the whole directory unreadable.
 fn lose_manifests(node: &Node) {
     let files = fs::read_dir(&node.data_dir).unwrap().flatten();
     files
@@ -104,7 +106,7 @@ fn lose_manifests(node: &Node) {
         .for_each(|file| fs::remove_file(file.path()).unwrap());
 }
 
-/// Stops a cluster, damages it, and starts a node on what `recover` makes of it. Returns what that has said, too.
+/// Stops a cluster, damages it, runs `recover`, and starts a node on the result. Also returns the output of `recover`.
 async fn recovered(mut old: Cluster, options: &[&str], damage: impl FnOnce(&mut Cluster)) -> (Cluster, String) {
     let id = old.api(1).get("/v1/cluster").await.json()["cluster_id"].take();
     old.stop_all().await;
@@ -154,7 +156,7 @@ async fn a_follower_that_lacks_what_it_has_acknowledged_exits_and_its_leader_goe
     cluster.kill(follower);
     let dir = cluster.node(follower).data_dir.clone();
     Damage::LogCutShort.inflict(&dir);
-    // Without the mark, only the leader knows what is missing.
+    // Without the `SYNCED` marker, only the leader knows what is missing.
     drop(fs::remove_file(dir.join("SYNCED")));
     pay(&api, 60..62).await;
     for status in [4, 3] {

@@ -1,4 +1,4 @@
-//! However many connections clients and receivers hold, storage can open its files.
+//! Tests that storage can still open its files, however many connections clients and receivers hold.
 
 use std::{fs, time::Duration};
 
@@ -45,7 +45,7 @@ async fn idle_clients_and_receivers_that_hang_leave_storage_its_descriptors() {
         idle.push(socket.connect(api.url.trim_start_matches("http://").parse().unwrap()).await.unwrap());
     }
 
-    // The connection of `api` keeps its place, because its address has fewer than the other.
+    // The connection of `api` is not evicted, because its address has fewer connections than the other.
     let (descriptors, mut most) = (format!("/proc/{}/fd", cluster.node(1).pid()), 0);
     let payload = json!({ "text": "x".repeat(240_000) });
     for _ in 0..200 {

@@ -1,4 +1,4 @@
-//! `onceward dev` and the commands that find its nodes by themselves.
+//! Tests of `onceward dev`, and of the commands that discover its nodes automatically.
 
 use std::{
     fs,
@@ -15,10 +15,10 @@ use onceward_tests::{client::Api, loopback::rerun_in_namespace, node::binary, pr
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 
-/// Long enough for anything that ever happens.
+/// The timeout for anything that these tests wait for.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A user with a home directory, whose temporary files are there, too.
+/// A simulated user with a home directory, which also holds their temporary files.
 struct User {
     home: TempDir,
     token: Option<&'static str>,
@@ -28,7 +28,7 @@ struct User {
 struct Dev {
     process: Child,
     output: BufReader<ChildStdout>,
-    /// What it printed until it was ready.
+    /// The output that it printed until it was ready.
     welcome: String,
 }
 
@@ -46,7 +46,7 @@ impl User {
         command
     }
 
-    /// Runs a command that must end by itself. `onceward dev` doesn't if it misses a mistake.
+    /// Runs a command that must exit by itself. `onceward dev` keeps running if it fails to notice a mistake.
     fn run(&self, args: &[&str]) -> Output {
         let process = self.command(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let (pid, (sender, ended)) = (Pid::from_child(&process), mpsc::channel());
@@ -82,7 +82,7 @@ impl Dev {
         dev
     }
 
-    /// Reads its output up to a line that begins like this.
+    /// Reads the output up to the first line that starts with `beginning`.
     fn read_until(&mut self, beginning: &str) -> String {
         let mut text = String::new();
         loop {
@@ -94,13 +94,13 @@ impl Dev {
         }
     }
 
-    /// The processes of its nodes.
+    /// Returns the process ids of its nodes.
     fn nodes(&self) -> Vec<Pid> {
         let own = self.process.id().to_string();
         let children = fs::read_dir("/proc").unwrap().filter_map(|entry| {
             let pid: i32 = entry.unwrap().file_name().to_str()?.parse().ok()?;
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            // The name is in parentheses and may contain anything. State and parent stand behind it.
+            // The name is in parentheses and may contain anything. The state and the parent follow it.
             let parent = stat.rsplit_once(") ")?.1.split(' ').nth(1)?;
             (parent == own).then(|| Pid::from_raw(pid))?
         });
@@ -213,7 +213,7 @@ fn a_setting_reaches_the_nodes_or_the_command_says_why_not() {
 #[test]
 fn each_ignored_variable_is_named_with_its_remedy_and_without_its_value() {
     let user = User::new();
-    // The command ends after its warnings, because its data directory is a file.
+    // The command exits after its warnings, because its data directory is a file.
     let warnings = |variables: &[(&str, &str)]| {
         let mut command = user.command(&["dev", "--data", "/dev/null", "--set", "log.level=warn"]);
         let said = String::from_utf8(command.envs(variables.to_vec()).output().unwrap().stderr).unwrap();
@@ -263,7 +263,7 @@ fn a_named_directory_keeps_the_data_and_one_of_a_later_format_is_refused() {
     assert!(status == 3 && text.contains("is marked \"9.0.0, format 99\""), "{text}");
 }
 
-/// A node that listens on 127.0.0.1 doesn't answer at 127.0.0.2, which stands for the address of a container here.
+/// A node that listens on 127.0.0.1 is not reachable at 127.0.0.2, which stands for the address of a container here.
 #[tokio::test]
 async fn an_exposed_cluster_answers_at_any_address_but_only_with_its_token() {
     if rerun_in_namespace() {
@@ -339,7 +339,7 @@ fn every_command_shows_its_answer_for_people_and_for_programs() {
     wait_for("the attempt is shown", || ok(&["message", "attempts", "shop", "order-17"]).contains("fail"));
     assert!(ok(&["completion", "bash"]).contains("onceward"));
 
-    // It shows what changed since the last answer, and ends when nobody reads any more.
+    // `--watch` shows what changed since the last response, and exits when its output is closed.
     ok(&["policy", "set", "api", "1/d", "--burst", "2"]);
     let peek = ["limit", "peek", "api", "alice", "--watch=0.1"];
     let mut watching = user.command(&peek).stdout(Stdio::piped()).spawn().unwrap();

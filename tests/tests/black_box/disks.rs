@@ -1,5 +1,5 @@
-//! Disks that fill up. A node's data is on a small file system, and something else takes up the space there. Mounting
-//! needs root. Without it, these tests are skipped, or fail with `CI=true`.
+//! Tests with disks that fill up. A node's data is on a small file system, whose space a ballast file takes up.
+//! Mounting needs root. Without it, these tests are skipped, or fail with `CI=true`.
 
 use std::{
     fs::{self, File, Permissions},
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::fixed;
 
-/// The write-ahead log and the table files of a new node take about forty.
+/// The size of the small disk. The write-ahead log and the table files of a new node take about 40 MiB.
 const SIZE_MIB: u64 = 224;
 const WATERMARK_BYTES: u64 = 32 << 20;
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -147,7 +147,7 @@ async fn a_node_alone_with_a_nearly_full_disk_refuses_what_grows_takes_what_ends
     let mut cluster = builder().nodes(1).start().await;
     let Some(disk) = SmallDisk::under(&mut cluster, 1).await else { return };
     let api = cluster.api(1);
-    // For two seconds after a start, the shards take no policy.
+    // For two seconds after a start, the shards accept no policy change.
     while api.put_policy("tight", fixed(5)).await.status == 202 {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -185,7 +185,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
     let mut cluster = builder().nodes(1).start().await;
     let Some(disk) = SmallDisk::under(&mut cluster, 1).await else { return };
     let api = cluster.api(1);
-    // Together, the responses are more than the engine keeps preallocated for its log.
+    // Together, the responses exceed the space that the storage engine preallocates for its log.
     let response = Draw::new(1, "body").letters(200_000);
     let mut tokens = Vec::new();
     for n in 0..200 {
@@ -208,7 +208,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
     assert_eq!(status.code(), Some(4), "{status}");
     assert!(cluster.node(1).log().contains("No space left on device"));
 
-    // It still starts, shows its data, and deletes what it is told to.
+    // The node still starts, serves reads, and accepts deletions.
     disk.fill_up_to(0);
     cluster.node(1).start();
     wait_nearly_full(&api).await;
@@ -268,7 +268,7 @@ async fn among_others_with_room_a_node_with_a_nearly_full_disk_leads_nothing_and
     cluster.assert_equal_state().await;
 }
 
-/// The directory contains signing secrets and stored answers, so its permissions must be fixed, too, if it already
+/// The directory contains signing secrets and stored responses, so its permissions must be fixed even if it already
 /// exists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_is_its_owners_alone_also_one_of_before() {
@@ -303,7 +303,7 @@ async fn a_data_directory_is_its_owners_alone_also_one_of_before() {
     assert_eq!(open_to_others(), Vec::<PathBuf>::new());
 }
 
-/// Text that can't be compressed.
+/// Returns pseudo-random text that can't be compressed.
 fn noise(bytes: usize, mut seed: u64) -> String {
     const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let next = || {
@@ -334,7 +334,7 @@ async fn a_node_that_is_given_more_than_its_disk_takes_refuses_in_time_and_start
     println!("{} stored, {refused} refused, {} bytes free", stored.len(), disk.free_bytes());
     assert!(stored.len() > 100 && refused > 0);
 
-    // Each start takes some room before it can give any back.
+    // Each start uses some disk space before it can free any.
     for _ in 0..5 {
         cluster.node(1).kill();
         cluster.node(1).start();

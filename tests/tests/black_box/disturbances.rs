@@ -1,5 +1,5 @@
-//! Evidence that a busy machine has disturbed a cluster: a new term, a lapsed lease, or a degraded answer. For a
-//! timeout, a stall of the machine or its disk is evidence, too.
+//! Detects evidence that a busy machine has disturbed a cluster: a new term, an expired leader lease, or a degraded
+//! response. For a timeout, a stall of the machine or its disk is evidence, too.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,7 +13,7 @@ const LAPSED: &str = "onceward_checks_lease_lapsed_total";
 pub const DEGRADED: &str = "onceward_checks_degraded_total";
 /// Two or three stalls of this length use up the default timeout of a check.
 const STALL: Duration = Duration::from_millis(100);
-/// The answers of calls that have run out of time say one of these.
+/// The error messages of calls that have timed out.
 const TIMEOUTS: [&str; 2] = ["the deadline passed", "the node is overloaded"];
 const TICK: Duration = Duration::from_millis(10);
 
@@ -30,7 +30,7 @@ impl Disturbed {
     }
 }
 
-/// The terms and counters of some nodes before a step. These nodes must answer when the step is judged.
+/// The Raft terms and counters of some nodes before a step. These nodes must be reachable when the step is judged.
 pub struct Watch {
     apis: Vec<Api>,
     before: Reading,
@@ -38,7 +38,7 @@ pub struct Watch {
     stall: Stall,
 }
 
-/// A task that ends when the machine has held it up.
+/// A task that finishes when it detects a stall of the machine.
 struct Stall(JoinHandle<()>);
 
 impl Stall {
@@ -62,7 +62,7 @@ impl Drop for Stall {
 #[derive(Default)]
 struct Reading {
     nodes: Vec<u16>,
-    /// Each shard as the node with its newest term sees it.
+    /// The status of each shard, from the node that knows its newest term.
     shards: BTreeMap<u16, ShardStatus>,
     lapsed: f64,
     degraded: f64,
@@ -94,14 +94,14 @@ impl Watch {
         Watch { apis: apis.to_vec(), before: Reading::of(apis).await, counts_degraded: true, stall: Stall::watch() }
     }
 
-    /// For a step that kills, stops or freezes a node. Neither degraded answers nor one new term in the shards that
-    /// the node leads are evidence then.
+    /// Begins a watch for a step that kills, stops or freezes `node`. Degraded responses don't count as evidence, nor
+    /// does one new term in the shards that the node leads.
     pub async fn despite_loss_of(node: u16, apis: &[Api]) -> Watch {
         let others: Vec<Api> = (1..).zip(apis).filter(|(id, _)| *id != node).map(|(_, api)| api.clone()).collect();
         Watch::begin(&others).await.despite_degraded()
     }
 
-    /// For a step in which degraded answers are expected, or are the fault that it looks for.
+    /// Stops counting degraded responses as evidence, for a step that expects them or tests for them.
     pub fn despite_degraded(self) -> Watch {
         Watch { counts_degraded: false, ..self }
     }
@@ -118,7 +118,7 @@ impl Watch {
         }
     }
 
-    /// A stall explains only that a call has run out of time.
+    /// Returns a stall as evidence, but only if the failure is a timeout.
     fn stall_behind(&self, failure: &str, after: &Reading) -> Option<String> {
         let stalls = [(after.slow_syncs > self.before.slow_syncs, "disk"), (self.stall.0.is_finished(), "machine")];
         let is_timeout = TIMEOUTS.iter().any(|words| failure.contains(words));

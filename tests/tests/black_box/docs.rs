@@ -1,10 +1,11 @@
-//! Every command in README and in docs/ does what the page says, and every link leads somewhere.
+//! Tests that every command in the README and in docs/ does what the page says, and that every link resolves.
 //!
-//! What a code block is for stands behind its three backticks: `sh` asks the cluster of `onceward dev`, `sh checkout`
+//! A code block's info string says how it is tested. `sh` runs against the cluster of `onceward dev`, `sh checkout`
 //! needs the repository, and `tests/packages` runs the others. A block of settings has the name of its file. A block
 //! `output` shows what the `sh` block before it prints, with `…` for any text. Without one, the commands must print
-//! nothing. A block `diff` with the name of a file edits that file. No example may cause a warning. Only `onceward dev` and the page that it continues, if any, run before the examples of a page. So the page
-//! must start whatever else they need.
+//! nothing. A block `diff` with the name of a file edits that file. No example may cause a warning. Only `onceward dev`
+//! and the page that it continues, if any, run before the examples of a page. So the page must start whatever else they
+//! need.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,7 +25,7 @@ use crate::{
 pub const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Programs that pages of `docs/edge` run. `scripts/setup` installs them.
 const PROXIES: [&str; 5] = ["nginx", "caddy", "traefik", "haproxy", "envoy"];
-/// Pages whose paths begin with the first text continue the example of the second page.
+/// Pairs of a path prefix and a page. The pages under the prefix continue that page's example.
 const CONTINUATIONS: [(&str, &str); 3] = [
     ("docs/edge/", "docs/edge/proxies.md"),
     ("docs/runbook/shrink.md", "docs/runbook/grow.md"),
@@ -35,10 +36,10 @@ const FIRST_YEAR: &str = "docs/first-year.md";
 /// Longer timeouts for `envoy.yaml`. On a busy machine, Envoy would retry a check, which then counts twice.
 const ENVOY_TIMEOUTS: [(&str, &str); 3] =
     [("timeout: 1s\n", "timeout: 20s\n"), ("value: \"250\"", "value: \"3000\""), ("{timeout: 1s,", "{timeout: 3s,")];
-/// The apps of the benchmark get the packages of the tests.
+/// The variables that make the benchmark's apps use the packages installed for the tests.
 const APP_PACKAGES: [(&str, &str); 2] = [("ONCEWARD_BENCH_PYTHON", PYTHON), ("ONCEWARD_BENCH_JAVASCRIPT", JAVASCRIPT)];
 const NO_NAMESPACES: &str = "this needs root or user namespaces, and the program ip";
-/// Runs what stands in the blocks.
+/// The shell functions that run the commands of the code blocks.
 const RUNNER: &str = include_str!("../../commands.sh");
 
 /// The pages whose commands and links are checked, by their paths in the repository.
@@ -57,7 +58,7 @@ fn pages() -> BTreeMap<String, String> {
     names.into_iter().map(|name| (name.clone(), fs::read_to_string(format!("{ROOT}/{name}")).unwrap())).collect()
 }
 
-/// Splits a page into its text and its code blocks, each with what stands behind the backticks.
+/// Splits a page into its text and its code blocks, each with its info string.
 pub fn split(page: &str) -> (String, Vec<(&str, String)>) {
     let (mut text, mut blocks, mut inside) = (String::new(), Vec::new(), false);
     for line in page.lines() {
@@ -77,8 +78,8 @@ pub fn split(page: &str) -> (String, Vec<(&str, String)>) {
     (text, blocks)
 }
 
-/// Writes a shell command that runs the commands of a block, and compares each status with what the comment above or
-/// behind it says. `change` may shorten a command.
+/// Returns a shell script that runs the commands of a block, and compares each status with what the comment above or
+/// after it says. `change` may shorten a command.
 fn script(block: &str, mut change: impl FnMut(&str) -> String) -> String {
     let (mut script, mut comment, mut command) = (String::new(), String::new(), String::new());
     let mut lines = block.lines();
@@ -90,7 +91,7 @@ fn script(block: &str, mut change: impl FnMut(&str) -> String) -> String {
         let (code, behind) = line.split_once("  #").unwrap_or((line, ""));
         comment.push_str(behind);
         command.extend([code.trim(), "\n"]);
-        // The command goes on after a backslash, and within quotes.
+        // A command continues after a backslash, and within quotes.
         if code.ends_with('\\') || command.matches('\'').count() % 2 == 1 {
             continue;
         }
@@ -120,7 +121,7 @@ fn comparison(shown: &str) -> String {
     format!("printed '{}'\n", pattern.collect::<String>())
 }
 
-/// A pattern for the status: that of the answer for curl, or else that of the command.
+/// Returns a pattern for the expected status: the HTTP status for curl, and otherwise the exit status.
 fn expected(command: &str, comment: &str) -> String {
     if command.starts_with("curl") {
         let mut numbers = comment.split(|letter: char| !letter.is_ascii_digit());
@@ -277,7 +278,7 @@ fn commands_of_the_repository() -> Vec<String> {
         for (_, block) in blocks.iter().filter(|(info, _)| *info == "sh checkout") {
             commands.push_str(&script(block, |command| shortener.shorten(command)));
         }
-        // Beside each figure stands the command that measures it.
+        // Each measured figure is documented with the command that measures it.
         let quoted = text.split('`').skip(1).step_by(2).filter(|code| code.starts_with("scripts/bench "));
         measured.extend(quoted.map(|command| format!("{}\n", command.replace(" N", " 100"))));
     }
@@ -337,7 +338,7 @@ fn run_script_in_checkout(script: &str) {
     run(shell, &format!("use_checkout\n{script}\n"), dir.path()).unwrap_or_else(|shown| panic!("{shown}"));
 }
 
-/// The id that a heading gets, on GitHub as well as in the book.
+/// Returns the anchor id that a heading gets, on GitHub as well as in the book.
 fn id(heading: &str) -> String {
     let kept = heading.trim().chars().filter(|letter| letter.is_alphanumeric() || " -_".contains(*letter));
     kept.collect::<String>().to_lowercase().replace(' ', "-")
@@ -366,7 +367,7 @@ fn every_link_leads_somewhere() {
     let mut wrong = Vec::new();
     for (page, text) in &texts {
         let mut seen = BTreeSet::new();
-        // A link leads to the first of them.
+        // A link to a duplicate id leads only to the first heading that has it.
         let twice = ids(text).into_iter().filter(|id| !seen.insert(id.clone()));
         wrong.extend(twice.map(|id| format!("{}: two headings have the id {id}", page.display())));
         let links = text.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());

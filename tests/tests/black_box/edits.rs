@@ -1,4 +1,5 @@
-//! An edit changes only what the person has changed, whether it comes from a command, a form or an SDK.
+//! Tests that an edit changes only the fields that the user has changed, whether it comes from a command, a form or an
+//! SDK.
 
 use std::{collections::BTreeSet, io::Write, process::Stdio};
 

@@ -1,4 +1,5 @@
-//! Who passes while a shard gives no answer: ordinary callers if its leader is gone, and nobody if it is only busy.
+//! Tests of which checks pass while a shard doesn't respond: callers within their limits if its leader is gone, and
+//! none if it is only overloaded.
 
 use std::{cell::Cell, time::Duration};
 
@@ -25,7 +26,7 @@ async fn check(api: &Api, checks: Value) -> Answer {
     api.send("POST", "/v1/limits/check", &headers, json!({ "checks": checks }).to_string().into()).await.unwrap()
 }
 
-/// Puts a gate with a route for each policy before the upstream.
+/// Puts a gate with a route for each policy in front of the upstream.
 async fn put_gate(api: &Api, upstream: &Receiver, policies: &[&str]) {
     let route = |policy| {
         let limits = json!([{ "policy": policy, "key": "{account}" }]);
@@ -132,7 +133,7 @@ async fn a_flood_that_makes_checks_miss_their_timeout_opens_no_limit() {
     let policy = json!({ "rate": "1/d", "burst": 1, "escrow": "off", "timeout_ms": 10, "on_unavailable": "allow" });
     apis[0].put_policy("once", policy).await.expect_status(201);
     put_gate(&apis[0], &upstream, &["once"]).await;
-    // Every flood is judged. On a fast machine, some make no check miss its timeout.
+    // Every flood is checked. On a fast machine, some floods make no check miss its timeout.
     let mut missed = 0;
     for flood in 0..FLOODS {
         missed += until_undisturbed("at most one request of each key passes", async |number| {

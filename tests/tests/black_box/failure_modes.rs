@@ -1,4 +1,4 @@
-//! What a cluster answers when it cannot decide: without a majority, after a deadline, and under too much load.
+//! Tests of how a cluster responds when it cannot decide: without a majority, after a deadline, and under overload.
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +58,8 @@ async fn without_a_majority_each_policy_fails_the_way_it_says_and_tells() {
     }
 }
 
-/// Waits until node 1 knows that it has no majority. Then it is not ready, and answers without waiting for others.
+/// Waits until node 1 knows that it has no majority. Then it is not ready, and responds without waiting for other
+/// nodes.
 async fn wait_without_majority(cluster: &Cluster) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while cluster.api(1).is_ready().await || cluster.api(1).check("allow", "k").await.result().degraded.is_none() {
@@ -104,7 +105,7 @@ async fn overload_is_refused_with_retry_after_and_counts_nothing() {
     const REQUESTS: u64 = 3000;
     // Each request may have its own connection, and one address gets half of all.
     let builder = Cluster::builder().set("http.max_connections", 8000);
-    // Even a test that is short of processor time sends more at once.
+    // The limit is so low that the test exceeds it even when it is short of CPU time.
     let cluster = builder.set("http.max_in_flight", 8).start().await;
     cluster.api(1).put_policy("p", fixed(REQUESTS)).await.expect_status(201);
     attempt("a rush", &cluster.apis(), async |number| {

@@ -1,4 +1,4 @@
-//! Nodes join and are drained while the cluster serves, with the commands that an operator uses.
+//! Tests of joining and draining nodes while the cluster serves, with the commands that an operator uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,8 @@ pub fn add(cluster: &mut Cluster, asked: u16) -> u16 {
     node
 }
 
-/// A drain is refused while a node doesn't answer in time, which happens on a busy machine.
+/// Drains nodes, retrying if the drain is refused because a node didn't respond in time, which happens on a busy
+/// machine.
 pub async fn drain(cluster: &Cluster, asked: u16, nodes: &[&str]) {
     until("the drain is accepted", WAIT_MAX, async || {
         let (status, shown) = command(cluster, asked, &[&["drain", "--no-wait"], nodes].concat());
@@ -108,7 +109,7 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
     let load = Load::start(std::slice::from_ref(&first), "p", &keys, 2);
 
     add(&mut cluster, 1);
-    // This node is awaited before it runs.
+    // This node is ordered to join before it runs.
     let third = cluster.add_node();
     let address = peer_address(&mut cluster, third);
     run(&cluster, 1, &["join", "3", &address, "--no-wait"]);
@@ -143,7 +144,7 @@ async fn one_node_grows_to_three_and_nine_and_shrinks_to_three_others_under_load
     first.check("p", &keys[0]).await.expect_status(503);
     (1..=6).for_each(|node| cluster.kill(node));
 
-    // No node of the founding is left, and the settings of the others name nobody.
+    // None of the original nodes is left, and the settings of the others list no nodes.
     cluster.kill_together(&[7, 8, 9]);
     (7..=9).for_each(|node| cluster.start(node));
     settled(&cluster, &[7, 8, 9]).await;
@@ -291,7 +292,7 @@ async fn keys_change_node_by_node_and_a_member_that_starts_without_them_ends() {
     };
     let mut cluster = Cluster::builder().data_shards(1).start().await;
     restart_with(&mut cluster, 1, "webhooks.keys", keys(&[1]));
-    // This node dies before it is its turn.
+    // This node dies before its turn in the key rotation.
     restart_with(&mut cluster, 2, "webhooks.keys", keys(&[]));
     cluster.wait_all_ready().await;
     until_status_says(&cluster, 2, "Settings: webhooks.keys of node 2 lacks the key 1").await;
@@ -398,7 +399,7 @@ async fn moves_go_on_after_kills_and_a_number_joins_again_with_replicas_of_new_n
     settled(&cluster, &[1, 2, 3, 4]).await;
     assert!(names(&cluster).await.is_disjoint(&before));
 
-    // The founder loses its disk, and `init` runs again as it does at each start of a pod.
+    // The bootstrap node loses its disk, and `init` runs again as it does at each start of a pod.
     cluster.kill(1);
     cluster.node(1).wipe();
     cluster.node(1).init();
@@ -443,7 +444,7 @@ async fn a_leader_that_is_drained_costs_no_token() {
 
 async fn no_token_is_taken(cluster: &Cluster, nodes: &[u16]) -> Result<(), String> {
     settled(cluster, nodes).await;
-    // A debit is taken when the former leader's lease has ended, and its bucket is used after that.
+    // A debit is charged only after the previous leader's lease has ended, and when its bucket is next used.
     tokio::time::sleep(std::time::Duration::from_secs(2)).await;
     for node in nodes {
         same(cluster.api(*node).metric("onceward_tokens_taken_for_former_leaders_total").await, 0.0)?;
@@ -476,7 +477,7 @@ async fn wrong_orders_are_refused_with_the_reason() {
     refused(&api, "POST", "nodes/2/drain", json!({}), 404, "there is no node 2").await;
     refused(&api, "PUT", "replicas", json!({ "replicas": 5 }), 409, "let more nodes join first").await;
 
-    // A node with another secret stays awaited, and the status says why.
+    // A node with a different secret never joins, and the status says why.
     let stranger = cluster.add_node();
     cluster.set(stranger, "peers.secret", "another secret that is long enough");
     cluster.start(stranger);

@@ -1,5 +1,5 @@
-//! A damaged node is noticed and leads no shard. With `cluster.self_healing`, a node that is damaged or has lost its disk
-//! comes back without a person, unless that could cost the last good copy.
+//! Tests that a damaged node is detected and leads no shard. With `cluster.self_healing`, a node that is damaged or has
+//! lost its disk recovers without an operator, unless that could destroy the last good copy.
 
 use std::{collections::BTreeSet, ffi::OsString, fs, process::Command, time::Duration};
 
@@ -15,7 +15,8 @@ use crate::{
     until,
 };
 
-/// With these filters, the scripts of the released charts find the members and the nodes that are up in `status`.
+/// The shell filters with which the scripts of released charts extract the members, and count the nodes that are up,
+/// from `status`.
 const MEMBERS: &str = r"sed -n 's/^\([0-9][0-9]*\)  .*/\1/p'";
 const COUNT_UP: &str = "grep -Ec '^[123]  +[^ ]+  +up  '";
 
@@ -37,13 +38,13 @@ async fn stopped(builder: Builder) -> Cluster {
     cluster
 }
 
-/// The same, but no node will verify its files by itself for a week.
+/// Like `stopped`, but the nodes have just verified their files, so they won't do so again for a week.
 async fn stopped_after_verifying(builder: Builder) -> Cluster {
     let mut cluster = stopped(builder).await;
     cluster.start_all();
     for node in cluster.ids() {
         let position = cluster.node(node).data_dir.join("VERIFIED");
-        // The position is MessagePack's nil, before a checksum.
+        // A finished round stores MessagePack's nil as its position, followed by a checksum.
         let has_ended = async || fs::read(&position).is_ok_and(|bytes| bytes.iter().rev().nth(4) == Some(&0xc0));
         until("the weekly round has ended", WAIT_MAX, has_ended).await;
     }
@@ -52,13 +53,13 @@ async fn stopped_after_verifying(builder: Builder) -> Cluster {
     cluster
 }
 
-/// Damages a response on a stopped node, which will look for that at once. Returns the file.
+/// Damages a response on a stopped node, and makes the node verify its files as soon as it starts. Returns the file.
 fn rot(cluster: &mut Cluster, node: u16) -> String {
     cluster.set(node, "storage.verify_every_s", 1);
     damage_rows(cluster.node(node), 50)
 }
 
-/// Waits until the status that a node prints has this text, and returns the exit status with all of it.
+/// Waits until a node's `status` output contains `text`, and returns the exit status and the whole output.
 async fn told(cluster: &Cluster, node: u16, text: &str) -> (i32, String) {
     let mut status = (0, String::new());
     until(text, WAIT_MAX, async || {
@@ -84,7 +85,7 @@ fn has_moved_files(cluster: &mut Cluster, node: u16) -> bool {
     names(cluster, node).iter().any(|name| name.to_string_lossy().starts_with("damaged"))
 }
 
-/// Starts the node whenever it has exited, as a supervisor does, until it is whole. Another node is then killed, so that
+/// Restarts the node whenever it exits, as a supervisor does, until it has healed. Then kills another node, so that
 /// every majority needs this one.
 async fn assert_heals(cluster: &mut Cluster, node: u16) {
     let (other, healed) = (node % 3 + 1, format!("Node {node} had to heal itself"));
@@ -280,7 +281,7 @@ async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
     assert_eq!(cluster.node(2).pid(), process, "it needs no supervisor");
     let (_, audited) = command(&cluster, 2, &["audit"]);
     assert!(audited.matches("HEAL").count() == 1 && audited.contains("damage in"), "{audited}");
-    // The first one doesn't open, and the second one exits at each start.
+    // Node 1's storage doesn't open, and node 3 exits at each start.
     for (node, damage) in [(1, Damage::LogPageZeroed), (3, Damage::TableBitsFlipped)] {
         pay(&cluster.api(2), 100 * u32::from(node)..100 * u32::from(node) + 10).await;
         cluster.assert_equal_state().await;
@@ -294,7 +295,7 @@ async fn a_node_heals_itself_whether_it_can_run_with_its_damage_or_not() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
     let mut cluster = stopped_after_verifying(healing()).await;
-    // Node 2 finds its damage only because it is asked to look.
+    // Node 2 finds its damage only because it is asked to verify its files.
     let files = [rot(&mut cluster, 1), damage_rows(cluster.node(2), 50)];
     cluster.start_all();
     for node in [1, 2] {
@@ -305,7 +306,7 @@ async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
     pay(&cluster.api(3), 40..50).await;
     assert!(files.iter().all(|file| fs::exists(file).unwrap()));
 
-    // Nor does one that can't run any more.
+    // A node that can no longer run doesn't move its files either.
     cluster.node(1).stop().await;
     Damage::LogsDeleted.inflict(&cluster.node(1).data_dir);
     let before = names(&mut cluster, 1);
@@ -319,7 +320,7 @@ async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
 async fn a_damaged_node_waits_for_the_upgrade_and_for_room() {
     let mut cluster = stopped(healing().set("node.max_format", 6)).await;
     rot(&mut cluster, 2);
-    // Twice this is more than the disk has, and once is less.
+    // The free disk space is above this watermark, but below twice it.
     let disk = rustix::fs::statvfs(cluster.dir()).unwrap();
     cluster.set(2, "storage.min_free_bytes", (disk.f_bavail * disk.f_frsize / 4 * 3) as i64);
     cluster.ids().for_each(|node| cluster.set(node, "node.max_format", 7));

@@ -1,4 +1,5 @@
-//! Bodies that are made to use up memory. Whatever they contain, a node needs little more than their size.
+//! Tests with request bodies crafted to use up memory. Whatever they contain, a node needs little more memory than
+//! their size.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 /// How much the node's memory may grow over all bodies. The largest ones have 4 MiB, and two are read at a time.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
-/// No answer quotes all of what it refuses.
+/// The largest allowed error response. It must not quote the whole rejected input.
 const ANSWER_BYTES_MAX: usize = 32 << 10;
 
 /// The beginning, a repeated part, and the end of a JSON value.
@@ -49,7 +50,7 @@ fn fields(
     }
 }
 
-/// The largest body that this operation accepts, according to its own error.
+/// Returns the largest body size that an operation accepts, as stated in its 413 response.
 async fn body_bytes_max(api: &Api, method: &str, path: &str) -> usize {
     // The node ends the connection without reading everything.
     let headers = [("content-type", "application/json"), ("connection", "close")];

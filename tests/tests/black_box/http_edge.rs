@@ -1,4 +1,4 @@
-//! The edge of the HTTP API: how connections end, which requests are malformed, who may make requests, and that a node
+//! Tests of the HTTP layer: how connections end, which requests are malformed, who may make requests, and that a node
 //! always reports its health, whatever its clients do.
 
 use std::{
@@ -23,12 +23,12 @@ use toml::{Table, Value};
 
 use crate::fixed;
 
-/// Long enough for anything that ever happens.
+/// The timeout for anything that these tests wait for.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 const CHECK: &str = r#"{"checks": [{"policy": "p", "key": "k"}]}"#;
 
-/// More than fits in the buffers of both sockets.
+/// A body size that exceeds the buffers of both sockets.
 const LARGE: usize = 16 << 20;
 
 /// Connects from 127.0.0.`host`.
@@ -38,7 +38,7 @@ async fn connect(api: &Api, host: u8) -> TcpStream {
     socket.connect(api.url.strip_prefix("http://").unwrap().parse().unwrap()).await.unwrap()
 }
 
-/// Sends everything before it reads. Returns the status and the text of the answer.
+/// Sends the whole request before it reads. Returns the status and the text of the response.
 async fn exchange(api: &Api, request: &str) -> (u16, String) {
     let mut stream = connect(api, 1).await;
     timeout(WAIT_MAX, stream.write_all(request.as_bytes())).await.expect("the node reads on").expect("all is taken");
@@ -93,7 +93,8 @@ async fn what_is_wrong_with_a_request_is_named_and_reaches_a_client_that_sends_a
     assert_eq!(api.remaining("p", "k").await, 8, "what was refused counted nothing");
 }
 
-/// Clients ask the node that an answer names. Would a read through another node not name it, they would stay there.
+/// Clients switch to the node that a response names as leader. If a read through another node didn't name it, they
+/// would stay on that node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_and_reads_through_any_node_name_the_one_that_leads() {
     let cluster = Cluster::builder().start().await;
@@ -136,7 +137,7 @@ async fn guesses_from_an_address_never_keep_a_right_token_out() {
     assert!(slowed > 150, "only {slowed} of 300 wrong tokens were slowed");
     check("the-token-of-orders").await.expect_status(200);
 
-    // Only a trusted proxy may say that somebody else has sent the wrong tokens. A few clients may share a counter.
+    // Only a trusted proxy may attribute wrong tokens to another address. A few clients may share a counter.
     for (host, name, expected) in [(1, "x-forwarded-for", 429), (3, "x-forwarded-for", 401), (3, "forwarded", 401)] {
         let proxy = as_client(&cluster.api(1), "the-token-of-nobody", host);
         let mut statuses = Vec::new();
@@ -164,7 +165,7 @@ async fn state_hashes_are_for_operators_who_share_them_when_they_ask_at_once() {
         (0..50).for_each(|_| drop(asking.spawn(hashes("the-token-of-admin"))));
         let answers = asking.join_all().await;
         let statuses = answers.into_iter().map(|answer| answer.expect_status(200).parse::<ClusterStatus>());
-        // If the hash takes longer, it is missing. It is there when it is asked for again.
+        // A hash that takes too long is left out, and is returned by a later request.
         if statuses.into_iter().all(|status| status.shards.iter().all(|shard| shard.state_hash.is_some())) {
             return;
         }
@@ -175,7 +176,7 @@ async fn state_hashes_are_for_operators_who_share_them_when_they_ask_at_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_address_with_more_idle_connections_than_there_may_be_silences_neither_others_nor_health() {
     let mut cluster = Cluster::builder().nodes(1).start().await;
-    // This leaves room for half as many connections, and for a quarter of them from one address.
+    // This allows half as many connections as open files, and a quarter of those from one address.
     cluster.node(1).stop().await;
     cluster.node(1).run_by(["sh", "-c", "ulimit -n 800; exec \"$@\"", "sh"].map(str::to_owned).to_vec());
     cluster.node(1).start();

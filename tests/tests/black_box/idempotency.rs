@@ -1,4 +1,5 @@
-//! Idempotency keys: one attempt owns a key, and its outcome is kept byte for byte, whatever dies in between.
+//! Tests of idempotency keys: one attempt owns a key, and its response is kept byte for byte, whichever processes die
+//! in between.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -73,7 +74,7 @@ fn expect_replay(answer: &Answer, body: &str) {
     assert_eq!((&answer.json()["state"], &answer.json()["response"]), (&json!("completed"), &stored), "{answer:?}");
 }
 
-/// Repeats a request until its answer is the wanted one.
+/// Retries a request until its response satisfies `wanted`.
 async fn until<F: Future<Output = Answer>>(
     what: &str,
     ask: impl Fn() -> F,
@@ -262,7 +263,7 @@ async fn hundreds_of_large_replays_at_once_leave_the_links_to_everybody_else() {
         }
         while let Some(replay) = replays.try_join_next() {
             let replay = replay.unwrap();
-            // A node without room for more such answers says so.
+            // A node without capacity for more large responses returns 503.
             if replay.status == 503 {
                 assert!(replay.header("retry-after").is_some(), "{:?}", replay.headers);
             } else {
@@ -359,7 +360,7 @@ async fn whoever_waits_gets_the_outcome_or_takes_over_when_the_holder_died() {
         post(&cluster.api(2), "abandon", &owned("free", held)).await.expect_status(200);
         assert!(token(&waiting.await.unwrap()) > held);
 
-        // A call that waits too long is told so.
+        // A call whose wait times out gets `in_progress`.
         let impatient = begin_with("free", json!({ "wait_ms": 300 }));
         expect_code(&post(&cluster.api(1), "begin", &impatient).await, 409, "in_progress");
     }
@@ -510,7 +511,7 @@ async fn without_a_majority_every_call_is_refused_and_none_was_applied() {
     refused("GET", &path, Vec::new()).await;
     refused("GET", &format!("/v1/idempotency/{ACCOUNT_PATH}"), Vec::new()).await;
     refused("DELETE", &path, Vec::new()).await;
-    // What was true when it began to wait may have changed.
+    // The waiter gets 503, because the state that it saw before the wait may have changed.
     expect_code(&waiter.await.unwrap(), 503, "unavailable");
     cluster.node(2).start();
     cluster.node(3).start();
@@ -547,7 +548,7 @@ async fn a_person_settles_an_indeterminate_key_once_and_all_get_that_answer() {
         expect_replay(&post(api, "begin", &retry).await, "done by hand");
         let other = begin_with("k", json!({ "fingerprint": "g" }));
         expect_code(&post(api, "begin", &other).await, 422, "fingerprint_mismatch");
-        // The late owner gets the same answer as if it had completed the key itself.
+        // The late owner gets the same response as if it had completed the key itself.
         post(api, "complete", &complete("k", owner, "done by hand")).await.expect_status(200);
         expect_code(&post(api, "complete", &complete("k", owner, "late")).await, 409, "already_completed");
     }
@@ -605,7 +606,7 @@ async fn accounts_cannot_see_probe_or_disturb_each_other() {
     };
     // The same key of another account is another key.
     token(&call("b", "POST", "/v1/idempotency/begin", begin("b", "k")).await);
-    // The answer is the same whether the key exists or not.
+    // The response is the same whether the key exists or not.
     let forbidden = async |key: &str| {
         let mut answers = BTreeSet::new();
         let owned = json!({ "account": "a", "key": key, "token": first });
@@ -640,14 +641,14 @@ async fn accounts_cannot_see_probe_or_disturb_each_other() {
     call("admin", "DELETE", "/v1/idempotency/a/k", None).await.expect_status(204);
 }
 
-/// What the clients of the test below know about one key.
+/// The observations that the clients of the kill test have made of one key.
 #[derive(Default)]
 struct Seen {
-    /// By token: from when and until when the attempt certainly had its lease, unless it ended the lease itself.
+    /// For each token, the interval in which the attempt certainly had its lease, unless it ended the lease itself.
     leases: Vec<Held>,
     /// The acknowledged bodies by token.
     completed: BTreeMap<u64, String>,
-    /// Completions whose outcome is unknown.
+    /// The tokens of the completions whose outcome is unknown.
     unknown: BTreeSet<u64>,
 }
 
@@ -656,7 +657,7 @@ struct Held {
     token: u64,
     asked: Instant,
     answered: Instant,
-    /// The lease begins with the log entry, which is later than this.
+    /// The earliest possible end of the lease. It really ends later, because it begins with the log entry.
     until: Instant,
 }
 
@@ -726,8 +727,8 @@ async fn kill_9_of_all_nodes_ten_times_under_load_loses_no_completion_and_no_key
     cluster.assert_equal_state().await;
 }
 
-/// A key without an acknowledged completion may have one whose outcome was unknown. Returns whether it does. It can
-/// have no other, because a refused completion was not applied.
+/// Returns whether a key without an acknowledged completion was completed by a call whose outcome was unknown. It can
+/// have no other completion, because a refused one is never applied.
 async fn has_unknown_outcome(api: &Api, key: &str, seen: &Seen) -> bool {
     let body = begin(key);
     let answer = until("begin", || post(api, "begin", &body), |answer| answer.status != 503).await;

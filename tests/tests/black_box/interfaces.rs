@@ -1,5 +1,5 @@
-//! What a release offered to programs is still there: nothing has vanished, narrowed or become required.
-//! `tests/releases/interfaces` has the records of the releases, and the program that compares with them.
+//! Backward compatibility tests: nothing that a release offered to programs has been removed, narrowed or made
+//! required. `tests/releases/interfaces` has the records of the releases, and the program that compares against them.
 
 use std::process::Command;
 
@@ -59,14 +59,14 @@ fn program() -> std::path::PathBuf {
     binary().canonicalize().unwrap()
 }
 
-/// Any Python from 3.11 on will do, because only its standard library is used.
+/// Returns a Python command. Any version from 3.11 on works, because only the standard library is used.
 fn python() -> Command {
     let mut command = Command::new(std::env::var_os(PYTHON).unwrap_or_else(|| "python3".into()));
     command.arg("-B").current_dir(DIRECTORY);
     command
 }
 
-/// Returns all that the command printed.
+/// Runs a command that must succeed, and returns all that it printed.
 fn succeeds(command: &mut Command) -> String {
     let output = command.output().expect("Python is installed");
     let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);

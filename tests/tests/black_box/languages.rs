@@ -1,5 +1,5 @@
-//! Programs that have none of our clients: apps behind a gate, generated clients, and plain HTTP. The cases are in
-//! `tests/languages`.
+//! Tests of programs that use none of our clients: apps behind a gate, generated clients, and plain HTTP. The cases are
+//! in `tests/languages`.
 
 use std::process::Stdio;
 

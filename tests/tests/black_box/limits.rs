@@ -1,4 +1,4 @@
-//! Single buckets: what is admitted, answered and given back.
+//! Tests of single buckets: admission, responses and refunds.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -59,7 +59,7 @@ async fn the_answer_and_its_headers_tell_the_bucket() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn t_is_the_time_until_more_is_available() {
     let mut cluster = Cluster::builder().data_shards(1).start().await;
-    // A new cluster rises to its format just after it is founded.
+    // A new cluster upgrades to its format just after it is bootstrapped.
     let leader = cluster.leader_of_shard(1).await;
     let has_risen =
         async || cluster.api(leader).get("/v1/cluster").await.json()["shards"][1]["format"].as_u64() >= Some(3);
@@ -106,7 +106,7 @@ async fn waiting_out_retry_after_always_admits() {
     }
 }
 
-/// Checks with this cost until one check is denied.
+/// Sends checks with this cost until one is denied, and returns that response.
 async fn deny(cluster: &Cluster, policy: &str, key: &str, cost: u64) -> Answer {
     for _ in 0..100 {
         let answer = cluster.api(3).check_items(&[item(policy, key, cost)], "enforce").await;
@@ -245,7 +245,7 @@ async fn a_refunded_request_id_is_charged_again() {
     assert_eq!(statuses, [200, 429, 429, 429, 429]);
 }
 
-/// A refund must not overtake the commits of the other shards.
+/// A refund must not overtake the commits on the other shards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_combined_check_is_refunded_on_every_shard_as_soon_as_it_is_answered() {
     let cluster = Cluster::builder().start().await;
@@ -332,7 +332,7 @@ async fn exempt_keys_are_never_counted_and_overrides_hold_for_their_subject_alon
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn spraying_thousands_of_keys_forgets_no_limit() {
-    /// More than a shard keeps in memory. One shard is enough for all keys.
+    /// More keys than a shard keeps in memory. One shard is enough for all of them.
     const SPRAYED: usize = 20_000;
     let cluster = Cluster::builder().data_shards(1).start().await;
     cluster.api(1).put_policy("p", fixed(1)).await.expect_status(201);

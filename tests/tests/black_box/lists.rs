@@ -1,4 +1,4 @@
-//! A list of the command line, the console or the portal has everything, or pages, or says that it is cut.
+//! Tests that every list in the CLI, the console or the portal is complete, is paginated, or says that it is truncated.
 
 use futures::future::join_all;
 use onceward_tests::{client::Api, cluster::Cluster, receiver::Receiver, wall_clocks::WallClocks};

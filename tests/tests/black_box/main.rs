@@ -1,5 +1,4 @@
-//! What Onceward promises, shown from outside with real processes. Each test starts its own cluster, and its name says
-//! what it shows.
+//! Black-box tests of Onceward's guarantees, with real processes. Each test starts its own cluster.
 
 #![allow(clippy::unwrap_used)]
 
@@ -81,13 +80,13 @@ use std::time::{Duration, Instant};
 use onceward_tests::{client::Item, cluster::Cluster, node::Node};
 use serde_json::{Value, json};
 
-/// A limit that does not refill while a test runs, that refuses if its shard is unavailable, and that loses nothing
-/// when a leader dies.
+/// Returns a policy that does not refill while a test runs, that refuses if its shard is unavailable, and that loses no
+/// tokens when a leader dies.
 fn fixed(burst: u64) -> Value {
     json!({ "rate": "1/h", "burst": burst, "on_unavailable": "deny", "timeout_ms": 2000, "escrow": "off" })
 }
 
-/// For buckets that must not run out. Their checks are answered from memory, and hardly any is logged.
+/// Returns a policy whose buckets never run out. Its checks are answered from memory, and hardly any is logged.
 fn plenty() -> Value {
     json!({ "rate": "1000000/s", "burst": 1_000_000_000, "on_unavailable": "deny", "timeout_ms": 2000 })
 }
@@ -105,7 +104,7 @@ async fn until(what: &str, at_most: Duration, mut holds: impl AsyncFnMut() -> bo
     }
 }
 
-/// How long something may take that needs a few seconds on an idle machine.
+/// The timeout for something that takes a few seconds on an idle machine.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Runs a command of the program against a node, and returns its exit status with all that it printed.

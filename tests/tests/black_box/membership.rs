@@ -1,4 +1,5 @@
-//! Who may take part in a cluster: lost disks, strangers, wrong secrets, noise.
+//! Tests of which nodes may take part in a cluster, with lost disks, foreign nodes, wrong secrets and garbage on the
+//! peer port.
 
 use std::time::Duration;
 

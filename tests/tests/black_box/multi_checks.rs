@@ -1,4 +1,4 @@
-//! Checks of several buckets, on one shard and on several: all or nothing, whichever node dies.
+//! Tests that a check of several buckets, on one shard or on several, is atomic, whichever node dies.
 
 use std::{
     sync::{
@@ -120,7 +120,7 @@ async fn clients_without_a_limit_of_their_own_left_never_deny_the_owner_of_an_ac
     assert!(denied.iter().all(|denied| *denied > 0), "{denied:?} attempts are no attack");
 }
 
-/// In each round the address has one token for ten clients. All of them see it, and nine must give back what they hold.
+/// In each round, the address has one token for ten clients. All of them see it, so nine must release their holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_only_meets_holds_that_are_given_back_is_admitted() {
     let cluster = Cluster::builder().start().await;
@@ -202,7 +202,7 @@ async fn a_coordinator_killed_in_multi_checks_costs_admits_and_never_adds_one() 
     }
 }
 
-/// How many checks were admitted, and how many have an unknown outcome, until the node is gone.
+/// Sends checks until the node is gone. Returns how many were admitted, and how many have an unknown outcome.
 async fn check_both_until_gone(api: Api, wide: String, narrow: String) -> (u64, u64) {
     let check = json!({ "checks": [
         { "policy": "wide", "key": wide }, { "policy": "narrow", "key": narrow },

@@ -1,5 +1,5 @@
-//! A hostile account next to a normal one. Whatever the hostile one does, the normal one gets correct answers, and is
-//! never refused anything that both use.
+//! Noisy-neighbour test. Whatever a hostile account does, a normal account gets correct responses, and is never refused
+//! a shared resource.
 
 use std::time::Duration;
 

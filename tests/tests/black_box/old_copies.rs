@@ -1,4 +1,4 @@
-//! A node whose disk was put back to an earlier state must not make a majority forget acknowledged writes.
+//! Tests that a node whose disk was rolled back to an earlier state can't make a majority forget acknowledged writes.
 
 use std::{fs, path::PathBuf, process::Command};
 
@@ -62,14 +62,14 @@ async fn an_old_copy_is_refused_and_completed_keys_stay_completed() {
     cluster.start(3);
     assert_eq!(cluster.node(3).wait_exit(WAIT_MAX).await.code(), Some(4));
     assert!(cluster.node(3).log().contains("is an old copy") && cluster.node(3).log().contains("onceward replace 3"));
-    // The directory remembers that, even where no peer tells it.
+    // The data directory remembers the refusal, even when no peer reports it.
     cluster.kill(2);
     cluster.start(3);
     assert_eq!(cluster.node(3).wait_exit(WAIT_MAX).await.code(), Some(3));
 
     cluster.start(1);
     cluster.start(2);
-    // That is refused until both have started, and know of each other.
+    // The replacement is refused until both other nodes have started and know of each other.
     until("node 3 may come back", WAIT_MAX, async || command(&cluster, 1, &["replace", "3"]).0 == 0).await;
     cluster.node(3).wipe();
     cluster.start(3);

@@ -1,4 +1,4 @@
-//! Schemathesis asks for everything that `/openapi.json` describes, with thousands of values that fit and that don't.
+//! Runs Schemathesis against every operation in `/openapi.json`, with thousands of valid and invalid values.
 
 use std::process::Stdio;
 
@@ -13,16 +13,16 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_request_gets_an_answer_that_the_openapi_document_does_not_declare() {
     require!(PYTHON);
-    // The URLs of endpoints are made up, so nothing may be sent to them: nobody listens at this proxy.
+    // The endpoint URLs are generated, so nothing may be sent to them. Nothing listens at this proxy.
     let mut cluster = Cluster::builder().set("webhooks.proxy", "http://127.0.0.1:9").start().await;
     let mut command = Command::new(installed(PYTHON));
     command.args(["-m", "schemathesis.cli", "run", &format!("{}/openapi.json", cluster.api(1).url)]);
     command.args(["--phases", "coverage", "--checks", CHECKS, "--seed", "1", "--continue-on-failure"]);
     // A begin of the example's key may ask to wait for 30 s.
     command.args(["--request-timeout", "40"]);
-    // Otherwise it would remove nodes.
+    // Otherwise Schemathesis would remove nodes.
     command.args(["--exclude-path-regex", "^/v1/cluster"]);
-    // It leaves files where it runs.
+    // Schemathesis leaves files in its working directory.
     command.current_dir(cluster.dir());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let output = tokio::time::timeout(SCRIPT_MAX, command.output()).await.expect("it ends").unwrap();

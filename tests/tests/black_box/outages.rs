@@ -1,5 +1,5 @@
-//! Nodes die, freeze and restart under load. No acknowledged write is lost, no limit is exceeded, and all nodes come
-//! back.
+//! Tests in which nodes die, freeze and restart under load. No acknowledged write may be lost, no limit exceeded, and
+//! all nodes must come back.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use crate::{WAIT_MAX, fixed, plenty, until};
 
 const WORKERS: usize = 48;
-/// More than any test asks for.
+/// A burst larger than any test uses.
 const PLENTY: u64 = 1_000_000_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

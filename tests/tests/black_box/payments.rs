@@ -1,5 +1,5 @@
-//! The example payments service on a real cluster. Whatever dies, sleeps or comes twice, a key pays once and has one
-//! answer.
+//! Tests of the example payments service on a real cluster. Despite crashes, pauses and duplicate requests, each key
+//! pays once and has one response.
 
 use std::{
     collections::BTreeMap,
@@ -30,9 +30,9 @@ use crate::{fixed, plenty};
 const ACCOUNT: &str = "alice";
 const STEPS: [&str; 4] = ["after-begin", "after-insert", "after-commit", "after-complete"];
 const LEASE_MS: u64 = 700;
-/// The lease of an attempt that others must meet, however busy the machine is.
+/// A lease long enough that other attempts find the key in progress, however busy the machine is.
 const LONG_LEASE_MS: u64 = 2_500;
-/// A pause that is longer than this lease and the second attempt that follows.
+/// A pause longer than `LONG_LEASE_MS` plus the second attempt that follows.
 const LATE_MS: u64 = LONG_LEASE_MS + 3_500;
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
@@ -42,7 +42,7 @@ struct Payments {
     child: Child,
 }
 
-/// What the processes of the service share. It outlives them.
+/// The state that the processes of the service share, and that outlives them.
 struct Shop {
     dir: TempDir,
     nodes: Vec<String>,
@@ -106,7 +106,7 @@ impl Payments {
         post(&self.api, key, &[], body).await.expect("an answer")
     }
 
-    /// Repeats the request until the answer is final, as a client does.
+    /// Retries the request until the response is final, as a client does.
     async fn until_answered(&self, key: &str, body: &Value) -> Answer {
         until_answered(&self.api, key, body).await
     }
@@ -173,7 +173,7 @@ fn order(amount_cents: u64) -> Value {
     json!({ "amount_cents": amount_cents, "currency": "EUR", "to": "bob" })
 }
 
-/// The part of an answer that matters to a client.
+/// Returns the parts of a response that matter to a client.
 fn content(answer: &Answer) -> (u16, Option<&str>, Option<&str>, &str) {
     (answer.status, answer.header("content-type"), answer.header("location"), &answer.body)
 }
@@ -348,7 +348,7 @@ async fn the_service_keeps_the_rules_of_the_idempotency_key_header() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn without_a_majority_of_onceward_payments_are_refused_and_not_made() {
     let mut cluster = cluster_with_policy().await;
-    // This limit then admits everybody, so a refusal comes from the key.
+    // This policy fails open, so any refusal comes from the idempotency key.
     let open = json!({ "rate": "1000/s", "on_unavailable": "allow" });
     cluster.api(1).put_policy("open", open).await.expect_status(201);
     let shop = Shop::new(&cluster);

@@ -1,4 +1,5 @@
-//! Which shard has a bucket. A policy from format 2 places it by policy and key, and a newer one by its key alone.
+//! Tests of which shard has a bucket. A policy from format 2 places it by policy and key, and a newer one by its key
+//! alone.
 
 use onceward_core::placement::Placement;
 use onceward_tests::{
@@ -92,7 +93,7 @@ async fn one_keys_limits_are_decided_on_one_shard(cluster: &Cluster) {
 }
 
 /// Node 5 is cut off from the leader of the system shard, so it never learns that the policy is deleted and created
-/// again. It still reaches the shards that this leader has no part in.
+/// again. It still reaches the shards that have no replica on this leader.
 async fn a_stale_node_counts_on_the_right_shard(cluster: &mut Cluster, policy: &str) -> Result<(), String> {
     let (stale, fresh, leader) = (cluster.api(5), cluster.api(4), cluster.leader_of_shard(0).await);
     let reached: Vec<u16> = (1..=SHARDS).filter(|shard| !cluster.voters(*shard).contains(&leader)).collect();

@@ -1,4 +1,4 @@
-//! Policies as they are written, read and changed on a cluster.
+//! Tests of writing, reading and changing policies on a cluster.
 
 use onceward_tests::cluster::Cluster;
 use serde_json::{Value, json};
@@ -67,7 +67,7 @@ async fn a_changed_policy_keeps_what_is_left_cuts_it_and_never_tops_it_up() {
 async fn a_window_keeps_what_it_counted_while_limits_and_overrides_come_and_go() {
     let cluster = Cluster::builder().start().await;
     let api = cluster.api(1);
-    // A node must not decide by itself if the answer is slow.
+    // A node must not fall back to a local decision if the shard is slow.
     let window = |rate: &str| json!({ "algorithm": "sliding_window", "rate": rate, "on_unavailable": "deny", "timeout_ms": 2_000 });
     let overridden = |own: Value| {
         let mut policy = window("1000/d");
@@ -114,7 +114,7 @@ async fn rates_from_one_a_year_to_a_billion_a_second_are_kept() {
         assert_eq!(stored.json()["burst"], default_burst, "{rate}");
         assert_eq!(api.check("p", rate).await.expect_status(200).result().limit, default_burst);
     }
-    // The answer can state a wait of a year. At a billion a second, the next token is there at once.
+    // The response can state a wait of a year. At a billion a second, the next token is there at once.
     api.put_policy("p", json!({ "rate": "1/365d" })).await.expect_status(200);
     api.check("p", "a year").await.expect_status(200);
     let denied = api.check("p", "a year").await.expect_status(429).result();

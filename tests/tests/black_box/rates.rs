@@ -1,4 +1,4 @@
-//! Rates as people write them, and checks that bring a rate instead of naming a policy.
+//! Tests of the spellings of rates, and of checks with an inline rate instead of a policy name.
 
 use onceward_tests::{
     client::{Answer, Api},

@@ -1,4 +1,5 @@
-//! `POST /v1/idempotency/complete` with the body of the response after the JSON: it is the same completion as in JSON.
+//! Tests of `POST /v1/idempotency/complete` with the raw response body after the JSON, which must be equivalent to a
+//! completion in JSON.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use onceward_tests::{

@@ -1,4 +1,5 @@
-//! A new cluster is made from a backup or from the directories that are left, and gives nothing out twice.
+//! Tests of creating a new cluster from a backup or from surviving data directories. It must never reuse a fencing
+//! token or a sequence number.
 
 use std::{
     collections::BTreeMap,
@@ -67,7 +68,7 @@ async fn start(api: &Api, account: &str, key: &str) -> u64 {
     begin(api, account, key).await.expect_status(201).json()["token"].as_u64().unwrap()
 }
 
-/// Does the work of a key, and returns its token.
+/// Begins and completes a key, and returns its fencing token.
 async fn pay(api: &Api, account: &str, key: &str) -> u64 {
     let token = start(api, account, key).await;
     let body = json!({ "account": account, "key": key, "token": token, "response": { "status": 201, "body": key } });
@@ -81,7 +82,7 @@ async fn publish(api: &Api, event_id: &str) {
     assert!(matches!(answer.status, 200 | 202), "{answer:?}");
 }
 
-/// Returns the deliveries that were answered, by their numbers.
+/// Returns the deliveries that the receiver accepted, by sequence number.
 fn accepted(receiver: &Receiver) -> BTreeMap<u64, Delivery> {
     let answered = receiver.deliveries("/").into_iter().filter(|delivery| delivery.status == 204);
     answered.map(|delivery| (delivery.sequence(), delivery)).collect()
@@ -261,7 +262,7 @@ async fn a_backup_that_cannot_be_restored_is_refused_and_leaves_nothing() {
     fs::remove_file(&path).unwrap();
     assert_says(offline(node, &["backup", "list", "--from", text(&place)]), 0, "damaged");
 
-    // A pipe in the place of the file keeps the command waiting in its middle.
+    // Replacing the file with a pipe blocks the command halfway.
     assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
     for signal in [Signal::KILL, Signal::INT] {
         let mut running = Command::new(binary()).args(verify).arg("--config").arg(&node.config_file).spawn().unwrap();
@@ -363,7 +364,7 @@ async fn a_restore_keeps_to_a_pace_that_was_set_shows_its_progress_and_goes_on_a
         space::store(&old.api(1), key, 3_600_000).await;
     }
     ask(&old, 1, &["backup", "--to", text(&place)]).await;
-    // At this pace, the copies would take ten minutes.
+    // At this rate, the copies would take ten minutes.
     let mut new = builder(3).set("cluster.move_bytes_per_s", 65_536).prepare();
     assert_says(offline(new.node(1), &["restore", "--from", text(&place)]), 0, "may be missing");
     new.start_all();

@@ -1,4 +1,5 @@
-//! Tokens: what each right allows, what a token bound to an account may access, and how tokens come and go.
+//! Tests of API tokens: what each permission allows, what a token bound to an account may access, and how tokens expire
+//! and are reloaded.
 
 use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
@@ -15,22 +16,23 @@ use crate::{WAIT_MAX, fixed, until};
 const RIGHTS: [&str; 11] =
     ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics", "backups", "diff", "support"];
 
-/// What an operation requires.
+/// The authorization that an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Asks {
     Nothing,
     /// Any token.
     Token,
-    /// A right, which a token that is bound to an account may also have.
+    /// A permission, which a token that is bound to an account may also have.
     Right(&'static str),
-    /// A right for something that concerns all accounts.
+    /// A permission for something that concerns all accounts.
     Unbound(&'static str),
-    /// One of these rights or roles, for all accounts.
+    /// One of these permissions or roles, for all accounts.
     OneOf(&'static [&'static str]),
 }
 use Asks::{Nothing, OneOf, Right, Token, Unbound};
 
-/// Every operation, as in the table of the contract. They are about the account `acme`.
+/// Every operation with its required authorization, as in the table of the API contract. The requests are for the
+/// account `acme`.
 const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("GET", "/livez", Nothing),
     ("GET", "/readyz", Nothing),
@@ -173,7 +175,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("PATCH", "/api/v1/operational-webhook/endpoint/{endpoint_id}/headers", Unbound("cluster")),
 ];
 
-/// What a customer may do with a token from the portal, for one application.
+/// The operations that a customer may use with a portal token, for one application.
 const OF_CUSTOMERS: &[(&str, &str)] = &[
     ("GET", "/api/v1/app/{app_id}"),
     ("GET", "/api/v1/app/{app_id}/endpoint"),
@@ -223,7 +225,7 @@ fn token(name: &str, more: Value) -> toml::Value {
     toml::Value::try_from(token).unwrap()
 }
 
-/// A path of the table with names filled in, and a body that says whose data it is about.
+/// Returns a path of the table with its parameters filled in, and a body that names the account.
 fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
     let target = path
         .replace("{app_id}", account)
@@ -250,7 +252,7 @@ fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
         }
         "/v1/limits/settle" => json!({ "request_id": "r", "checks": [{ "policy": "api", "key": account }] }),
         "/api/v1/app" => json!({ "name": account, "uid": account }),
-        // Each of its lines has a status of its own.
+        // Each line of a batch has its own status.
         "/v1/idempotency-batch" => json!({}),
         _ if path.starts_with("/v1/idempotency") => json!({ "account": account }),
         _ => json!({}),
@@ -261,7 +263,7 @@ fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
 async fn call(api: &Api, name: &str, method: &str, target: &str, body: Vec<u8>) -> Answer {
     let authorization = format!("Bearer {}", secret(name));
     let mut headers = vec![("content-type", "application/json")];
-    // A proxy passes its clients' `Authorization` on, which says nothing about itself.
+    // A proxy forwards its clients' `Authorization`, so it authenticates itself with another header.
     let asks_a_gate = target.starts_with("/v1/gates/") && target.contains("/auth/");
     let header = if asks_a_gate { "onceward-authorization" } else { "authorization" };
     if !name.is_empty() {
@@ -332,7 +334,7 @@ async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_o
         }
     }
 
-    // This needs a second right.
+    // A completion with messages needs a second permission.
     post(&api, "admin", "/api/v1/app", json!({ "name": "acme", "uid": "acme" })).await.expect_status(201);
     let begin = json!({ "account": "acme", "key": "k", "fingerprint": "f" });
     let held = post(&api, "keys", "/v1/idempotency/begin", begin).await.expect_status(201).json();
@@ -382,7 +384,7 @@ async fn a_customer_manages_the_endpoints_of_one_application_and_nothing_else() 
         }
     }
 
-    // A proxy's client may send anything as `Authorization`. The proxy says with another header who it is.
+    // A proxy's client may send anything as `Authorization`. The proxy authenticates itself with another header.
     let (of_client, of_proxy) = (format!("Bearer {customer}"), format!("Bearer {}", secret("admin")));
     let headers = [("authorization", of_client.as_str()), ("onceward-authorization", of_proxy.as_str())];
     let asked = api.send("GET", "/v1/gates/none/auth/nginx", &headers, Vec::new()).await.unwrap();
@@ -456,7 +458,7 @@ async fn a_bound_token_settles_extends_and_refunds_only_what_it_took_itself() {
     };
     let policy = json!({ "rate": "1000/d", "timeout_ms": 2_000, "on_unavailable": "deny" });
     call(&api, "admin", "PUT", "/v1/policies/api", policy.to_string().into_bytes()).await.expect_status(201);
-    // So many keys are on both shards.
+    // With this many keys, both shards have some.
     let checks: Vec<Value> = (0..16).map(|n| json!({ "policy": "api", "key": format!("a:{n}") })).collect();
     for name in ["admin", "a"] {
         assert_eq!(

@@ -5,8 +5,8 @@ use std::{env, ffi::OsString, process::Stdio, time::Duration};
 use onceward_tests::{cluster::Cluster, prerequisites::skip};
 use tokio::process::Command;
 
-/// This only ends a program that hangs. Scripts wait themselves for what should happen, and say what doesn't. A whole
-/// suite of tests takes more than five minutes on a slow machine that is busy.
+/// The timeout for a script, meant only to end one that hangs. Scripts have their own waits and report their own
+/// failures. A whole suite of tests takes more than five minutes on a slow machine that is busy.
 pub const SCRIPT_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The variable that names a Python with the packages of `tests/sdk`.
@@ -46,7 +46,7 @@ pub fn installed(variable: &str) -> OsString {
     env::var_os(variable).unwrap_or_else(|| panic!("{variable} is not set: run scripts/setup"))
 }
 
-/// Runs a script that gets the URLs of the nodes.
+/// Runs a script with the URLs of the nodes as arguments, and asserts that it succeeds.
 pub async fn works(mut script: Command, cluster: &mut Cluster) {
     script.args(cluster.apis().into_iter().map(|api| api.url));
     script.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);

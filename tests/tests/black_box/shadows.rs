@@ -1,5 +1,5 @@
-//! A policy with `shadow` counts, and changes no answer. Its verdict is left out if it is slow, so these tests learn it
-//! from the metrics, which wait for it.
+//! Tests that a policy with `shadow` counts, but changes no response. A slow shadow verdict is left out of the
+//! response, so these tests read it from the metrics, which wait for it.
 
 use axum::{Router, body::Bytes, extract::DefaultBodyLimit};
 use onceward_tests::{
@@ -128,7 +128,7 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
     wait_verdicts(&api, 1.0, 5.0).await;
     assert!(gate.get("/a").await.expect_status(429).body.contains("old"));
 
-    // None of these can be read for its shadow.
+    // The shadow limit's key can't be read from any of these requests.
     let (json, large) = ([("content-type", "application/json")], json!({ "email": "x".repeat(5 << 20) }).to_string());
     for (path, body) in [("/body", "{bad"), ("/body", &large), ("/query?u=a&u=b", "")] {
         gate.send("POST", path, &json, body.into()).await.unwrap().expect_status(200);
@@ -141,12 +141,12 @@ async fn a_gate_forwards_what_a_shadow_would_refuse() {
     gate.send("POST", "/body", &json, r#"{"email": "ann"}"#.into()).await.unwrap().expect_status(200);
     wait_verdicts(&api, 2.0, 6.0).await;
 
-    // A proxy sends no body and no answer. The shadow that needs neither still counts.
+    // A proxy's auth request has no body and no upstream response. The shadow limit that needs neither still counts.
     for path in ["/body", "/counted"] {
         let asked = [("x-forwarded-method", "GET"), ("x-forwarded-uri", path), ("x-forwarded-for", "127.0.0.1")];
         api.send("GET", "/v1/gates/shop/auth/caddy", &asked, Vec::new()).await.unwrap().expect_status(200);
     }
     wait_verdicts(&api, 2.0, 7.0).await;
-    // Making a limit a shadow opens no route.
+    // Making a limit a shadow doesn't remove the route's need for an account.
     gate.get("/account").await.expect_status(401);
 }

@@ -1,6 +1,6 @@
 //! Short forms of the documented commands that take minutes or hours: benchmarks, partition tests and simulations.
 //!
-//! A command gets other options after its own, and the last value of an option counts. Many commands then do the same,
+//! Shortening appends options to a command, and the last value of an option wins. Many commands are then equivalent,
 //! and only the first of them runs. The others end with `--help`, so the program checks their arguments and stops.
 
 use std::collections::BTreeMap;
@@ -51,14 +51,14 @@ fn short_options(command: &str) -> String {
         }
         _ => "",
     };
-    // The benchmark would measure a further number of connections in addition.
+    // `--connections` collects all its values, so adding it to a command that has it would add a measurement.
     match command.starts_with("scripts/bench") && !command.contains("--connections") {
         true => format!("{options} --connections 4"),
         false => options.to_owned(),
     }
 }
 
-/// The arguments of a command as its program understands them.
+/// The parsed arguments of a command, by which equivalent commands are recognized.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Effect {
     /// The words that belong to no option: the program, its subcommand and its scenarios.

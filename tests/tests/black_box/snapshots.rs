@@ -1,4 +1,4 @@
-//! Logs that were cut, nodes that come back too late for them, and kills in the middle of that.
+//! Tests of log truncation, of nodes that must catch up by snapshot, and of kills during snapshots.
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +13,14 @@ use onceward_tests::{
 
 use crate::{fixed, plenty};
 
-/// Each entry has at least a hundred bytes. After this many, the log no longer has the first entries that a node has
-/// missed.
+/// The number of entries after which the log no longer has the first ones that a node has missed. Each entry has at
+/// least a hundred bytes.
 const ENTRIES_MISSED: f64 = 2_000.0;
 /// A busy machine makes a few hundred entries per second.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// A cluster with one data shard, which cuts its log every few entries and keeps few of them.
+/// Returns a builder for a cluster with one data shard, which truncates its log every few entries and keeps few of
+/// them.
 fn forgetful() -> Builder {
     Cluster::builder().data_shards(1).set("raft.snapshot_entries", 100).set("raft.snapshot_bytes", 16 << 10)
 }
@@ -79,7 +80,7 @@ async fn entries_proposed(cluster: &Cluster) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_9_while_snapshots_are_taken_and_installed_leaves_every_node_startable_and_equal() {
     let mut cluster = forgetful().start().await;
-    // Each of its checks is logged, so the load brings snapshots about.
+    // Each check of this policy is logged, so the load triggers snapshots.
     cluster.api(1).put_policy("wide", fixed(1_000_000_000)).await.expect_status(201);
     let keys: Vec<String> = (0..500).map(|n| format!("k{n}")).collect();
     let mut total = Tally::default();

@@ -1,4 +1,4 @@
-//! Large values come back as they were sent, and their space comes back when they expire.
+//! Tests that large values are returned unchanged, and that their disk space is reclaimed when they expire.
 
 use std::time::Duration;
 

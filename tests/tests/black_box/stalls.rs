@@ -1,4 +1,4 @@
-//! A node doesn't depend on the reader of its log, or on its first name server.
+//! Tests that a node is not blocked by the reader of its log output, or by its first name server.
 
 use std::{fs, net::UdpSocket, process::Command};
 
@@ -29,7 +29,7 @@ async fn a_node_whose_standard_error_nobody_reads_serves_and_stops() {
     assert!(cluster.node(1).wait_exit(WAIT_MAX).await.success());
 }
 
-/// Answers every question for an IPv4 address with 127.0.0.1.
+/// Answers every DNS query for an IPv4 address with 127.0.0.1.
 fn resolve_all(socket: &UdpSocket) {
     let mut buffer = [0; 512];
     while let Ok((length, client)) = socket.recv_from(&mut buffer) {

@@ -1,4 +1,4 @@
-//! `onceward status` says what is, also where the settings say something else.
+//! Tests that `onceward status` shows the cluster's real state, even where it differs from the settings.
 
 use onceward_tests::{cluster::Cluster, node::Node, ports::free_port};
 use serde_json::json;

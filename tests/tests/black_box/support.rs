@@ -1,4 +1,4 @@
-//! Given a customer's id, a person finds the limit that has refused them, and lifts it.
+//! Tests of support work: given a customer's id, an operator finds the limit that has refused them, and lifts it.
 
 use futures::{StreamExt, stream};
 use onceward_tests::{cluster::Cluster, config::TOKEN};

@@ -1,4 +1,4 @@
-//! Traces: whatever a traced request causes, on whichever node, belongs to its trace.
+//! Tests that all work caused by a traced request, on any node, belongs to its trace.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use crate::{
 
 const SOON: Duration = Duration::from_secs(20);
 const COLLECTOR: &str = "/v1/traces";
-/// The span of the caller of these tests.
+/// The span id of the caller in these tests.
 const CALLER: u64 = 0xca11;
 
 /// The spans that arrived, by trace.

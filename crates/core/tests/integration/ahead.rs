@@ -1,4 +1,5 @@
-//! What a change of leaders costs the buckets of a shard whose leader answers ahead, as the log alone decides it.
+//! Tests of the debit: the tokens that a leader change costs the buckets of a shard whose leader answers ahead. Only
+//! the log determines it.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +43,7 @@ fn is_open(shard: &mut Shard) -> bool {
     !memory.is_closed()
 }
 
-/// Returns the command that leaves a bucket of the usual policy this many tokens.
+/// Returns the command that sets a bucket of the `standard_bucket` policy to this many tokens.
 fn set_fill(policy: &str, key: &str, tokens: u64, held: u64) -> AheadCommand {
     let spelt = codec::encode(&BTreeMap::from([("t", (u128::from(tokens * SECOND), SECOND, 80))]));
     SetFills(vec![LeaderFill {
@@ -54,7 +55,7 @@ fn set_fill(policy: &str, key: &str, tokens: u64, held: u64) -> AheadCommand {
     }])
 }
 
-/// Returns the term and the tokens of the advance in a bucket's row.
+/// Returns the advance stored in a bucket's row, as its Raft term and its number of tokens.
 fn row_advance(shard: &Shard, key: &str) -> Option<(u64, u64)> {
     type Row = (u64, u64, u64, u64, Fill, IgnoredAny, Option<(u64, u64)>);
     codec::decode::<Row>(&shard.rows.state[&keys::bucket("api", key)]).unwrap().6
@@ -292,7 +293,7 @@ fn the_holds_in_a_logged_fill_count_for_its_entry_alone() {
 #[test]
 fn expiry_writes_a_row_anew_that_lags_behind_a_debit_and_removes_it_when_it_is_full() {
     for (command, tokens) in [(Open, 96_400 - 15), (Close, 96_400)] {
-        // Such a row comes up after a day, when it is not full yet.
+        // Expiry visits such a row after a day, when it is not full yet.
         let mut shard = Shard::opened(token_bucket("1/s", 100_000));
         shard.check(90_000);
         let row = keys::bucket("api", "k");

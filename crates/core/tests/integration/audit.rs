@@ -1,4 +1,4 @@
-//! What the audit log promises: one event for each call, in order, within the bounds of its section.
+//! Tests of the audit log's guarantees: one event per call, in order, within the size limit of its section.
 
 use onceward_core::{
     audit::*,
@@ -90,8 +90,8 @@ fn pages_merge_the_sections_in_both_directions() {
 fn a_full_section_drops_its_own_oldest_events_and_no_others() {
     let mut shard = risen();
     append(&mut shard, command(Section::Cluster, "/first", Some(200)));
-    // A call counts once, although it has two events. Each flood is one entry, because the kit checks all rows after
-    // each.
+    // A call counts once, although it has two events. Each flood of calls is one log entry, because the test kit checks
+    // all rows after each entry.
     let calls = (1..=SECTION_EVENTS_MAX + 2).flat_map(|call| {
         let ended = AuditCommand { replaces: Some(2 * call), ..command(Section::Tenants, "/small", Some(200)) };
         [command(Section::Tenants, "/small", None), ended]

@@ -1,4 +1,5 @@
-//! The schedule of backups: one node at a time has the turn, and only a good backup postpones the next one.
+//! Tests of the backup schedule: only one node at a time holds the lease to take a backup, and only a successful backup
+//! postpones the next one.
 
 use onceward_core::{
     backup::{BackupCommand, BackupReply, GoodBackup, backups},
@@ -21,7 +22,7 @@ fn note(id: &str, scheduled_by: Option<u16>) -> BackupCommand {
     BackupCommand::Note { backup, scheduled_by: scheduled_by.map(NodeId) }
 }
 
-/// Returns how many seconds the sender must wait.
+/// Applies `command` at the given second, and returns how many seconds its sender must wait.
 fn at(shard: &mut Shard, second: u64, command: BackupCommand) -> u64 {
     shard.now = second * S;
     match shard.apply(Command::System(SystemCommand::Backup(command))) {

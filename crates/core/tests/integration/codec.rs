@@ -7,7 +7,7 @@ use onceward_core::codec::{decode, encode};
 use proptest::{collection, option, prelude::*, sample::Index};
 use serde::{Deserialize, Serialize};
 
-/// Has each kind of type that serde knows.
+/// A value that covers every type in serde's data model.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Value {
     Empty,

@@ -1,4 +1,4 @@
-//! What each command on limits promises, by example.
+//! Example-based tests of each rate-limit command.
 
 use onceward_core::{command::*, limits::*, time::ShardTime};
 
@@ -60,7 +60,7 @@ fn a_peek_says_what_enforce_would_and_what_is_there_now() {
         let peeked = shard.peek(cost);
         assert_eq!((peeked.allowed, peeked.remaining), (allowed, 2), "for a cost of {cost}");
     }
-    // By the clock of whoever asks, whatever was written last.
+    // A peek uses the caller's clock, not the time of the last write.
     shard.now += SECOND_US;
     assert_eq!((shard.peek(3).allowed, shard.peek(3).remaining), (true, 3));
     let admitted = decided(shard.check_with_id(3, "id"));
@@ -82,7 +82,7 @@ fn what_an_earlier_attempt_holds_is_there_for_a_peek_of_the_same_request() {
     assert!(matches!(ask(peek("b", 1)), CheckReply::AwaitsHolds(_)));
 }
 
-/// One token is left, three are held and may come back.
+/// One token is left, and three are held and may be released.
 #[test]
 fn a_check_is_denied_only_if_it_would_be_without_the_holds_of_others() {
     for spec in [token_bucket("1/h", 5), sliding_window("5/h")] {
@@ -110,7 +110,7 @@ fn a_check_is_denied_only_if_it_would_be_without_the_holds_of_others() {
     }
 }
 
-/// It lapses after an hour, but most are settled at once.
+/// A hold may last an hour before it expires, but most holds are settled at once.
 #[test]
 fn a_hold_that_is_not_settled_yet_makes_no_wait_longer() {
     let mut shard = Shard::with("1/s", 2);
@@ -131,7 +131,7 @@ fn an_admitted_request_id_counts_once_for_sixty_seconds() {
     let reused = Refusal::RequestIdReused { policy: "api".into(), key: "k".into(), admitted_cost: 2 };
     assert_eq!(shard.check_with_id(1, "a"), CheckReply::Refused(reused));
     assert_eq!(shard.peek(0).remaining, 3);
-    // Nothing has removed the row, yet it is forgotten; the new one is remembered for its own sixty seconds.
+    // The request id has expired although its row is still there. Its new use is remembered for another sixty seconds.
     shard.now += 1;
     assert_eq!(shard.refund(2, "a"), RefundReply::Forgotten);
     assert_eq!(decided(shard.check_with_id(1, "a")).results[0].remaining, 2);
@@ -154,14 +154,14 @@ fn denials_are_not_remembered_and_half_remembered_checks_count_the_rest() {
     assert_eq!(shard.peek(0).remaining, 0);
 }
 
-/// Five ids were refunded, and each passed again for free.
+/// Regression test: if a refunded request id were still remembered as admitted, it would pass again for free.
 #[test]
 fn a_refunded_request_id_is_charged_anew_and_may_be_refunded_anew() {
     let mut shard = Shard::with("1/d", 4);
     for cost in [4, 1, 3] {
         assert_eq!(decided(shard.check_with_id(cost, "a")).results[0].remaining, 4 - cost);
         assert_eq!(shard.peek(0).remaining, 4 - cost);
-        // A part is enough; the rest stays taken until the reset.
+        // A partial refund is enough to make the id chargeable again. The rest stays charged until the reset.
         let refunded = RefundReply::Refunded { credited: 1, limit: 4, remaining: 5 - cost };
         assert_eq!(shard.refund(1, "a"), refunded);
         assert_eq!(shard.refund(1, "a"), refunded, "repeated, it credits nothing");
@@ -187,7 +187,7 @@ fn a_refund_after_a_reset_credits_nothing_to_the_new_epoch() {
     let mut shard = Shard::with("1/h", 5);
     shard.check_with_id(3, "a");
     shard.reset();
-    // Also when the reset bucket was full and could have been forgotten.
+    // This also holds if the reset bucket was full and its row could have expired.
     shard.now += 30 * SECOND_US;
     shard.expire();
     assert_eq!(shard.check(4).remaining, 1);
@@ -249,13 +249,13 @@ fn a_newer_attempt_shares_the_hold_and_the_older_ones_abort_changes_nothing() {
     assert_eq!(shard.hold(1, 2, &items, SECOND_US), first);
     assert!(!shard.settle(1, 1, false).settled);
     assert_eq!(shard.hold(1, 1, &items, SECOND_US), HoldReply::Aborted);
-    // The lease is the newer attempt's.
+    // The hold's lease runs from the newer attempt.
     shard.now += SECOND_US - 1;
     assert!(shard.settle(1, 2, true).settled);
     assert_eq!(shard.peek(0).remaining, 2);
 }
 
-/// The first attempt may have been admitted by another shard, whatever becomes of the second, and the other way round.
+/// Another shard may have admitted either attempt, whatever happens to the other attempt.
 #[test]
 fn what_two_attempts_hold_goes_back_only_when_both_have_aborted() {
     let (commit, abort) = (true, false);
@@ -313,7 +313,7 @@ fn a_spent_hold_remembers_its_request_id() {
     let mut shard = Shard::with("1/h", 5);
     let items = [("api", "k", 2)];
     let HoldReply::Decided(decision) = shard.hold_with_id(1, 1, &items, SECOND_US, Some("a")) else { panic!() };
-    // Not before it is settled.
+    // The request id is not remembered until the hold is settled.
     assert_eq!(shard.refund(2, "a"), RefundReply::Forgotten);
     assert!(shard.settle(1, 1, true).settled);
     assert_eq!(decided(shard.check_with_id(2, "a")), decision);
@@ -334,7 +334,7 @@ fn a_refunded_request_id_is_held_and_spent_anew() {
     }
 }
 
-/// Its commit comes behind the answer, and finds the refund of what it repeated.
+/// The hold's commit arrives after the response, when the admission that it retried has already been refunded.
 #[test]
 fn a_hold_that_repeated_an_admission_does_not_renew_it_after_the_refund() {
     let mut shard = Shard::with("1/d", 5);
@@ -413,7 +413,7 @@ fn copied_policies_leave_no_gap_and_a_stale_copy_changes_nothing() {
         assert_eq!(shard.apply(Command::CopyPolicies(command)), Reply::CopyPolicies { synced_revision: 1 });
     }
     assert_eq!(shard.rows, before);
-    // One that begins earlier brings only what is new.
+    // A copy that begins at an earlier revision applies only the new changes.
     let policy = |revision, burst| {
         let name = PolicyName::parse("api").unwrap();
         let spec = token_bucket("1/h", burst);
@@ -503,7 +503,7 @@ fn a_name_that_says_its_rate_is_a_policy_that_nobody_stores() {
     };
     assert_eq!(check("=5/min", 5), Some((true, 5)));
     assert_eq!(check("=5/min", 1), Some((false, 5)));
-    // Another rate has other buckets.
+    // A different rate has separate buckets.
     assert_eq!(check("=5/7d", 5), Some((true, 5)));
     for name in ["5/min", "=", "=5", "=0/min", "==5/min", "=5/min ", "=5/minute"] {
         assert_eq!(check(name, 1), None, "{name}");

@@ -1,4 +1,4 @@
-//! Expiry names the rows that it is about to read, so that a slow disk can fetch them in parallel.
+//! Tests that expiry prefetches the rows that it is about to read, so that a slow disk can fetch them in parallel.
 
 use std::cell::RefCell;
 
@@ -16,7 +16,7 @@ use crate::kit::{MemoryRows, Shard, idempotency::key, token_bucket, webhooks::*}
 const KINDS: [Kind; 3] = [Kind::Record, Kind::Bucket, Kind::Message];
 const EACH: usize = 200;
 
-/// Rows that may be read only after they were announced.
+/// A row store that panics if a row of `KINDS` is read without having been prefetched.
 struct SlowRows<'a> {
     rows: &'a mut MemoryRows,
     announced: RefCell<Vec<Vec<Bytes>>>,

@@ -1,4 +1,4 @@
-//! Today's rules don't ask for a shard's format.
+//! Checks that only the code for older formats depends on a shard's format.
 
 use std::{fs, path::Path};
 

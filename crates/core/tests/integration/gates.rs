@@ -1,4 +1,4 @@
-//! What the system shard promises about gates: one owner for each host, and a secret that never changes.
+//! Tests of how the system shard stores gates: each host belongs to one gate, and the hash secret never changes.
 
 use onceward_core::{
     command::{Command, Reply},
@@ -50,7 +50,7 @@ fn spec(host: &str) -> GateSpec {
     }
 }
 
-/// Stores a gate with one host.
+/// Returns the command that stores a gate with one host.
 pub fn put(name: &str, host: &str) -> SystemCommand {
     put_with(name, host, 7)
 }
@@ -60,7 +60,7 @@ fn put_with(name: &str, host: &str, secret: u8) -> SystemCommand {
     SystemCommand::PutGate { name, spec: Box::new(spec(host)), secret }
 }
 
-/// Stores the limits of a domain.
+/// Returns the command that stores the limits of a domain.
 pub fn put_domain(name: &str, text: &str) -> SystemCommand {
     SystemCommand::PutDomain { name: name.into(), text: text.into(), secret: HashSecret::new([7; 32]) }
 }

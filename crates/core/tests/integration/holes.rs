@@ -1,4 +1,5 @@
-//! A key that has lost some of its rows never runs again, and never gets the response of an earlier use.
+//! Tests that an idempotency key that has lost some of its rows never runs again, and never replays the response of an
+//! earlier use.
 
 use bytes::Bytes;
 use onceward_core::{

@@ -1,4 +1,5 @@
-//! Layouts: whatever is ordered, the moves come to an end, keep majorities, spread the replicas, and use no name twice.
+//! Tests of layout changes. After any sequence of orders, the moves terminate, keep majorities, spread the replicas,
+//! and never reuse a replica's serial.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ fn drain(id: u16) -> Order {
     Order::Drain { nodes: vec![NodeId(id)] }
 }
 
-/// Does what the planner and the leaders of the shards do.
+/// A model of the planner and of the shards' leaders.
 struct Model {
     layout: Layout,
     zones: u16,
@@ -64,7 +65,7 @@ impl Model {
         Ok(())
     }
 
-    /// Makes one move, or begins it and turns it around. Returns whether there was one.
+    /// Makes one move, or begins it and reverses it. Returns whether there was a move to make.
     fn step(&mut self, reverses: bool) -> bool {
         self.layout.release_drained();
         let survey = self.survey();
@@ -258,7 +259,7 @@ fn only_a_restored_cluster_copies_several_shards_at_a_time() {
             begun.into_iter().for_each(|shard| layout.finish_move(shard));
         }
         assert_eq!((most, model.layout.copies()), (if is_forming { 8 } else { 1 }, (51, 51)));
-        // With five nodes, the first gives away what it has too much, and the system shard gets two more voters.
+        // With five nodes, the first one gives away its excess replicas, and the system shard gets two more voters.
         assert_eq!(moves, if nodes == 3 { 34 } else { 34 + 6 + 2 });
     }
 }

@@ -1,4 +1,5 @@
-//! What a leader answers from memory, what it logs, and how much it keeps.
+//! Tests of the leader's bucket cache: which checks it answers from memory, what it flushes to the log, and how large
+//! it gets.
 
 use onceward_core::{
     codec::keys::Kind,
@@ -20,11 +21,11 @@ use crate::kit::{
     sliding_window, token_bucket,
 };
 
-/// This leader never loses its lease, and its entries are applied at once.
+/// A simulated leader that never loses its lease, and whose entries are applied at once.
 struct Leader {
     shard: Shard,
     memory: LeaderBuckets,
-    /// This has the number of fills in each entry that had any.
+    /// The number of fills in each entry that had any.
     fills: Vec<usize>,
 }
 
@@ -39,7 +40,7 @@ impl Leader {
         Leader::of(Shard::opened(spec))
     }
 
-    /// Returns the reply to the entry's last command.
+    /// Applies one log entry, and returns the reply to its last command.
     fn entry(&mut self, mut commands: Vec<Command>) -> Option<Reply> {
         let Shard { machine, rows, term, now, .. } = &mut self.shard;
         let stamp = self.memory.begin_entry(&mut commands, *term, ShardTime(*now), rows);
@@ -73,7 +74,7 @@ impl Leader {
         self.answer(key, cost).map(|reply| decision(reply).allowed)
     }
 
-    /// Returns the result of a check of `k`, if the memory has one.
+    /// Returns the result of a check of the key `k`, if it can be answered from memory.
     fn answer_under(&mut self, plan: Option<&str>, cost: u64) -> Option<ItemResult> {
         self.memory.answer(&[item(cost, plan, None)], Mode::Enforce, self.leading(), &self.shard.rows).map(result_of)
     }
@@ -196,7 +197,7 @@ fn a_wait_counts_the_holds_in_memory_as_spent() {
 }
 
 proptest! {
-    /// Each step lets time pass, and then begins one of three holds, or commits it or gives it back.
+    /// Each step lets time pass, and then begins, commits or aborts one of three holds.
     #[test]
     fn a_hold_in_memory_leaves_as_many_tokens_as_one_in_the_ledger(
         is_window: bool,

@@ -1,6 +1,8 @@
-//! The tests of this crate from outside, in one program: several would each compile its generic code once more.
+//! This crate's integration tests. They are one binary, because each further binary would compile the crate's generic
+//! code again.
 //!
-//! `scripts/mutants` compiles it for each mutant, so its first round has only the examples of the limits.
+//! `scripts/mutants` compiles this binary for each mutant, so its first round includes only the example-based tests of
+//! rate limits.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

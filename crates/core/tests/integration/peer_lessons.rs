@@ -1,5 +1,6 @@
-//! Faults seen in systems that do this job, each as a test of its own. The laws behind most of them are property tests:
-//! G1 on every interval in `model`, G2 in `idempotency_model`, those of webhooks in `webhooks_model`.
+//! Regression tests for bugs seen in similar systems. Property tests cover the general rule behind most of them: the
+//! rate-limit guarantee (G1) on every interval in `model`, the idempotency guarantee (G2) in `idempotency_model`, and
+//! the webhook guarantees in `webhooks_model`.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -137,7 +138,7 @@ fn joined_names_do_not_share_a_counter() {
 fn a_policy_changes_at_every_level_up_and_down() {
     for left in 0..=10_u64 {
         for burst in [1, 5, 10, 20] {
-            // As a window it counts what was taken, but for what was left in a larger bucket.
+            // A sliding window counts the tokens that were taken, unless more than that were left in a larger bucket.
             let window_left = left.min(burst).max((burst + left).saturating_sub(10));
             let changes =
                 [(token_bucket("1/h", burst), left.min(burst)), (sliding_window(&format!("{burst}/h")), window_left)];
@@ -260,7 +261,7 @@ fn an_orphaned_lease_does_not_block_a_key_for_as_long_as_a_record_is_kept() {
     shard.expire();
     assert!(shard.replay("f").is_some(), "and the record outlives the lease");
 
-    // Or, by choice, it waits for a person.
+    // In hold mode, the key instead waits for a person to settle it.
     let mut shard = Shard::data();
     shard.start(shard.holding("1"));
     shard.now += 30 * ttl_us;
@@ -275,7 +276,7 @@ fn of_a_thousand_concurrent_first_requests_one_executes() {
     let mut shard = Shard::data();
     let begins: Vec<Command> = (0..1_000).map(|n| Command::Begin(shard.beginning(&n.to_string()))).collect();
     let mut replies = Vec::new();
-    // Some share an entry, some don't.
+    // Some of the commands share a log entry, and some don't.
     for entry in begins.chunks(300) {
         replies.extend(shard.apply_all(entry.to_vec()));
         shard.now += 1;
@@ -347,7 +348,7 @@ fn a_message_and_its_due_deliveries_are_stored_in_one_entry_and_its_retry_is_the
     let mut shard = Shard::with_acme();
     let endpoints = [(); 3].map(|()| shard.endpoint(everything()));
     let id = shard.publish(message_with_id("evt", "{}"));
-    // The next leader knows nothing but the rows.
+    // The next leader has only the stored rows.
     let mut shard = shard.reopened();
     let due: Vec<_> = pending_endpoints(&shard.rows, None, 10)
         .expect("sound rows")
@@ -386,7 +387,7 @@ fn retries_never_stop_silently_what_is_pending_is_in_the_due_index_of_whoever_le
     for tries in 0..10 {
         let after_us = 1 << (2 * tries);
         shard.report_one(endpoint, id, tries, Verdict::Retry { after_us });
-        // A new leader, or the same after a restart.
+        // Simulate a new leader, or the same one after a restart.
         shard = shard.reopened();
         let next = pending_endpoints(&shard.rows, None, 10).expect("sound rows");
         assert_eq!(next, [(endpoint, ShardTime(shard.now + after_us))], "never in the past");

@@ -1,4 +1,5 @@
-//! What becomes of a bucket when its policy changes, whether it is looked at in between or not.
+//! Tests of what happens to a bucket when its policy changes, whether or not the bucket is accessed between the
+//! changes.
 
 use onceward_core::limits::*;
 
@@ -7,14 +8,15 @@ use crate::kit::{Shard, denying, sliding_window, token_bucket};
 const SECOND_US: u64 = 1_000_000;
 const HOUR_US: u64 = 3_600 * SECOND_US;
 
-/// The policy with a limit of its own for `api`'s key `k`.
+/// Returns `spec` with an override that gives `key` its own rate.
 fn overriding(mut spec: PolicySpec, key: &str, rate: &str) -> PolicySpec {
     let rate: Rate = rate.parse().unwrap();
     spec.overrides.insert(key.into(), Override::Limit { rate, burst: rate.amount });
     spec
 }
 
-/// What is left of `policy` after `taken` and these changes. A bucket that is looked at after each says the same.
+/// Returns the tokens left under `policy` after taking `taken` and applying `changes`. Asserts that a bucket that is
+/// accessed after each change gives the same result.
 fn left_after(policy: &PolicySpec, taken: u64, changes: &[PolicySpec]) -> u64 {
     let [unseen, seen] = [false, true].map(|looked_at| {
         let mut shard = Shard::data();
@@ -24,7 +26,7 @@ fn left_after(policy: &PolicySpec, taken: u64, changes: &[PolicySpec]) -> u64 {
             shard.now += 1;
             shard.policy("api", change.clone());
             if looked_at {
-                // A hold that is given back writes the row and leaves what was there.
+                // An aborted hold rewrites the row without changing its level.
                 shard.hold(1, u128::from(shard.now), &[("api", "k", 1)], SECOND_US);
                 shard.settle(1, u128::from(shard.now), false);
             }
@@ -35,7 +37,8 @@ fn left_after(policy: &PolicySpec, taken: u64, changes: &[PolicySpec]) -> u64 {
     unseen
 }
 
-/// A customer who had used one of a thousand was locked out for a day.
+/// Regression test: raising and restoring a limit must not lock out, for a day, a customer who has used one of a
+/// thousand.
 #[test]
 fn a_limit_that_is_raised_and_restored_is_as_it_was() {
     let window = || sliding_window("1000/d");
@@ -123,7 +126,8 @@ fn a_bucket_refills_at_each_rate_for_as_long_as_it_was_in_force() {
     assert_eq!(shard.peek(0).remaining, 10 + 10 + 1 + 10 + 10 + 10);
 }
 
-/// After a thousand of them every bucket counted as if it had had the least of all.
+/// Regression test: a thousand overrides of other keys must not make every bucket count as if it had had the lowest of
+/// them.
 #[test]
 fn overrides_of_other_keys_cost_a_bucket_nothing() {
     const KEYS: usize = bounds::FORMER_OVERRIDES_MAX / 2;
@@ -147,7 +151,7 @@ fn more_changes_than_are_remembered_take_nothing_away_and_give_nothing_for_the_t
         shard.policy("api", token_bucket("1/s", 2000 + number));
     }
     assert_eq!(shard.peek(0).remaining, 100 + bounds::TERMS_CHANGES_MAX as u64 - 1);
-    // A bucket that is looked at meanwhile, as each is once a day, misses none.
+    // A bucket that is accessed between the changes, as every bucket is once a day, misses none of them.
     let mut shard = Shard::with("1/d", 1000);
     shard.check(900);
     for number in 0..3 * bounds::TERMS_CHANGES_MAX as u64 {

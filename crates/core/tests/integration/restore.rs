@@ -1,4 +1,4 @@
-//! The rules by which a restore rewrites rows, and what a restored shard holds back.
+//! Tests of how a restore rewrites rows, and of the work that a restored shard suspends.
 
 use onceward_core::{
     cluster::*,
@@ -53,7 +53,7 @@ fn manifest(cluster_id: u128, nodes: &[u16]) -> Manifest {
     Manifest { cluster_id, data_shards: 1, nodes: nodes.iter().map(entry).collect(), format: Format::THREE }
 }
 
-/// Rewrites both shards for a new cluster of node 2, and returns what the data shard remembers.
+/// Rewrites both shards for a new cluster that consists of node 2, and returns the data shard's record of the restore.
 fn restore_with(system: &mut Shard, data: &mut Shard, restored: &Restored) -> Restored {
     let (manifest, mut copied) = (manifest(8, &[2]), Revisions::default());
     copied.include(&data.rows).unwrap();
@@ -77,7 +77,7 @@ fn delete_policy(system: &mut Shard, name: &str) {
     system.apply(SystemCommand::DeletePolicy { name: PolicyName::parse(name).unwrap() }.into());
 }
 
-/// Brings the data shard the changes that it lacks, as the leader of the system shard does.
+/// Copies the missing policy changes to the data shard, as the leader of the system shard does.
 fn copy(system: &Shard, data: &mut Shard) {
     let since = data.ask(Query::SyncedRevision).try_into().unwrap();
     let changes: CopyPolicies = system.ask(Query::PolicyChanges { since, bytes_max: u32::MAX }).try_into().unwrap();
@@ -99,7 +99,7 @@ fn attempts_become_indeterminate_and_their_owners_are_fenced() {
     shard.start(named(&shard, "expired"));
     shard.now += 2 * TTL_US;
     let token = shard.start(shard.beginning("1"));
-    // These take more than one piece.
+    // These records take more than one batch.
     shard.apply_all((0..2_500).map(|number| named(&shard, &number.to_string()).into()).collect());
     let mut completed = shard.reopened();
     completed.complete(token, response("paid"));
@@ -164,7 +164,7 @@ fn deliveries_are_held_and_their_numbers_jump_with_a_mark() {
     };
     let old = shard.publish(message("{}"));
     restore(&mut shard, &restored_at(RESTORED_MS - 1));
-    // No message shows the first jump, so the second one must cover it.
+    // No message has reported the first gap in the sequence, so the second gap must include it.
     restore(&mut shard, &restored_at(RESTORED_MS));
     let new = [shard.publish(message("{}")), shard.publish(message("{}"))];
     restore(&mut shard, &restored_at(RESTORED_MS + 1));

@@ -1,5 +1,5 @@
-//! What the system shard promises: policies with one order of revisions, and a registry that lets a node come back
-//! once.
+//! Tests of the system shard: policies share one sequence of revisions, and the node registry admits each replacement
+//! of a node once.
 
 use onceward_core::{
     audit::{Actor, AuditQuery, Cursor, Event},
@@ -43,7 +43,8 @@ fn ask(shard: &Shard, query: Query) -> Answer {
     answer(shard.id, &shard.rows, &query).unwrap()
 }
 
-/// Changes after `since`: revision and whether the policy lives.
+/// Queries the policy changes after `since`. Returns the revision reached, each change's revision and whether its
+/// policy still exists, and the newest revision.
 fn changes(shard: &Shard, since: u64, bytes_max: u32) -> (u64, Vec<(u64, bool)>, u64) {
     match ask(shard, Query::PolicyChanges { since, bytes_max }) {
         Answer::PolicyChanges { to, changes, head, .. } => {
@@ -153,7 +154,7 @@ fn there_is_a_bound_on_the_bytes_of_all_policies() {
         .count();
     assert_eq!(stored as u64, POLICIES_BYTES_MAX / 251_600);
 
-    // A page of large policies ends early, and the next goes on behind it.
+    // A page of large policies ends early, and the next page continues after it.
     let Answer::Policies { policies, more } = ask(&shard, Query::Policies { after: None, limit: u32::MAX }) else {
         panic!()
     };
@@ -209,7 +210,7 @@ fn a_node_comes_back_under_the_next_generation_and_every_step_can_be_repeated() 
     for _ in 0..2 {
         assert_eq!(node(&mut shard, finish(2)), recorded(99, 2, ReplaceState::No));
     }
-    // The founding manifest doesn't undo it.
+    // Recording the bootstrap manifest again doesn't undo the replacement.
     apply(&mut shard, SystemCommand::RecordManifest { manifest });
     let Answer::Nodes(nodes) = ask(&shard, Query::Nodes) else { panic!() };
     assert_eq!(nodes.iter().map(|node| node.entry.incarnation).collect::<Vec<_>>(), [11, 99]);
@@ -249,14 +250,14 @@ fn permits_to_heal_are_granted_one_at_a_time_for_one_directory_and_once_a_day() 
         (0, permit(1, 11, 97), false),
         (0, admit(2, 99), false),
         (PERMIT_US, admit(2, 98), false),
-        // A permit that was not used doesn't count against the day.
+        // An unused permit doesn't count toward the limit of one per day.
         (0, permit(2, 22, 99), true),
         (0, admit(2, 99), true),
         (0, permit(1, 11, 97), false),
         (0, finish(2, 2), true),
         (DAY_US - 1, permit(2, 99, 100), false),
         (1, permit(2, 99, 100), true),
-        // An operator's replacement takes any directory, and no permit narrows it.
+        // A replacement begun by an operator accepts any data directory, and a permit can't restrict it.
         (0, SystemCommand::BeginReplace { node: NodeId(2) }, true),
         (0, permit(2, 99, 100), false),
         (PERMIT_US, admit(2, 101), true),

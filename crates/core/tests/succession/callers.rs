@@ -1,4 +1,5 @@
-//! Callers ask every leader that is up, former ones too. Each bucket is asked in a mood that changes now and then.
+//! Simulated callers, which send checks to every leader that is up, including previous ones. Each bucket has a traffic
+//! pattern that changes now and then.
 
 use onceward_core::{
     cluster::ShardId,
@@ -26,18 +27,18 @@ const SETTLE_US: u64 = 400_000;
 enum Mood {
     #[default]
     Idle,
-    /// Now and then a whole advance is asked for.
+    /// Occasionally requests a whole advance.
     Rare,
-    /// About as much is asked for as comes back.
+    /// Requests about as many tokens as are refilled.
     Trickle,
     Busy,
-    /// All that the rows have is asked for, and a little more.
+    /// Requests all tokens that the rows have, and a few more.
     Greedy,
-    /// Only former leaders are asked, each for its advance.
+    /// Calls only previous leaders, and requests the advance of each.
     Sneaky,
-    /// Checks over several shards ask for holds, and others compete with them.
+    /// Sends checks over several shards, which take holds, and other checks that compete with them.
     Holding,
-    /// Every hold is given back, because another shard denies its check.
+    /// Takes holds that are all released, because another shard denies their checks.
     Flooding,
 }
 
@@ -49,7 +50,7 @@ pub struct Callers {
     waiting: Vec<Waiting>,
 }
 
-/// This message ends a hold in memory.
+/// A message that ends a hold in a leader's memory.
 struct Settlement {
     term: u64,
     id: HoldId,
@@ -57,7 +58,7 @@ struct Settlement {
     due_us: u64,
 }
 
-/// This check was told to wait for holds.
+/// A check that has to wait for holds.
 struct Waiting {
     term: u64,
     items: Vec<CheckItem>,
@@ -88,7 +89,7 @@ impl World {
         let ended = self.log.holds.keys().filter(|_| self.dice.one_in(delays));
         let end = |&id: &HoldId| {
             let (attempt, spent) = (1, is_admitted_elsewhere(id));
-            // The hold may be one of a format before.
+            // The hold may be of an earlier format.
             [EndLapsingHold { id, attempt, spent }.into(), EndHold { id, attempt, is_admitted: spent }.into()]
         };
         self.leaders.last_mut().unwrap().queue.extend(ended.flat_map::<[Command; 2], _>(end));
@@ -159,7 +160,7 @@ impl World {
         self.log.rules[bucket].and_then(|rule| rule.terms).map_or(0, |terms| terms.advance())
     }
 
-    /// Takes what a leader admits from memory, in pieces that get smaller.
+    /// Takes all tokens that a leader admits from memory, with decreasing costs.
     pub fn use_advance(&mut self, at: usize, bucket: usize) {
         let mut cost = self.advance(bucket).max(1);
         for _ in 0..12 {
@@ -199,7 +200,8 @@ impl World {
         }
     }
 
-    /// Asks a leader's memory, and returns whether it admits the check. `None`: the check has to go through the log.
+    /// Sends a check to a leader's memory, and returns whether it is admitted, or `None` if it has to go through the
+    /// log.
     fn answer(&mut self, at: usize, items: &[CheckItem], since_us: u64) -> Option<bool> {
         let (moment, is_former) = (self.moment(), at + 1 < self.leaders.len());
         let leader = &mut self.leaders[at];
@@ -218,14 +220,14 @@ impl World {
         self.story.tally.add(Seen::Eviction, (leader.memory.size() < size).into());
         self.story.require(leader.memory.size() <= self.plan.room, "the memory has more buckets than it has room for");
         let CheckReply::Decided(decision) = reply? else {
-            // Only a change of the policy or a hold in the log can get before a check that waits.
+            // Only a policy change or a hold in the log can overtake a waiting check.
             let is_first = self.plan.is_calm() && self.plan.changes == 0 && !self.plan.holds_in_log && items.len() == 1;
             self.story.require(!is_first || self.now_us <= since_us + SETTLE_US, "new holds starve a check");
             self.story.count(Seen::WaitForHolds);
             self.callers.waiting.push(Waiting { term: leader.term, items: items.to_vec(), since_us });
             return Some(false);
         };
-        // A denial may come before what the entry in flight gives back.
+        // A denial may be ordered before a reset or refund in the entry in flight.
         if decision.allowed || !leader.sends(gives_back) {
             self.story.tell_decision(items, &decision, moment, Event::AdmittedAhead);
         }
@@ -236,7 +238,7 @@ impl World {
         Some(decision.allowed)
     }
 
-    /// The checks that wait for holds are asked again.
+    /// Retries the checks that wait for holds.
     pub fn ask_again(&mut self) {
         for Waiting { term, items, since_us } in std::mem::take(&mut self.callers.waiting).into_iter().take(QUEUE_MAX) {
             if let Some(at) = self.leader_of(term)
@@ -251,7 +253,7 @@ impl World {
         self.leaders.iter().position(|leader| leader.term == term && !leader.is_down)
     }
 
-    /// Asks for this shard's part of a check over several shards: in memory first, and then in the log.
+    /// Requests this shard's part of a check over several shards: in memory first, and then in the log.
     fn hold(&mut self, at: usize, bucket: usize, is_admitted: bool) {
         self.callers.holds += 2;
         let id = HoldId(self.callers.holds + u128::from(!is_admitted));
@@ -259,8 +261,8 @@ impl World {
         let leader = &mut self.leaders[at];
         let cache = Cache { rows: &leader.replica.rows, is_cold: self.dice.one_in(self.plan.cache_misses) };
         let leading = leader.leading(self.now_us, self.plan.lease_us);
-        // Only a caller that goes on to the log looks first. A flooding one is denied elsewhere, so it never finds room
-        // there.
+        // Only a caller that continues to the log peeks first. A flooding caller is denied by another shard, so its
+        // peek never finds capacity there.
         let has_looked = self.plan.holds_in_log && is_admitted && self.callers.holds.is_multiple_of(4);
         let others = if has_looked { Others::HadRoom } else { Others::Unknown };
         match leading.map_or(HeldAhead::AskTheLog, |leading| leader.memory.hold(id, &items, others, leading, &cache)) {
@@ -291,7 +293,7 @@ impl World {
         }
     }
 
-    /// Delivers the settlements that are due by then. Those that come too late find their holds lapsed.
+    /// Delivers the settlements that are due by `until_us`. Those that come too late find their holds expired.
     pub fn settle_holds(&mut self, until_us: u64) {
         let due: Vec<Settlement> =
             self.callers.settlements.extract_if(.., |message| message.due_us <= until_us).collect();
@@ -305,7 +307,7 @@ impl World {
         }
     }
 
-    /// Peeks at the newest leader, from its memory or else by a look.
+    /// Peeks at the newest leader, from its memory or else with a query on its rows.
     fn peek(&mut self, bucket: usize) {
         let (moment, peeked) = (self.moment(), [self.item(self.leaders.len() - 1, bucket, 1)]);
         let leader = self.leaders.last_mut().unwrap();

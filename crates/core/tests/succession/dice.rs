@@ -1,4 +1,4 @@
-//! Dice give numbers that look random and follow from a seed.
+//! A deterministic pseudo-random number generator with a seed.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -17,7 +17,7 @@ impl Dice {
         xxh3_64_with_seed(&self.throws.to_le_bytes(), self.seed) % bound
     }
 
-    /// 0 stands for never.
+    /// Returns true with a probability of one in `throws`, and never if that is 0.
     pub fn one_in(&mut self, throws: u64) -> bool {
         throws != 0 && self.below(throws) == 0
     }

@@ -1,5 +1,5 @@
-//! A leader of format 2 is played by hand. It admits up to the advance in a row that was written lately in its term,
-//! and logs that with `Spend`.
+//! A hand-written model of a format 2 leader. It admits up to the advance stored in a row that was recently written in
+//! its term, and logs those admissions with `Spend`.
 
 use onceward_core::{
     codec::keys,
@@ -16,19 +16,19 @@ use crate::{
 #[derive(Default)]
 pub struct Format2Memory {
     buckets: [Spends; BUCKETS.len()],
-    /// The entry in flight changes policies.
+    /// Whether the entry in flight changes policies.
     changes_policies: bool,
-    /// Rows that are no younger were written under other policies.
+    /// When the policies last changed. Rows written no later than this belong to earlier policies.
     changed_at: ShardTime,
 }
 
 #[derive(Default)]
 struct Spends {
-    /// These tokens were admitted from memory, and are not applied yet.
+    /// The tokens admitted from memory that are not applied yet.
     spent: u64,
-    /// The entry in flight has this part of them.
+    /// The part of `spent` that is in the entry in flight.
     sent: u64,
-    /// The checks and holds in the entry in flight cost this much.
+    /// The total cost of the checks and holds in the entry in flight.
     undecided: u64,
 }
 
@@ -75,7 +75,7 @@ impl Format2Memory {
         commands.insert(0, Command::Spend(SpendCommand { items }));
     }
 
-    /// The entry in flight was `applied`, or else refused.
+    /// Ends the entry in flight, which was `applied`, or refused if that is `None`.
     pub fn end_entry(&mut self, applied: Option<&EntryBatch>) {
         for spends in &mut self.buckets {
             *spends = Spends { spent: spends.spent - applied.map_or(0, |_| spends.sent), ..Spends::default() };

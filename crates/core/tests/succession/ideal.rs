@@ -1,33 +1,35 @@
-//! An ideal bucket lives in the judge's time, learns of everything at once, and shares no arithmetic with the product.
+//! An ideal bucket, for the checker. It runs on true time, sees every event immediately, and shares no arithmetic with
+//! the product.
 
 use onceward_core::limits::{Algorithm, Terms};
 
-/// A token has as many parts as a day has µs, so every rate brings a whole number of parts in each µs.
+/// The number of parts in a token. It equals the microseconds in a day, so every rate refills a whole number of parts
+/// per microsecond.
 const PARTS: i128 = 86_400_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bound {
-    /// No shard may have more than this bucket.
+    /// No shard may have more tokens than this bucket.
     Upper,
-    /// A shard without faults has at least as much. It takes tokens up to one flight late, and counts a window in
-    /// sixteenths.
+    /// A shard without faults has at least as many tokens as this bucket. It takes tokens up to `flight_us` late, and
+    /// counts a window in sixteenths.
     Lower { flight_us: u64 },
 }
 
 #[derive(Debug)]
 pub struct Ideal {
     bound: Bound,
-    /// These are the latest terms. They stay while the key is denied.
+    /// The latest effective limit. It is kept while the key is denied.
     terms: Option<Terms>,
     is_denied: bool,
     now_us: u64,
-    /// A token bucket lacks this many parts.
+    /// The parts of tokens missing from a token bucket.
     missing: i128,
-    /// After an overshoot it may lack more than its capacity.
+    /// Whether `missing` may exceed the capacity, as it can after a settlement above the estimate.
     may_owe: bool,
-    /// A window counts these tokens, by ascending time.
+    /// The times and the tokens that a sliding window counts, oldest first.
     counted: Vec<(u64, u64)>,
-    /// A window counts these tokens as soon as it has room.
+    /// The tokens that a sliding window will count as soon as it has capacity.
     debt: u64,
 }
 
@@ -90,7 +92,7 @@ impl Ideal {
     pub fn give(&mut self, mut tokens: u64, taken_at_us: u64) {
         let first = match self.bound {
             Bound::Upper => self.counted.partition_point(|(at_us, _)| *at_us < taken_at_us),
-            // A denied key that is refunded to its capacity doesn't count as full under its next terms.
+            // A denied key that is refunded to its capacity doesn't count as full under its next limit.
             Bound::Lower { .. } if self.is_denied => return,
             Bound::Lower { .. } => 0,
         };
@@ -107,7 +109,7 @@ impl Ideal {
         self.counted.clear();
     }
 
-    /// Other terms come into force. `None` denies the key.
+    /// Applies a new effective limit. `None` denies the key.
     pub fn change(&mut self, to: Option<Terms>) {
         self.is_denied = to.is_none();
         let Some(to) = to else { return };
@@ -136,9 +138,10 @@ impl Ideal {
         }
     }
 
-    /// The plans of a key change from these terms to those, and `greatest` stands for them from now on. A token bucket
-    /// keeps what it has left, so it lacks less if the burst of its plan falls. What a denial or another shape leaves
-    /// depends on the plan that the key had, so the bucket counts as full then.
+    /// Applies an edit of a key's plans, given as pairs of old and new limits. From now on, `greatest` represents all
+    /// of them. A token bucket keeps its remaining tokens, so fewer are missing if the burst of its plan falls. After a
+    /// denial or a change of algorithm or window, the remainder depends on the key's plan, so the bucket then counts as
+    /// full.
     pub fn change_plans(
         &mut self,
         plans: impl Iterator<Item = (Option<Terms>, Option<Terms>)>,

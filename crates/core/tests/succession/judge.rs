@@ -1,7 +1,8 @@
-//! The judge reads the story of one bucket.
+//! The checker, which validates the history of one bucket.
 //!
-//! G1 holds over every interval exactly if an ideal bucket has enough for each admission. In a schedule without faults,
-//! a second ideal bucket must also have too little for each denial, and every peek must lie between the two.
+//! The rate-limit guarantee (G1) holds over every interval exactly if an ideal bucket has enough tokens for each
+//! admission. In a schedule without faults, a second ideal bucket must also have too few for each denial, and every
+//! peek must lie between the two.
 
 use onceward_core::limits::Escrow;
 
@@ -10,18 +11,18 @@ use crate::{
     story::{Event, Moment, Rule, Seen, Tally},
 };
 
-/// A verdict begins with this if too much was admitted.
+/// The prefix of the error message if too much was admitted.
 pub const G1: &str = "G1 is broken";
-/// A verdict quotes this many events.
+/// The number of events that an error message quotes.
 const QUOTED: usize = 40;
 
 struct Judge {
     rule: Option<Rule>,
     upper: Ideal,
     lower: Ideal,
-    /// The lower bucket lacks the estimates of leases until they are settled, and pays them then.
+    /// The estimates of unsettled leases. They are withheld from the lower bucket, and charged to it at settlement.
     reserved: u64,
-    /// A window has no room for its debt where these tokens are held.
+    /// The tokens in holds, which a sliding window can't use to pay its debt.
     held: u64,
     calm_flight_us: Option<u64>,
 }

@@ -1,5 +1,5 @@
-//! A leader has its own clock, lease, replica and memory, and one entry in flight. It never learns that it has a
-//! successor.
+//! A simulated leader, with its own clock, lease, replica and memory, and at most one entry in flight. It never learns
+//! that it has a successor.
 
 use onceward_core::{
     command::{Command, EntryBatch},
@@ -14,7 +14,8 @@ use crate::{
     story::{Moment, Story},
 };
 
-/// A clock shows `stamp` at the judge's time `set_at_us`, and runs at `per_mille` of the judge's pace.
+/// A leader's clock. It shows `stamp` at the true time `set_at_us`, and runs at `per_mille` thousandths of the true
+/// rate.
 #[derive(Clone, Copy)]
 pub struct Clock {
     pub stamp: ShardTime,
@@ -25,7 +26,7 @@ pub struct Clock {
 pub enum Stage {
     Sent,
     Committed,
-    /// The leader's rows have the entry, and its memory doesn't know yet.
+    /// The entry is applied to the leader's rows, but its memory has not been notified yet.
     Applied(AppliedLimits),
 }
 
@@ -34,12 +35,12 @@ pub struct Leader {
     pub clock: Clock,
     pub renewed_at_us: u64,
     pub is_down: bool,
-    /// An entry of its term was applied.
+    /// Whether an entry of this leader's term has been applied.
     pub has_begun: bool,
     pub closing_since_us: Option<u64>,
     pub replica: Replica,
     pub memory: LeaderBuckets,
-    /// A leader of format 2 has this, and leaves `memory` unused.
+    /// The memory of a format 2 leader, which doesn't use `memory`.
     pub format2: Option<Format2Memory>,
     pub queue: Vec<Command>,
     pub flight: Option<(Entry, Stage)>,

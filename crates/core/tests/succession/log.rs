@@ -1,4 +1,5 @@
-//! The log has what a majority has agreed on. Its replica applies every entry, and the replies go into the story.
+//! The simulated Raft log of committed entries. Its replica applies every entry, and the replies are recorded in the
+//! history.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +25,7 @@ pub struct Entry {
     pub index: usize,
 }
 
-/// A request_id was admitted on a bucket.
+/// The admission of a `request_id` on a bucket.
 pub struct Admission {
     pub cost: u64,
     stamp: ShardTime,
@@ -35,21 +36,21 @@ pub struct Admission {
 pub struct Log {
     pub replica: Replica,
     pub length: usize,
-    /// These three belong to the last entry.
+    /// The stamp of the last entry. The next two fields also describe that entry.
     pub stamp: ShardTime,
     pub made_at_us: u64,
     pub replies: Vec<Reply>,
     pub synced_revision: u64,
     pub rules: [Option<Rule>; BUCKETS.len()],
     pub admissions: BTreeMap<(usize, String), Admission>,
-    /// These holds were granted, and have not ended.
+    /// The holds that were granted and have not ended.
     pub holds: BTreeMap<HoldId, Vec<(usize, u64)>>,
-    /// These leases are not settled yet. Each has its bucket and its estimate.
+    /// The unsettled leases, each with its bucket and its estimate.
     pub leases: BTreeMap<String, (usize, u64)>,
     plan: Plan,
 }
 
-/// The other shards of a check are played by its hold's id: they admit the even ones.
+/// Simulates the other shards of a check, which admit it if the hold's id is even.
 pub fn is_admitted_elsewhere(id: HoldId) -> bool {
     id.0.is_multiple_of(2)
 }
@@ -123,8 +124,8 @@ impl Log {
                 story.tell(bucket_of(&credit.policy, &credit.key), made, event);
             }
             (Command::Reset(reset), _) => {
-                // The leases lose their estimates. The row may go now, and a later settle would not find the plan that
-                // was named.
+                // The leases lose their estimates. The row may be deleted now, and a later settlement would not find
+                // the plan that was named.
                 self.leases.retain(|_, (bucket, _)| *bucket != bucket_of(&reset.policy, &reset.key));
                 story.tell(bucket_of(&reset.policy, &reset.key), made, Event::Reset);
             }
@@ -141,7 +142,7 @@ impl Log {
         }
     }
 
-    /// A check with a request_id has one item.
+    /// Records a check in the history. A check with a `request_id` always has one item.
     fn tell_check(&mut self, check: &CheckCommand, decision: &Decision, made: Moment, story: &mut Story) {
         if let Some(id) = check.request_id.clone().filter(|_| !decision.results[0].exempt) {
             let CheckItem { policy, key, cost, options } = &check.items[0];

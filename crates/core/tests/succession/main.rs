@@ -1,8 +1,8 @@
-//! Leaders answer checks from memory, one after the other and beside each other, and an exact judge reads what they
-//! said.
+//! Simulation of leader changes. Successive and overlapping leaders answer checks from memory, and an exact checker
+//! validates their results.
 //!
-//! The rows, the commands and the leader's memory are the real ones. Only Raft is played, in [`world`]. With the
-//! feature `faults` the rules are left out one by one, and the same schedules must then admit too much.
+//! The rows, the commands and the leader's memory are the real ones. Only Raft is simulated, in [`world`]. With the
+//! feature `faults`, the safety rules are disabled one at a time, and the same schedules must then admit too much.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -27,7 +27,7 @@ use world::World;
 const SCHEDULES: u64 = 1_500;
 const LONG_SCHEDULES: u64 = 25_000;
 
-/// The schedules prove nothing unless each of these happens at least so often.
+/// The minimum number of times that the schedules must exercise each case, or else they prove nothing.
 const EXERCISED: [(Seen, u64); 27] = [
     (Seen::AdmittedFromMemory, 50_000),
     (Seen::AdmittedByFormerLeader, 50_000),
@@ -58,7 +58,7 @@ const EXERCISED: [(Seen, u64); 27] = [
     (Seen::WaitingDebt, 100),
 ];
 
-// This is one test, because a fault holds for the whole process.
+// This is a single test, because an injected fault applies to the whole process.
 #[test]
 fn no_succession_of_leaders_admits_too_much_and_each_rule_is_needed() {
     let is_long = std::env::var_os("ONCEWARD_LONG").is_some_and(|value| value == "1");

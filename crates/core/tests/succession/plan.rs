@@ -1,5 +1,5 @@
-//! A plan says how often each thing happens in one schedule. Most plans leave several things out, so that the others go
-//! deep.
+//! The parameters of one schedule: how often each kind of event happens. Most schedules leave several kinds out, so
+//! that the others reach deeper states.
 
 use onceward_core::limits::bounds::{CACHED_BUCKETS_MAX, FORMER_LEADER_US, LEADER_LEASE_US};
 
@@ -7,22 +7,23 @@ use crate::{dice::Dice, plans::Plans};
 
 pub const SECOND_US: u64 = 1_000_000;
 
-/// A frequency is one in so many chances, and 0 stands for never.
+/// The parameters of a schedule. A frequency of `n` means one in `n` chances, and 0 means never.
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
-    /// A schedule without faults has this: the longest flight of an entry. Its denials and peeks are judged, too.
+    /// The longest time that an entry is in flight. It is set only in a schedule without faults, whose denials and
+    /// peeks are checked too.
     pub calm_flight_us: Option<u64>,
     pub tick_us: u64,
-    /// Ticks are equally long, so that many things happen at the very instant of a deadline.
+    /// Whether all ticks are equally long, so that many events happen exactly at a deadline.
     pub is_regular: bool,
-    /// Clocks are up to 1 % slower than the judge's.
+    /// Whether the leaders' clocks run up to 1 % slower than true time.
     pub has_drift: bool,
-    /// Without drift, a lease may use up the whole margin that a successor leaves.
+    /// The length of a leader's lease. Without drift, it may use up the whole margin that a successor leaves.
     pub lease_us: u64,
     pub begins_at_format2: bool,
-    /// Callers mostly ask former leaders, so that debits are used up and little is logged.
+    /// Whether callers mostly call previous leaders, so that debits are used up and little is logged.
     pub is_sneaky: bool,
-    /// Changes may give a policy another algorithm or window length.
+    /// Whether changes may give a policy another algorithm or window length.
     pub reshapes: bool,
     pub holds_in_log: bool,
     pub room: usize,
@@ -35,12 +36,12 @@ pub struct Plan {
     pub expiries: u64,
     pub cache_misses: u64,
     pub idleness: u64,
-    /// These are runs of more crashes, and of more changes, than a shard remembers.
+    /// The frequency of runs of more crashes than a shard remembers. `change_storms` is the same for policy changes.
     pub crash_storms: u64,
     pub change_storms: u64,
     pub plans: Plans,
     pub switches: u64,
-    /// These checks reserve their costs, which are settled later.
+    /// The frequency of checks that reserve their costs, which are settled later.
     pub leases: u64,
 }
 
@@ -81,15 +82,15 @@ impl Plan {
         let plan = Plan { begins_at_format2: false, leases: dice.pick(&[0, 3, 10]), ..self };
         match self.plans {
             Plans::Switching => Plan { calm_flight_us: None, switches: dice.pick(&[1, 3, 10]), ..plan },
-            // The lower bound of the judge doesn't follow a debt through changes and gifts.
+            // The checker's lower bound doesn't track a debt through policy changes, resets and refunds.
             _ if plan.is_calm() && plan.leases > 0 => Plan { changes: 0, gifts: 0, ..plan },
             _ => plan,
         }
     }
 
     fn calm(self, dice: &mut Dice) -> Plan {
-        // A bucket that is nearly full at a change loses much against one that is full. So the judge can follow changes
-        // only if entries take no time, and no hold in the log keeps a bucket from being full.
+        // A bucket that is nearly full at a policy change loses much compared with a full one. So the checker can
+        // follow changes only if entries take no time, and no hold in the log keeps a bucket from being full.
         let is_exact = self.changes > 0 && dice.one_in(2);
         Plan {
             calm_flight_us: Some(if is_exact { 0 } else { dice.pick(&[0, self.tick_us]) }),

@@ -1,4 +1,4 @@
-//! The plans of keys, and their leases. Callers name plans, the administrator assigns them, and calls cost more than
+//! Simulates the plans and leases of keys. Callers name plans, the administrator assigns them, and calls cost more than
 //! estimated.
 
 use onceward_core::{command::Command, limits::*};
@@ -10,18 +10,18 @@ use crate::{
 };
 
 pub const PLANS: [&str; 2] = ["pro", "max"];
-/// A lease outlasts its schedule.
+/// The length of a lease, which is longer than any schedule.
 pub const LEASE_US: u64 = 86_400 * SECOND_US;
-/// The constant plan of this bucket is assigned. Those of the others are named.
+/// The bucket whose constant plan is assigned. Callers name the plans of the other buckets.
 const ASSIGNED: usize = 1;
 
-/// What the keys of a schedule have.
+/// How the keys of a schedule use plans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plans {
     None,
-    /// Each key keeps its plan, whose terms may change. It is judged like a key without one.
+    /// Each key keeps its plan, whose limit may change. It is checked like a key without a plan.
     Constant,
-    /// Keys change their plans. They are judged by the greatest burst and the greatest rate.
+    /// Keys change their plans. They are checked against the greatest burst and the greatest rate.
     Switching,
 }
 
@@ -40,7 +40,7 @@ impl Plans {
         self.of(ASSIGNED).map(|plan| assigning(ASSIGNED, Some(plan), created_revision))
     }
 
-    /// Returns the terms that the judge holds a bucket to. `None`: it is denied.
+    /// Returns the limit that the checker enforces for a bucket, or `None` if the key is denied.
     pub fn terms(self, spec: &PolicySpec, bucket: usize) -> Option<Terms> {
         if self != Plans::Switching {
             return terms_under(spec, bucket, self.of(bucket));
@@ -53,7 +53,7 @@ impl Plans {
     }
 }
 
-/// Returns the terms of a bucket under the default and under each plan. `None`: it is denied.
+/// Returns a bucket's effective limit under the default and under each plan. `None` means denied.
 pub fn terms_by_plan(spec: &PolicySpec, bucket: usize) -> [Option<Terms>; 3] {
     [None, Some(PLANS[0]), Some(PLANS[1])].map(|plan| terms_under(spec, bucket, plan))
 }
@@ -71,7 +71,7 @@ fn assigning(bucket: usize, plan: Option<&str>, created_revision: u64) -> Comman
 }
 
 impl World {
-    /// Returns an item for the leader at this place. Former leaders are asked with the plan that was named before.
+    /// Returns a check item for the leader at index `at`. Items for previous leaders name the previous plan.
     pub fn item(&self, at: usize, bucket: usize, cost: u64) -> CheckItem {
         let named = self.named[bucket][usize::from(at + 1 < self.leaders.len())];
         let plan = named.map_or(PlanChoice::Assigned, |plan| PlanChoice::Named(plan.into()));

@@ -1,4 +1,4 @@
-//! The system shard is played: it draws policies, changes them, and makes the copies for the data shard.
+//! Simulates the system shard: it generates policies, changes them, and makes the copies for the data shard.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
     plans::{PLANS, Plans},
 };
 
-/// These are the policies and keys that callers ask for. Elsewhere a bucket is its index in this list.
+/// The policies and keys that callers check. Elsewhere, a bucket is identified by its index in this list.
 pub const BUCKETS: [(&str, &str); 4] = [("api", "a"), ("api", "b"), ("api", "c"), ("web", "a")];
 
 pub fn item(bucket: usize, cost: u64) -> CheckItem {
@@ -27,7 +27,7 @@ pub fn bucket_of(policy: &str, key: &str) -> usize {
 
 pub struct Policies {
     revision: u64,
-    /// This has each policy's latest change, and how many it has had since it was created.
+    /// Each policy's latest change, and its number of changes since it was created.
     latest: BTreeMap<&'static str, (PolicyChange, usize)>,
     reshapes: bool,
     plans: Plans,
@@ -57,8 +57,8 @@ impl Policies {
     pub fn change_anything(&mut self, dice: &mut Dice) {
         let (name, key) = dice.pick(&BUCKETS);
         let Some(mut spec) = self.spec(name) else { return self.create(name, dice) };
-        // A bucket skips the terms that its shard has forgotten. The judge doesn't, which matters only if the shape
-        // changes.
+        // A bucket skips the limits that its shard has forgotten. The checker doesn't, which matters only if the
+        // algorithm or the window changes.
         if dice.one_in(20) || self.reshapes && self.latest[name].1 + 1 >= OVERRIDE_CHANGES_MAX {
             return self.put(name, None);
         }
@@ -81,7 +81,7 @@ impl Policies {
         self.put(name, Some(spec));
     }
 
-    /// Gives a policy other terms for the keys without an override.
+    /// Changes a policy's rate or burst for the keys without an override.
     pub fn change_terms(&mut self, name: &'static str, dice: &mut Dice) {
         let Some(mut spec) = self.spec(name) else { return self.create(name, dice) };
         let before = (spec.rate, spec.burst);
@@ -134,7 +134,7 @@ impl Policies {
     }
 }
 
-/// The plans of a sliding window share its length.
+/// Gives all plans of a sliding window the policy's window length.
 fn with_one_window(mut spec: PolicySpec) -> PolicySpec {
     let algorithm = spec.kind.algorithm();
     for given in spec.plans.values_mut() {

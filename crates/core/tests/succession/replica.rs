@@ -1,4 +1,4 @@
-//! A replica is a shard's rows in ordered maps, with the real machine over them.
+//! A simulated replica: a shard's rows in ordered maps, with the real state machine over them.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub struct Replica {
     policies: DecodedPolicies,
 }
 
-/// These are the rows as the leader's memory sees them.
+/// The rows as the leader's memory sees them, with a row cache that may be cold.
 pub struct Cache<'r> {
     pub rows: &'r Tables,
     pub is_cold: bool,
@@ -41,7 +41,7 @@ impl Replica {
         (replies, self.machine.take_applied_limits())
     }
 
-    /// Returns what a look finds of a bucket, unless its policy is gone.
+    /// Peeks at a bucket. Returns `None` if its policy has been deleted.
     pub fn look(&mut self, item: CheckItem, memory: Option<&LeaderBuckets>, now: ShardTime) -> Option<ItemResult> {
         let query = PeekQuery { items: vec![item], request_id: None, hold: None };
         match query.answer(&self.rows, &mut self.policies, memory.map(|it| it as _), now).unwrap() {

@@ -1,5 +1,5 @@
-//! The story of a schedule is what callers were told of each bucket, and when. The tally counts what the schedule
-//! exercised.
+//! The history of a schedule: the results that callers got for each bucket, and when. The tally counts the cases that
+//! the schedule exercised.
 
 use std::collections::BTreeMap;
 
@@ -10,21 +10,22 @@ use crate::{
     policies::{BUCKETS, bucket_of},
 };
 
-/// Moments are numbered, so that those of one instant have an order. An entry's commands have the moment of its stamp.
+/// A point in the history. Moments are numbered, so that those of one instant have an order. An entry's commands have
+/// the moment of its stamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
     pub number: u64,
-    /// This is the judge's time. No clock is faster.
+    /// The true time, in microseconds. No leader's clock runs faster.
     pub at_us: u64,
 }
 
-/// A rule is what a policy says of one key.
+/// The settings of a policy as they apply to one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rule {
     pub created_revision: u64,
-    /// `None`: the key is denied.
+    /// The effective limit, or `None` if the key is denied.
     pub terms: Option<Terms>,
-    /// A key that switches its plans may have any of these.
+    /// The possible limits of a key that switches plans.
     pub by_plan: Option<[Option<Terms>; 3]>,
     pub is_exempt: bool,
     pub escrow: Escrow,
@@ -32,19 +33,19 @@ pub struct Rule {
 
 #[derive(Debug, Clone, Copy)]
 pub enum Event {
-    /// There is no rule if the policy was deleted.
+    /// The key's rule has changed. `None` means that the policy was deleted.
     Ruled(Option<Rule>),
     Admitted(u64),
     AdmittedAhead(u64),
-    /// A hold began whose check is admitted.
+    /// A hold began for a check that is admitted.
     Promised(u64),
-    /// The shard learnt that such a hold is spent.
+    /// The shard learnt that the hold of an admitted check is spent.
     Charged(u64),
     /// A check was admitted with a lease.
     Reserved(u64),
-    /// Such a lease was settled, at its estimate or above.
+    /// A lease was settled, at its estimate or above.
     Released(u64),
-    /// A settle has charged this much beyond its estimate.
+    /// A settlement has charged this much beyond its estimate.
     Overshot(u64),
     Exempted,
     Denied(u64),
@@ -93,7 +94,7 @@ pub struct Tally(BTreeMap<Seen, u64>);
 #[derive(Default)]
 pub struct Story {
     pub events: [Vec<(Moment, Event)>; BUCKETS.len()],
-    /// This is the first thing that was wrong at once, without a judge.
+    /// The first violation that was detected directly, without the checker.
     pub flaw: Option<String>,
     pub tally: Tally,
 }
@@ -129,7 +130,7 @@ impl Story {
         self.events[bucket].push((moment, event));
     }
 
-    /// Tells what became of a check. `admitted` makes the event for a cost that is counted.
+    /// Records the decision of a check. `admitted` builds the event for a cost that is counted.
     pub fn tell_decision(
         &mut self,
         items: &[CheckItem],
@@ -141,7 +142,7 @@ impl Story {
             let event = match decision.allowed {
                 true if result.exempt => Event::Exempted,
                 true => admitted(item.cost),
-                // Among several items, one may lack only what is held.
+                // In a check of several items, one may be denied only because of held tokens.
                 false if items.len() == 1 => Event::Denied(item.cost),
                 false => continue,
             };

@@ -1,6 +1,6 @@
-//! The world plays Raft for one shard, and lets time pass.
+//! Simulates Raft and the passing of time for one shard.
 //!
-//! Only the newest leader renews its lease and extends the log. A former one answers until its lease ends, and its
+//! Only the newest leader renews its lease and extends the log. A previous leader answers until its lease ends. Its
 //! entry in flight is lost, or committed at a later election.
 
 use onceward_core::{
@@ -33,16 +33,16 @@ pub struct World {
     pub plan: Plan,
     pub now_us: u64,
     pub log: Log,
-    /// The last one is the newest.
+    /// All leaders, with the newest last.
     pub leaders: Vec<Leader>,
     pub callers: Callers,
     pub story: Story,
-    /// Callers name the first plan for each bucket, and named the second before.
+    /// For each bucket, the plan that callers name now and the one that they named before.
     pub named: [[Option<&'static str>; 2]; BUCKETS.len()],
     policies: Policies,
     moments: u64,
     stalled_until_us: u64,
-    /// Some nodes still run a build of format 2, so the shard can't rise.
+    /// Whether some nodes still run a build of format 2, so that the format can't be upgraded.
     has_old_nodes: bool,
 }
 
@@ -71,7 +71,7 @@ impl World {
         world
     }
 
-    /// Plays the schedule, and returns its first flaw.
+    /// Runs the schedule, and returns its first violation.
     pub fn run(mut self, tally: &mut Tally) -> Result<(), String> {
         for _ in 0..TICKS {
             self.pass_time();
@@ -139,7 +139,8 @@ impl World {
                 let leader = &mut self.leaders[at];
                 match leader.flight {
                     None if leader.wants_entry(self.now_us) || self.dice.one_in(30) => {
-                        // An unnamed bucket takes its unlogged tokens anew, which may cost admits.
+                        // A cache miss can leave a cached level too low, which may cost admissions. So a schedule
+                        // without faults has none.
                         leader.begin_entry(made, !self.plan.is_calm() && self.dice.one_in(self.plan.cache_misses));
                     }
                     Some((_, Stage::Sent)) if self.dice.one_in(self.plan.losses) => {
@@ -162,7 +163,7 @@ impl World {
         }
     }
 
-    /// Lands the entries that the newest leader wants now. A few are always enough.
+    /// Commits and applies the entries that the newest leader wants now. A few are always enough.
     fn flush(&mut self) {
         self.land();
         for _ in 0..5 {
@@ -199,7 +200,7 @@ impl World {
         }
     }
 
-    /// Queues what nodes send until it has arrived: the rise of the format, and the policies.
+    /// Queues the commands that nodes resend until they are applied: the format upgrade and the policy copies.
     fn send_upkeep(&mut self) {
         let rises = !self.has_old_nodes && Format::of(&self.log.replica.rows).unwrap() < Format::NEWEST;
         let rise = rises.then_some(Command::RaiseFormat(RaiseFormat { to: Format::NEWEST }));
@@ -223,7 +224,7 @@ impl World {
             self.story.count(Seen::AbortedClosing);
             self.newest().set_closing(None);
         } else if self.newest().memory.is_closed() || !is_calm && now_us >= since_us + SECOND_US {
-            // The node stops closing when the hand-over is done, and its lease may outlast that.
+            // The node stops closing when the handover is done, but its lease may last longer.
             self.newest().set_closing(None);
             self.newest().is_down = is_calm;
             self.elect();
@@ -234,7 +235,7 @@ impl World {
     fn lose_leader(&mut self) {
         let former = self.leaders.len() - 1;
         if self.newest().format2.is_some() && !self.dice.one_in(4) {
-            // It has an advance only in the rows that it has written.
+            // A format 2 leader has an advance only in the rows that it has written.
             let check = |bucket| Command::Check(CheckCommand { items: vec![item(bucket, 1)], request_id: None });
             self.newest().queue.extend((0..BUCKETS.len()).map(check));
             self.flush();
@@ -277,7 +278,7 @@ impl World {
         }
     }
 
-    /// More leaders than the shard remembers use up their advances, and log nothing.
+    /// Crashes more leaders than the shard remembers. Each uses up its advance and logs nothing.
     fn crash_storm(&mut self) {
         self.plan.crash_storms = 0;
         self.send_upkeep();
@@ -292,7 +293,7 @@ impl World {
         }
     }
 
-    /// A policy's terms change more often than the shard remembers.
+    /// Changes a policy's limit more often than the shard remembers.
     fn change_storm(&mut self) {
         let mut applied = 0;
         for _ in 0..TERMS_CHANGES_MAX + 2 {
@@ -305,7 +306,7 @@ impl World {
         self.story.tally.add(Seen::ForgottenTerms, (applied > TERMS_CHANGES_MAX).into());
     }
 
-    /// Whatever has happened, a leader that is left alone gets everything logged and its shard closed.
+    /// Checks that, after any schedule, an undisturbed leader flushes everything and closes its shard.
     fn close(&mut self) {
         self.settle_holds(u64::MAX);
         self.land();

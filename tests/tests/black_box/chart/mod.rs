@@ -1,5 +1,5 @@
-//! The settings and commands that the Helm chart renders run a real cluster. `scripts/chart-test` shows what Kubernetes
-//! itself does with the chart.
+//! Tests that the settings and commands rendered by the Helm chart run a real cluster. `scripts/chart-test` tests the
+//! chart on Kubernetes itself.
 
 mod release;
 
@@ -13,7 +13,7 @@ use release::{Release, of_kind, render, render_chart};
 
 const SETTINGS: &str = "[storage]\nmin_free_bytes = 0\n";
 
-/// The values of a small release, with some more.
+/// Returns the Helm values of a small release, extended by `more`.
 fn values(more: Value) -> Value {
     let mut values =
         json!({ "image": { "repository": "onceward" }, "dataShards": 2, "drainMs": 0, "settings": SETTINGS });
@@ -78,7 +78,7 @@ async fn assert_has_key(release: &Release) {
     assert!(exec(release, 1, "onceward key list shop").await.contains("order-17"));
 }
 
-/// Gives the pod a new volume, and waits until its log says what to do.
+/// Gives the pod a new, empty volume, and waits until its log tells the operator to replace it.
 async fn lose_volume(release: &mut Release, pod: u16) {
     release.lose_volume(pod);
     let advice = format!("`onceward replace {pod}`");
@@ -92,7 +92,7 @@ async fn a_release_is_installed_upgraded_scaled_and_mended() {
     if rerun_in_namespace() {
         return;
     }
-    // The nodes begin as if they ran the release before.
+    // The nodes begin as if they ran the previous release.
     let held_back = format!("{SETTINGS}[node]\nmax_format = 2\n");
     let mut release = Release::install(values(json!({ "settings": held_back })), None);
     release.wait_all_started().await;
@@ -111,7 +111,7 @@ async fn a_release_is_installed_upgraded_scaled_and_mended() {
     lose_volume(&mut release, 1).await;
     exec_as_documented(&release, 2, "onceward replace 1").await;
     release.wait_started(1).await;
-    // Node 5 is drained while it is not there, and node 4 while it serves.
+    // Node 5 is drained while it is down, and node 4 while it serves.
     lose_volume(&mut release, 5).await;
     upgrade(&mut release, "replicas", json!(3)).await;
     wait_settled(&release).await;
@@ -137,7 +137,8 @@ async fn a_release_is_installed_upgraded_scaled_and_mended() {
     assert_has_key(&release).await;
 }
 
-/// A pod sets its old data aside only if a founder is ready as it starts. Otherwise the runbook says to delete the pod.
+/// Waits until a pod with an old volume has quarantined its data. It does that only if a bootstrap node is ready as it
+/// starts. Otherwise the runbook says to delete the pod.
 async fn wait_settled_with_old_volume(release: &mut Release, pod: u16) {
     until("the pod sets its old data aside", WAIT_MAX, async || {
         let log = release.log(pod);

@@ -56,7 +56,7 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
 }
 
-/// The processes of a container, which end together.
+/// The process group of a container. Dropping this kills all its processes.
 struct Container(Child);
 
 impl Drop for Container {
@@ -82,7 +82,7 @@ impl Release {
         let objects = render(&values).unwrap();
         let secret = secret.unwrap_or_else(|| of_kind(&objects, "Secret").unwrap()["stringData"].clone());
         let mut release = Release { values, objects, secret, pods: BTreeMap::new(), dir: tempfile::tempdir().unwrap() };
-        // Argo CD does this.
+        // Argo CD runs the pre-upgrade hook on the first install too.
         release.run_job(&release.objects, "drain", "pre-upgrade").unwrap();
         release.scale();
         release
@@ -175,12 +175,12 @@ impl Release {
         self.start(id);
     }
 
-    /// The log since the last start.
+    /// Returns a pod's log since its last start.
     pub fn log(&self, id: u16) -> String {
         String::from_utf8_lossy(&fs::read(self.pod_dir(id).join("log")).unwrap()).into_owned()
     }
 
-    /// A client of the pod with a token of the Secret.
+    /// Returns an API client for the pod, with the token stored under `key` in the Secret.
     pub fn api(&self, id: u16, key: &str) -> Api {
         let port = &self.node_container()["ports"][0]["containerPort"];
         Api::of_stranger(format!("http://127.0.0.{id}:{port}"), text(&self.secret[key]), [127, 0, 0, 1].into())
@@ -211,7 +211,7 @@ impl Release {
         self.dir.path().join(id.to_string())
     }
 
-    /// A command with the variables and volumes of a pod. The job is pod 0.
+    /// Returns a command with the variables and volumes of a pod. Jobs use the id 0.
     fn command(&self, template: &Value, id: u16, words: &Value) -> Command {
         let container = &template["spec"]["containers"][0];
         let mut names = vec![

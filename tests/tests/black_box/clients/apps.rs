@@ -19,7 +19,8 @@ use tokio::{
 
 use super::{WAIT_MAX, axum_app, bank::Bank, eventually, go, node, python, succeeds, urls};
 
-/// With its default backlog, up to a sixth of a flood is dropped before it reaches the middleware.
+/// The command line of Gunicorn. With its default backlog, up to a sixth of a flood would be dropped before it reaches
+/// the middleware.
 const GUNICORN: &str =
     "gunicorn --preload --workers 4 --backlog 8192 --timeout 300 --no-control-socket --bind 127.0.0.1:PORT";
 const UVICORN: &str = "uvicorn --no-access-log --lifespan off --port PORT";
@@ -39,7 +40,7 @@ pub struct App {
     pub bank: Bank,
     pub port: u16,
     http: Client,
-    /// The leader of a process group, with its log. axum runs inside the test.
+    /// The server process, which leads a process group, and its log file. `None` for axum, which runs inside the test.
     server: Option<(Child, PathBuf)>,
     /// axum stops when this is dropped.
     _axum: Option<oneshot::Sender<()>>,
@@ -99,7 +100,7 @@ impl App {
         self.http.request(method, format!("http://127.0.0.1:{}{target}", self.port))
     }
 
-    /// A request under the limit that has this name.
+    /// Builds a request to which the application applies the limit named `limit`.
     pub fn ping(&self, limit: &str) -> RequestBuilder {
         self.request(Method::GET, "/ping").header("x-limit", limit)
     }
@@ -108,13 +109,13 @@ impl App {
         self.request(Method::POST, target).header("content-type", "application/json")
     }
 
-    /// A payment of the account that has the application's name. The order is also its key.
+    /// Builds a payment request for the account that has the application's name. `order` is also its idempotency key.
     pub fn payment(&self, order: &str, query: &str) -> RequestBuilder {
         let request = self.post(&format!("/payments?order={order}{query}")).body(r#"{"amount": 42}"#);
         request.header("x-user", self.name).header("idempotency-key", order)
     }
 
-    /// Sends a request, and retries it as a client does while its outcome is open.
+    /// Sends a request, and retries it as a client does until its outcome is final.
     pub async fn until_final(&self, request: RequestBuilder) -> Reply {
         eventually(&format!("{} answers {request:?} finally", self.name), async || {
             let reply = send(request.try_clone().unwrap()).await;
@@ -167,7 +168,7 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// The code of an error. It is empty for every other response.
+    /// Returns the error code, or an empty string if the response is not an error.
     pub fn code(&self) -> String {
         self.json()["code"].as_str().unwrap_or_default().to_owned()
     }

@@ -1,4 +1,4 @@
-//! Applications that know only the address of a real HAProxy, with default options.
+//! Tests of applications with default options that reach the cluster only through a real HAProxy.
 
 use std::{collections::BTreeSet, fs, path::PathBuf, process::Stdio};
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::scripts::{GO, JAVASCRIPT, PYTHON};
 
-/// Each key gets too few requests for the middleware to refuse it by itself.
+/// The number of keys. Each gets too few requests for the middleware to refuse it locally.
 const KEYS: usize = 50;
 
 struct HaProxy {
@@ -28,7 +28,7 @@ struct HaProxy {
 }
 
 impl HaProxy {
-    /// It has no health checks, so a frozen node keeps getting its share.
+    /// Starts HAProxy without health checks, so that a frozen node keeps getting its share of the requests.
     async fn start(cluster: &Cluster) -> HaProxy {
         let (port, socket, file) = (free_port(), cluster.dir().join("haproxy"), cluster.dir().join("haproxy.cfg"));
         let mut settings = format!(

@@ -1,4 +1,4 @@
-//! The bank that an application calls for each payment. It counts the charges, and can keep a handler waiting.
+//! A mock bank that an application calls for each payment. It counts the charges, and can keep a handler waiting.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -33,7 +33,7 @@ impl Bank {
         self.charges.lock().unwrap().get(order).copied().unwrap_or(0)
     }
 
-    /// Charges of this order are counted, but get no answer until [`Bank::release`].
+    /// Blocks the responses to this order's charges until [`Bank::release`]. The charges are still counted.
     pub fn hold(&self, order: &str) {
         self.held.send_modify(|held| assert!(held.insert(order.to_owned())));
     }
@@ -47,7 +47,7 @@ impl Bank {
     }
 }
 
-/// Answers how often the order has been charged.
+/// Records a charge, and responds with the number of times that the order has been charged.
 async fn charge(State(bank): State<Bank>, Path(order): Path<String>) -> String {
     let number = *bank.charges.lock().unwrap().entry(order.clone()).and_modify(|count| *count += 1).or_insert(1);
     bank.held.subscribe().wait_for(|held| !held.contains(&order)).await.unwrap();

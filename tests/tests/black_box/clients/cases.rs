@@ -95,7 +95,7 @@ async fn a_key_belongs_to_one_request_of_one_account(app: &App) {
 async fn of_eight_at_once_one_runs(app: &App) {
     app.bank.hold("eight");
     let mut replies: FuturesUnordered<_> = (0..8).map(|_| send(app.payment("eight", ""))).collect();
-    // A server's worker that runs the handler takes no other request, so the seven others can all be answered.
+    // The server worker that runs the handler takes no other request, so the seven others can all get responses.
     for _ in 0..7 {
         let reply = replies.next().await.unwrap();
         app.expect(&reply, 409, "in_progress");
@@ -108,7 +108,7 @@ async fn of_eight_at_once_one_runs(app: &App) {
     app.expect_charges("eight", 1);
 }
 
-/// Sends a request that announces the body `{"amount": 42}`, and has this one.
+/// Sends a request whose `Content-Length` is that of `{"amount": 42}`, with `body` as its actual body.
 async fn connect_and_send(app: &App, order: &str, body: &str) -> TcpStream {
     let request = format!(
         "POST /payments?order={order} HTTP/1.1\r\nhost: 127.0.0.1\r\nx-user: {}\r\nidempotency-key: {order}\r\n\
@@ -125,7 +125,7 @@ async fn a_client_hangs_up_and_its_retry_gets_the_answer(app: &App, node: &Api) 
     let stream = connect_and_send(app, "gone", r#"{"amount": 42}"#).await;
     app.wait_for_charge("gone").await;
     drop(stream);
-    // The lease is still renewed, twice, after the client has left.
+    // The lease is still renewed, twice, after the client has disconnected.
     let lease_end =
         async || node.get(&format!("/v1/idempotency/{}/gone", app.name)).await.json()["lease_expires_at"].take();
     for _ in 0..2 {
@@ -175,7 +175,7 @@ async fn failures_are_replayed_unless_nothing_was_done(app: &App) {
         assert_eq!(retry.header("idempotent-replayed").is_some(), charges == 1, "{}: {order}", app.name);
         app.expect_charges(order, charges);
     }
-    // The refusal of a limit further inside is not stored, whatever its status.
+    // A refusal by an inner rate limit is not stored, whatever its status.
     app.expect(&send(app.payment("limited", "").header("x-limit", "missing")).await, 503, "unavailable");
     app.expect(&send(app.payment("limited", "")).await, 201, "");
 }
@@ -231,7 +231,7 @@ async fn bad_requests_never_reach_the_handler(app: &App) {
     app.expect_charges("bad", 0);
 }
 
-/// Next.js bundles the package once for each of them.
+/// Next.js bundles the package separately for the proxy and for the route.
 pub async fn a_proxy_and_a_route_of_next_share_one_client(app: &App) {
     for (status, code) in [(200, ""), (429, "rate_limited")] {
         app.expect(&send(app.request(reqwest::Method::GET, "/proxied")).await, status, code);

@@ -1,6 +1,7 @@
-//! A flood on empty buckets, against the application of one framework after the other, with default options.
+//! Floods empty buckets through the application of each framework in turn, with default options.
 //!
-//! The application stalls early in the flood, and meets the rest of it without a stall. So one flood shows both cases.
+//! The application stalls early in the flood, and handles the rest of it without a stall. So one flood tests both
+//! cases.
 
 use std::{collections::BTreeMap, future::ready, time::Duration};
 
@@ -24,9 +25,9 @@ const REQUESTS: usize = 5_000;
 /// One key gets half of the requests, and this many keys share the other half. A client refuses a key locally after
 /// many refusals, and each of these keys gets too few requests for that.
 const KEYS: usize = 500;
-/// The application stalls after this many requests, while their checks are on their way.
+/// The application stalls after this many requests, while their checks are in flight.
 const STALL_AFTER: usize = 500;
-/// axum has both ends of each connection in this process, and other tests run beside it.
+/// The file descriptors needed. axum has both ends of each connection in this process, and other tests run beside it.
 const OPEN_FILES: u64 = 3 * REQUESTS as u64;
 
 /// How many requests got each status. `None` counts those that the server dropped.
@@ -38,7 +39,7 @@ pub fn allow_open_files() {
     setrlimit(Resource::Nofile, Rlimit { current: own.maximum, ..own }).unwrap();
 }
 
-/// Returns what went wrong.
+/// Returns a description of each failure.
 pub async fn no_flood_on_empty_buckets_is_admitted(cluster: &Cluster, apps: &[App]) -> Vec<String> {
     if getrlimit(Resource::Nofile).current.is_some_and(|limit| limit < OPEN_FILES) {
         skip(&format!("a step with floods needs {OPEN_FILES} open files"));
@@ -63,7 +64,7 @@ pub async fn no_flood_on_empty_buckets_is_admitted(cluster: &Cluster, apps: &[Ap
     faults
 }
 
-/// Takes all tokens of a key. The window gives none back for an hour.
+/// Takes all tokens of a key. The window refills none for an hour.
 async fn empty(cluster: &Cluster, key: usize) {
     let checks = json!([{ "rate": "1000/hour", "key": format!("flood-{key}"), "cost": 1_000 }]);
     let body = json!({ "checks": checks, "request_id": "all" });
@@ -74,7 +75,8 @@ async fn empty(cluster: &Cluster, key: usize) {
     eventually("a bucket is emptied", take).await;
 }
 
-/// A shard without a leader may admit local shares. So a flood is repeated if it got admissions and met an election.
+/// Floods an application, and repeats the flood if it was admitted during an election, because a shard without a leader
+/// may admit local shares.
 async fn flood_without_election(cluster: &Cluster, app: &App) -> Statuses {
     let mut repeats_left = 2;
     loop {
@@ -87,7 +89,7 @@ async fn flood_without_election(cluster: &Cluster, app: &App) -> Statuses {
     }
 }
 
-/// The term of each shard on each node.
+/// Returns the Raft term of each shard on each node.
 async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
     let mut terms = Vec::new();
     for api in cluster.apis() {
@@ -122,8 +124,8 @@ async fn connect(port: u16) -> Option<TcpStream> {
     TcpStream::connect(("127.0.0.1", port)).await.ok()
 }
 
-/// Sends a request, and returns the status of its response, or `None` if the server dropped it. The server of Node.js
-/// says 408 when it drops a connection whose request it has not read within a minute. No middleware has seen that one.
+/// Sends a request, and returns the status of its response, or `None` if the server dropped it. A 408 also counts as
+/// dropped: Node.js sends it for a request that it has not read within a minute, which no middleware has seen.
 async fn exchange(port: u16, opened: Option<TcpStream>, request: &str) -> Option<u16> {
     let mut stream = match opened {
         Some(stream) => stream,

@@ -11,10 +11,11 @@ use tokio::process::Command;
 use super::{ROOT, succeeds, urls};
 use crate::scripts::{GO, installed};
 
-/// Ends a program at its first data race.
+/// The environment variable that makes a Go program exit at its first data race.
 pub const HALT_ON_RACE: (&str, &str) = ("GORACE", "halt_on_error=1");
 
-/// Runs the go command in a directory of the repository. What it starts finds the same Go, and the node under test.
+/// Returns a `go` command for a directory of the repository. Its child processes find the same Go, and the node binary
+/// under test.
 fn go(directory: &str) -> Command {
     let (program, node, path) = (PathBuf::from(installed(GO)), binary(), env::var_os("PATH").unwrap());
     let own = [&program, &node].map(|program| program.parent().unwrap().to_owned());

@@ -16,16 +16,16 @@ use super::{
     eventually,
 };
 
-/// A caller waits this long between a response and its next request. So however the machine stalls, no second has more
-/// requests of a key than the key has callers.
+/// The time that a caller waits between a response and its next request. So however the machine stalls, no second has
+/// more requests of a key than the key has callers.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The callers of one key under `100/s`.
+/// The number of callers of one key under `100/s`.
 const SECONDLY_CALLERS: u32 = 20;
-/// The callers of one key under `1000/hour`, and the most requests of each.
+/// The number of callers of one key under `1000/hour`, and the most requests of each.
 const HOURLY_CALLERS: u32 = 4;
 const HOURLY_REQUESTS: usize = 60;
 
-/// Requests under a limit, one after the other.
+/// A caller that sends requests under one limit, one after the other.
 struct Caller<'a> {
     app: &'a App,
     limit: &'static str,
@@ -34,7 +34,7 @@ struct Caller<'a> {
     delay: Duration,
 }
 
-/// Returns what went wrong.
+/// Returns a description of each failure.
 pub async fn no_dead_node_gets_a_modest_key_refused(cluster: &mut Cluster, apps: &[App]) -> Vec<String> {
     let mut faults = Vec::new();
     for victim in cluster.ids() {
@@ -85,7 +85,7 @@ async fn shard_led_by(cluster: &Cluster, node: u16) -> u16 {
     eventually(&format!("node {node} leads a shard"), led).await
 }
 
-/// All their keys are on the shard that loses its leader.
+/// Returns callers whose keys are all on the shard that loses its leader.
 fn callers<'a>(cluster: &Cluster, app: &'a App, victim: u16, shard: u16) -> Vec<Caller<'a>> {
     let keys = |policy: &str, count: usize| -> Vec<String> {
         let all = (0..).map(|n| format!("{}-{victim}-{n}", app.name));

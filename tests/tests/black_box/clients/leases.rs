@@ -1,4 +1,5 @@
-//! The cases of plans, slots and costs that are known afterwards, which the application of every framework must pass.
+//! The cases that the application of every framework must pass for plans, slots, and costs that are known only after
+//! the request.
 
 use std::future::pending;
 
@@ -13,7 +14,8 @@ use super::{
     eventually,
 };
 
-/// Their buckets take a day for a token, and no check is decided without its shard.
+/// Stores the policies for these cases. Their buckets refill one token a day, and no check is decided without its
+/// shard.
 pub async fn put_policies(node: &Api) {
     let bucket = |burst: u64| json!({ "rate": "1/day", "burst": burst, "plans": { "pro": { "rate": "1/day", "burst": 9_000 } } });
     let slots = json!({ "algorithm": "concurrency", "limit": 1, "plans": { "pro": { "limit": 2 } } });
@@ -35,7 +37,7 @@ pub async fn run_all(app: &App, node: Api) {
     run(app, &node, "login", only_failures_count_but_each_try_takes_first).await;
 }
 
-/// If a shard doesn't answer in time, the case begins again with a new user.
+/// Runs a case, and restarts it with a new user if a shard doesn't respond in time.
 async fn run(app: &App, node: &Api, name: &str, case: impl AsyncFn(&User<'_>)) {
     for round in 0..10 {
         let user = User { app, node, name: format!("{}-{name}-{round}", app.name), outage: Notify::new() };
@@ -50,7 +52,7 @@ async fn run(app: &App, node: &Api, name: &str, case: impl AsyncFn(&User<'_>)) {
 struct User<'a> {
     app: &'a App,
     node: &'a Api,
-    /// It is also the user's order.
+    /// The user's name, which is also the id of their order.
     name: String,
     outage: Notify,
 }
@@ -71,7 +73,7 @@ impl User<'_> {
         self.unless(matches!(reply.status, 503 | 504) && !is_misconfigured, reply).await
     }
 
-    /// Returns a response whose body is still to come.
+    /// Sends a request, and returns the response before its body is read.
     async fn open(&self, request: RequestBuilder) -> Response {
         let response = request.send().await.unwrap();
         self.unless(response.status() == 503, response).await
@@ -90,7 +92,7 @@ impl User<'_> {
         eventually(&path, async || Some(self.node.get(&path).await.json()).filter(|usage| usage["used"].is_u64())).await
     }
 
-    /// The slots in use, the tokens that are gone, and how many of those are only reserved.
+    /// Returns the slots in use, the tokens consumed, and how many of those are only reserved.
     async fn state(&self) -> Value {
         let (slots, tokens) = (self.usage("slots").await, self.usage("tokens").await);
         let gone = tokens["limit"].as_u64().unwrap() - tokens["remaining"].as_u64().unwrap();
@@ -177,7 +179,7 @@ async fn a_call_with_a_key_keeps_its_slot_and_is_paid_once(user: &User<'_>) {
         reply = user.send(request()) => panic!("{}: {reply:?}", user.name),
         () = user.app.wait_for_charge(&user.name) => {}
     }
-    // A renewal of the key shows that the application has run since the client left.
+    // A renewal of the key shows that the application has run since the client disconnected.
     let path = format!("/v1/idempotency/{}/k", user.name);
     let key = async || user.node.get(&path).await.json();
     let lease_end = async || key().await["lease_expires_at"].take();

@@ -1,5 +1,5 @@
-//! The clients and their middleware, as users get and use them. `tests/clients/README.md` describes the parts in other
-//! languages.
+//! Tests of the client libraries and their middleware, installed and used as users would. `tests/clients/README.md`
+//! describes the parts in other languages.
 
 mod apps;
 mod axum_app;
@@ -112,7 +112,8 @@ async fn the_fakes_answer_as_a_node_does() {
     succeeds(pytest.env("RUST_FAKE", &fake.url)).await;
 }
 
-/// The tree that has the clients' tests: the checkout, or the commit that `ONCEWARD_CLIENT_TESTS` names.
+/// Returns the directory with the clients' tests: the checkout, or a copy of the commit that `ONCEWARD_CLIENT_TESTS`
+/// names.
 async fn tests_root(cluster: &Cluster) -> PathBuf {
     let Some(commit) = env::var_os("ONCEWARD_CLIENT_TESTS") else { return ROOT.into() };
     let script = r#"git archive "$0" tests/clients clients/*/README.md | tar -xC "$1""#;
@@ -124,7 +125,7 @@ fn urls(cluster: &Cluster) -> Vec<String> {
     cluster.apis().into_iter().map(|api| api.url).collect()
 }
 
-/// Runs a module that finds the client and the nodes.
+/// Returns a command that runs a Python module, with the client on its path and the URLs of the nodes.
 fn python(cluster: &Cluster, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Command {
     let mut command = Command::new(installed(PYTHON));
     command.arg("-m").args(arguments).env("ONCEWARD_NODES", urls(cluster).join(" "));
@@ -140,8 +141,8 @@ fn node(cluster: &Cluster, project: &Path, arguments: impl IntoIterator<Item: As
     command
 }
 
-/// A copy of `tests/clients/js` with the packed client. It lies below the installed packages, so that Node.js finds
-/// them.
+/// Creates a copy of `tests/clients/js` with the packed client. It is below the installed packages, so that Node.js
+/// finds them.
 async fn javascript_project(tests_root: &Path) -> TempDir {
     let project = tempfile::tempdir_in(installed(JAVASCRIPT)).unwrap();
     let client = project.path().join("node_modules/onceward-client");
@@ -156,7 +157,7 @@ async fn javascript_project(tests_root: &Path) -> TempDir {
     project
 }
 
-/// Returns what the command prints.
+/// Runs a command that must succeed, and returns its standard output.
 async fn succeeds(command: &mut Command) -> String {
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(SCRIPT_MAX, command.output()).await.expect("the command ends").unwrap();

@@ -1,4 +1,4 @@
-//! What the application of every framework does while nodes are killed.
+//! Tests of how the application of every framework behaves while nodes are killed.
 
 use futures::future::{join, join_all};
 use onceward_tests::cluster::Cluster;
@@ -12,7 +12,7 @@ async fn wait_for_charges(apps: &[App], order: &str) {
     join_all(apps.iter().map(|app| app.wait_for_charge(order))).await;
 }
 
-/// The node is the leader of some applications' accounts. Returns its number.
+/// Kills the node that leads the shard of some applications' accounts, and returns its id.
 pub async fn a_node_is_killed_while_handlers_run(cluster: &mut Cluster, apps: &[App]) -> u16 {
     let leader = cluster.leader_of_shard(cluster.shard_of_account("flask")).await;
     apps.iter().for_each(|app| app.bank.hold("killed"));

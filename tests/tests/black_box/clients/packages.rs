@@ -7,7 +7,7 @@ use tokio::process::Command;
 
 use super::{ROOT, succeeds};
 
-/// A git repository with the clients and the workspace as they are in the checkout, committed or not.
+/// Creates a git repository with the clients and the workspace as they are in the checkout, committed or not.
 pub async fn repository() -> TempDir {
     let repository = tempfile::tempdir().unwrap();
     let parts = ["Cargo.toml", "clients", "crates", "examples"];
@@ -34,7 +34,8 @@ const PROGRAM: &str = r#"
 #[tokio::test]
 async fn the_client_for_rust_installs_from_its_package_and_from_a_git_url() {
     require!("git");
-    // The libraries stay compiled here. Cargo keeps its clone of the repository in its home, so it gets one of its own.
+    // This directory caches the compiled libraries. Cargo keeps its clone of the repository in its home, so it gets a
+    // separate home.
     let cache = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("outside");
     let real_home = env::var_os("CARGO_HOME").map_or_else(|| env::home_dir().unwrap().join(".cargo"), PathBuf::from);
     fs::create_dir_all(cache.join("home")).unwrap();

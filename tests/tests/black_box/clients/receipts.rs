@@ -83,7 +83,7 @@ async fn payments_in_go_outlast_kills_and_freezes() {
     payments_outlast_faults("golang").await;
 }
 
-/// The script disturbs the applications, and this function the nodes.
+/// Runs the script that injects faults into the applications, while killing and freezing the nodes.
 async fn payments_outlast_faults(apps: &str) {
     let (mut cluster, mut pytest, _project) = start("test_faults.py").await;
     let faults = async {

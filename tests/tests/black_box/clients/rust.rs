@@ -1,4 +1,4 @@
-//! The calls of the client for Rust, and its README.
+//! Tests of the Rust client's calls, and of its README.
 
 use std::{
     collections::BTreeMap,
@@ -46,7 +46,7 @@ pub async fn serve(app: Router) -> String {
     url
 }
 
-/// A server that gives its answers in turn, repeats the last one, and records the requests. Probes don't count.
+/// Starts a server that returns `answers` in turn, repeats the last one, and records the requests. Probes don't count.
 pub async fn api(answers: Vec<Scripted>) -> (String, Requests) {
     let requests = Requests::default();
     let seen = requests.clone();
@@ -67,8 +67,8 @@ async fn never<T>() -> Result<T, &'static str> {
     Err("the work ran again")
 }
 
-/// The blocks of Rust in the README. All lines but those of the fake cluster and those that name the nodes are in these
-/// tests.
+/// Returns the README's Rust blocks, and asserts that these tests contain all their lines, except those of the fake
+/// cluster and those that name the nodes.
 fn readme_blocks() -> Vec<&'static str> {
     let blocks: Vec<&str> = README.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     let own = [include_str!("rust.rs"), include_str!("readme_of_client.rs"), include_str!("rust_leases.rs")].concat();
@@ -181,7 +181,7 @@ async fn a_webhook_is_verified_and_handled_once(onceward: Onceward) -> Result<()
     Ok(())
 }
 
-/// Work that lasts until the lease of this key was renewed.
+/// Waits until the lease of this key has been renewed.
 async fn renewed(onceward: &Onceward, key: &str) -> Result<(), Infallible> {
     let end = async || {
         let record = onceward.request(reqwest::Method::GET, &format!("/v1/idempotency/{key}"), None).await.unwrap();
@@ -225,7 +225,7 @@ async fn checks_have_costs_plans_and_leases_and_messages_have_ids() {
     rust_leases::run_all(&onceward, cluster.api(1)).await;
 }
 
-/// The checks share batches, in which the bad ones fail alone. Their ids keep a retry from counting twice.
+/// The checks share batches, in which only the invalid ones fail. Their ids keep a retry from counting twice.
 async fn a_crowd_of_checks_gets_exactly_the_limit(onceward: &Onceward) {
     let policy =
         json!({ "rate": "1/day", "burst": 50, "on_unavailable": "deny", "timeout_ms": 2_000, "escrow": "off" });
@@ -298,7 +298,7 @@ async fn once_gives_all_callers_the_same_value_and_never_forgets_that_work_was_d
 async fn a_dropped_once_leaves_no_key_open() {
     let cluster = Cluster::builder().start().await;
     for (operation, left) in [("begin", json!(null)), ("complete", json!("completed"))] {
-        // The first begin stalls after it has arrived, and the first completion before.
+        // The first `begin` stalls after it has reached the node, and the first completion before that.
         let (node, stalled, is_first) = (cluster.api(1), Arc::new(Notify::new()), Arc::new(Mutex::new(true)));
         let stalls = stalled.clone();
         let relay = async move |uri: Uri, body: Bytes| {

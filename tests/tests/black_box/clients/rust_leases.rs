@@ -33,7 +33,7 @@ pub async fn run_all(onceward: &Onceward, node: Api) {
     lost_answers_lose_no_slot(onceward, node).await;
 }
 
-/// The slots in use, and the tokens that are gone.
+/// Returns the slots in use, and the tokens consumed.
 async fn state(onceward: &Onceward, key: &str) -> (u64, u64) {
     let usage = async |policy| onceward.usage(policy, key, None).await.unwrap();
     (usage("slots").await.used, 5_000 - usage("tokens").await.remaining)
@@ -126,8 +126,8 @@ async fn a_reservation_is_settled_when_it_is_dropped(onceward: &Onceward) {
 /// The operation, the request id and the status of each call that a relay has seen.
 type Seen = Arc<Mutex<Vec<(String, Value, u16)>>>;
 
-/// A client whose first call of each `lost` operation gets a 504 with this `Retry-After`. Of those, only a check
-/// reaches the node. Each lease lasts for an hour there, so none expires on a slow machine.
+/// Returns a client whose first call of each `lost` operation gets a 504 with this `Retry-After`. Of those calls, only
+/// a check reaches the node. Each lease lasts for an hour there, so none expires on a slow machine.
 async fn lossy(node: Api, lost: &'static [&str], retry_after: &'static str) -> (Onceward, Seen) {
     let seen = Seen::default();
     let calls = seen.clone();

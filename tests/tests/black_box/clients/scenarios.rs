@@ -1,4 +1,4 @@
-//! One table of scenarios, `tests/clients/scenarios/table.py`, against each client and runtime.
+//! Runs one table of scenarios, `tests/clients/scenarios/table.py`, against each client and runtime.
 
 use std::{ffi::OsStr, path::Path};
 
@@ -42,7 +42,7 @@ async fn in_javascript(scheme: &str) {
 }
 
 async fn in_rust(scheme: &str) {
-    // With its test, so that the libraries have the same features in each build.
+    // Build the test too, so that the libraries have the same features in each build.
     succeeds(cargo("test").args(["--test", "layers", "--no-run"])).await;
     succeeds(&mut scenarios(scheme, format!("{RUST_TARGET}/debug/driver"))).await;
 }
@@ -73,7 +73,7 @@ async fn the_scenarios_hold_in_node_bun_and_deno() {
 #[tokio::test]
 async fn the_scenarios_hold_in_rust_and_its_layers_change_no_response() {
     require!(PYTHON);
-    // As in an image without CAs.
+    // Simulate an image without CA certificates.
     let runner = "target.'cfg(all())'.runner = 'env SSL_CERT_FILE=/dev/null SSL_CERT_DIR='";
     succeeds(cargo("test").args(["--test", "layers", "--config", runner])).await;
     in_rust("http").await;

@@ -73,7 +73,7 @@ async fn a_mistake_anywhere_changes_nothing_and_is_told_with_its_line() {
     expect_refusal(&shell, "apply -f all -f more.yaml", &["more.yaml:1: policies.one is also at all/a.yaml:2"]);
     assert_eq!(stored(&cluster).await, empty);
 
-    // These are mistakes only beside what the cluster has.
+    // These are mistakes only in combination with what the cluster has stored.
     shell.with(SHOP, "apply", 0);
     let applied = stored(&cluster).await;
     let second_gate = "gates:\n  other: {upstream: 'http://127.0.0.1:9', routes: [{path: /, exempt: true}]}";

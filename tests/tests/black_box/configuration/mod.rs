@@ -1,4 +1,4 @@
-//! `onceward apply`, `diff` and `export`, as a person or a pipeline runs them.
+//! Tests of `onceward apply`, `diff` and `export`, as a person or a pipeline runs them.
 
 mod mistakes;
 mod outages;
@@ -18,7 +18,7 @@ const OPS_SECRET: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 const OPS_TOKEN: &str = "token-of-ops-4711";
 const NO_DIFFERENCE: &str = "The cluster has this configuration already.\n";
 
-/// A folder with files, and the variables of a shell.
+/// A working directory and environment variables in which to run commands.
 struct Shell {
     dir: TempDir,
     url: String,
@@ -55,7 +55,7 @@ impl Shell {
         command
     }
 
-    /// Returns the standard output and the standard error. Neither may have a secret.
+    /// Runs a command, and returns its standard output and standard error. Asserts that neither contains a secret.
     #[track_caller]
     fn run(&self, line: &str, status: i32) -> (String, String) {
         let output = self.command(line).output().unwrap();
@@ -67,7 +67,7 @@ impl Shell {
         (out, error)
     }
 
-    /// Runs a command on a configuration, and returns its standard output.
+    /// Writes `file` as the configuration, runs a command, and returns its standard output.
     #[track_caller]
     fn with(&self, file: &str, line: &str, status: i32) -> String {
         self.write("onceward.yaml", file);
@@ -75,7 +75,7 @@ impl Shell {
     }
 }
 
-/// Nothing is sent to the URLs of these files: no event of their types happens.
+/// Starts a cluster. Nothing is sent to the URLs in the configuration files, because no event of their types happens.
 async fn start() -> Cluster {
     let key = json!([{ "id": 1, "secret": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=" }]);
     let builder = Cluster::builder().data_shards(2).with_gates().set("webhooks.allow_private", vec!["127.0.0.0/8"]);
@@ -110,7 +110,7 @@ async fn a_file_is_applied_edited_exported_and_pruned() {
     let ops = "/api/v1/operational-webhook/endpoint/ops";
     assert_eq!(api.get(&format!("{ops}/headers")).await.json()["headers"]["X-Token"], format!("Bearer {OPS_TOKEN}"));
 
-    // Another spelling is no difference, and another secret is one.
+    // A different spelling is not a difference, but a different secret is.
     assert_eq!(shell.with(&SHOP.replace("10/min", "10 per minute"), "diff", 0), NO_DIFFERENCE);
     let rotated = OPS_SECRET.replace("LaSw", "LaSx");
     shell.set("STRIPE_SECRET", "whsec_new-4711").set("OPS_SECRET", &rotated).write("ops.token", "new-4711");

@@ -1,4 +1,4 @@
-//! A run goes on through a dying node, and after its own death, while checks keep their counts.
+//! Tests that `apply` continues when a node dies, and can be rerun after it is killed, while checks keep their counts.
 
 use std::{
     process::Stdio,
@@ -36,7 +36,7 @@ async fn an_interrupted_run_goes_on_and_loses_no_count() {
         killed.kill().await.unwrap();
         assert!(begin(1_000).wait().await.unwrap().success());
 
-        // The command asks node 1 first.
+        // The command calls node 1 first.
         let mut run = begin(2_000);
         until("it has begun again", WAIT_MAX, async || has("r001", 2_000).await).await;
         cluster.kill(1);

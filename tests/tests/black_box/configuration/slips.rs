@@ -1,4 +1,4 @@
-//! Files that are valid, and don't say what their authors meant.
+//! Tests of configuration files that are valid, but may not say what their authors meant.
 
 use std::os::unix::fs::symlink;
 
@@ -47,7 +47,7 @@ async fn a_file_prunes_only_the_entries_of_its_owner() {
     assert!(shell.with(&file("owner: shop", ""), "apply --prune", 0).ends_with("Applied 7 changes.\n"));
     shell.with(&file("owner: The Shop", ""), "apply", 3);
 
-    // The owner of a file has all its documents, and a restored policy is its owner's again.
+    // A file's owner applies to all its YAML documents, and a restored policy gets its owner back.
     let documents = |policies: &str| format!("owner: billing\ngates: {{}}\n---\npolicies: {{{policies}}}\n");
     shell.with(&documents("paid: {algorithm: calendar, rate: 9/day}"), "apply --prune", 0);
     shell.run("limit check paid ann", 0);

@@ -1,4 +1,4 @@
-//! Texts and files of limits are taken as envoyproxy/ratelimit takes them.
+//! Tests that limit configurations and their files are accepted as envoyproxy/ratelimit accepts them.
 
 use std::{fs, os::unix::fs::symlink, path::Path};
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{Envoy, listening, put_domain};
 use crate::{WAIT_MAX, command, until};
 
-/// The release of format 2 can't read these texts. Each stands with a part of its warning, if it has one.
+/// Configurations that the release of format 2 can't read, each with a part of its warning, if it has one.
 const NEWER: [(&str, &str); 12] = [
     ("name: a/b\ndomain: d", ""),
     ("domain: d\ndescriptors: [{key: k, rate_limit: {unlimited: true, unit: UNKNOWN}}]", ""),
@@ -60,7 +60,7 @@ async fn a_text_that_the_former_release_cannot_read_is_stored_once_the_upgrade_i
     }
 }
 
-/// Replaces a file at once, so that no node reads half of it.
+/// Replaces a file atomically, so that no node reads half of it.
 fn write(dir: &Path, name: &str, text: &str) {
     let file = dir.join(name);
     fs::create_dir_all(file.parent().unwrap()).unwrap();
@@ -68,7 +68,7 @@ fn write(dir: &Path, name: &str, text: &str) {
     fs::rename(dir.join(".new"), file).unwrap();
 }
 
-/// A domain that refuses one value.
+/// Returns the configuration of a domain that refuses one value.
 fn refusing(domain: &str, value: &str) -> String {
     format!(
         "domain: {domain}\ndescriptors: [{{key: k, value: {value}, rate_limit: {{unit: day, requests_per_unit: 0}}}}]"
@@ -124,7 +124,7 @@ async fn files_of_any_name_are_loaded_and_merged_and_an_unknown_domain_is_report
     }
     assert!(!log.contains("hunter2"), "{log}");
 
-    // A file in use keeps its limits if it becomes wrong, and loses them if it is removed.
+    // A loaded file keeps its limits if it becomes invalid, and loses them if it is removed.
     write(dir, "team/deep/limits", "domain: [");
     cluster.node(1).wait_log(0, "stay as they were", WAIT_MAX).await;
     assert_eq!(ask("b", "deep").await, 429);

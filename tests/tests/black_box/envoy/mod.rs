@@ -1,4 +1,4 @@
-//! A real Envoy asks a cluster. The examples in `examples.yaml` are configured as they stand there.
+//! Tests with a real Envoy that calls a cluster. The examples in `examples.yaml` are used unchanged.
 
 mod configuration;
 mod months;
@@ -33,11 +33,12 @@ use crate::{
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A request with these headers, which stands for a number of hits, and the status of its answer. Where a window is
-/// short, the request that is refused has more hits than the limit, so that it doesn't matter how late it comes.
+/// One request: its headers, the number of hits that it counts as, and the expected status. Where a window is short,
+/// the refused request has more hits than the limit, so that it doesn't matter how late it comes.
 type Step = (&'static [(&'static str, &'static str)], u32, u16);
 
-/// The keys of the descriptors that Envoy makes of headers of the same name, and requests.
+/// An example: its domain, the keys of the descriptors that Envoy builds from headers of the same name, and its
+/// requests.
 type Example = (&'static str, &'static [&'static [&'static str]], &'static [Step]);
 
 const EXAMPLES: [Example; 16] = [
@@ -170,18 +171,19 @@ pub struct Envoy {
 
 impl Drop for Envoy {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Envoy may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// The name of a header, in which proxies don't like `_`.
+/// Returns the header name for a descriptor key. It avoids `_`, which proxies handle badly.
 fn header(key: &str) -> String {
     format!("x-{}", key.replace('_', "-"))
 }
 
-/// The route for a domain. Its descriptors are made of headers, and `x-hits` says for how many requests one stands.
+/// Returns the Envoy route for a domain. Its descriptors are built from headers, and `x-hits` says how many hits a
+/// request counts as.
 fn route(number: usize, (domain, descriptors, _): &Example) -> Value {
     let limits = descriptors.iter().map(|keys| {
         let header = |key: &&str| json!({"request_headers": {"header_name": header(key), "descriptor_key": key}});
@@ -207,7 +209,8 @@ pub async fn put_domain(cluster: &Cluster, domain: &str, text: &str) -> Answer {
 }
 
 impl Envoy {
-    /// Puts an Envoy before the API, which asks nodes at these ports. Without an answer, it refuses with 500.
+    /// Starts an Envoy in front of the upstream, which calls the nodes at these ports. Without a response from them, it
+    /// refuses with 500.
     pub async fn start(dir: &Path, api: &Receiver, nodes: &[u16], mut routes: Vec<Value>) -> Envoy {
         let port = free_port();
         routes.push(json!({"match": {"path": "/health"}, "route": {"cluster": "api"}}));
@@ -221,7 +224,7 @@ impl Envoy {
         Envoy::run(&dir.join("envoy.json"), &settings.to_string(), port).await
     }
 
-    /// Writes the settings into the file, and waits until `/health` at the port reaches the API.
+    /// Writes the settings into the file, starts Envoy, and waits until `/health` at the port reaches the upstream.
     async fn run(file: &Path, settings: &str, port: u16) -> Envoy {
         fs::write(file, settings).unwrap();
         let log = file.with_extension("log");
@@ -268,7 +271,7 @@ async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
     let api = Receiver::start().await;
     let configurations: Vec<&str> = include_str!("examples.yaml").split("---\n").collect();
     assert_eq!(configurations.len(), EXAMPLES.len());
-    // The examples take whole limits. After an election every bucket lacks its advance, so each attempt has its own
+    // The examples use up whole limits. After an election every bucket lacks its advance, so each attempt has its own
     // cluster.
     let (mut cluster, proxy) = until_undisturbed("the examples", async |_| {
         let ports = [free_port(), free_port(), free_port()];
@@ -290,7 +293,7 @@ async fn envoy_is_answered_as_its_own_rate_limit_service_describes_it() {
     })
     .await;
 
-    // A limit holds on, whatever node is gone.
+    // A limit is still enforced, whichever node is gone.
     let number = EXAMPLES.iter().position(|(domain, ..)| *domain == "messaging").unwrap();
     let spent = [("to_number", "2063333333")];
     cluster.kill(3);

@@ -1,4 +1,4 @@
-//! With `envoy.calendar_months`, a limit per month is a quota of the months of UTC.
+//! Tests that with `envoy.calendar_months`, a limit per month is a quota of calendar months in UTC.
 
 use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver::Receiver};
 use serde_json::json;
@@ -29,7 +29,7 @@ async fn a_month_is_a_calendar_month_if_the_setting_says_so_and_the_format_allow
                 let usage = node.get(&format!("/v1/limits/=2%2F30d/d:user={user}")).await.json();
                 return same(usage["used"].as_u64(), Some(2));
             }
-            // A stored quota tells when this month ends.
+            // A stored quota reports when this month ends.
             node.settle_policy("month", json!({"algorithm": "calendar", "rate": "2/month"})).await;
             let quota = with_status(node.check("month", &user).await, 200)?.json();
             let left_s = quota["results"][0]["reset_after_ms"].as_u64().unwrap() / 1_000;

@@ -1,5 +1,5 @@
-//! The settings of `docs/edge/envoy.md` keep their limit against forged headers, odd paths, a flood, and nodes that die
-//! or freeze.
+//! Tests that the settings in `docs/edge/envoy.md` enforce their limit against forged headers, odd paths, a flood, and
+//! nodes that die or freeze.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{Envoy, listening, port_of, put_domain};
 use crate::{WAIT_MAX, until};
 
-/// A file of the page, in which some texts are replaced.
+/// Returns a file shown on the page, with `changes` applied.
 fn file(name: &str, changes: &[(&str, String)]) -> String {
     let page = include_str!("../../../../docs/edge/envoy.md");
     let block = page.split_once(&format!("```yaml {name}\n")).unwrap().1.split_once("```").unwrap().0;
@@ -28,7 +28,7 @@ async fn the_settings_of_the_page_let_nobody_pass_the_limit() {
     let mut cluster = listening(Cluster::builder().data_shards(2), &ports).start().await;
     cluster.wait_linked().await;
     let api = Receiver::start().await;
-    // The times are longer than on the page, so that a slow machine decides nothing.
+    // The times are longer than on the page, so that a slow machine doesn't change the result.
     let limits = file("ratelimit.yaml", &[("unit: minute", "unit: day".to_owned())]);
     let changes = [
         ("timeout: 1s\n", "timeout: 20s\n".to_owned()),

@@ -1,4 +1,4 @@
-//! Whatever a client sends, its request is limited. This Envoy answers 500 if it gets an error.
+//! Tests that a request is rate limited whatever a client sends. This Envoy responds with 500 if it gets an error.
 
 use futures::future::join_all;
 use onceward_tests::{cluster::Cluster, envoy::route, ports::free_port, receiver::Receiver};
@@ -46,7 +46,7 @@ async fn nothing_that_a_client_sends_turns_into_an_error() {
         many(65),
         many(1_025),
     ];
-    // The receiver takes only heads that are UTF-8.
+    // The receiver accepts only headers that are UTF-8.
     routes.iter_mut().for_each(|route| route["request_headers_to_remove"] = json!(["user-agent"]));
     let envoy = Envoy::start(cluster.dir(), &api, &ports, routes).await;
 

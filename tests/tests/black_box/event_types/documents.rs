@@ -1,4 +1,5 @@
-//! Documents as they are written: large, in YAML, with any names. Those that can't be used say why.
+//! Tests of importing realistic OpenAPI documents: large, in YAML, and with any names. Unusable ones get an error that
+//! says why.
 
 use serde_json::{Map, Value, json};
 

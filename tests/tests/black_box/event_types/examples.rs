@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{assert_refused, import, node, publish, stored, validate, webhook};
 use crate::{WAIT_MAX, until};
 
-/// A media type whose payloads have an `id`, and further members.
+/// Returns an OpenAPI media type object whose payloads have an `id`, extended by `more`.
 fn media_type(more: Value) -> Value {
     let mut media_type = json!({"schema": {"$ref": "#/components/schemas/Event"}});
     media_type.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -40,7 +40,7 @@ fn components() -> Value {
     })
 }
 
-/// Media types, each with the example that it must get. `null` stands for any that matches.
+/// Returns media types, each with the example that it must get. `null` stands for any example that matches the schema.
 fn cases() -> Vec<(Value, Value)> {
     let shared = json!({"$ref": "#/components/examples/Shared"});
     let pets = json!([{"$ref": "#/components/schemas/Cat"}, {"$ref": "#/components/schemas/Dog"}]);
@@ -98,7 +98,7 @@ async fn examples_come_from_the_media_type_or_the_schema_and_reach_the_receiver(
         validate(&api, &format!("case{at}"), &json!({})).await;
     }
 
-    // The endpoint takes no event type of these cases, so it gets only the examples.
+    // The endpoint subscribes to none of these event types, so it gets only the examples.
     let receiver = Receiver::start().await;
     let endpoint = api.create_endpoint("acme", &receiver, "/", json!({"eventTypes": ["other"]})).await;
     let send = format!("/app/acme/endpoint/{}/send-example", endpoint.id);

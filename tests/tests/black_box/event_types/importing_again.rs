@@ -37,7 +37,7 @@ async fn what_the_document_does_not_state_stays() {
     let seen = api.send("GET", "/api/v1/event-type", &[("authorization", &bearer)], Vec::new()).await.unwrap();
     assert_eq!(seen.expect_status(200).json()["data"], json!([]), "customers still don't see it");
 
-    // A person's example and further versions stay, and so does a schema of which the document says nothing.
+    // A manually added example and further versions are kept, and so is a schema that the document doesn't mention.
     patch(&api, "paid", json!({"schemas": {"1": {"examples": [{"id": 7}]}, "2": {"title": "Next"}}})).await;
     let warnings = import(&api, &first).await["warnings"].to_string();
     assert!(warnings.contains("version 2 stays the newest"), "{warnings}");

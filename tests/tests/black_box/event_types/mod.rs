@@ -20,7 +20,7 @@ use crate::{
 
 const IMPORT: &str = "/event-type/import/openapi";
 
-/// One node with the application `acme`. It may deliver to receivers on loopback.
+/// Starts one node with the application `acme`. It may deliver to receivers on loopback.
 async fn node() -> (Cluster, Api) {
     let loopback = toml::Value::Array(vec!["127.0.0.0/8".into()]);
     let cluster = Cluster::builder().nodes(1).data_shards(1).set("webhooks.allow_private", loopback).start().await;
@@ -29,12 +29,12 @@ async fn node() -> (Cluster, Api) {
     (cluster, api)
 }
 
-/// A webhook whose body has this media type object.
+/// Returns an OpenAPI webhook whose request body has this media type object.
 fn webhook(media_type: Value) -> Value {
     json!({"post": {"requestBody": {"content": {"application/json": media_type}}}})
 }
 
-/// Imports a document, and returns the answer's `data`.
+/// Imports a document, and returns the response's `data`.
 async fn import(api: &Api, document: &Value) -> Value {
     api.webhooks("POST", IMPORT, &json!({ "spec": document })).await.expect_status(200).json()["data"].take()
 }

@@ -1,4 +1,4 @@
-//! Schemas that contain themselves, keywords of OpenAPI 3.0 and patterns with lookahead, imported and set directly.
+//! Tests of recursive schemas, OpenAPI 3.0 keywords and patterns with lookahead, both imported and set directly.
 
 use serde_json::{Map, Value, json};
 
@@ -67,7 +67,7 @@ async fn recursion_nullable_and_lookahead_validate_payloads() {
         }
     }
 
-    // Copies of these schemas would double at each level.
+    // Inlining these schemas would double their size at each level.
     let level = |number: usize| json!({"$ref": format!("#/components/schemas/L{number}")});
     let doubling =
         (0..40).map(|at| (format!("L{at}"), json!({"properties": {"left": level(at + 1), "right": level(at + 1)}})));

@@ -1,5 +1,5 @@
-//! Real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, those of providers of webhooks,
-//! Chromium, and WebSockets. The cases and their mock upstreams are in `tests/sdk/gates`.
+//! Tests that real clients work through a gate: the official SDKs of Stripe, OpenAI and Anthropic, those of webhook
+//! providers, Chromium, and WebSockets. The cases and their mock upstreams are in `tests/sdk/gates`.
 
 use std::{os::unix::process::ExitStatusExt, process::Stdio, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
     until,
 };
 
-/// With one data shard, one node leads all buckets and keys.
+/// Starts a cluster with one data shard, so that one node leads all buckets and keys.
 async fn cluster() -> Cluster {
     Cluster::builder().data_shards(1).with_gates().start().await
 }

@@ -1,4 +1,5 @@
-//! A back end can name the account of a credential. It is the one that the upstream is told and the limits count.
+//! Tests that a back end can look up the account of a credential, and gets the one that is sent to the upstream and
+//! counted by the limits.
 
 use serde_json::{Value, json};
 

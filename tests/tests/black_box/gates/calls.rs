@@ -1,5 +1,5 @@
-//! Limits, keys and events at gates, while clients hang up and nodes die. The upstream is a receiver that answers as a
-//! test asks, and counts what it gets.
+//! Tests of limits, idempotency keys and events at gates, while clients disconnect and nodes die. The upstream is a
+//! scripted receiver that counts its requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use crate::fixed;
 
 const USER: (&str, &str) = ("x-api-key", "key of ann");
 
-/// An answer with a body that is different each time.
+/// Returns a response whose body differs for each `number`.
 fn paid(number: usize) -> Behaviour {
     let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
     Behaviour::AnswerWith { status: 201, headers, body: format!("{{\"payment\": {number}}}").into_bytes() }
@@ -107,7 +107,7 @@ async fn a_thousand_retries_through_three_gates_make_one_call_while_a_node_is_ki
     let (mut cluster, api) = (cluster().start().await, Receiver::start().await);
     put_gate(&cluster, &api, payments()).await;
     let gates = cluster.gates();
-    // The node that dies doesn't call the API, as its gate gets no requests yet.
+    // The node that dies isn't calling the upstream, because its gate has had no requests yet.
     api.behave("/payments", Behaviour::Slow(Duration::from_secs(2), 201));
     let first = tokio::spawn({
         let gate = gates[0].clone();
@@ -172,7 +172,7 @@ async fn an_event_of_the_api_arrives_signed_at_the_accounts_endpoint() {
 
 #[tokio::test]
 async fn without_a_quorum_requests_pass_limits_follow_their_policies_and_keys_wait() {
-    // If node 1 has handed the key to its log, it tries to free it for as long as it may when it stops.
+    // If node 1 has proposed the key to its log, it tries to free it on shutdown until this timeout.
     let (mut cluster, api) = (cluster().set("gates.stop_timeout_ms", 1_000).start().await, Receiver::start().await);
     cluster.api(1).put_policy("all", json!({"rate": "1000/s", "on_unavailable": "allow"})).await.expect_status(201);
     let routes = json!([
@@ -187,7 +187,7 @@ async fn without_a_quorum_requests_pass_limits_follow_their_policies_and_keys_wa
     assert!(refused.header("retry-after").is_some());
     assert_eq!(api.count("/payments"), 0);
     cluster.api(1).get("/readyz?for=gates").await.expect_status(200);
-    // A node begins with the gates on its disk, although it can't ask anybody.
+    // A node starts with the gates on its disk, even if it can't reach any other node.
     cluster.node(1).stop().await;
     cluster.start(1);
     let deadline = Instant::now() + WAIT_MAX;

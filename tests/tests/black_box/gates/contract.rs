@@ -1,4 +1,5 @@
-//! An API keeps its contract behind a gate: its own header for idempotency keys, and its own body for a 429.
+//! Tests that an upstream keeps its contract behind a gate: its own header for idempotency keys, and its own body for a
+//! 429.
 
 use std::fs;
 

@@ -73,7 +73,7 @@ async fn the_gate_does_cors_for_a_listed_origin(site: &Site) {
     }
     let other = gate.retry("POST /pay", &[FROM_OTHER, ANN, &key], "").await.expect_replay("1");
     other.expect_header(ALLOW_ORIGIN, "").expect_header(EXPOSE, "");
-    // Otherwise a cache would serve this answer, which has no CORS headers, to the shop's pages.
+    // Otherwise a cache would serve this response, which has no CORS headers, to the shop's pages.
     let plain = gate.send("POST /pay", &[ANN], "").await.expect_status(200);
     assert!(plain.lists("vary", "origin"), "{plain:?}");
 }

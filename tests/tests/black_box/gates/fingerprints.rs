@@ -1,4 +1,4 @@
-//! Which requests with the same idempotency key are the same request, and which answers leave the key free.
+//! Tests of which requests with the same idempotency key count as the same request, and which responses free the key.
 
 use serde_json::json;
 

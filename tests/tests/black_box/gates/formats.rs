@@ -1,4 +1,4 @@
-//! Gates in a cluster that still has format 2, and their records after it has risen.
+//! Tests of gates in a cluster that still has format 2, and of their records after the format upgrade.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Chunked requests, and protocols that a gate doesn't pass on.
+//! Tests of chunked requests, and of protocols that a gate doesn't forward.
 
 use hyper::{Request, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};

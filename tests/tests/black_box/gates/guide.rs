@@ -1,4 +1,4 @@
-//! The lines of `docs/paid-api.md` set up the plan that the page promises.
+//! Tests that the commands of `docs/paid-api.md` set up the plan that the page describes.
 
 use std::{env, fs, process::Command};
 
@@ -19,7 +19,7 @@ use crate::{
 const LINES_MAX: usize = 25;
 const ANN: &[&str] = &["authorization: Bearer sk-ann"];
 
-/// Expects a refusal, and that this policy has nothing left.
+/// Expects a 429 whose headers show that `policy` has nothing left.
 #[track_caller]
 fn refused_by(answer: &Message, policy: &str) -> Result<(), String> {
     let is_empty = answer.header("ratelimit").contains(&format!("\"{policy}\";r=0"));
@@ -67,7 +67,7 @@ async fn follow(site: &Site, spec: &str, commands: &str) -> Result<(), String> {
     same(gate.send("POST /v1/responses", &["authorization: Bearer sk-other"], "").await.status(), 429)?;
     gate.upstream.answer("/identify", response(200, &[], r#"{"account": "ann", "plan": "pro"}"#));
 
-    // These calls use the tokens of a day, but for one estimate, and then that.
+    // The first call uses all of the day's tokens except one estimate, and the second call uses the rest.
     same([call(1_996_000).await.status(), call(4_000).await.status()], [200, 200])?;
     refused_by(&call(1).await, "tokens")?;
     reset("tokens").await?;
@@ -91,7 +91,7 @@ async fn follow(site: &Site, spec: &str, commands: &str) -> Result<(), String> {
     running[0].0.message().await.unwrap();
     same(call(1).await.status(), 200)?;
 
-    // No test can be sure to send 50 requests in a second. But 180 000 take an hour to come back.
+    // A test can't reliably send 50 requests in a second. But a debt of 180 000 takes an hour to refill.
     let lease = json!({"request_id": "hour", "lease_ms": 60_000, "checks": checks("rate", 1)});
     same(api.try_check(&lease).await.unwrap().status, 200)?;
     let settlement = json!({"request_id": "hour", "checks": [{"policy": "rate", "key": account, "cost": 180_000}]});

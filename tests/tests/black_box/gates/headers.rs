@@ -1,4 +1,4 @@
-//! Which headers pass a gate, and what RFC 9110 asks of a proxy.
+//! Tests of which headers a gate forwards, and of RFC 9110's requirements for a proxy.
 
 use serde_json::json;
 
@@ -81,7 +81,7 @@ async fn the_stricter_rate_limit_is_shown(site: &Site) {
         let (limit, remaining) = if stays { ("500", remaining) } else { ("100", "99") };
         answer.expect_header("ratelimit-limit", limit).expect_header("ratelimit-remaining", remaining);
     }
-    // The three numbers describe one policy, so ours don't complete theirs.
+    // The three headers describe one policy, so the gate doesn't mix its own with the upstream's.
     gate.upstream.answer("/alone", response(429, &["ratelimit-remaining: 0"], ""));
     let alone = gate.send("GET /alone", &[], "").await.expect_header("ratelimit-remaining", "0");
     alone.expect_header("ratelimit-limit", "").expect_header("ratelimit-reset", "");

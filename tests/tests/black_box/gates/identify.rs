@@ -1,4 +1,4 @@
-//! Gates that ask their API who calls.
+//! Tests of gates that ask their upstream to identify the caller.
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::{
     until,
 };
 
-/// Stores a gate whose quota has the gate's name.
+/// Stores a gate with `identify`, and a quota that has the gate's name.
 async fn asking(site: &Site, name: &str, identify: Value) -> Gate {
     let gate = site.draft(name).await;
     let plans = json!({"pro": {"rate": "5000/month"}});
@@ -85,7 +85,7 @@ async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
         gate.upstream.last("/health").expect_header("onceward-account", "");
         gate.send("GET /call", &[], "").await.expect_status(401);
 
-        // Another gate, and this one with another URL, know nothing of those keys.
+        // Cached identities are not shared with another gate, or with this one after its URL changes.
         let other = asking(site, &format!("rotate-other-{number}"), json!({})).await;
         says(&other, 401, json!({}));
         same(call(&other, 1, "sk-old").await.status(), 401)?;
@@ -132,7 +132,7 @@ async fn concurrent_misses_make_one_call(site: &Site) {
         let open = async || gate.open(1, "GET /call", &["authorization: Bearer sk-ann"], "").await;
         let (first, mut api) = (open().await, gate.upstream.held().await);
         let clients = join_all((0..20).map(|_| open())).await;
-        // The client that has caused the call leaves.
+        // The client that caused the call disconnects.
         drop(first);
         gate.send("GET /health", &[], "").await;
         api.write(&response(200, &["connection: close"], r#"{"account": "ann"}"#)).await;

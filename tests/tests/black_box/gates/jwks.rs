@@ -28,7 +28,7 @@ fn key_set(keys: &[Value]) -> String {
     response(200, &["content-type: application/json", "connection: close"], &json!({"keys": keys}).to_string())
 }
 
-/// A gate with the keys at `/keys` of this server.
+/// Stores a gate that fetches its keys from `/keys` of this server.
 async fn gate(site: &Site, name: &str, server: &str) -> Gate {
     site.gate(name, by_token(json!({"jwks_url": format!("{server}/keys")}))).await
 }
@@ -40,8 +40,8 @@ async fn a_known_key_does_not_wait_for_the_fetch_of_a_new_one(site: &Site) {
     let gate = gate(site, "rotation", &provider.url).await;
     gate.send("GET /", &[&known], "").await.expect_status(200);
     provider.hold("/keys");
-    // The new key can arrive only by a fetch that was open for all the time that a request with the old key took. If a
-    // fetch times out on a slow machine, the next one gets its chance.
+    // The new key can arrive only by a fetch that stayed open during a whole request with the old key. If a fetch times
+    // out on a slow machine, the loop uses the next one.
     let provide = async {
         loop {
             let mut fetch = provider.held().await;
@@ -73,7 +73,7 @@ async fn keys_that_cannot_be_fetched_are_no_fault_of_the_token(site: &Site) {
         {
             assert_ne!(answer.expect_problem(503, "unavailable").header("retry-after"), "");
         }
-        // These answers don't depend on the keys.
+        // These responses don't depend on the keys.
         gate.send("GET /", &[], "").await.expect_status(401);
         gate.send("GET /", &["authorization: Bearer no-token"], "").await.expect_status(401);
         gate.send("GET /health", &[&bearer], "").await.expect_status(200);

@@ -1,4 +1,5 @@
-//! Slots and estimates at a gate: what each way out of a call costs, and that it frees the slot.
+//! Tests of slots and estimates at a gate: what a call costs for each way that it can end, and that its slot is always
+//! freed.
 
 use onceward_tests::client::{applied_indexes, metric};
 use serde_json::json;
@@ -92,7 +93,7 @@ async fn a_call_is_settled_before_its_client_sees_its_end(site: &Site) {
 }
 
 async fn an_answer_without_a_usable_cost_costs_the_estimate(site: &Site) {
-    // No other case has such answers.
+    // No other case has responses with a missing or invalid cost.
     let counted = async || {
         let text = site.cluster.api(1).get("/metrics").await.body;
         ["missing", "invalid"].map(|why| metric(&text, &format!("onceward_gate_costs_total{{outcome=\"{why}\"}}")))
@@ -205,7 +206,8 @@ async fn only_the_statuses_in_counts_cost_something(site: &Site) {
         let name = format!("login-{number}");
         site.cluster.api(1).settle_policy(&name, crate::fixed(3)).await;
         let gate = site.draft(&name).await;
-        // Both limits have the same bucket, so they share a lease. The second one counts no status that occurs.
+        // Both limits have the same bucket, so they share a lease. The second one's `counts` lists no status that
+        // occurs.
         let limit = |counts: &[u16]| json!({"policy": name, "key": "ann", "counts": counts});
         let twice = json!({"path": "/twice", "limits": [limit(&[401]), limit(&[418])]});
         gate.settle(json!({"routes": [twice, {"path": "/**", "limits": [limit(&[401, 403])]}]})).await;
@@ -218,7 +220,7 @@ async fn only_the_statuses_in_counts_cost_something(site: &Site) {
         {
             same(login(path, status).await?, left)?;
         }
-        // The token is taken first, so a guess in parallel finds none.
+        // The token is reserved before the call, so a concurrent login attempt finds none.
         let paid = Paid { gate, slots: name.clone(), tokens: name };
         let (mut client, mut api) = paid.open(1, &[]).await?;
         is_limited(paid.call(2, &[], response(200, &[], "")).await.status())?;
@@ -245,7 +247,7 @@ async fn a_proxy_that_only_asks_gets_no_lease(site: &Site) {
     .await;
 }
 
-/// The policy has counted slots before, which the gate must forget.
+/// The policy was a concurrency limit before, which the gate must forget.
 async fn plain_rates_are_not_logged(site: &Site) {
     const REQUESTS: u64 = 200;
     let gate = site.draft("plain").await;
@@ -266,7 +268,7 @@ async fn plain_rates_are_not_logged(site: &Site) {
     .await;
 }
 
-/// The leader's followers are paused, so the gate gives up on a check that is committed later.
+/// The leader's followers are paused, so the gate times out on a check that is committed later.
 async fn a_check_has_no_answer(site: &mut Site, number: u32) -> Result<(), Disturbed> {
     let watch = Watch::begin(&site.cluster.apis()).await;
     let paid = Paid::new(site, format!("unknown-{number}"), json!({}), json!({})).await;

@@ -49,12 +49,12 @@ async fn the_gates_own_503_refunds_a_quota_over_a_link_that_is_held_up() {
 
     let mut wire = gate.open(follower.into(), "GET /?user=ann", &[], "").await;
     until("the request is charged", WAIT_MAX, async || has_used(1).await).await;
-    // Neither the link to the leader nor a relay gets the refund through.
+    // Neither the link to the leader nor a relay through the third node gets the refund through.
     let others = [leader, follower % 3 + 1].map(|to| (Flow::between_nodes(follower, to), Condition::hold()));
     site.cluster.network().set(&others);
     drop(port);
     assert_eq!(wire.message().await.unwrap().status(), 503);
-    // By now, the refund is later than the deadline of any call of the API.
+    // By now, the refund is later than the deadline of any API call.
     tokio::time::sleep(Duration::from_secs(1)).await;
     site.cluster.network().heal();
     until("the request is refunded", WAIT_MAX, async || has_used(0).await).await;

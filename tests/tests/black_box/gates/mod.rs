@@ -1,5 +1,5 @@
-//! Gates on real clusters, with a file for each topic. Most topics list their cases in a function `cases`, and one test
-//! runs them all on one cluster. [`site`], [`upstream`] and [`wire`] are the tools of those cases.
+//! Tests of gates on real clusters, with a file for each topic. Most topics list their cases in a function `cases`, and
+//! one test runs them all on one cluster. [`site`], [`upstream`] and [`wire`] have the helpers for those cases.
 
 mod accounts;
 mod calls;
@@ -37,7 +37,7 @@ use onceward_tests::cluster::{Builder, Cluster};
 use site::{Case, Site};
 
 const WAIT_MAX: Duration = Duration::from_secs(30);
-/// Several cases wait for a timeout, and the others run meanwhile.
+/// The number of cases that run concurrently. Several cases wait for a timeout, and the others run meanwhile.
 const CASES_AT_ONCE: usize = 10;
 
 fn cluster() -> Builder {

@@ -12,7 +12,7 @@ use super::{
 use crate::attempts::{same, strict};
 
 pub const ESTIMATE: u64 = 100;
-/// A lease that is freed within this time has not expired.
+/// The time within which a lease must be settled. It is shorter than a lease, so an expiry can't pass for a settlement.
 const SOON: Duration = Duration::from_secs(6);
 
 /// A gate whose calls take the only slot, and an estimate from a quota.
@@ -23,7 +23,7 @@ pub struct Paid {
 }
 
 impl Paid {
-    /// The `limit` and the `route` are merged into those of the gate.
+    /// Stores the policies and the gate. `limit` and `route` are merged into the gate's defaults.
     pub async fn new(site: &Site, name: String, limit: Value, route: Value) -> Paid {
         let (slots, tokens, api) = (format!("{name}-slots"), format!("{name}-tokens"), site.cluster.api(1));
         api.settle_policy(&slots, strict(json!({"algorithm": "concurrency", "limit": 1}))).await;
@@ -40,7 +40,7 @@ impl Paid {
         self.gate.send_to(node, "POST /call", headers, "").await
     }
 
-    /// Begins a call, and returns the connections of its client and its API.
+    /// Begins a call, and returns the connections of its client and of the upstream.
     pub async fn open(&self, node: usize, headers: &[&str]) -> Result<(Wire, Wire), String> {
         self.gate.upstream.hold("/held");
         let mut client = self.gate.open(node, "GET /held", headers, "").await;
@@ -64,7 +64,8 @@ impl Paid {
         Ok([&slots["used"], &tokens["used"], &tokens["reserved"]].map(|number| number.as_u64().unwrap()))
     }
 
-    /// A disturbance may delay a settlement. But once nothing is reserved, the bill must be right.
+    /// Returns an error if anything is still reserved, which a disturbance may explain. Otherwise asserts that the bill
+    /// is `used`.
     pub async fn is_settled(&self, used: u64) -> Result<(), String> {
         let [slots, billed, reserved] = self.state().await?;
         same([slots, reserved], [0, 0])?;

@@ -1,4 +1,4 @@
-//! Where a gate takes a plan from, and what it says about limits with plans, `settle` and `counts`.
+//! Tests of where a gate takes a plan from, and how it validates limits with plans, `settle` and `counts`.
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,5 @@
-//! A gate's other readings of a request add limits, but a request is billed once, to the key that it names.
+//! Tests of a gate's alternative interpretations of an ambiguous request. They add limits, but the request is billed
+//! once, to the key that it names.
 
 use serde_json::{Value, json};
 
@@ -177,7 +178,7 @@ async fn an_upload_with_bare_line_feeds_passes_unless_it_names_a_method(site: &S
     }
 }
 
-/// A search would refuse this body, as it does in the case above.
+/// A search for `_method` would refuse this body, as it does in the case above.
 async fn a_body_is_not_searched_for_a_method_that_would_change_nothing(site: &Site) {
     let post = merged(limited("/upload", "many", "a"), json!({"methods": ["POST"]}));
     let body = "--b\nContent-Disposition: form-data; name=\"_method\"\n\nPUT\n--b--\n";

@@ -1,5 +1,5 @@
-//! What users of other proxies have reported: unusual clients, upstreams and identity providers. Each case names the
-//! GitHub issue.
+//! Regression tests for bugs that users of other proxies have reported with unusual clients, upstreams and identity
+//! providers. Each case names the GitHub issue.
 
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -35,7 +35,7 @@ async fn an_offer_to_upgrade_is_ignored_with_a_key(site: &Site) {
     gate.retry("POST /pay", &offer("upgrade: websocket"), "1").await.expect_status(400);
 }
 
-/// traefik/traefik#13902
+/// Regression test for traefik/traefik#13902: NTLM and Negotiate authenticate a connection, not a request.
 async fn a_connection_that_one_user_authenticated_serves_no_other(site: &Site) {
     for (name, authorization) in [("ntlm", "authorization: NTLM AAAA"), ("negotiate", "authorization: negotiate AAAA")]
     {
@@ -54,7 +54,7 @@ async fn a_connection_that_one_user_authenticated_serves_no_other(site: &Site) {
     }
 }
 
-/// envoyproxy/envoy#31009, h2o/h2o#1733 and gofiber/fiber#4693
+/// Regression test for envoyproxy/envoy#31009, h2o/h2o#1733 and gofiber/fiber#4693.
 async fn a_response_with_odd_or_many_headers_passes_and_is_replayed(site: &Site) {
     let gate = site.gate("odd", json!({"routes": [keyed("/**")]})).await;
     let many: Vec<String> = (0..120).map(|number| format!("x-{number}: {number}")).collect();
@@ -84,7 +84,7 @@ async fn a_response_with_odd_or_many_headers_passes_and_is_replayed(site: &Site)
     }
 }
 
-/// caddyserver/caddy#6452
+/// Regression test for caddyserver/caddy#6452.
 async fn only_a_safe_request_is_repeated_if_an_idle_connection_closes(site: &Site) {
     for (name, request, status) in [("safe", "GET /next", 200), ("unsafe", "POST /next", 504)] {
         let gate = site.gate(name, json!({})).await;
@@ -102,7 +102,7 @@ async fn only_a_safe_request_is_repeated_if_an_idle_connection_closes(site: &Sit
     }
 }
 
-/// aspnet/KestrelHttpServer#1076
+/// Regression test for aspnet/KestrelHttpServer#1076.
 async fn a_cookie_counts_beside_one_that_is_not_ascii(site: &Site) {
     site.policy("cookies", fixed(1)).await;
     let gate = site.gate("cookies", json!({"routes": [limited_by_part("/", "cookies", "{cookie.sid}")]})).await;
@@ -111,7 +111,7 @@ async fn a_cookie_counts_beside_one_that_is_not_ascii(site: &Site) {
     }
 }
 
-/// quarkusio/quarkus#41931, keycloak/keycloak#15114 and kjur/jsrsasign#591
+/// Regression test for quarkusio/quarkus#41931, keycloak/keycloak#15114 and kjur/jsrsasign#591.
 async fn every_key_that_could_fit_a_token_is_tried(site: &Site) {
     let (provider, first, twin) = (Upstream::start().await, Signer::new("same"), Signer::new("same"));
     let (mut anonymous, unnamed, rsa) = (Signer::new("named"), Signer::new("any"), Signer::rsa("rsa").await);

@@ -1,4 +1,5 @@
-//! Which gate and which route a request gets, which values its limits read, and which gates are refused.
+//! Tests of which gate and route match a request, which values its limits read, and which gate configurations are
+//! rejected.
 
 use serde_json::{Value, json};
 

@@ -31,7 +31,7 @@ pub(super) use cases;
 
 pub struct Site {
     pub cluster: Cluster,
-    /// The nodes trust it by `gates.ca`.
+    /// A private CA that the nodes trust through `gates.ca`.
     pub ca: Ca,
     log_file: PathBuf,
 }
@@ -58,7 +58,7 @@ impl Site {
         self.cluster.api(1).put_policy(name, policy).await.expect_status(201);
     }
 
-    /// Stores a gate before a new upstream.
+    /// Stores a gate in front of a new upstream.
     pub async fn gate(&self, name: &str, spec: Value) -> Gate {
         let gate = self.draft(name).await;
         gate.put(spec).await.expect_status(201);
@@ -91,7 +91,8 @@ impl Gate {
         format!("{}.test", self.name)
     }
 
-    /// Sends a PUT. `spec` overrides a gate with its own host and upstream, accounts by API key, and one exempt route.
+    /// Sends a PUT of the gate. `spec` overrides the defaults, which are its own host and upstream, accounts by API
+    /// key, and one exempt route.
     pub async fn put(&self, spec: Value) -> Answer {
         self.put_exactly(&self.whole(spec)).await
     }
@@ -121,7 +122,7 @@ impl Gate {
         assert!(answer.status == 400 && words.iter().all(says), "expected {words:?} for {spec}: {answer:?}");
     }
 
-    /// The gate as GET shows it. Sending that back must change nothing.
+    /// Returns the gate as GET shows it, and asserts that writing it back changes nothing.
     pub async fn stored(&self) -> Value {
         let stored = self.api.get(&format!("/v1/gates/{}", self.name)).await.expect_status(200).json();
         assert_eq!(self.put_exactly(&stored).await.expect_status(200).json(), stored);
@@ -151,7 +152,7 @@ impl Gate {
         self.send_to(1, request, headers, body).await
     }
 
-    /// Sends a request to node 2, and again for as long as it is told that the first one is outstanding.
+    /// Sends a request to node 2, and repeats it for as long as the response is `in_progress`.
     pub async fn retry(&self, request: &str, headers: &[&str], body: &str) -> Message {
         let mut last = None;
         until("the first request ends", WAIT_MAX, async || {
@@ -168,7 +169,7 @@ impl Gate {
         answer.unwrap_or_else(|error| panic!("{error}: no answer to {request} {headers:?}"))
     }
 
-    /// Asks about a request like `GET /a`, as this proxy does.
+    /// Sends the forward-auth request that `proxy` would send for a request like `GET /a`.
     pub async fn forward_auth(&self, proxy: &str, request: &str, headers: &[&str]) -> Message {
         let (method, uri) = request.split_once(' ').unwrap();
         let prefix = if proxy == "nginx" { "x-original" } else { "x-forwarded" };
@@ -186,7 +187,7 @@ impl Gate {
     }
 }
 
-/// An object with the members of both. Those of the second win.
+/// Merges two JSON objects. The members of `more` win.
 pub fn merged(mut object: Value, more: Value) -> Value {
     object.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
     object
@@ -200,7 +201,8 @@ pub fn limited(path: &str, policy: &str, key: &str) -> Value {
     json!({"path": path, "limits": [{"policy": policy, "key": key}]})
 }
 
-/// A route that counts by a part which the client chooses. Such a route needs a second limit, by address.
+/// Returns a route whose limit is keyed by a value that the client chooses. Such a route needs a second limit, by
+/// address.
 pub fn limited_by_part(path: &str, policy: &str, key: &str) -> Value {
     json!({"path": path, "limits": [{"policy": policy, "key": key}, {"policy": "many", "key": "{client}"}]})
 }

@@ -1,5 +1,5 @@
-//! Streamed answers to requests with an idempotency key. The upstream writes its next chunk only after the client has
-//! read the last one, so a gate that holds a stream back fails these tests.
+//! Tests of streamed responses to requests with an idempotency key. The upstream writes its next chunk only after the
+//! client has read the last one, so a gate that buffers a stream fails these tests.
 
 use std::time::Duration;
 

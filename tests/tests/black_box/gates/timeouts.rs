@@ -1,5 +1,5 @@
-//! The timeouts of a route. A timeout that must expire meets a silence without end. It is [`LONG_MS`] if something has
-//! to happen before it expires, so that a busy machine doesn't decide the test.
+//! Tests of a route's timeouts. Where a timeout must expire, the other side stays silent forever. The timeout is
+//! [`LONG_MS`] if something has to happen before it expires, so that a busy machine doesn't fail the test.
 
 use std::time::{Duration, Instant};
 
@@ -116,7 +116,7 @@ async fn an_upstream_that_does_not_connect_was_not_called(site: &Site) {
         retry(&gate, "keyed").await.expect_status(200);
     }
 
-    // Here the time for the answer ends before the time for connecting. Nothing was sent, so the key must be free.
+    // Here the response timeout ends before the connect timeout. Nothing was sent, so the key must be free.
     let routes = [with(keyed("/keyed"), "timeout_ms", SHORT_MS)];
     let gate = site.gate("hasty", json!({"upstream": gone, "routes": routes})).await;
     gate.send("POST /keyed", &[ANN, &gate.key("keyed")], "").await.expect_problem(503, "unavailable");

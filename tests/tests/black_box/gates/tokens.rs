@@ -1,4 +1,5 @@
-//! JSON Web Tokens: which keys of a set count, which claims limits read, and the warning about a missing audience.
+//! Tests of JSON Web Tokens: which keys of a set are used, which claims limits read, and the warning about a missing
+//! audience.
 
 use std::{
     io::Write,
@@ -66,7 +67,7 @@ impl Signer {
         Signer { id: None, key, algorithm: "EdDSA" }
     }
 
-    /// Only an RSA key fits several algorithms.
+    /// Generates an RSA key, the only kind that fits several algorithms.
     pub async fn rsa(id: &str) -> Signer {
         Signer::rsa_with_bits(id, "2048").await
     }
@@ -126,7 +127,7 @@ impl Signer {
     }
 }
 
-/// A gate whose accounts are the subjects of tokens. `jwt` says where the keys are.
+/// Returns the spec of a gate whose accounts are the subjects of tokens. `jwt` says where the keys are.
 pub fn by_token(jwt: Value) -> Value {
     let routes = [exempt("/health"), limited("/**", "many", "{account}")];
     json!({"account": "{claim.sub}", "jwt": merged(json!({"audience": "shop"}), jwt), "routes": routes})
@@ -151,7 +152,7 @@ pub fn unusable_keys() -> Vec<Value> {
         other.jwk(json!({"alg": "ES384"})),
         other.jwk(json!({"alg": "none"})),
         other.jwk(json!({"x": "AAAA"})),
-        // These numbers have the right lengths, and are no points of their curves.
+        // These coordinates have the right lengths, but are not points on their curves.
         other.jwk(json!({"x": "A".repeat(43)})),
         json!({"kty": "OKP", "kid": "other", "crv": "Ed25519", "x": format!("Ag{}", "A".repeat(41))}),
         // With this exponent, anybody could sign.

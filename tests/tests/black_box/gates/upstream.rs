@@ -1,4 +1,4 @@
-//! Servers on loopback that stand behind a gate: one that answers as a test asks, and some that can't be reached.
+//! Mock upstreams on loopback: a scriptable server, and some that can't be reached.
 
 use std::{
     collections::BTreeMap,
@@ -58,7 +58,8 @@ pub struct Tls {
     pub delay: Duration,
 }
 
-/// A server that keeps every complete request. By default it answers 200, and the body counts the requests to the path.
+/// A mock upstream that records every complete request. By default it responds with 200 and the number of requests to
+/// the path so far.
 pub struct Upstream {
     pub url: String,
     paths: Arc<Paths>,
@@ -114,7 +115,7 @@ impl Upstream {
         self.with(path, |path| path.reaction = Reaction::Write(bytes));
     }
 
-    /// From now on, the test itself answers requests to the path, see [`Upstream::held`].
+    /// Makes the test itself respond to further requests to the path, see [`Upstream::held`].
     pub fn hold(&self, path: &str) {
         self.with(path, |path| path.reaction = Reaction::Hold);
     }
@@ -186,8 +187,8 @@ pub fn dead() -> String {
     format!("http://127.0.0.1:{}", free_port())
 }
 
-/// A port that neither accepts nor refuses, like a host that is gone: its backlog is full, so Linux drops each SYN. It
-/// stays so until the sockets are dropped.
+/// Returns the URL of a port that neither accepts nor refuses, like a host that is gone: its backlog is full, so Linux
+/// drops each SYN. It stays so until the sockets are dropped.
 pub async fn unresponsive() -> (String, (TcpListener, TcpStream)) {
     let (socket, address) = (TcpSocket::new_v4().unwrap(), SocketAddr::from(([127, 0, 0, 1], free_port())));
     socket.set_reuseaddr(true).unwrap();

@@ -1,5 +1,5 @@
-//! How a gate reaches its upstreams: several servers, their own `Host`, a private CA, and what the log says if it
-//! can't.
+//! Tests of how a gate reaches its upstreams: several servers, their own `Host`, a private CA, and what is logged if it
+//! can't connect.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! The ways in which a client could get tokens for free, or be charged for what it didn't get.
+//! Tests that a client can neither get LLM tokens for free nor be charged for what it didn't get.
 
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ async fn a_client_that_leaves_keeps_its_slot_and_pays_what_the_answer_reports(si
         let (mut client, mut api) = paid.stream(1, &[]).await?;
         relay(&mut api, &mut client, r#"{"choices":[{"finish_reason":"stop"}]}"#).await;
         drop(client);
-        // A node that writes to a closed connection has certainly noticed that.
+        // A node that has written to a closed connection has certainly noticed the disconnect.
         for _ in 0..5 {
             api.write(&chunk(": ping\n\n")).await;
             is_refused().await?;

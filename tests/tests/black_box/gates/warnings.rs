@@ -1,4 +1,5 @@
-//! What a gate and its policies are told takes effect, or the write warns. It doesn't matter which is written last.
+//! Tests that every option of a gate and its policies either takes effect or causes a warning, whichever is written
+//! last.
 
 use std::fs;
 
@@ -35,7 +36,8 @@ fn warnings(answer: &Answer) -> String {
 
 async fn either_write_warns_of_a_pair_that_does_not_fit(site: &Site) {
     let by = |key: &str| json!({"key": key});
-    // The options of the policy, the limit that they spoil, a limit that they don't, and words of the warning.
+    // Each row has the policy's options, a limit that conflicts with them, a limit that doesn't, and words of the
+    // warning.
     let pairs = [
         (json!({"ban_ms": 900_000}), by("{body.user|trim}"), by("{body.user|trim}:{client}"), "lets a stranger ban"),
         (json!({"shadow": true}), by("{account}"), by("{client}"), "get 401"),
@@ -106,7 +108,7 @@ async fn a_gate_warns_of_what_it_never_reads(site: &Site) {
     assert!(warnings(&gate.api.put_policy("tiers", fixed(5)).await).contains("has no plan \"pro\""));
 }
 
-/// The gate's own response says whether each assignment has had an effect.
+/// The gate's own response shows whether each assignment has had an effect.
 async fn a_named_key_has_a_warning_exactly_if_it_has_no_effect(site: &Site) {
     let api = site.cluster.api(1);
     for (at, template) in ["{account}", "{client}", "user:{query.user}", "{route}:{client}"].into_iter().enumerate() {
@@ -217,7 +219,7 @@ async fn an_ipv6_address_finds_the_key_of_its_network(site: &Site) {
     }
 }
 
-/// Each request passes the shadow and is listed. Each gets an error once the policy is enforced.
+/// Each request passes the shadow policy and is listed. Each gets an error once the policy is enforced.
 async fn a_shadow_lists_the_requests_that_would_get_an_error(site: &Site) {
     let api = site.cluster.api(1);
     api.settle_policy("trial", merged(fixed(100), json!({"shadow": true}))).await;

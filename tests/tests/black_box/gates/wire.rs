@@ -20,7 +20,7 @@ pub const LAST_CHUNK: &str = "0\r\n\r\n";
 pub struct Message {
     /// The request line or the status line.
     pub line: String,
-    /// The names are in lower case.
+    /// The headers, with names in lower case.
     headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
@@ -35,13 +35,13 @@ impl Message {
         self.line.split(' ').nth(1).unwrap()
     }
 
-    /// The values of all lines with this name, joined by commas. It is empty if there is no such line.
+    /// Returns the values of all headers with this name, joined by commas, or an empty string if there is none.
     pub fn header(&self, name: &str) -> String {
         let lines = self.headers.iter().filter(|(own, _)| own == name);
         lines.map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether a header that is a list has this element, in any case.
+    /// Returns whether a comma-separated header contains this element, ignoring case.
     pub fn lists(&self, name: &str, element: &str) -> bool {
         self.header(name).split(',').any(|own| own.trim().eq_ignore_ascii_case(element))
     }
@@ -61,7 +61,7 @@ impl Message {
         self
     }
 
-    /// An empty value means that the header must be absent.
+    /// Asserts the value of a header. An empty value means that the header must be absent.
     #[track_caller]
     pub fn expect_header(self, name: &str, value: &str) -> Message {
         assert_eq!(self.header(name), value, "{name} of {self:?}");
@@ -108,7 +108,7 @@ impl Wire {
         self.write_bytes(text.as_bytes()).await;
     }
 
-    /// Ignores that the other end has hung up, because the next read shows it.
+    /// Writes bytes, and ignores a closed connection, because the next read shows it.
     pub async fn write_bytes(&mut self, bytes: &[u8]) {
         if self.0.write_all(bytes).await.is_ok() {
             let _ = self.0.flush().await;
@@ -173,7 +173,7 @@ impl Wire {
     }
 }
 
-/// A first line and its headers, each like `name: value`.
+/// Formats a message head from its first line and its headers, each like `name: value`.
 pub fn head(line: &str, headers: &[&str]) -> String {
     format!("{}\r\n\r\n", [&[line], headers].concat().join("\r\n"))
 }

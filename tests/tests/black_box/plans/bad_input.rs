@@ -1,4 +1,5 @@
-//! What is refused: wrong policies, assignments and leases, and all of it before format 3.
+//! Tests that invalid policies, assignments and leases are rejected, and that plans, quotas and leases are rejected
+//! before format 3.
 
 use onceward_tests::{client::Api, cluster::Cluster};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! From a month's charges to its export, through kills and edits.
+//! Tests of billing from a month's charges to its export, with kills and edits in between.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ fn run(api: &Api, line: &str) -> (bool, String) {
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-/// Returns the data of each message once.
+/// Returns the data of each operational message, without duplicates.
 fn told(receiver: &Receiver) -> Vec<Value> {
     let data = |text: &str| serde_json::from_str::<Value>(text).unwrap()["data"].take();
     let by_id: BTreeMap<_, _> =
@@ -176,7 +176,7 @@ async fn a_deleted_policy_comes_back_whole_after_a_kill_of_all_nodes() {
     restart(&mut cluster).await;
     api.settle_policy("tokens", tokens(100)).await;
     assert!(!run("policy restore tokens").0, "a second run doesn't undo the first");
-    // No list is complete while the closer reviews the restored policy.
+    // No list is complete while the closing task reviews the restored policy.
     until("the review is done", WAIT_MAX, async || export(&api, &["--final"]).is_some()).await;
     assert_eq!((books().await, export(&api, &["--final"])), before);
     cluster.assert_equal_data().await;

@@ -1,4 +1,4 @@
-//! A check over several shards is taken whole or not at all, whichever node dies and whenever its caller tries again.
+//! Tests that a check over several shards is atomic, whichever node dies and whenever its caller retries.
 
 use std::{cell::Cell, time::Duration};
 
@@ -8,7 +8,8 @@ use tokio::time::sleep;
 use super::*;
 
 const CALLERS: usize = 36;
-/// The longest pause outlasts an election, and the five seconds after which a hold of format 3 lapses.
+/// The pauses before a retry, or `None` for no retry. The longest exceeds an election, and the five seconds after which
+/// a hold of format 3 expires.
 const RETRIES: [Option<Duration>; 3] = [Some(Duration::from_millis(20)), Some(Duration::from_secs(7)), None];
 /// Each check has a key of its own under each of these policies, with this cost. The last two are reserved.
 const ITEMS: [(&str, u64); 5] = [("monthly", 3), ("monthly", 3), ("slow", 2), ("tokens", 40), ("slots", 1)];
@@ -24,7 +25,7 @@ struct Check {
     id: String,
     told: Told,
     is_retried: bool,
-    /// The rate may have been decided without its shard.
+    /// Whether the rate limit may have been decided without its shard.
     may_be_degraded: bool,
 }
 
@@ -35,7 +36,7 @@ fn body(id: &str) -> Value {
     json!({ "request_id": id, "lease_ms": 600_000, "checks": checks })
 }
 
-/// Sends a check once, and again after the pause if it has no answer.
+/// Sends a check, and retries it once after the pause if it gets no response.
 async fn send(apis: &[Api], first: usize, id: String, retry: Option<Duration>) -> Check {
     let mut check = Check { id, told: Told::NotApplied, is_retried: false, may_be_degraded: false };
     for api in [&apis[first], &apis[(first + 1) % 3]] {
@@ -55,7 +56,7 @@ async fn send(apis: &[Api], first: usize, id: String, retry: Option<Duration>) -
     check
 }
 
-/// Returns whether the check is taken, or else how its counts contradict what its caller was told.
+/// Returns whether the check was charged, or an error if its counts contradict the response that its caller got.
 async fn is_taken(api: &Api, check: &Check) -> Result<bool, String> {
     let mut counts = Vec::new();
     for (place, (policy, cost)) in ITEMS.into_iter().enumerate() {
@@ -114,7 +115,7 @@ async fn every_count_is_what_was_acknowledged_or_one_whole_check_without_an_answ
             && checks.iter().any(|it| it.is_retried && it.told == Told::Admitted)
     );
 
-    // The shards finish by themselves what the dead nodes have left.
+    // The shards themselves finish the checks that the dead nodes have left undecided.
     let began = std::time::Instant::now();
     let mut taken = 0;
     for check in &checks {

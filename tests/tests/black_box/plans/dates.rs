@@ -1,4 +1,4 @@
-//! Wall clocks that leap by years, and the command that sets the date of quotas right.
+//! Tests with wall clocks that jump by years, and of the command that corrects the date of quotas.
 
 use onceward_tests::wall_clocks::WallClocks;
 use std::{sync::atomic::AtomicBool, time::Duration};

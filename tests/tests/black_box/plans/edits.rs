@@ -26,7 +26,7 @@ async fn an_edit_keeps_the_count_of_a_key_that_nobody_asks_for_until_after_a_cra
     edit("100/month", "UTC").await;
 
     set_day(2);
-    // Each shard of a new leader reads the clocks anew.
+    // After a leader change, each shard reads the clocks again.
     restart(&mut cluster).await;
     await_period(&api, "ann", period("2032-01-01T00", "2032-02-01T00")).await;
     check(&api, json!([item("monthly", "ann", 1)])).await.expect_status(429);

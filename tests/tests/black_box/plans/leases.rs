@@ -29,7 +29,7 @@ async fn slots_and_estimates_never_exceed_their_limits_and_never_leak() {
     api.settle_policy("tokens", fixed(10_000)).await;
     let state = async |key: &str| usage(&api, "tokens", key, &["used", "reserved", "debt", "remaining"]).await;
 
-    // The slots are on the shard that holds in one check, and on the one that decides in the other.
+    // The slots are on the shard that takes the hold in one check, and on the shard that decides in the other.
     for (n, (slots, tokens)) in [(1, 1), (1, 2), (2, 1)].into_iter().enumerate() {
         let (slots, tokens) = (cluster.key_on(slots, "slots", n), cluster.key_on(tokens, "tokens", n));
         let checks = json!([item("slots", &slots, 1), item("tokens", &tokens, 1_000)]);

@@ -40,7 +40,7 @@ fn item(policy: &str, key: &str, cost: u64) -> Value {
     json!({ "policy": policy, "key": key, "cost": cost })
 }
 
-/// Checks under a new request_id.
+/// Sends a check with a new `request_id`.
 async fn check(api: &Api, checks: Value) -> Answer {
     static IDS: AtomicU64 = AtomicU64::new(0);
     let id = IDS.fetch_add(1, Ordering::Relaxed).to_string();
@@ -91,7 +91,7 @@ async fn a_plan_counts_at_once_keeps_what_was_used_and_survives_a_crash() {
     assign(&api, "api", "ann", json!({ "plan": "pro" })).await;
     assert_eq!(state("ann").await, json!(["pro", 100, 60, 40, 0]));
 
-    // An old token and a new one in turn get what the better plan has.
+    // Alternating between two plans gives no more than the better plan has.
     let mut admitted = 0;
     for plan in ["team", "pro"].repeat(8) {
         let answer = check(&api, json!([{ "policy": "api", "key": "bob", "cost": 10, "plan": plan }])).await;

@@ -48,7 +48,8 @@ pub(super) async fn await_period(api: &Api, key: &str, expected: Value) {
     until("the next period", WAIT_MAX, async || usage(api, "monthly", key, &["period"]).await[0] == expected).await;
 }
 
-/// A rate on another shard refuses nothing here, but makes the check span two shards.
+/// Returns check items for the quota and for a rate on another shard. The rate never refuses, but makes the check span
+/// two shards.
 fn with_other_shard(cluster: &Cluster, key: &str, cost: u64) -> Value {
     let other = cluster.key_on(cluster.shard_of("monthly", key) % 2 + 1, "plenty", 0);
     json!([item("monthly", key, cost), item("plenty", &other, 1)])

@@ -1,4 +1,4 @@
-//! A refusal says what ran out.
+//! Tests that a refusal names the limit that is exhausted.
 
 use futures::future::join_all;
 use onceward_tests::cluster::Cluster;

@@ -1,4 +1,4 @@
-//! What every recipe must answer while all nodes are well: forged headers, bad paths and CORS.
+//! The responses that every recipe must give while all nodes are healthy: forged headers, bad paths and CORS.
 
 use std::process::Stdio;
 
@@ -16,13 +16,13 @@ type Case<'a> = (&'a str, &'a [&'a str], Expect);
 
 #[derive(Debug, Clone, Copy)]
 enum Expect {
-    /// The API gets the request with the same target, and the client gets 200.
+    /// The upstream gets the request with the same target, and the client gets 200.
     Passes,
-    /// The client gets one of these statuses, and the API gets nothing.
+    /// The client gets one of these statuses, and the upstream gets nothing.
     Refused(&'static [u16]),
-    /// The API gets nothing, or this target.
+    /// The upstream gets nothing, or this target.
     RefusedOrSeenAs(&'static str),
-    /// The API gets the request and answers 405, without CORS headers.
+    /// The upstream gets the request and responds with 405, without CORS headers.
     ApiRefusesPreflight,
     /// The preflight allows PUT with an API key.
     AllowsPreflight,
@@ -33,7 +33,7 @@ use Expect::{AllowsPreflight, ApiRefusesPreflight, Passes, Refused, RefusedOrSee
 const LIMITED: Expect = Refused(&[429]);
 const BAD: Expect = Refused(&[400]);
 
-/// No header with this address or the word "forged" may reach the API.
+/// No header with this address or the word "forged" may reach the upstream.
 const FORGED_ADDRESS: &str = "192.0.2.6";
 const FORGED: &[&str] = &[
     "x-forwarded-for: 192.0.2.6",
@@ -63,7 +63,7 @@ const UNLISTED: &str = "origin: http://other.example";
 const ASKS_METHOD: &str = "access-control-request-method: PUT";
 const ASKS_HEADER: &str = "access-control-request-headers: x-api-key";
 
-/// The cases run in this order. The first one uses up the client's only login.
+/// The cases, which run in this order. The first one uses up the client's only login.
 const CASES: &[Case] = &[
     ("POST /login", &[], Passes),
     ("POST /login", &[], LIMITED),
@@ -100,7 +100,7 @@ const CASES: &[Case] = &[
     ("POST /%6Cogin", &[], LIMITED),
     ("POST /login?/files/a", &[], LIMITED),
     ("POST http://api.example/login", &[], LIMITED),
-    // Traefik resolves the dots for both the gate and the API.
+    // Traefik resolves the dots for both the gate and the upstream.
     ("POST /files/../login", &[], Refused(&[400, 429])),
     ("POST /files/%2e%2e/login", &[], Refused(&[400, 429])),
     ("POST /files/a#/../../login", &[], RefusedOrSeenAs("/files/a")),

@@ -1,5 +1,5 @@
-//! The recipes of docs/edge hold against forged headers, bad paths, browsers and failing nodes. The real proxies run
-//! with the files of their pages, all at once before one cluster, so that they share the waiting.
+//! Tests the proxy recipes of docs/edge against forged headers, bad paths, browsers and failing nodes. The real proxies
+//! run with the files from their pages, all at once in front of one cluster, so that their waiting times overlap.
 
 /// Returns a message as the error unless the condition holds.
 macro_rules! ensure {
@@ -32,11 +32,11 @@ use crate::{WAIT_MAX, fixed, scripts::have, until};
 const ORIGIN: &str = "http://localhost:8080";
 const PROXY_TOKEN: &str = "the-token-of-the-proxies";
 
-/// The proxies and what stands behind them. Failures are collected, so that one run shows those of all recipes.
+/// The proxies and their upstream. Failures are collected, so that one run shows those of all recipes.
 struct Site {
     proxies: Vec<Proxy>,
     upstream: Arc<Upstream>,
-    /// A client of node 1 with all rights.
+    /// A client of node 1 with all permissions.
     admin: Api,
     failures: RefCell<Vec<String>>,
 }
@@ -89,7 +89,7 @@ async fn start_cluster() -> Cluster {
     builder.set("auth.tokens", toml::Value::try_from(tokens).unwrap()).set("http.drain_ms", 60_000).start().await
 }
 
-/// Returns the gate that the recipes ask. The field says who calls.
+/// Returns the gate that the recipes use. `field` and `value` configure how it identifies callers.
 fn gate_with(field: &str, value: Value) -> Value {
     let limit = |policy: &str, key: &str| json!({ "policy": policy, "key": key });
     json!({ "upstream": format!("http://{}", upstream::ADDRESS), field: value, "cors_origins": [ORIGIN], "routes": [
@@ -146,7 +146,8 @@ async fn every_recipe_outlasts_failing_nodes() {
     site.use_identify().await;
     outages::a_node_dies(&site, &mut cluster).await;
     outages::a_node_stops(&site, &mut cluster).await;
-    // A node that wakes up works off old requests, which would confuse the search for it. So this comes last.
+    // A node that resumes processes old requests, which would confuse the count by which requests are placed on it. So
+    // this comes last.
     outages::a_node_freezes(&site, &mut cluster).await;
     join_all(long_calls.into_iter().map(|(proxy, calls)| calls.finish(&site, proxy))).await;
     outages::all_nodes_die(&site, &mut cluster).await;

@@ -12,16 +12,16 @@ use super::{
     wire::{Call, SILENCE_MAX},
 };
 
-/// The recipes wait 4 s for a frozen node, or 2 s once its queue of connections is full. So a request that took less
-/// than this has not been sent there.
+/// A request that took less than this was not sent to a frozen node. The recipes wait 4 s for such a node, or 2 s once
+/// its queue of connections is full.
 const NOT_HELD: Duration = Duration::from_millis(1_900);
-/// This is longer than the minute after which proxies end a silent request by default.
+/// A silence longer than the minute after which proxies end an idle request by default.
 const LONG_SILENCE: Duration = Duration::from_secs(63);
-/// In this time, HAProxy's health check fails often enough to take a node for down.
+/// The time in which HAProxy's health check fails often enough to mark a node as down.
 const HEALTH_CHECKS: Duration = Duration::from_secs(5);
 
-/// Sends a request until it reaches the API through node 1, or through another node. No other request may run
-/// meanwhile, because the count of node 1's checks shows where it went.
+/// Sends a request until it reaches the upstream through node 1, or through another node if `on_node_1` is false. No
+/// other request may run meanwhile, because the count of node 1's checks shows where it went.
 async fn place(site: &Site, proxy: &Proxy, on_node_1: bool, line: &str, headers: &[&str]) -> Result<Call, String> {
     let deadline = Instant::now() + SILENCE_MAX;
     loop {
@@ -37,8 +37,8 @@ async fn place(site: &Site, proxy: &Proxy, on_node_1: bool, line: &str, headers:
     }
 }
 
-/// Has the API hold a POST of each proxy that came through node 1. After an outage, that also shows that the proxy uses
-/// the node again.
+/// Makes the upstream hold a POST from each proxy that came through node 1. After an outage, that also shows that the
+/// proxy uses the node again.
 async fn hold_posts(site: &Site) -> Vec<(&Proxy, Call)> {
     let mut held = Vec::new();
     for proxy in &site.proxies {
@@ -56,7 +56,7 @@ async fn finish(site: &Site, call: &mut Call, is_cut_off: bool) -> Result<(), St
     Ok(())
 }
 
-/// Sends so many requests at once that each node gets some of each kind, and returns those with a wrong status. Some
+/// Sends enough requests at once that each node gets some of each kind, and returns those with a wrong status. Some
 /// must be refused, which shows that the proxy doesn't just let everything pass.
 async fn round(proxy: &Proxy) -> Result<Vec<(&'static str, u16)>, String> {
     let requests = [[("GET /files/a", 200); 4], [("POST /files/a", 200); 4], [("PUT /orders", 401); 4]].concat();
@@ -105,7 +105,7 @@ pub async fn a_node_dies(site: &Site, cluster: &mut Cluster) {
     cluster.wait_ready(1).await;
 }
 
-/// The node drains for longer than this takes.
+/// Stops node 1 gracefully. It keeps draining for longer than this step takes.
 pub async fn a_node_stops(site: &Site, cluster: &mut Cluster) {
     let held = hold_posts(site).await;
     cluster.node(1).terminate();
@@ -121,7 +121,8 @@ pub async fn a_node_stops(site: &Site, cluster: &mut Cluster) {
 
 pub async fn a_node_freezes(site: &Site, cluster: &mut Cluster) {
     let held = hold_posts(site).await;
-    // HAProxy ends the requests that wait for the node. The others send none there, but can't end those that it has.
+    // HAProxy aborts the requests that wait for the node. The other proxies send no new ones there, but can't abort
+    // those in flight.
     let ends_requests = |proxy: &Proxy| proxy.program == "haproxy";
     cluster.node(1).pause();
     join_all(site.proxies.iter().map(async |proxy| {
@@ -146,7 +147,8 @@ pub async fn all_nodes_die(site: &Site, cluster: &mut Cluster) {
     .await;
 }
 
-/// A slow answer, a stream and a WebSocket. They stay silent during the outages, on nodes that stay well.
+/// Three long-lived calls: a slow response, a stream and a WebSocket. They stay silent during the outages, on nodes
+/// that stay healthy.
 pub struct LongCalls {
     slow: Call,
     stream: Call,

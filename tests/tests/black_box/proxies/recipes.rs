@@ -24,7 +24,7 @@ pub enum Mode {
     ForwardAuth,
 }
 
-/// The program, which is also the name of its page, and the file of the recipe.
+/// For each recipe: its program, which is also the name of its page, its file, and its mode.
 pub const RECIPES: [(&str, &str, Mode); 7] = [
     ("nginx", "gate.conf", Mode::Gate),
     ("nginx", "forward-auth.conf", Mode::ForwardAuth),
@@ -35,13 +35,13 @@ pub const RECIPES: [(&str, &str, Mode); 7] = [
     ("haproxy", "haproxy.cfg", Mode::Gate),
 ];
 
-/// A running proxy. Dropping it ends the process.
+/// A running proxy. Dropping it kills the process.
 pub struct Proxy {
     pub program: &'static str,
     pub mode: Mode,
     pub name: String,
     pub port: u16,
-    /// Each proxy has its own clients, 127.0.NUMBER.x, so that they share no bucket.
+    /// The proxy's number. Its clients use the addresses 127.0.NUMBER.x, so that proxies share no bucket.
     number: u8,
     sent: AtomicU32,
     log: PathBuf,

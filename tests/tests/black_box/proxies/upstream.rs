@@ -1,4 +1,4 @@
-//! The API behind the proxies. It records the head of each request, and answers by its path:
+//! The mock upstream behind the proxies. It records the head of each request, and responds according to its path:
 //!
 //! | path | answer |
 //! |---|---|
@@ -25,7 +25,7 @@ use tokio::{
 
 use super::wire::{Head, SILENCE_MAX};
 
-/// The pages name this address. It is free, because the test has its own network.
+/// The upstream address that the pages use. It is free, because the test has its own network.
 pub const ADDRESS: &str = "127.0.0.1:8080";
 
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl Upstream {
     pub fn repeated_posts(&self) -> Vec<String> {
         let received = self.received.borrow();
         let repeated = received.iter().filter(|(_, heads)| heads.len() > 1 && heads[0].line.starts_with("POST"));
-        // The nodes send their own questions, which have no id.
+        // The nodes' own identify requests have no id.
         let repeated = repeated.filter(|(_, heads)| heads[0].target() != "/identify");
         repeated.map(|(id, _)| id.clone()).collect()
     }
@@ -92,7 +92,7 @@ impl Upstream {
                 "data: last\n\n".to_owned()
             }
             "/files/socket" if head.get("upgrade") == "websocket" && head.lists("connection", "upgrade") => {
-                // This accepts a key of zeros.
+                // This is the accept value for a WebSocket key of zeros.
                 let start = "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
                              sec-websocket-accept: ICX+Yqv66kxgM0FcWaLWlFLwTAI=\r\n\r\n";
                 stream.write_all(start.as_bytes()).await?;

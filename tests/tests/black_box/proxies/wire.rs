@@ -1,4 +1,5 @@
-//! HTTP/1.1 by hand, because a client library would mend the paths and headers that these tests must send as they are.
+//! A minimal HTTP/1.1 client, because a client library would normalize the paths and headers that these tests must send
+//! unchanged.
 
 use std::{io, net::Ipv4Addr, time::Duration};
 
@@ -8,19 +9,20 @@ use tokio::{
     time::timeout,
 };
 
-/// This is far more than the recipes wait for a frozen node, and less than the minute that proxies wait by default.
+/// The read timeout. It is far more than the recipes wait for a frozen node, and less than the minute that proxies wait
+/// by default.
 pub const SILENCE_MAX: Duration = Duration::from_secs(45);
 
 /// The head of a request or a response.
 #[derive(Debug, Clone, Default)]
 pub struct Head {
     pub line: String,
-    /// The names are in lower case.
+    /// The headers, with names in lower case.
     pub headers: Vec<(String, String)>,
 }
 
 impl Head {
-    /// The head is empty if the connection ends before it.
+    /// Reads a head, which is empty if the connection ends before it.
     pub async fn read(stream: &mut BufReader<TcpStream>) -> Head {
         let (mut head, mut lines) = (Head::default(), stream.lines());
         head.line = lines.next_line().await.ok().flatten().unwrap_or_default();
@@ -48,22 +50,22 @@ impl Head {
         values.collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether a header that is a list has this element, in any case.
+    /// Returns whether a comma-separated header contains this element, ignoring case.
     pub fn lists(&self, name: &str, element: &str) -> bool {
         self.get(name).split(',').any(|own| own.trim().eq_ignore_ascii_case(element))
     }
 }
 
-/// A request that was sent.
+/// A request that was sent, with its open connection.
 pub struct Call {
-    /// The value of the request's `X-Id`, by which the API knows it.
+    /// The value of the request's `X-Id`, by which the upstream identifies it.
     pub id: String,
     stream: BufReader<TcpStream>,
 }
 
 impl Call {
-    /// `line` is the method and the target. A POST gets a body, because some proxies can't repeat a request that has
-    /// one.
+    /// Sends a request. `line` is the method and the target. A POST gets a body, because some proxies can't retry a
+    /// request that has one.
     pub async fn send(from: Ipv4Addr, port: u16, id: String, line: &str, headers: &[&str]) -> io::Result<Call> {
         let socket = TcpSocket::new_v4()?;
         socket.bind((from, 0).into())?;
@@ -82,7 +84,7 @@ impl Call {
         timeout(SILENCE_MAX, Head::read(&mut self.stream)).await.map_err(|_| format!("no response in {SILENCE_MAX:?}"))
     }
 
-    /// Reads on until this text has come.
+    /// Reads until `text` has arrived.
     pub async fn receive(&mut self, text: &str) -> Result<(), String> {
         let mut received = Vec::new();
         while !received.ends_with(text.as_bytes()) {

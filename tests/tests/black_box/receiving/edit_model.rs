@@ -1,7 +1,8 @@
-//! How the routes are written changes neither whether a waiting event arrives nor whose secret signs it.
+//! Randomized test that the way routes are written changes neither whether a waiting event arrives nor whose secret
+//! signs it.
 //!
-//! Random stories test this rule. The app is down in each, while secrets are rotated and the routes are respelled,
-//! moved, split and merged.
+//! In each random scenario, the app is down while secrets are rotated and the routes are respelled, moved, split and
+//! merged.
 
 use futures::future::join_all;
 use onceward_tests::draw::Draw;
@@ -9,7 +10,7 @@ use onceward_tests::draw::Draw;
 use super::*;
 
 const STORIES: u64 = 60;
-/// All nodes are killed after the first half.
+/// The number of steps in a scenario. All nodes are killed after the first half.
 const STEPS: usize = 20;
 /// The handler of each subscriber. Only the first one's secret is also rotated without a successor.
 const HANDLERS: [&str; 3] = ["test", "test", "deploy"];
@@ -34,7 +35,7 @@ enum Rotation {
 #[derive(Debug)]
 struct Routes {
     layout: Layout,
-    /// The first segment. The app's handlers move with it.
+    /// The first segment of the paths. The app's handlers move with it.
     mount: &'static str,
     is_upper_case: bool,
     slash: &'static str,
@@ -85,7 +86,8 @@ struct Story {
     name: String,
     draw: Draw,
     app: Receiver,
-    /// Events follow a move only with their inbox. So a story either moves its routes, or splits and merges them.
+    /// Whether the scenario moves its routes. If not, it splits and merges them. It never does both, because events
+    /// follow a move only with their inbox.
     moves: bool,
     names_inboxes: bool,
     paths: &'static str,
@@ -144,7 +146,7 @@ impl Story {
         match draw.below(10) {
             0..2 => {
                 let subscriber = draw.below(3) as usize;
-                // A route for all handlers also lets a subscriber write to another one's.
+                // A route for all handlers also lets a subscriber send to another subscriber's handler.
                 let handler = if routes.layout.len() == 1 { *draw.pick(&HANDLERS) } else { HANDLERS[subscriber] };
                 return self.send(cluster, subscriber, handler).await;
             }

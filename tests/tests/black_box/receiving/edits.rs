@@ -1,12 +1,14 @@
-//! Edits that look alike, some of which are rotations and some splits. An event for `/h/t`, signed with `S`, waits.
+//! Tests of route edits that look alike, some of which are secret rotations and some route splits. In each, an event
+//! for `/h/t` that was signed with `S` is waiting.
 
 use futures::future::join_all;
 
 use super::*;
 
-/// The writes of a gate, and the path and the secrets that the event gets after them. With `None`, it goes on waiting.
+/// A case: the successive writes of a gate, and the path and the secrets that the event is then delivered with. With
+/// `None`, it keeps waiting.
 ///
-/// A route is its path and its secrets. With `*` it has the inbox `kept`, and `S>N` names a successor.
+/// A route is written as its path and its secrets. With `*` it has the inbox `kept`, and `S>N` names a successor.
 type Case<'w> = (&'w [&'w str], Option<(&'static str, &'static str)>);
 
 fn secret(letter: &str) -> String {
@@ -92,7 +94,7 @@ async fn a_waiting_event_is_signed_only_for_its_own_handler_whatever_the_edits()
         (&["/h/t* S>N", "/h/t* N", "/v* N; /h/t T"], Some(("/v", "N"))),
         (&["/h/t* S,N; /b S", "/h/t* N; /b S"], Some(("/h/t", "N"))),
         (&["/h/t* S,D", "/h/t* D; /t S", "/h/t* S>N; /t S"], Some(("/h/t", "N"))),
-        // Another spelling of a path is no move.
+        // A different spelling of a path is not a move.
         (&["/h/{n}* S,D", "/h/{n}* N,D", "/H/{n}/* N,D"], Some(("/H/t/", "N"))),
         (&["/h/{n}* S,D", "/h/{id}* S,D", "/h/{id}* N,D"], Some(("/h/t", "N"))),
         (&["/h/t* S,D", "/h/t/* N,D"], Some(("/h/t/", "N"))),

@@ -1,4 +1,4 @@
-//! Sizes, rates, concurrency, order, and a route that is flooded.
+//! Tests of receiving routes: body sizes, rates, concurrency, order, and floods.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ async fn any_bytes_up_to_3_mib_arrive_and_a_larger_body_gets_413_and_a_metric() 
     for (gate, body) in cluster.gates().iter().cycle().zip(&bodies) {
         send(gate, "/hooks", SECRET, body.clone()).await.expect_status(200);
     }
-    // Without an id, the bytes tell a duplicate.
+    // Without an event id, a duplicate is recognized by its bytes.
     assert_eq!(
         send(&cluster.gates()[1], "/hooks", SECRET, bodies[0].clone()).await.header("onceward-duplicate"),
         Some("true")
@@ -92,7 +92,7 @@ async fn a_route_that_is_flooded_and_whose_app_hangs_holds_up_no_other() {
         let mut forgers = Vec::new();
         for _ in 0..40 {
             let mut forger = TcpStream::connect(gate.url.trim_start_matches("http://")).await.unwrap();
-            // The gate hangs up on those that it has no room for.
+            // The gate closes the connections whose bodies it has no buffer space for.
             let _ = forger.write_all(&[head.as_bytes(), &noise(1 << 20, 0)].concat()).await;
             forgers.push(forger);
         }

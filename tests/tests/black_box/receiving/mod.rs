@@ -1,4 +1,5 @@
-//! Gates receive webhooks: they verify them, store each once, and hand them to the app until it has them.
+//! Tests of gates that receive webhooks: they verify them, store each once, and forward them to the app until it
+//! accepts them.
 
 mod crashes;
 mod edit_model;
@@ -36,7 +37,7 @@ fn now_s() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
-/// A route for Stripe. `more` has further members of its `receive`.
+/// Returns a route that receives Stripe's webhooks. `more` has further members of its `receive`.
 fn route(path: &str, more: Value) -> Value {
     let mut receive = json!({ "provider": "stripe", "secrets": [SECRET] });
     receive.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -73,7 +74,7 @@ async fn try_send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Result
     gate.send("POST", path, &[("stripe-signature", &stripe(secret, now_s(), &body))], body).await
 }
 
-/// Sends an event until it is answered with less than 500, as a provider does.
+/// Sends an event until its response has a status below 500, as a provider does.
 async fn send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Answer {
     let mut known = None;
     until("the event is answered", WAIT_MAX, async || {
@@ -84,7 +85,7 @@ async fn send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Answer {
     known.unwrap()
 }
 
-/// Returns the time in the signature, if it has one by this secret.
+/// Returns the timestamp of a delivery's signature, if it is signed with this secret.
 fn signed_at(got: &Delivery, secret: &str) -> Option<u64> {
     let entries: BTreeSet<&str> = got.header("stripe-signature").split(',').collect();
     let at_s = entries.first()?.strip_prefix("t=")?.parse().ok()?;
@@ -169,7 +170,7 @@ async fn an_event_is_stored_once_and_handed_on_as_it_came_with_a_new_signature()
     assert_eq!(read(&api, "/api/v1/app").await["data"], json!([]));
     api.webhooks("POST", &format!("/auth/app-portal-access/{id}"), &json!({})).await.expect_status(403);
 
-    // A proxy that only asks would pass the event on without storing it.
+    // A proxy that uses forward-auth would pass the event on without storing it.
     let asking = [("x-forwarded-method", "POST"), ("x-forwarded-uri", "/hooks/stripe")];
     api.send("GET", "/v1/gates/api/auth/caddy", &asking, Vec::new()).await.unwrap().expect_status(400);
 }

@@ -1,8 +1,8 @@
-//! Each delivery that the provider made reaches the handler that it was sent to, with a signature that this handler
-//! accepts. A copy of it does not.
+//! Randomized test that each delivery that the provider made reaches the handler that it was sent to, with a signature
+//! that this handler accepts, and that a replayed copy does not.
 //!
-//! Random stories test this rule. In each, a provider sends events to three subscribers, somebody sends recorded
-//! requests again, secrets are rotated, the route is renamed and split, and the app is down now and then.
+//! In each random scenario, a provider sends events to three subscribers, a third party replays recorded requests,
+//! secrets are rotated, the route is renamed and split, and the app is down now and then.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use onceward_tests::{
 use super::*;
 
 const STORIES: u64 = 16;
-/// All nodes are killed after the first half.
+/// The number of steps in a scenario. All nodes are killed after the first half.
 const STEPS: usize = 40;
 const PROVIDERS: [&str; 4] = ["stripe", "svix", "paddle", "github"];
 /// The handler of each subscriber. The first two have one URL.
@@ -60,11 +60,11 @@ impl Line {
     }
 }
 
-/// What the provider and the app agree on.
+/// The secrets that the provider and the app share, and whether the app is down.
 struct Site {
     provider: &'static str,
     lines: [Line; 3],
-    /// The line of each subscriber. Two handlers may share one.
+    /// For each subscriber, the index of its secret in `lines`. Two handlers may share one.
     line_of: [usize; 3],
     is_down: bool,
 }
@@ -104,7 +104,7 @@ impl Site {
     }
 }
 
-/// The gate doesn't read this member. It only tells the test whom a request was for.
+/// Returns the subscriber that a request was for, from a member of the body that the gate doesn't read.
 fn subscriber_of(got: &Delivery) -> usize {
     serde_json::from_slice::<Value>(&got.body).unwrap()["for"].as_u64().unwrap() as usize
 }
@@ -126,7 +126,7 @@ struct Story {
     app: Receiver,
     routes: Routes,
     recorded: Vec<Request>,
-    /// The inboxes that each delivery has come to. Each inbox has its own ids.
+    /// The inboxes that each delivery has reached. Each inbox deduplicates ids separately.
     inboxes: BTreeMap<(usize, String), BTreeSet<String>>,
     told: Vec<String>,
 }
@@ -251,11 +251,11 @@ impl Story {
         }
     }
 
-    /// Returns how the rule is broken so far, and whether the inboxes have nothing left to send.
+    /// Returns the violations so far, and whether the inboxes have nothing left to send.
     async fn judge(&self, cluster: &Cluster) -> (Vec<String>, bool) {
         let inboxes = read(&cluster.api(1), &format!("/v1/gates/{}/inboxes", self.name)).await;
         let is_over = inboxes["inboxes"].as_array().unwrap().iter().all(|inbox| inbox["waiting"] == 0);
-        // The app calls its judge under its own lock, so it is read before the site is locked.
+        // The app calls its callback under its own lock, so read the app before locking `site`.
         let all = self.app.news(&mut BTreeMap::new());
         let (site, mut wrong) = (self.site.lock().unwrap(), Vec::new());
         let mut accepted = BTreeMap::<_, BTreeSet<String>>::new();

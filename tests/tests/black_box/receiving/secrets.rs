@@ -13,7 +13,7 @@ fn keys(ids: &[u8]) -> toml::Value {
     toml::Value::try_from(keys.collect::<Value>()).unwrap()
 }
 
-/// Whether the text has a secret, also in base64.
+/// Returns whether the text contains a route's secret, in plain text or in base64.
 fn is_revealing(text: &str) -> bool {
     text.contains("secret-of-the-route") || text.contains("c2VjcmV0LW9mLXRoZS1yb3V0")
 }
@@ -113,7 +113,7 @@ async fn a_secret_is_reencrypted_and_a_backup_has_it_with_the_ids_and_the_waitin
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_reaches_the_app_after_a_crash_and_is_neither_stored_nor_shown_nor_logged() {
-    /// It is `user:` and the secret.
+    /// Basic credentials with the name `user` and the secret as the password.
     const BASIC: &str = "Basic dXNlcjp3aHNlY190aGUtZmlyc3Qtc2VjcmV0LW9mLXRoZS1yb3V0ZQ==";
     let builder = builder().set("webhooks.keys", keys(&[1])).set("log.level", "debug");
     let (mut cluster, app) = (builder.start().await, Receiver::start().await);

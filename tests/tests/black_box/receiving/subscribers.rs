@@ -1,4 +1,5 @@
-//! What the model leaves out: order, splits that also change secrets, and events from before an upgrade.
+//! Tests of subscribers that the randomized tests leave out: order, splits that also change secrets, and events from
+//! before an upgrade.
 
 use std::sync::{
     Arc,

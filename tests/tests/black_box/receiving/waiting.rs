@@ -4,7 +4,7 @@ use futures::{StreamExt, stream};
 
 use super::*;
 
-/// After it, a message waits as it does after a long outage.
+/// Returns a response after which a message waits for hours, as it does after a long outage.
 fn down_for_hours() -> Behaviour {
     Behaviour::AnswerWith { status: 500, headers: vec![("retry-after".into(), "72000".into())], body: Vec::new() }
 }

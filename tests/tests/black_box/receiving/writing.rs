@@ -1,4 +1,4 @@
-//! A route that would not receive as it says is refused, with the reason.
+//! Tests that a receiving route that could not work as written is rejected, with the reason.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! What became of messages: attempts, destinations, statistics, and sending again.
+//! Svix compatibility of attempts, destinations, statistics and resending.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ async fn a_message_without_an_answer_is_being_sent_only_while_its_schedule_goes_
     }
 }
 
-/// An instant as Svix's tests write it into queries.
+/// Formats an instant as Svix's tests write it in queries.
 fn at(instant: Timestamp) -> String {
     instant.to_string().replace('T', " ").replace('Z', " UTC")
 }

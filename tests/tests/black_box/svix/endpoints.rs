@@ -1,4 +1,4 @@
-//! Endpoints with their secrets, headers and filters, and what operational endpoints hear of them.
+//! Svix compatibility of endpoints with their secrets, headers and filters, and of the operational events about them.
 
 use onceward_tests::{loopback::rerun_in_namespace, receiver::Behaviour};
 use serde_json::{Value, json};

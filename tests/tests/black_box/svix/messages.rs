@@ -1,4 +1,4 @@
-//! Messages: what is stored, listed, refused and sent.
+//! Svix compatibility of storing, listing, rejecting and sending messages.
 
 use onceward_tests::receiver::Behaviour;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! What Svix's public tests ask of its open server, asked here of three nodes. `docs/svix-compatibility.md` lists what
-//! doesn't apply, with the reasons.
+//! The checks that Svix's public tests make of its open-source server, run here against three nodes.
+//! `docs/svix-compatibility.md` lists those that don't apply, with the reasons.
 //!
 //! Every path ends with a slash, as in those tests.
 
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A cluster with a receiver. Every call goes to another node than the one before.
+/// A cluster with a receiver. Successive calls go to different nodes.
 struct Svix {
     cluster: Cluster,
     receiver: Receiver,
@@ -27,7 +27,7 @@ struct Svix {
 }
 
 impl Svix {
-    /// `waits_ms`: the pauses between attempts.
+    /// Starts a cluster whose retry schedule is `waits_ms`.
     async fn start(waits_ms: &[i64]) -> Svix {
         let schedule: Vec<toml::Value> = waits_ms.iter().map(|wait_ms| (*wait_ms).into()).collect();
         let cluster = Cluster::builder()
@@ -73,13 +73,13 @@ impl Svix {
         }
     }
 
-    /// A new application, as the beginning of paths.
+    /// Creates an application, and returns its path.
     async fn app(&self) -> String {
         let made = self.post("/app/", json!({ "name": "an application" })).await;
         format!("/app/{}", id(&made))
     }
 
-    /// A new endpoint of the receiver. Returns its id.
+    /// Creates an endpoint for the receiver, and returns its id.
     async fn endpoint(&self, app: &str, path: &str) -> String {
         let made = self.post(&format!("{app}/endpoint/"), json!({ "url": self.receiver.url(path) })).await;
         id(&made).to_owned()

@@ -87,7 +87,7 @@ async fn event_types(svix: &Svix) {
     svix.call("POST", "/event-type/", invalid, 422).await;
 }
 
-/// A customer's token opens one application, and shows event types by their feature flags.
+/// A customer's token gives access to one application, and shows event types according to their feature flags.
 async fn customers(svix: &Svix) {
     let flagged = json!({ "name": "flagged", "description": "", "featureFlag": "beta" });
     svix.post("/event-type/", flagged).await;

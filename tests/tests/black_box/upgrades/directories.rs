@@ -1,6 +1,6 @@
-//! The released programs wrote the directories and the backup in `tests/releases/data`, and then said what they
-//! contain. The wall clocks are set back to that time, so that nothing has expired and no quota has begun another
-//! period.
+//! Tests that this build opens the data directories and backups in `tests/releases/data`. Released binaries wrote them,
+//! and their responses were recorded. The wall clocks are set back to that time, so that nothing has expired and no
+//! quota has begun another period.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +34,7 @@ struct Expected {
     former_secret: String,
     /// The key that encrypts the secrets of endpoints, if the release had one.
     key: Option<String>,
-    /// Some requests change something, so they are sent once and in this order.
+    /// The recorded requests and responses. Some requests change something, so they are sent once and in this order.
     answers: Vec<Exchange>,
 }
 
@@ -105,7 +105,7 @@ impl Stored {
         }
     }
 
-    /// The pending deliveries become due, and arrive with their ids, numbers, headers and both secrets.
+    /// Asserts that the pending deliveries become due, and arrive with their ids, numbers, headers and both secrets.
     async fn assert_goes_on(&mut self) {
         let (receiver, api) = (Receiver::start().await, self.cluster.api(1));
         for app in ["shop", "busy"] {
@@ -139,8 +139,8 @@ impl Stored {
         self.cluster.assert_equal_state().await;
     }
 
-    /// The gate still verifies with its secret, and knows the ids of its events. Returns the app that gets them from
-    /// now on.
+    /// Asserts that the gate still verifies with its secret, and knows the ids of its events. Returns the app that gets
+    /// them from now on.
     async fn assert_inbox(&self) -> Receiver {
         let (app, api) = (Receiver::start().await, self.cluster.api(1));
         let mut gate = api.get("/v1/gates/hooks").await.json();
@@ -171,9 +171,9 @@ impl Stored {
         assert!(begun.json()["token"].as_u64().unwrap() > self.expected.token, "{begun:?}");
     }
 
-    /// Reboots the cluster hours later. A shard doesn't count that time if a replica lagged at the kill, so this may
-    /// take several rounds. They stay within the day for which a former secret signs. Returns false if there is no way
-    /// to reboot.
+    /// Reboots the cluster hours later, until `is_done`. A shard doesn't count that time if a replica lagged at the
+    /// kill, so this may take several rounds. They stay within the day for which a previous secret signs. Returns false
+    /// if there is no way to reboot.
     async fn pass_hours_until(&mut self, is_done: impl Fn() -> bool) -> bool {
         for hours in (3..24).step_by(3) {
             self.cluster.assert_equal_state().await;
@@ -204,11 +204,11 @@ impl Stored {
     }
 }
 
-/// Later builds may add fields to an answer.
+/// Asserts that `found` contains `expected`. Later builds may add fields to a response.
 fn assert_contains(found: &Value, expected: &Value, place: &str) {
     match (found, expected) {
         (_, Value::Object(fields)) => {
-            // The words of a refusal are for people.
+            // The detail text of a refusal is for people, and may change.
             let is_prose = |name: &str| name == "detail" && expected["code"] == "rate_limited";
             for (name, value) in
                 fields.iter().filter(|(name, _)| !COUNTDOWNS.contains(&name.as_str()) && !is_prose(name))
@@ -382,7 +382,8 @@ async fn a_conversion_waits_for_room_and_two_nodes_serve_before_the_third_is_con
     assert!(!cluster.node(1).data_dir.join("VERSION").exists());
     cluster.set(1, "storage.min_free_bytes", 0);
 
-    // Node 3 ended earlier than the others, so it has the fewest entries. Its process dies when it begins to convert.
+    // Node 3 was killed earlier than the others, so it has the fewest entries. Its process dies when it begins to
+    // convert.
     cluster.start(3);
     cluster.node(3).wait_log(0, "converting the data directory", WAIT_MAX).await;
     cluster.kill(3);

@@ -1,4 +1,4 @@
-//! What a release has stored opens in this build, and a cluster is upgraded while it serves.
+//! Tests that this build opens the data of every release, and that a cluster can be upgraded while it serves.
 
 mod directories;
 mod rolling;

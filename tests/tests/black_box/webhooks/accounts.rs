@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::{SOON, cluster, until};
 
-/// The last ones read like ids: of a message, of a deleted application of shard 1, and of an application at Svix.
+/// Unusual account names. The last ones look like ids: of a message, of a deleted application of shard 1, and of an
+/// application at Svix.
 const ACCOUNTS: [&str; 7] = [
     "auth0|123",
     "ann@example.com",
@@ -34,7 +35,7 @@ pub fn with_gates() -> Builder {
         .set("gates.upstreams", vec!["http://127.0.0.1:*"])
 }
 
-/// Stores a gate whose upstream announces an event with each answer.
+/// Stores a gate whose upstream announces an event with each response.
 pub async fn put_gate(api: &Api, upstream: &Receiver) {
     let headers = vec![("onceward-event".to_owned(), "paid".to_owned())];
     upstream.behave("/pay", Behaviour::AnswerWith { status: 200, headers, body: br#"{"paid":true}"#.to_vec() });
@@ -125,7 +126,7 @@ async fn every_account_has_an_application_that_gates_completions_and_its_tokens_
         }
     }
 
-    // An account that is named like the id of an application doesn't get at that application.
+    // An account that is named like the id of an application can't access that application.
     let api = &apis[0];
     let id = api.create_app("shop").await;
     let link = api.webhooks("POST", "/auth/app-portal-access/shop", &json!({})).await.expect_status(200).json();
@@ -133,7 +134,7 @@ async fn every_account_has_an_application_that_gates_completions_and_its_tokens_
     pay(&gates[0], &id, "first").await;
     complete(api, &id, &json!({})).await.expect_status(404);
     assert_eq!(api.webhooks_get("/app/shop/msg").await.json()["data"], json!([]));
-    // Nor does a link to that application open the account's own, once it has one.
+    // Nor does a portal link to that application open the account's own, once it has one.
     api.webhooks("DELETE", "/app/shop", &Value::Null).await.expect_status(204);
     pay(&gates[0], &id, "second").await;
     assert_eq!(api.webhooks_get(&format!("/app/{id}")).await.expect_status(200).json()["uid"], id);

@@ -1,5 +1,5 @@
-//! Everything that can be wrong with a call of the webhooks API is refused in Svix's format, with the name of what is
-//! wrong, and changes nothing.
+//! Tests that every invalid call of the webhooks API is rejected in Svix's error format, with the name of the invalid
+//! part, and changes nothing.
 
 use onceward_tests::{
     client::{Answer, Api},
@@ -8,7 +8,7 @@ use onceward_tests::{
 };
 use serde_json::{Value, json};
 
-/// A wrong call, and what its answer must name.
+/// An invalid call, and what its response must mention.
 struct Wrong {
     method: &'static str,
     path: String,
@@ -41,7 +41,7 @@ const URLS: &[(&str, &str)] = &[
     ("http://2130706433/", "loopback"),
     ("http://0x7f000001/", "loopback"),
     ("http://0177.0.0.1/", "loopback"),
-    // For a name, the answer must not reveal the addresses.
+    // For a host name, the response must not reveal its addresses.
     ("http://localhost/", "localhost, which has no address that webhooks may reach: it must resolve to a public one"),
     ("http://inner.localhost:8080/", "inner.localhost, which has no address"),
     ("http://[::1]/", "loopback"),
@@ -88,7 +88,7 @@ fn lists(one_too_many: usize) -> Vec<Value> {
     vec![json!("a"), json!([1]), json!(["a b"]), json!([""]), json!({}), json!(many)]
 }
 
-/// Wrong values for fields of a body that is otherwise right.
+/// Invalid values for the fields of an otherwise valid body.
 type Fields = Vec<(&'static str, Vec<Value>)>;
 
 fn app_fields() -> Fields {
@@ -163,7 +163,7 @@ fn event_type_fields() -> Fields {
     ]
 }
 
-/// Each field of a right body with each of its wrong values, one at a time. Required fields are also left out.
+/// Returns calls that replace one field of a valid body with each of its invalid values, or leave out a required field.
 fn bodies(method: &'static str, path: &str, right: &Value, fields: Fields, needed: &[&str]) -> Vec<Wrong> {
     let mut rows = Vec::new();
     for body in ["", "[1]", "null", "1", "{", "{}x"] {
@@ -224,7 +224,7 @@ fn applications_and_endpoints() -> Vec<Wrong> {
     rows
 }
 
-/// For calls whose body may be left out.
+/// Removes the cases with an empty body, for calls whose body is optional.
 fn without_empty(rows: Vec<Wrong>) -> Vec<Wrong> {
     rows.into_iter().filter(|row| !row.body.is_empty()).collect()
 }
@@ -368,7 +368,7 @@ fn refused_by_what_is_there() -> Vec<Wrong> {
     rows
 }
 
-/// Sends all of them. Panics with those that got another answer than expected.
+/// Sends all calls, and panics with those that got an unexpected response.
 async fn refuse_all(cluster: &Cluster, rows: &[Wrong]) {
     let mut failures = Vec::new();
     for (n, row) in rows.iter().enumerate() {
@@ -388,7 +388,7 @@ async fn refuse_all(cluster: &Cluster, rows: &[Wrong]) {
     assert!(failures.is_empty(), "{} of {} answers:\n{}", failures.len(), rows.len(), failures.join("\n"));
 }
 
-/// Everything that exists, as the API shows it.
+/// Returns all stored objects, as the API shows them.
 async fn everything(api: &Api) -> Vec<String> {
     let endpoints = ["/app/shop/endpoint", "/operational-webhook/endpoint"];
     let mut paths = vec!["/app".to_owned(), "/app/shop/msg".to_owned(), "/event-type".to_owned()];
@@ -437,7 +437,7 @@ async fn every_wrong_call_of_the_webhooks_api_is_told_in_svix_form_and_changes_n
     }
 }
 
-/// What is wrong with the answer, if anything.
+/// Returns what is wrong with the response, if anything.
 fn complaint(row: &Wrong, answer: &Answer) -> Option<String> {
     let Ok(body) = serde_json::from_str::<Value>(&answer.body) else { return Some(format!("{answer:?}")) };
     let told = match body["detail"].as_array() {

@@ -1,4 +1,5 @@
-//! A completion and its messages are one. There is never one without the other, whatever is killed at any moment.
+//! Tests that a completion and its messages are atomic: one never exists without the other, whatever is killed at any
+//! moment.
 
 use std::{
     collections::BTreeMap,
@@ -174,7 +175,7 @@ async fn no_kill_at_any_instant_leaves_a_completion_without_its_messages_or_mess
     cluster.assert_equal_state().await;
 }
 
-/// `None` if the key could not be begun.
+/// Begins and completes a key. Returns `None` if the key could not be begun.
 async fn begin_and_complete(api: &Api, account: &str, key: &str, messages: usize) -> Option<Try> {
     let begun = api.try_json("POST", "/v1/idempotency/begin", &begin(account, key)).await.ok()?;
     if begun.status != 201 {
@@ -213,7 +214,7 @@ async fn kill_at_random(cluster: &mut Cluster, draw: &mut Draw, kills: usize) {
     println!("{kills} kills and restarts in {:?}", began.elapsed());
 }
 
-/// Compares the histories of keys and messages. Returns all existing messages.
+/// Checks the completed keys against the stored messages, and returns all existing messages.
 async fn join(cluster: &Cluster, tries: Vec<Try>) -> Vec<(String, Accepted)> {
     const READERS: usize = 8;
     let count = |ending: Ending| tries.iter().filter(|done| done.ending == ending).count();

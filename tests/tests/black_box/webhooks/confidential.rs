@@ -9,11 +9,11 @@ use serde_json::json;
 use super::{SOON, cluster};
 use crate::command;
 
-/// A signing key, as its bytes and as a user writes it; the value of a header; a password.
+/// The secrets to search for: a signing key as its bytes and in base64, the value of a header, and a password.
 const CONFIDENTIAL: [&str; 4] =
     ["raw-signing-key-24-bytes", "cmF3LXNpZ25pbmcta2V5LTI0LWJ5dGVz", "value-of-a-header", "a-password-in-a-url"];
 
-/// Which of them are in the files below a folder.
+/// Adds to `found` each secret of `CONFIDENTIAL` that occurs in a file below `dir`.
 fn search(dir: &Path, found: &mut BTreeSet<&'static str>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -69,7 +69,7 @@ async fn no_file_of_a_cluster_with_keys_contains_what_is_confidential() {
         let mut found = BTreeSet::new();
         search(cluster.dir(), &mut found);
         match ids {
-            // The search finds what is in clear.
+            // Without keys, the search must find the plaintext secrets.
             [] => assert!(found.contains(CONFIDENTIAL[0]) && found.contains(CONFIDENTIAL[3]), "{found:?}"),
             _ => assert!(found.is_empty(), "{found:?}"),
         }

@@ -1,4 +1,5 @@
-//! The answer of a receiver decides what happens to a delivery. Deliveries are signed, numbered and throttled.
+//! Tests of how a receiver's response decides what happens to a delivery, and that deliveries are signed, numbered and
+//! throttled.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 use super::{SOON, cluster, schedule, until};
 
 const TIMEOUT_MS: i64 = 1_000;
-/// How much of an answer is kept.
+/// The number of bytes of a receiver's response that are stored.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 fn answers(status: u16, headers: &[(&str, &str)], body: &[u8]) -> Behaviour {
@@ -64,7 +65,7 @@ async fn assert_told(receiver: &Receiver, path: &str, app: &str, secret: &str, k
     assert!(body["data"]["endpointId"].as_str().is_some_and(|id| id.starts_with("ep_")), "{body}");
 }
 
-/// A node with short pauses between attempts.
+/// Starts a single node with a short retry schedule.
 async fn node() -> Cluster {
     let waits = schedule(&[200, 400]);
     let node = cluster().nodes(1).set("webhooks.retry_schedule_ms", waits).set("webhooks.timeout_ms", TIMEOUT_MS);
@@ -237,7 +238,7 @@ async fn messages_given_up_for_the_whole_period_disable_an_endpoint_and_failed_a
     app(&api, "failing", &receiver, "/failing").await;
     app(&api, "mending", &receiver, "/mending").await;
     receiver.behave("/failing", Behaviour::Answer(500));
-    // The first message is given up. The second one fails once, when the period is over, and then arrives.
+    // The first message is exhausted. The second one fails once, when the period is over, and then arrives.
     receiver.script("/mending", [500, 500, 500, 200].map(Behaviour::Answer));
     let first = api.publish("mending", "t", &json!({ "n": 1 })).await;
     api.wait_attempts("mending", &first.id, 2, SOON).await;
@@ -317,7 +318,7 @@ async fn a_rotated_secret_and_a_new_url_hold_from_the_next_attempt_on_while_traf
         }
     }
     tokio::time::sleep(GRACE + Duration::from_millis(200)).await;
-    // A failed delivery is repeated with the URL and the secret that the endpoint has at that moment.
+    // A failed delivery is retried with the URL and the secret that the endpoint has at that moment.
     receiver.behave("/old", Behaviour::Answer(500));
     let last = apis[0].publish("shop", "t", &json!({ "n": "last" })).await;
     apis[0].wait_attempts("shop", &last.id, 1, SOON).await;

@@ -1,4 +1,4 @@
-//! Webhooks in a cluster that still has format 2, and after it has risen.
+//! Tests of webhooks in a cluster that still has format 2, and after the format upgrade.
 
 use onceward_tests::receiver::Receiver;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! Publishing: which messages are the same, which endpoints get them, and that their bytes arrive unchanged.
+//! Tests of publishing: which messages are duplicates, which endpoints get them, and that their bytes arrive unchanged.
 
 use std::collections::BTreeSet;
 
@@ -202,7 +202,7 @@ async fn a_token_of_an_account_sees_and_touches_its_own_application_alone() {
             assert!(!answer.body.contains("of b") && answer.json()["code"] == "forbidden", "{answer:?}");
         }
     }
-    // The id of another application's endpoint doesn't work below the own application either.
+    // The id of another application's endpoint doesn't work under the token's own application either.
     let foreign = call("all", "GET", "/app/b/endpoint/ep", json!({})).await.expect_status(200).json();
     let foreign = foreign["id"].as_str().unwrap();
     call("a", "GET", &format!("/app/a/endpoint/{foreign}/secret"), json!({})).await.expect_status(404);

@@ -1,4 +1,4 @@
-//! Webhooks: every accepted message arrives at least once, signed and in sequence, whatever dies in between and
+//! Tests that every accepted webhook message arrives at least once, signed and in sequence, whichever nodes die and
 //! whatever other receivers do.
 
 mod accounts;
@@ -27,7 +27,7 @@ use onceward_tests::cluster::{Builder, Cluster};
 
 use crate::until;
 
-/// How long something may take that is quick on an idle machine.
+/// The timeout for something that is quick on an idle machine.
 const SOON: Duration = Duration::from_secs(20);
 
 /// A cluster that may deliver to receivers on loopback.
@@ -36,7 +36,7 @@ fn cluster() -> Builder {
     Cluster::builder().set("webhooks.allow_private", loopback)
 }
 
-/// The pauses between the attempts of a delivery.
+/// Returns a retry schedule with these waits between the attempts of a delivery.
 fn schedule(waits_ms: &[i64]) -> toml::Value {
     toml::Value::Array(waits_ms.iter().map(|wait_ms| (*wait_ms).into()).collect())
 }

@@ -1,5 +1,5 @@
-//! Bad receivers next to a good one. They delay nobody else and use little memory. The same goes for an account that
-//! asks for as much work as it can.
+//! Tests that misbehaving receivers delay no healthy one and use little memory. The same goes for an account that
+//! causes as much work as it can.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ const P99_MAX: Duration = Duration::from_millis(100);
 /// How much the memory of a node may grow meanwhile. This includes caches and tables that warm up.
 const GROWTH_MAX: u64 = 160 << 20;
 
-/// Publishes at a steady rate, however long the answers take. Returns the accepted messages, and when each publish
+/// Publishes at a steady rate, however long the responses take. Returns the accepted messages, and when each publish
 /// began.
 async fn publish_steadily(
     apis: &[Api],
@@ -108,7 +108,7 @@ async fn a_healthy_endpoint_is_unmoved_by_twenty_that_hang_drip_refuse_reset_and
     cluster.assert_equal_state().await;
 }
 
-/// The kinds of bad receivers. For one of them, nobody listens at all.
+/// The number of kinds of bad receivers. One kind refuses connections.
 const KINDS: usize = 6;
 const REFUSES: usize = 5;
 
@@ -200,7 +200,7 @@ async fn others_come_between_the_calls_of_an_account_that_publishes_to_many_endp
     for body in bodies {
         let (api, answered) = (api.clone(), answered.clone());
         calls.spawn(async move {
-            // The answer doesn't matter: an account that asks for so much may have to wait longer than it wants.
+            // The response doesn't matter: an account that causes this much work may time out.
             let answer = api.try_json("POST", "/v1/idempotency/complete", &body).await;
             let _ = answered.send(answer.is_ok_and(|answer| answer.status == 200));
         });

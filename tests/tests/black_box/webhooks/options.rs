@@ -1,4 +1,4 @@
-//! An endpoint can have a filter, a body of its receiver's choice, and OAuth 2.
+//! Tests of endpoint options: filters, body templates and presets, and OAuth 2.
 
 use std::{collections::BTreeSet, process::Stdio, time::Duration};
 
@@ -25,7 +25,7 @@ fn answer(status: u16, body: Value) -> Behaviour {
     Behaviour::AnswerWith { status, headers: Vec::new(), body: body.to_string().into_bytes() }
 }
 
-/// Returns what is stored of the first attempt of a new message.
+/// Publishes a message, and returns the stored status and response of its first attempt.
 async fn first_attempt(api: &Api) -> (u64, String) {
     let message = api.publish("shop", "e", &json!({})).await;
     let attempt = api.wait_attempts("shop", &message.id, 1, SOON).await.remove(0);
@@ -128,7 +128,8 @@ async fn a_token_is_shared_renewed_once_and_never_stored() {
     receiver.script("/hook", [Behaviour::Answer(401), Behaviour::Answer(401)]);
     assert_eq!((first_attempt(&api).await.0, receiver.count("/token")), (401, 5));
 
-    // Neither the secret nor a token goes to another server without the secret.
+    // Changing the URL or the token URL requires the client secret again, so that neither it nor a token leaks to
+    // another server.
     let other = Receiver::start().await;
     for change in [json!({ "url": other.url("/hook") }), json!({ "oauth": client("/other") })] {
         assert!(api.webhooks("PATCH", ENDPOINT, &change).await.expect_status(422).body.contains("clientSecret"));
@@ -342,7 +343,7 @@ async fn a_setting_says_how_many_deliveries_an_endpoint_gets_at_once() {
     let (api, receiver) = (cluster.api(1), Receiver::start().await);
     api.create_app("shop").await;
     api.create_endpoint("shop", &receiver, "/", json!({})).await;
-    // Each success allows one more.
+    // Each success allows one more concurrent delivery.
     let hangs = Behaviour::Slow(Duration::from_secs(600), 200);
     receiver.script("/", vec![Behaviour::Answer(200); 100].into_iter().chain([hangs]));
     let payload = json!({});

@@ -19,7 +19,7 @@ async fn publish(api: &Api, key: &str, n: usize) -> String {
     answer["id"].as_str().unwrap().to_owned()
 }
 
-/// The order of the first requests of each message.
+/// Returns the ids of the messages in the order of their first requests.
 fn first_requests(receiver: &Receiver, path: &str) -> Vec<String> {
     let mut ids: Vec<String> = Vec::new();
     for delivery in receiver.deliveries(path) {
@@ -35,7 +35,7 @@ async fn messages_keep_their_order_although_the_receiver_fails_and_the_leader_di
     let mut cluster = cluster().set("webhooks.retry_schedule_ms", schedule(&[20; 30])).start().await;
     let (receiver, api) = (Receiver::start().await, cluster.api(1));
     api.create_app("shop").await;
-    // It fails now and then.
+    // The receiver fails now and then.
     receiver.script("/", (0..MESSAGES).map(|n| Behaviour::Answer(if n % 7 == 3 { 500 } else { 200 })));
     api.create_endpoint("shop", &receiver, "/", json!({ "ordering": "fifo" })).await;
     let mut published = Vec::new();
@@ -57,7 +57,7 @@ async fn a_message_that_fails_holds_up_its_own_key_until_it_is_skipped() {
     api.webhooks("POST", "/operational-webhook/endpoint", &operations).await.expect_status(201);
     api.create_app("shop").await;
     receiver.script("/", [Behaviour::Answer(500)]);
-    // It is tried once.
+    // With an empty schedule, each message gets one attempt.
     let more = json!({ "ordering": "fifo_by_key", "retryScheduleSeconds": [] });
     let endpoint = api.create_endpoint("shop", &receiver, "/", more).await.id;
     let failed = publish(&api, "a", 1).await;
@@ -120,7 +120,7 @@ async fn a_receiver_that_polls_waits_for_messages_and_loses_none_if_it_dies() {
     judge("inbox", &read, &accepted, &secret);
 }
 
-/// A message that was read, as if it had been sent.
+/// Converts a polled message into the delivery that a push would have made.
 fn delivery(message: &Value) -> onceward_tests::receiver::Delivery {
     let mut headers = reqwest::header::HeaderMap::new();
     for (name, value) in message["headers"].as_object().unwrap() {

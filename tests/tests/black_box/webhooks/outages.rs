@@ -1,5 +1,5 @@
-//! Nodes die while messages are on their way. No accepted message gets lost, and pending deliveries continue when they
-//! are due.
+//! Tests in which nodes die while messages are being delivered. No accepted message gets lost, and pending deliveries
+//! continue when they are due.
 
 use std::{
     sync::{
@@ -58,7 +58,7 @@ async fn subscribe(api: &Api, receiver: &Receiver, apps: &[String]) -> Vec<Subsc
     subscriptions
 }
 
-/// Publishes until it is stopped. Each message is repeated until it is certainly accepted.
+/// Tasks that publish until they are stopped. Each message is retried until it is certainly accepted.
 struct Publishers {
     stop: Arc<AtomicBool>,
     retried: Arc<AtomicUsize>,
@@ -91,7 +91,7 @@ impl Publishers {
         Publishers { stop, retried, workers }
     }
 
-    /// All accepted messages, and how often a publish was repeated.
+    /// Stops the tasks, and returns all accepted messages and the number of retried publishes.
     async fn stop(self) -> (Vec<(String, Accepted)>, usize) {
         self.stop.store(true, Ordering::Relaxed);
         let accepted = self.workers.join_all().await.concat();
@@ -158,7 +158,7 @@ async fn all_outcomes_are_recorded(cluster: &Cluster, subscriptions: &[Subscript
     }
 }
 
-/// The pauses vary by 20 %. A delivery may come late, but not early.
+/// The jitter of the retry schedule: its waits vary by 20 %. A delivery may come late, but not early.
 const JITTER: f64 = 0.2;
 const SCHEDULE_MS: [i64; 3] = [1_500, 3_000, 6_000];
 
@@ -316,8 +316,8 @@ async fn a_node_that_lost_its_disk_and_was_replaced_delivers_what_was_pending_be
     assert!(replaced.status.success(), "{replaced:?}");
     cluster.node(3).start();
     cluster.wait_ready(3).await;
-    // Node 2 and the replaced node must take over what node 1 led. The replaced one votes in all shards since it is
-    // ready.
+    // Node 2 and the replaced node must take over the shards that node 1 led. The replaced node is ready, so it votes
+    // in all shards.
     cluster.node(1).kill();
     receiver.listen().await;
     for subscription in &subscriptions {

@@ -1,4 +1,4 @@
-//! The pages where customers manage their endpoints, in Chromium and as a browser without JavaScript uses them.
+//! Tests of the portal where customers manage their endpoints, in Chromium and as a browser without JavaScript uses it.
 
 use onceward_tests::{
     client::{Answer, Api},
@@ -23,7 +23,7 @@ async fn a_customer_needs_only_the_keyboard_and_can_use_every_page_on_any_screen
     works(script, &mut cluster).await;
 }
 
-/// A customer's browser. It keeps the token of the link.
+/// A simulated customer's browser, with the token of a portal link in its cookie.
 struct Browser {
     cookie: String,
 }
@@ -41,7 +41,7 @@ impl Browser {
         api.send("GET", path, &[("cookie", &self.cookie)], Vec::new()).await.unwrap()
     }
 
-    /// Asks until a page has this text, and returns the page.
+    /// Polls a page until it contains `text`, and returns it.
     async fn sees(&self, api: &Api, path: &str, text: &str) -> Answer {
         let mut last = None;
         until(&format!("{path} has {text}"), WAIT_MAX, async || {
@@ -63,7 +63,7 @@ impl Browser {
     }
 }
 
-/// What follows `before` in a page, up to a quotation mark.
+/// Returns the text that follows `before` in a page, up to a quotation mark.
 fn after<'p>(page: &'p Answer, before: &str) -> &'p str {
     let start = page.body.find(before).unwrap_or_else(|| panic!("no {before} in {page:?}")) + before.len();
     page.body[start..].split('"').next().unwrap()
@@ -151,7 +151,7 @@ async fn a_tab_of_one_customer_never_changes_another() {
     works(script, &mut cluster).await;
 }
 
-/// The messages in a list, in its order.
+/// Returns the ids of the messages listed on a page, in order.
 fn listed(page: &Answer) -> Vec<&str> {
     page.body.split("<a id=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
 }
@@ -209,7 +209,7 @@ async fn a_failing_endpoint_says_so_and_lists_the_messages_that_wait_for_a_retry
         message
     };
 
-    // The failures are more than a page, and of both kinds. A delivered message lies between them.
+    // Create more than a page of failures, of both kinds, with a delivered message between them.
     let headers = vec![("webhook-delivery".to_owned(), "abort-message".to_owned())];
     let mut failures = vec![attempted(Behaviour::AnswerWith { status: 400, headers, body: Vec::new() }).await];
     failures.push(attempted(Behaviour::Reset).await);
@@ -239,7 +239,7 @@ async fn a_failing_endpoint_says_so_and_lists_the_messages_that_wait_for_a_retry
     let of_type = browser.sees(&api, &format!("{page}?q=paid"), "&amp;q=paid\">Older messages").await;
     assert_eq!(listed(&of_type), failures[..25]);
 
-    // A backlog whose attempts have not ended is no failure, and hides none.
+    // A backlog of unfinished attempts doesn't count as failed, and doesn't hide the failures.
     receiver.behave("/", Behaviour::Hang);
     for _ in 0..260 {
         api.publish("shop", "paid", &json!({})).await;

@@ -1,4 +1,4 @@
-//! Sending messages again, over HTTP and on three nodes: one by one, and by jobs that survive the loss of their leader.
+//! Tests of redelivering messages over HTTP on three nodes: singly, and by jobs that survive the loss of their leader.
 
 use std::collections::BTreeSet;
 
@@ -117,7 +117,7 @@ async fn a_new_message_does_not_wait_for_those_that_a_job_sends_to_the_same_endp
     assert!(came.iter().any(|delivery| delivery.id() == new), "it is not among the next ten after {before}");
 }
 
-/// Receivers from Svix may want Basic authentication, or have only the public half of a key.
+/// Receivers that migrate from Svix may need Basic authentication, or have only a public key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deliveries_carry_the_credentials_of_their_url_and_a_signature_for_the_public_half_of_a_key() {
     let cluster = cluster().nodes(1).start().await;

@@ -32,7 +32,7 @@ impl<'a> Failing<'a> {
         self.api.webhooks_get(&path).await.expect_status(200).json()["data"][0].take()
     }
 
-    /// Counts the attempts of the schedule (0), or those that a person asked for (1).
+    /// Counts the scheduled attempts (`trigger_type` 0), or the manual ones (1).
     async fn attempts(&self, trigger_type: u8) -> usize {
         let attempts = self.api.attempts(self.app, &self.message).await;
         attempts.iter().filter(|attempt| attempt["triggerType"] == trigger_type).count()
@@ -71,7 +71,7 @@ async fn a_failed_resend_neither_uses_up_nor_moves_a_retry() {
         }
         let example = json!({"eventType": "svix.ping"});
         let example = api.webhooks("POST", &format!("{base}/send-example"), &example).await.expect_status(200).json();
-        // In a queue, the example waits behind the message.
+        // On an ordered endpoint, the example waits behind the message.
         let attempts = usize::from(ordering == "best_effort");
         api.wait_attempts(ordering, example["id"].as_str().unwrap(), attempts, SOON).await;
         assert_eq!(late.delivery().await, planned);

@@ -1,4 +1,5 @@
-//! Software for Svix works here: its official SDKs, and the official packages that verify Standard Webhooks.
+//! Tests that software for Svix works with Onceward: its official SDKs, and the official packages that verify Standard
+//! Webhooks.
 
 use onceward_tests::loopback::rerun_in_namespace;
 use tokio::process::Command;

@@ -1,4 +1,4 @@
-//! Searches that find nothing. They come to an end, and nobody else waits for them.
+//! Tests that searches without a match terminate, and delay no other caller.
 
 use std::sync::{
     Arc,
@@ -15,7 +15,8 @@ use tokio::task::JoinSet;
 
 use super::{SOON, cluster, until};
 
-/// Each attempt takes three rows to examine, so one query of the shard can't cover all of them.
+/// The number of attempts to create. Each takes three rows to examine, so one query of the shard can't cover all of
+/// them.
 const ATTEMPTS: usize = 1_200;
 const SEARCHERS: usize = 16;
 const PUBLISHERS: usize = 16;

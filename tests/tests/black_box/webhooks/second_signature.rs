@@ -1,4 +1,5 @@
-//! An endpoint can carry its former sender's signature beside the standard one.
+//! Tests that deliveries can carry a signature in the scheme of the endpoint's previous sender, beside the standard
+//! one.
 
 use std::process::Stdio;
 
@@ -83,7 +84,7 @@ async fn a_portals_token_and_an_sdk_leave_it_alone() {
 
     api.publish("shop", "e", &json!({})).await;
     let delivery = receiver.wait("/", 1, SOON).await.remove(0);
-    // printf '{}' | openssl dgst -sha256 -hmac key
+    // Computed with `printf '{}' | openssl dgst -sha256 -hmac key`.
     let expected = "sha256=a777724d943eb48dc69bca8a4a6d57a04db3f9ec7e1de4e581e860265bdf3032";
     assert_eq!(Vec::from_iter(delivery.headers.get_all("x-acme-sig")), [expected]);
     assert!(delivery.is_signed_with(&endpoint.secret));

@@ -1,4 +1,4 @@
-//! What is written to an endpoint takes effect, or gets a warning.
+//! Tests that every field written to an endpoint takes effect, or gets a warning.
 
 use onceward_tests::{client::Api, receiver::Receiver};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Format 3 adds these bytes for answering ahead and for the placement by key.
+//! Golden tests for the encodings that format 3 adds for answering ahead and for placement by key.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What formats 7 and 8 add for bans and shadows.
+//! Golden tests for the encodings that formats 7 and 8 add for bans and shadow policies.
 
 use onceward_core::{
     codec::keys,

@@ -1,4 +1,4 @@
-//! The bytes of what formats 4 and 5 add for paid APIs.
+//! Golden tests for the encodings that formats 4 to 6 add for paid APIs.
 
 use onceward_core::{
     codec::keys::Kind,

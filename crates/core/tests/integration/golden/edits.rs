@@ -1,4 +1,5 @@
-//! What format 7 adds for edits: writes of policies with a condition, and gates whose owners say how requests are read.
+//! Golden tests for conditional policy writes and for the gate options that control request parsing, which format 7
+//! adds.
 
 use onceward_core::{
     command::{Command, Reply},

@@ -1,4 +1,4 @@
-//! What formats 7 and 8 add for webhooks: the options of endpoints, and the counts of their deliveries.
+//! Golden tests for the endpoint options and delivery counts that formats 7 and 8 add.
 
 use onceward_core::{
     codec::keys::{self, Kind},

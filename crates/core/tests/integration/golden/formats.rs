@@ -1,4 +1,4 @@
-//! The golden files of format 1 convert, and those of format 3 pin what it adds.
+//! Tests that the golden files of format 1 can be converted, and golden tests for the encodings that format 3 adds.
 
 use bytes::Bytes;
 use onceward_core::{

@@ -1,4 +1,4 @@
-//! What format 7 adds for nodes that heal themselves.
+//! Golden tests for the encodings that format 7 adds for nodes that heal themselves.
 
 use onceward_core::{cluster::Manifest, codec::keys, command::Command, format::Format, system::SystemCommand};
 

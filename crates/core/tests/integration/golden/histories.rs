@@ -1,5 +1,6 @@
-//! Random histories of limits leave the rows and get the replies that they did in the release of their format.
-//! Otherwise replicas of two builds would differ, and so would a log that is replayed after an upgrade.
+//! Tests that random sequences of rate-limit commands produce the same rows and replies as in the release that
+//! introduced their format. Otherwise replicas of two builds would diverge, and so would a log that is replayed after
+//! an upgrade.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -115,7 +116,7 @@ impl History {
         let (from, to) = (self.shard.revision, self.shard.revision + 1);
         let (mut policy, mut restorable) = (Some(self.shard.next_policy(name, policy.check().unwrap())), Vec::new());
         if self.has_purchases && self.dice.one_in(8) {
-            // The policy is deleted, and may get a successor. The next edit restores it.
+            // Delete the policy, and sometimes create a new one with the same name. The next edit restores it.
             policy = policy.filter(|_| self.dice.one_in(2)).map(|policy| Policy { created_revision: to, ..policy });
             restorable.extend((to > 1).then_some(1));
         }
@@ -128,7 +129,7 @@ impl History {
         (self.dice.pick(&["api", "api", "other"]).into(), self.dice.pick(&["k", "k", "k", "j"]).into())
     }
 
-    /// Ids come again within minutes, and then give way to others.
+    /// Returns a request id from a small pool that changes every hour, so that ids recur within minutes.
     fn request_id(&mut self) -> String {
         (self.shard.now / HOUR_US * 10 + self.dice.below(8)).to_string()
     }

@@ -1,4 +1,4 @@
-//! The bytes of what formats 4 to 6 add for receiving webhooks.
+//! Golden tests for the encodings that formats 4 to 6 add for receiving webhooks.
 
 use onceward_core::{
     command::Command,

@@ -1,4 +1,4 @@
-//! The bytes of what format 4 adds to limits.
+//! Golden tests for the encodings that format 4 adds to rate limits.
 
 use onceward_core::{
     cluster::ShardId,

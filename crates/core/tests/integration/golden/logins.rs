@@ -1,4 +1,4 @@
-//! What format 5 adds for logins: resets of rates, and gates that send them.
+//! Golden tests for what format 5 adds for logins: resets that apply only to rates, and gates that send them.
 
 use onceward_core::{
     command::{Command, Reply},

@@ -1,7 +1,7 @@
 //! Golden files: the bytes of every command, reply, row and key, as other nodes and later versions will read them.
 //!
-//! The files of a released format never change. Those of the open format have a directory of their own, and
-//! `ONCEWARD_WRITE_GOLDEN=1` makes the tests write them anew.
+//! The files of a released format never change. Those of the unreleased format have a directory of their own, and
+//! `ONCEWARD_WRITE_GOLDEN=1` makes the tests rewrite them.
 
 mod ahead;
 mod bans;
@@ -52,7 +52,7 @@ fn bytes_of_hex(hex: &str) -> Bytes {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
 }
 
-/// One file of lines `name hex`.
+/// Compares `lines` with a golden file, whose lines have the form `name hex`.
 pub(crate) fn assert_golden(file: &str, lines: &[(String, Bytes)]) {
     let text = lines.iter().fold(String::new(), |mut text, (name, bytes)| {
         writeln!(text, "{name} {}", hex(bytes)).unwrap();
@@ -69,7 +69,7 @@ pub(crate) fn assert_golden(file: &str, lines: &[(String, Bytes)]) {
     assert_eq!(text.lines().count(), golden.lines().count(), "lines of {file}");
 }
 
-/// The bytes, after making sure that they read as the same value.
+/// Encodes `value`, and asserts that the bytes decode to the same value.
 pub(crate) fn bytes_of<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T) -> Bytes {
     let bytes = codec::encode(value);
     assert_eq!(codec::decode::<T>(&bytes).as_ref(), Ok(value));
@@ -295,7 +295,7 @@ fn entries_and_their_replies() {
     let numbered = |what: &str, n: usize, bytes| (format!("{what}-{n:02}"), bytes);
     lines.extend(batch.commands.iter().enumerate().map(|(n, command)| numbered("Command", n, bytes_of(command))));
     lines.extend(replies().iter().enumerate().map(|(n, reply)| numbered("Reply", n, bytes_of(reply))));
-    // What came later stands behind, so that no line moves.
+    // Newer cases are appended, so that no line of the golden file moves.
     let (commands, replies) = (idempotency_commands(), idempotency_replies());
     let (first_command, first_reply) = (batch.commands.len(), self::replies().len());
     lines.extend(commands.iter().zip(first_command..).map(|(command, n)| numbered("Command", n, bytes_of(command))));
@@ -415,7 +415,7 @@ fn keys_of_all_tables() {
     assert_golden("keys.hex", &lines);
 }
 
-/// All rows that a story leaves behind, key and value.
+/// Compares the key and value of every row of `shard` with a golden file.
 fn assert_rows(file: &str, shard: &Shard) {
     let tables = [("state", &shard.rows.state), ("expiry", &shard.rows.expiry)];
     let mut lines = Vec::new();

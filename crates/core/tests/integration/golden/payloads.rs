@@ -22,8 +22,8 @@ fn format_6_compresses_large_payloads() {
     assert_golden("format-6/payloads.hex", &[("Command".to_owned(), bytes_of(&command))]);
 }
 
-/// Returns all that callers and receivers can see of these calls: each is a kind, an id, a text and whether its node
-/// compresses it.
+/// Runs `calls`, and returns everything that callers and receivers can observe. Each call is a kind, an id, a payload,
+/// and whether its node compresses the payload.
 fn observe(calls: impl Iterator<Item = (u8, u8, String, bool)>) -> Vec<String> {
     let mut shard = Shard::data();
     shard.rise();

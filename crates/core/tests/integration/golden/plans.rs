@@ -1,4 +1,4 @@
-//! Format 3 adds these bytes for plans, quotas, reservations and slots.
+//! Golden tests for the encodings that format 3 adds for plans, quotas, reservations and slots.
 
 use bytes::Bytes;
 use onceward_core::{

@@ -1,4 +1,4 @@
-//! What format 8 adds for idempotency keys.
+//! Golden tests for the retired attempts of idempotency keys, which format 8 adds.
 
 use onceward_core::{command::Command, format::Format, idempotency::AbandonCommand};
 

@@ -1,4 +1,5 @@
-//! Every command, reply, query and answer of webhooks, every kind of key, and stories that leave every kind of row.
+//! Webhook fixtures for the golden tests: every command, reply, query, answer and row key, and shards that contain
+//! every kind of row.
 
 use std::collections::BTreeMap;
 
@@ -565,7 +566,7 @@ pub fn keys() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-/// Every kind of row, and of them every form.
+/// Returns a data shard with every kind of webhook row, in each of its forms.
 pub fn data_shard() -> Shard {
     let mut shard = Shard::data();
     let create = CreateApp { uid: Some(name("acme")), spec: app_spec(), get_if_exists: false };
@@ -589,7 +590,7 @@ pub fn data_shard() -> Shard {
     shard.rotate(all, secret(2), DAY_US);
     shard.now += 1_000_000;
     let first = shard.publish(new_message());
-    // It waits behind the first one.
+    // This message is queued behind the first one.
     shard.publish(NewMessage { event_id: None, ..new_message() });
     let (endpoint, consumer, to) = (EndpointRef::Id(polled.endpoint), name("billing"), MoveTo::Committed(1));
     shard.act(Action::MoveConsumer(MoveConsumer { app: acme(), endpoint, consumer, to }));

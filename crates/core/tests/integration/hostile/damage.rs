@@ -1,4 +1,4 @@
-//! This module damages one row of a shard and checks what commands and queries then do.
+//! Damages one row of a shard, and checks what commands and queries then do.
 
 use std::fmt::Debug;
 
@@ -16,13 +16,13 @@ use serde::de::IgnoredAny;
 use super::batch_of;
 use crate::kit::Shard;
 
-/// This holds two copies of a shard that differ in one byte of one row.
+/// Two copies of a shard that differ in one byte of one row.
 pub(super) struct Damage {
     healthy: Shard,
     damaged: Shard,
     row: Bytes,
-    /// This is true if the damage broke the row's encoding. Otherwise the row may be another valid value, which only
-    /// the checksums of the storage engine can detect.
+    /// Whether the damage broke the row's encoding. Otherwise the row may be another valid value, which only the
+    /// checksums of the storage engine can detect.
     is_malformed: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Whatever bytes and whatever decoded commands come: an error or a reply, never a panic or an overflow.
+//! Fuzz tests: any bytes and any decoded command must produce an error or a reply, never a panic or an overflow.
 
 mod damage;
 mod plans;
@@ -30,7 +30,7 @@ use crate::kit::{
     items_of, sliding_window, token_bucket,
 };
 
-/// Numbers at the edges, where overflows are.
+/// Generates boundary values, which are the most likely to overflow.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![0_u64..4, any::<u64>(), Just(u64::MAX), Just(u64::MAX - 1), Just(1 << 63), 0_u64..1_000_000]
 }
@@ -47,7 +47,7 @@ fn request_id() -> impl Strategy<Value = Option<String>> {
     prop::option::of(select(vec!["", "1", "2"]).prop_map(str::to_owned))
 }
 
-/// Also rates that no text could have given.
+/// Generates rates, including ones that the parser would reject.
 fn rate() -> impl Strategy<Value = Rate> {
     let unit = select(vec![RateUnit::Millisecond, RateUnit::Second, RateUnit::Minute, RateUnit::Hour, RateUnit::Day]);
     (number(), prop_oneof![0_u32..3, any::<u32>(), Just(u32::MAX)], unit).prop_map(|(amount, every, unit)| Rate {
@@ -93,7 +93,8 @@ fn items() -> impl Strategy<Value = Vec<CheckItem>> {
     vec(item, 0..5)
 }
 
-/// Also fills that fit no policy. They are spelt as in a row, because their fields are private.
+/// Generates fills, including ones that fit no policy. They are decoded from their row encoding, because their fields
+/// are private.
 fn fill() -> impl Strategy<Value = Fill> {
     let window_us = || select(vec![1, 1_000_000, bounds::WINDOW_US_MAX]);
     let units = || prop_oneof![number().prop_map(u128::from), Just(u128::MAX)];
@@ -162,7 +163,7 @@ fn owner() -> impl Strategy<Value = (Account, Key)> {
         .prop_filter_map("names", |(account, key)| Some((Account::parse(&account).ok()?, Key::parse(&key).ok()?)))
 }
 
-/// Also responses that no check would let through.
+/// Generates responses, including ones that validation would reject.
 fn any_response() -> impl Strategy<Value = Response> {
     let values = prop_oneof![".{0,4}".prop_map(HeaderValues::One), vec(".{0,4}", 0..3).prop_map(HeaderValues::Many),];
     let body =
@@ -244,7 +245,7 @@ fn batch() -> impl Strategy<Value = EntryBatch> {
     })
 }
 
-/// At the end of time, where whatever can overflow does.
+/// Returns an entry with the largest possible stamp, to provoke overflows.
 fn batch_of(commands: Vec<Command>) -> EntryBatch {
     EntryBatch { stamp: ShardTime(u64::MAX), commands, term: 1 }
 }
@@ -274,7 +275,7 @@ proptest! {
                     prop_assert_eq!(&codec::decode::<Reply>(&bytes).expect("what was encoded"), reply);
                 }
             }
-            // A machine that has seen nothing but the rows goes on alike.
+            // A fresh state machine over the same rows must behave the same.
             let mut other = shard.reopened();
             for batch in &batches {
                 let replies = shard.machine.apply(&mut shard.rows, batch).unwrap();
@@ -286,7 +287,7 @@ proptest! {
 
     #[test]
     fn any_bytes_are_a_value_or_an_error(mut bytes in vec(any::<u8>(), 0..300), batch in batch(), flip in any::<prop::sample::Index>()) {
-        // Bytes that nearly are an entry get further into the reader than noise.
+        // An almost valid entry gets further into the decoder than random bytes.
         let mut nearly = codec::encode(&batch).to_vec();
         let at = flip.index(nearly.len());
         nearly[at] ^= bytes.first().copied().unwrap_or(1);
@@ -306,7 +307,7 @@ proptest! {
         let _ = codec::decode::<PolicyChain>(&bytes);
         let _ = codec::decode::<Succession>(&bytes);
         let _ = codec::decode::<HeldAhead>(&bytes);
-        // As a record's row: whoever comes upon it, it is an error or a record.
+        // Store the bytes as a record's row. Every reader must return an error or a record.
         let mut shard = Shard::data();
         shard.rows.state.insert(record_row("acme", "k"), bytes.into());
         let begin = Command::Begin(shard.beginning("1"));
@@ -400,7 +401,7 @@ proptest! {
 
 #[test]
 fn a_fill_whose_window_is_longer_than_any_is_refused() {
-    // As a row spells a sliding window: its length, its limit, the sub-window that runs, the counts.
+    // The row encoding of a sliding window: its length, its limit, the current sub-window, and the counts.
     let fill = |window_us: u64| codec::encode(&BTreeMap::from([("w", (window_us, 5_u64, u64::MAX, [9_u64; 17]))]));
     assert!(codec::decode::<Fill>(&fill(bounds::WINDOW_US_MAX)).is_ok());
     for window_us in [0, bounds::WINDOW_US_MAX + 1, u64::MAX] {
@@ -468,12 +469,12 @@ fn a_shard_whose_tokens_are_used_up_gives_out_none_twice() {
 
 #[test]
 fn names_that_no_row_key_can_hold_are_refused_when_they_are_read() {
-    // As a peer would spell it.
+    // Encode the command as a peer would.
     let delete = |account: &str, key: &str| codec::encode(&BTreeMap::from([("DeleteRecord", (account, key))]));
     let read = |bytes: Bytes| codec::decode::<Command>(&bytes);
     let longest = "k".repeat(255);
     assert!(read(delete(&longest, &longest)).is_ok());
-    // A key is bare here, so that a quote is only a quote.
+    // Keys are already unquoted here, so a quote is an ordinary character.
     assert!(read(delete("a", "\"")).is_ok());
     let longer = "k".repeat(256);
     for (account, key) in

@@ -1,4 +1,4 @@
-//! Any numbers, dates and zones for plans, quotas, leases and slots, and damage to their rows.
+//! Fuzz tests of plans, quotas, leases and slots, with arbitrary numbers, dates and time zones, and with damaged rows.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn signed() -> impl Strategy<Value = i64> {
     prop_oneof![number().prop_map(|number| number as i64), Just(i64::MAX), 1_700_000_000_i64..1_800_000_000]
 }
 
-/// A kind, plans, and whether the default is to deny.
+/// Generates a policy's kind, its plans, and whether it denies keys without a plan.
 pub fn options() -> impl Strategy<Value = (PolicyKind, BTreeMap<String, Override>, bool)> {
     let unit = select(vec![PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month]);
     let billing = (select(vec![0, 1, u16::MAX]), number(), btree_map(plan_text(), number(), 0..3)).prop_map(
@@ -87,7 +87,7 @@ fn set_date() -> impl Strategy<Value = Command> {
     )
 }
 
-/// Returns the commands that only plans, quotas and leases have, on these policies and keys.
+/// Generates the commands specific to plans, quotas and leases, for the policies and keys from `names`.
 fn command_on(names: BoxedStrategy<(String, String)>) -> impl Strategy<Value = Command> {
     let action = prop_oneof![
         number().prop_map(|lease_us| LeaseAction::Extend { lease_us }),
@@ -115,7 +115,7 @@ pub fn command() -> impl Strategy<Value = Command> {
     command_on((policy_text(), key_text()).boxed())
 }
 
-/// These commands all meet on one key, so that they get further than those on any key.
+/// Generates commands that all target one key, so that they reach deeper states than commands on random keys.
 fn command_on_one_key() -> impl Strategy<Value = Command> {
     let asked = || {
         let item = (prop_oneof![1_u64..4, number()], item_options())

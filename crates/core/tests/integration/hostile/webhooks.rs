@@ -1,4 +1,4 @@
-//! Webhooks in commands that no API would let through, on rows that hold anything, at the end of time.
+//! Fuzz tests of webhooks, with commands that the API would reject, damaged rows, and extreme timestamps.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -26,7 +26,7 @@ use crate::kit::{
     webhooks::*,
 };
 
-/// The ids in [`shard`].
+/// The ids of the objects in [`shard`].
 struct Known {
     apps: Vec<AppId>,
     endpoints: Vec<EndpointId>,
@@ -36,7 +36,7 @@ struct Known {
 
 static KNOWN: LazyLock<Known> = LazyLock::new(|| known().1);
 
-/// With one of everything.
+/// Returns a shard with at least one of every kind of webhook object.
 pub fn shard() -> Shard {
     known().0
 }
@@ -202,7 +202,7 @@ fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
     )
 }
 
-/// What `complete` takes with it.
+/// Generates the messages that a `complete` command publishes.
 pub fn any_publishing() -> impl Strategy<Value = Publishing> {
     prop_oneof![
         3 => Just(Publishing::default()),
@@ -426,7 +426,7 @@ fn tries_do_not_wrap() {
 
 const LONGEST_TRACE: Option<TraceContext> = Some(TraceContext { trace_id: u128::MAX, span_id: u64::MAX });
 
-/// Strings and lists as long as any may be.
+/// Returns a message whose strings and lists all have their maximum length.
 fn longest_message(payload_bytes: usize) -> NewMessage {
     NewMessage {
         event_type: name(&"t".repeat(NAME_BYTES_MAX)),

@@ -1,8 +1,9 @@
-//! Idempotency keys against a small reference: random histories of all calls, with lost answers, crashes, and time that
-//! stands still, comes to the edge of a lease, or runs far.
+//! Property test of idempotency keys against a small reference model. It runs random sequences of all calls, with lost
+//! responses, crashes, and a clock that stands still, stops at the boundary of a lease, or jumps far ahead.
 //!
-//! Behind every entry the replies, all reads, and what waiters are told must be the reference's, and G2 must hold: at
-//! most one live token a key, greater tokens ever, nothing changed by a fenced one, replays byte for byte.
+//! After every entry, the replies, all reads and the notifications of waiters must match the reference. The idempotency
+//! guarantee (G2) must also hold: each key has at most one live token, tokens always increase, a fenced token changes
+//! nothing, and replays are exact to the byte.
 
 mod reference;
 
@@ -28,7 +29,7 @@ use crate::kit::{
     idempotency::{account, given, key, record_row},
 };
 
-/// Accounts and keys that would meet if they were merely joined, and a key that begins with a quote.
+/// Accounts and keys that would collide if they were merely concatenated, and a key that begins with a quote.
 const SLOTS: [(&str, &str); 5] = [("a", "k"), ("a", "b_c"), ("a_b", "c"), ("ab", "k"), ("a", r#""\"q\" ü""#)];
 const FINGERPRINTS: [&str; 2] = ["f", "other"];
 
@@ -43,22 +44,22 @@ enum Call {
     Expire { before_us: u64, limit: u32 },
 }
 
-/// Tokens, as they are known before the entry.
+/// Selects the fencing token for a call, from those known before the entry.
 #[derive(Debug, Clone)]
 enum Which {
     Newest,
     OfTheKey(Index),
     OfAnyKey(Index),
-    /// Not given out yet. The first of them a `begin` of the same entry may get.
+    /// A token that has not been issued yet. A `begin` in the same entry may get the first of these.
     Future(u64),
 }
 
-/// The stamp of an entry, from the clock.
+/// How the stamp of an entry is chosen, relative to the current clock.
 #[derive(Debug, Clone)]
 enum Passing {
     By(u64),
     Back(u64),
-    /// To an instant at which something changes by itself, 1 µs before or 1 µs behind it.
+    /// Jumps to an instant at which a lease or record expires, or to 1 µs before or after it.
     ToAnEdge(Index, i64),
 }
 
@@ -69,7 +70,7 @@ enum Step {
         wall_ms: u64,
         calls: Vec<Call>,
     },
-    /// The answers to the entry before were lost, and it is sent again.
+    /// The replies to the previous entry were lost, so it is sent again.
     Again(Passing),
     Crash,
 }
@@ -122,7 +123,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
             5 => (any::<Index>(), -1_i64..=1).prop_map(|(index, off)| Passing::ToAnEdge(index, off)),
         ]
     };
-    // Display time judges nothing, so that it may be any.
+    // The wall-clock time is only for display, so it may have any value.
     let wall_ms = 0_u64..10_000_000_000_000;
     let calls = prop_oneof![4 => vec(call(), 1), 1 => vec(call(), 0..5)];
     let step = prop_oneof![
@@ -134,7 +135,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     vec(step, 1..50)
 }
 
-/// The first two are the same content; the third has the same bytes, and goes out as it came in, in base64.
+/// Returns sample responses. The first two have the same content. The third has the same bytes, but as a binary body,
+/// so it is replayed in base64.
 fn contents() -> [Response; 5] {
     let one = |name: &str, value: &str| (name.to_owned(), HeaderValues::One(value.to_owned()));
     let many = ("set-cookie".to_owned(), HeaderValues::Many(vec!["a=1".to_owned(), String::new()]));
@@ -154,21 +156,21 @@ fn name_of(slot: usize) -> Name {
     (SLOTS[slot].0.to_owned(), key(SLOTS[slot].1).as_str().to_owned())
 }
 
-/// All rows but the clock.
+/// Returns a copy of `rows` without the clock's row.
 fn without_clock(rows: &MemoryRows) -> MemoryRows {
     let mut rows = rows.clone();
     rows.state.remove(&keys::CLOCK);
     rows
 }
 
-/// Both sides of the comparison, and what was seen of them.
+/// One test run: the shard, the reference model, and what has been observed so far.
 struct Trial {
     shard: Shard,
-    /// Its machine is made anew before each entry.
+    /// A second shard, whose state machine is recreated before each entry.
     twin: Shard,
     reference: Reference,
     handed_out: BTreeMap<Name, BTreeSet<u64>>,
-    /// Attempts of which waiters were not told that they are over.
+    /// The attempts whose end has not been reported to waiters yet.
     open: BTreeMap<Name, u64>,
     last: Vec<Command>,
 }
@@ -276,7 +278,7 @@ impl Trial {
         }
     }
 
-    /// One entry of the commands at hand, on both shards and the reference.
+    /// Applies the current commands as one entry to both shards and to the reference.
     fn entry(&mut self, stamp: u64) {
         let rows_before = without_clock(&self.shard.rows);
         let records_before = self.reference.records.clone();
@@ -303,10 +305,10 @@ impl Trial {
         self.assert_filed();
     }
 
-    /// Whether a command that is answered so must not have changed anything.
+    /// Returns whether a command with this reply must have left the rows unchanged.
     fn changes_nothing(&self, command: &Command, reply: &Reply) -> bool {
         match (command, reply) {
-            // The same attempt, which had it already.
+            // A retry by the attempt that already owned the key.
             (Command::Begin(_), Reply::Begin(BeginReply::Started { token, .. })) => *token <= self.reference.tokens,
             (_, Reply::Begin(reply)) => *reply != BeginReply::Indeterminate,
             (_, Reply::Complete(reply)) => matches!(reply, CompleteReply::Fenced | CompleteReply::AlreadyCompleted),
@@ -319,7 +321,8 @@ impl Trial {
         }
     }
 
-    /// Returns whether everything that is due was looked at.
+    /// Checks a reply against the reference. Returns whether the command has processed everything that was due for
+    /// expiry.
     fn compare(&mut self, command: &Command, reply: &Reply) -> bool {
         let expected = match command {
             Command::Begin(begin) => Reply::Begin(self.reference.begin(begin)),
@@ -350,7 +353,8 @@ impl Trial {
         false
     }
 
-    /// Waiters are told of every attempt that is over, at the latest by an `Expire` of all that is due; of no other.
+    /// Asserts that waiters are notified of every attempt that has ended, and of no other. The latest moment is an
+    /// `Expire` that processes everything due.
     fn assert_told(
         &mut self,
         moved: &[Bytes],
@@ -439,7 +443,7 @@ impl Trial {
                     assert_eq!(*summary, expected);
                 }
                 let listed: Vec<&str> = listed.iter().map(|summary| summary.key.as_str()).collect();
-                // The list of indeterminate records has all whose end was committed.
+                // The list of indeterminate records includes every record whose lease expiry has been committed.
                 let surely = |record: &Record| !matches!(record.stage, Stage::Indeterminate { noted: false, .. });
                 let expected: Vec<&str> = mine()
                     .filter(|(name, record)| {
@@ -454,7 +458,7 @@ impl Trial {
         }
     }
 
-    /// Whatever changes by itself comes up by then.
+    /// Asserts that every record is scheduled in the expiry table no later than its next change by timeout.
     fn assert_filed(&self) {
         let now = self.reference.now;
         for ((of, bare), record) in &self.reference.records {
@@ -465,7 +469,7 @@ impl Trial {
         }
     }
 
-    /// Long after, nothing is left but what a person has to decide.
+    /// Advances the clock far ahead, and asserts that only indeterminate records remain.
     fn end(&mut self, limit: u32) {
         let stamp = self.reference.now + 400 * 86_400_000_000;
         self.last = vec![Command::Expire { up_to: ShardTime(stamp), limit }];

@@ -1,5 +1,5 @@
-//! The reference: idempotency keys as the contract tells them. Time passes at once for every record, nothing waits to
-//! be looked at, and it shares no code with the crate but the types of commands and replies.
+//! The reference model of idempotency keys, written from the API contract. Records expire immediately, without a
+//! background sweep. The model shares only the types of commands and replies with the crate.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub enum Stage {
         lease_end: u64,
         lease_end_wall_ms: u64,
     },
-    /// The lease of a key with `hold` ended. `noted`: the shard has certainly committed that.
+    /// The lease of a key in `hold` mode has expired. `noted` is true once the shard has certainly committed that.
     Indeterminate {
         lease_end_wall_ms: u64,
         noted: bool,
@@ -48,7 +48,7 @@ fn name(account: &Account, key: &Key) -> Name {
     (account.as_str().to_owned(), key.as_str().to_owned())
 }
 
-/// Equal but for the order of the headers' names, which is no part of the content.
+/// Returns whether two responses are equal, ignoring the order of their header names.
 fn is_same_content(one: &Response, other: &Response) -> bool {
     let sorted = |response: &Response| {
         let mut headers = response.headers.clone();
@@ -59,7 +59,7 @@ fn is_same_content(one: &Response, other: &Response) -> bool {
 }
 
 impl Record {
-    /// The instants at which something about it changes by itself.
+    /// Returns the instants at which the record's lease or the record itself expires.
     pub fn edges(&self) -> Vec<u64> {
         match self.stage {
             Stage::Working { lease_end, .. } if self.hold => vec![lease_end],
@@ -114,7 +114,7 @@ impl Record {
 }
 
 impl Reference {
-    /// The clock comes to `stamp`, unless it is there already.
+    /// Advances the clock to `stamp`, unless it is already later.
     pub fn pass(&mut self, stamp: u64) {
         self.now = self.now.max(stamp);
         let now = self.now;
@@ -133,7 +133,7 @@ impl Reference {
         }
     }
 
-    /// Everything that was due was looked at.
+    /// Marks all indeterminate records as committed. Called after expiry has processed everything that was due.
     pub fn note_indeterminate(&mut self) {
         for record in self.records.values_mut() {
             if let Stage::Indeterminate { noted, .. } = &mut record.stage {
@@ -185,7 +185,7 @@ impl Reference {
         BeginReply::Started { token: self.tokens, lease }
     }
 
-    /// The record, for whoever holds its newest token.
+    /// Returns the record, if `token` is its newest token.
     fn owned(&mut self, account: &Account, key: &Key, token: u64) -> Option<&mut Record> {
         self.records.get_mut(&name(account, key)).filter(|record| record.token == token)
     }

@@ -1,5 +1,5 @@
-//! The model: a bucket as exact rationals and a list of admissions, and G1 over what was admitted. It shares no
-//! arithmetic with the crate.
+//! The exact model of a bucket, in rational numbers, and checks of the rate-limit guarantee (G1) on the list of
+//! admissions. It shares no arithmetic with the crate.
 
 use num_bigint::BigInt;
 use num_rational::BigRational;
@@ -21,7 +21,7 @@ pub struct Limit {
 #[derive(Debug, Clone)]
 enum Measure {
     Level(Rational),
-    /// Sub-window and what was taken in it.
+    /// The index of a sub-window, and the tokens taken in it.
     Taken(Vec<(u128, u64)>),
 }
 
@@ -30,27 +30,27 @@ pub struct ModelGrant {
     pub slot: usize,
     pub cost: u64,
     pub epoch: u64,
-    /// Policies that had come before.
+    /// The number of policy changes before the hold was granted.
     pub era: u64,
     pub ends_at: u64,
-    /// By attempt: whether it has aborted.
+    /// For each attempt, whether it has aborted.
     pub aborted: Vec<bool>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Model {
     pub now: u64,
-    /// In force, or before the denial in force.
+    /// The limit in force. While the key is denied, the limit that it had before.
     pub limit: Limit,
     pub denied: bool,
-    /// At capacity when the denial came.
+    /// Whether the bucket was full when the key became denied.
     pub full: bool,
     measure: Measure,
     pub grants: Vec<ModelGrant>,
     pub epoch: u64,
     pub era: u64,
     pub lapsed: Vec<ModelGrant>,
-    /// When the last ban ends or has ended, and whether a person has set it.
+    /// The end of the last ban, and whether an operator set it.
     pub ban: Option<(u64, bool)>,
 }
 
@@ -110,7 +110,7 @@ impl Model {
         }
     }
 
-    /// What would be left if all that is held were given back.
+    /// Returns the tokens that would be left if all holds were released.
     pub fn left_without_holds(&self) -> u64 {
         match self.measure {
             Measure::Level(_) => (self.left() + self.outstanding()).min(self.limit.burst),
@@ -170,20 +170,21 @@ impl Model {
         let from = std::mem::replace(&mut self.limit, to);
         let room = to.burst.saturating_sub(outstanding);
         match (&mut self.measure, to.sliding) {
-            // A level is kept in whole steps of 1 µs: the one rounding there is.
+            // A level is stored in whole steps of 1 µs of refill. This is the only rounding.
             (Measure::Level(level), false) if from.window != to.window => {
                 let window = rational(to.window);
                 *level = (level.clone() * &window).floor() / window;
             }
             (Measure::Level(_), false) => {}
             (Measure::Taken(_), true) if from.window == to.window => {}
-            // What still counts is taken now.
+            // The tokens that still count in the window are taken from the new bucket.
             (Measure::Taken(_), false) => self.measure = Measure::Level(rational(room.saturating_sub(taken))),
             (Measure::Taken(_), true) => {
                 self.measure = Measure::Taken(vec![]);
                 self.count(taken);
             }
-            // So is what a token bucket lacks, as far as that leaves what was left.
+            // The tokens missing from the bucket count as taken in the new window, as long as the remainder doesn't
+            // shrink.
             (Measure::Level(_), true) => {
                 let lacks = from.burst.saturating_sub(outstanding).saturating_sub(left);
                 self.measure = Measure::Taken(vec![]);
@@ -209,7 +210,7 @@ impl Model {
         self.grants.push(ModelGrant { slot, cost, epoch: self.epoch, era: self.era, ends_at, aborted: vec![false] });
     }
 
-    /// Another attempt holds the same.
+    /// Adds another attempt to the hold in `slot`.
     pub fn share(&mut self, slot: usize, ends_at: u64) {
         for grant in self.grants.iter_mut().filter(|grant| grant.slot == slot) {
             grant.ends_at = grant.ends_at.max(ends_at);
@@ -217,7 +218,8 @@ impl Model {
         }
     }
 
-    /// The grant, if this ends it: nothing comes back while any attempt may have been admitted.
+    /// Settles one attempt, and returns the grant if that ends it. No tokens are returned while any attempt may have
+    /// been admitted.
     pub fn settle(&mut self, slot: usize, attempt: usize, spent: bool) -> Option<ModelGrant> {
         let at = self.grants.iter().position(|grant| grant.slot == slot)?;
         self.grants[at].aborted[attempt] |= !spent;
@@ -228,7 +230,7 @@ impl Model {
         if spent {
             self.count(grant.cost);
         } else {
-            // A reset kept it back, so it comes back in another epoch, too.
+            // A reset withholds these tokens, so they are returned in a later epoch too.
             if let Measure::Level(level) = &mut self.measure {
                 *level += rational(grant.cost);
             }
@@ -272,7 +274,7 @@ impl Model {
     }
 }
 
-/// What was admitted to a sliding window since its length last changed, whatever its limit was.
+/// The admissions to a sliding window since its length last changed, under any limit.
 #[derive(Debug, Default)]
 pub struct RealWindow(Vec<(u64, i128)>);
 
@@ -281,14 +283,14 @@ impl RealWindow {
         self.0.push((at, tokens));
     }
 
-    /// G1 of the window that ends now.
+    /// Asserts that the window that ends at `now` obeys the limit (G1).
     pub fn holds(&self, limit: Limit, now: u64) {
         let within: i128 = self.0.iter().filter(|(at, _)| now - at < limit.window).map(|(_, tokens)| tokens).sum();
         assert!(within <= i128::from(limit.burst), "{within} within the window of {limit:?}: {:?}", self.0);
     }
 }
 
-/// What was admitted (positive) and credited (negative) under one policy and epoch, by time.
+/// The tokens admitted (positive) and credited (negative) under one policy and epoch, in order of time.
 #[derive(Debug, Default)]
 pub struct Ledger(Vec<(u64, i128)>);
 
@@ -297,7 +299,7 @@ impl Ledger {
         self.0.push((at, tokens));
     }
 
-    /// G1 over every interval that begins and ends with an admission; then the ledger begins anew.
+    /// Asserts the limit (G1) on every interval that begins and ends with an admission, and then clears the ledger.
     pub fn close(&mut self, limit: Limit) {
         let events = std::mem::take(&mut self.0);
         for first in 0..events.len() {

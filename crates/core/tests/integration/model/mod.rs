@@ -1,7 +1,9 @@
-//! The limiter against an exact model: rationals, every change applied at once, every admission remembered.
+//! Property test of the rate limiter against an exact model, which uses rational numbers, applies every change
+//! immediately, and remembers every admission.
 //!
-//! The model shares no arithmetic with the crate. After every step both must agree to the token; what was admitted must
-//! obey G1 on every interval; and waiting `retry_after` must admit where asking 1 µs earlier doesn't.
+//! The model shares no arithmetic with the crate. After every step, both must have exactly the same tokens. The
+//! admissions must obey the rate-limit guarantee (G1) on every interval. A check must be admitted after `retry_after`,
+//! and not 1 µs earlier.
 
 mod exact;
 use exact::{Ledger, Limit, Model, RealWindow};
@@ -45,7 +47,7 @@ fn policies() -> Vec<(PolicySpec, Option<Limit>)> {
     ]
 }
 
-/// What the limits of a denied key's policy are for others.
+/// Returns the limit of a policy. If the policy denies the test's key, this is the limit that it has for other keys.
 fn base_of(policy: usize) -> Limit {
     match policies()[policy] {
         (_, Some(limit)) => limit,
@@ -61,7 +63,7 @@ fn base_of(policy: usize) -> Limit {
 #[derive(Debug, Clone)]
 enum Step {
     Pass(u64),
-    /// Parts per thousand of the capacity, at least 1 token.
+    /// A check whose cost is this many thousandths of the capacity, and at least 1 token.
     Check(u64),
     CheckWithId(usize, u64),
     Hold {
@@ -78,7 +80,7 @@ enum Step {
     Reset {
         by_service: bool,
     },
-    /// A person bans the key for this long.
+    /// An operator bans the key for this many microseconds.
     Ban(u64),
     Policy(usize),
     Expire,
@@ -125,17 +127,19 @@ struct Admitted {
     refunded: Option<u64>,
 }
 
-/// Both sides of the comparison, and what was seen of them.
+/// One test run: the shard, the exact model, and what has been observed so far.
 struct Trial {
     shard: Shard,
     model: Model,
     policy: usize,
-    /// Every policy of the trial has it.
+    /// The ban duration of every policy in this run.
     ban_ms: u64,
-    /// Revisions that the bucket's row has yet to follow: no more than are remembered.
+    /// The number of policy revisions not yet applied to the bucket's row. It stays within the history that the shard
+    /// keeps.
     unfollowed: usize,
     admitted: [Option<Admitted>; 3],
-    /// Each hold counted when it was granted, and when it was spent: it may be spent at any time between.
+    /// The admissions with each hold counted when it was granted. `late` counts it when it was spent. It may count as
+    /// spent at any time in between.
     early: Ledger,
     late: Ledger,
     window: RealWindow,
@@ -241,7 +245,7 @@ impl Trial {
             None => Mark::None,
         };
         assert_eq!(result.mark, mark);
-        // The node of a slower refusal sends this while the key is banned already.
+        // A node whose refusal was slower sends this command when the key is already banned.
         if mark != Mark::None && self.ban_ms > 0 {
             self.ban(BanCause::Refusal);
         }
@@ -257,8 +261,8 @@ impl Trial {
         assert_eq!(reply, Reply::Ban(BanReply::Banned { left_us: self.model.ban_left().unwrap() }));
     }
 
-    /// Waiting `retry_after` admits, 1 µs less doesn't; the same for `reset_after` and the whole capacity, and for one
-    /// more token. What is held counts as spent now.
+    /// Asserts that a check is admitted after `retry_after`, and not 1 µs earlier. The same must hold for the whole
+    /// capacity after `reset_after`, and for one more token. Held tokens count as spent now.
     fn waits_are_exact(&self, cost: u64, result: &ItemResult) {
         if self.model.denied {
             assert_eq!((result.retry_after_us, result.reset_after_us), (None, 0));
@@ -310,7 +314,7 @@ impl Trial {
         assert_eq!(result, checked, "who is admitted by a hold is told what a check tells");
     }
 
-    /// Another attempt on the hold of a slot.
+    /// Adds another attempt to the hold in `slot`.
     fn share(&mut self, slot: usize, cost: u64, lease: u64) {
         let attempt = self.attempts_of_slot[slot];
         if attempt >= ABORTED_ATTEMPTS_MAX {
@@ -331,7 +335,7 @@ impl Trial {
         assert_eq!(reply.settled, grant.is_some());
         let Some(grant) = grant else { return };
         self.unfollowed = 0;
-        // What was granted under another policy was admitted by that one.
+        // A hold that was granted under an earlier policy counts against that policy.
         let counts = grant.era == self.model.era;
         if counts && spent {
             self.late.add(self.shard.now, i128::from(grant.cost));
@@ -408,7 +412,7 @@ impl Trial {
 }
 
 proptest! {
-    // Milliseconds for each thousand; `PROPTEST_CASES` asks for more.
+    // A thousand cases take only milliseconds. Set `PROPTEST_CASES` to run more.
     #![proptest_config(ProptestConfig {
         cases: ProptestConfig::default().cases.max(4_000),
         ..ProptestConfig::default()
@@ -418,7 +422,7 @@ proptest! {
     fn the_limiter_is_its_exact_model(policy in 0..policies().len(), steps in steps()) {
         for (format, ban_ms) in [(Format::THREE, 0), (Format::NEWEST, 0), (Format::NEWEST, 1_500)] {
             let mut trial = Trial::new(policy, format, ban_ms);
-            // These holds lapse, and the newest format has none of them. `plans_model` has its holds.
+            // These holds expire, and the newest format has no such holds. `plans_model` tests its holds.
             let is_drawn = |step: &&Step| match step {
                 Step::Hold { .. } => format == Format::THREE,
                 Step::Ban(_) => format == Format::NEWEST,
@@ -429,7 +433,7 @@ proptest! {
         }
     }
 
-    /// More changes than are remembered, none of which the bucket's row saw.
+    /// Makes more changes than the shard's history keeps, without touching the bucket's row in between.
     #[test]
     fn a_window_keeps_its_counts_through_any_number_of_limits_and_denials(
         takes in prop::collection::vec((0_u64..300_000, 1_u64..20), 1..6),

@@ -1,4 +1,5 @@
-//! Bans beside plans, holds, reservations and leaders. The exact model has them on a plain bucket.
+//! Tests of how bans interact with plans, holds, reservations and leader changes. The exact model covers bans on a
+//! plain bucket.
 
 use onceward_core::{
     command::Command,

@@ -1,10 +1,11 @@
-//! What a crash costs a key whose plan, override or debt changes around it.
+//! Tests of the debit that a leader crash costs a key whose plan, override or debt changes around the same time.
 
 use onceward_core::format::Format;
 
 use super::*;
 
-/// The advance is 1 by default, and 10 under the plan.
+/// Returns a policy with an optional override for the key `k`. Its advance is 1 by default, and 10 under the plan
+/// `pro`.
 fn with_override(rate: Option<(&str, u64)>) -> PolicySpec {
     let mut spec = bucket("1/s:8", &[("pro", "1/s:80")]);
     spec.overrides

@@ -1,4 +1,4 @@
-//! A cost is paid by the allowance, then by credits, then as overage.
+//! Tests that a cost is paid from the allowance first, then from credits, and then as overage.
 
 use onceward_core::{
     format::Format,
@@ -9,7 +9,7 @@ use super::*;
 
 const DAY_MS: u64 = DAY_US / 1_000;
 
-/// Returns the credits that are left and spent, the overage and the debt.
+/// Returns the key's remaining credits, spent credits, overage and debt.
 pub(super) fn parts(shard: &mut Shard) -> [u64; 4] {
     let usage = usage(shard.peek(0));
     let Beyond { credits, prepaid, overage, .. } = usage.beyond.unwrap_or_default();
@@ -110,7 +110,7 @@ fn a_debt_beyond_the_cap_is_paid_before_the_next_admission() {
     shard.reserve("1", 1, SECOND);
     shard.settle_at("1", 38);
     assert_eq!(parts(&mut shard), [0, 0, 5, 23]);
-    // The next day pays 10, and 13 are left. The day after that pays 10, and its overage the other 3.
+    // The next day's allowance pays 10, which leaves 13. The day after pays 10 from its allowance and 3 as overage.
     let wait_us = shard.check(2).retry_after_us.unwrap();
     assert!((2 * DAY_US..2 * DAY_US + 3 * HOUR_US).contains(&wait_us), "{wait_us}");
     shard.now += DAY_US;
@@ -162,7 +162,7 @@ fn the_credits_that_expire_first_are_spent_first_and_the_rest_of_them_is_lost() 
     assert_eq!(parts(&mut shard)[0], 18);
     shard.now += 1_000;
     assert_eq!((parts(&mut shard)[0], shard.check(11).allowed, shard.check(10).allowed), (10, false, true));
-    // The date was wrong.
+    // Correct the date, which was wrong.
     shard.order_date(DATE_MS);
     assert_eq!(parts(&mut shard)[0], 8);
     for days in [100, 4 + DATE_LEAP_MS_MAX / DAY_MS] {

@@ -1,4 +1,5 @@
-//! The date leaps or goes back only at an operator's order, and keys keep what they have used.
+//! Tests that a shard's date jumps far ahead or goes back only on an operator's order, and that keys keep their usage
+//! when it does.
 
 use onceward_core::{
     format::{Format, RaiseFormat},
@@ -10,7 +11,7 @@ use super::*;
 const DAY_MS: u64 = DAY_US / 1_000;
 const TEN_YEARS_MS: u64 = 3_653 * DAY_MS;
 
-/// Returns what is used, and the day on which the period began, counted from [`DATE_MS`].
+/// Returns the key's usage, and the day on which its period began, counted from [`DATE_MS`].
 fn state(shard: &mut Shard) -> (u64, i64) {
     let Usage { used, metered: Metered::Quota(period), .. } = usage(shard.peek(0)) else { panic!("no quota") };
     (used, (period.start_ms as i64 - DATE_MS as i64).div_euclid(DAY_MS as i64))

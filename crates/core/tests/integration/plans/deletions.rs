@@ -34,7 +34,7 @@ impl Both {
         self.system.ask(Query::DeletedPolicies { name: name() }).try_into().unwrap()
     }
 
-    /// The key has a plan, credits, a final period and an open one.
+    /// Returns shards in which the key has a plan, credits, a final period and an open period.
     fn new() -> Both {
         let mut both = Both::at(Format::NEWEST);
         both.data.assign(Some("pro"));
@@ -76,7 +76,7 @@ impl Both {
         }
     }
 
-    /// Returns the credits, and the counts of the final periods.
+    /// Returns the key's credits, and the amount charged in each final period.
     fn books(&mut self) -> (u64, Vec<u64>) {
         let periods = self.data.history().into_iter().filter(|it| it.is_final);
         (parts(&mut self.data)[0], periods.map(|it| it.count.charged).collect())

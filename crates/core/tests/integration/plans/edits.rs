@@ -1,10 +1,10 @@
-//! An edit of a quota keeps the count, and its result doesn't depend on whether anybody has asked.
+//! Tests that editing a quota keeps a key's count, whether or not the key is accessed between the edits.
 
 use onceward_core::format::{Format, RaiseFormat};
 
 use super::*;
 
-/// The date is 25 January at midnight in UTC, so February begins after this time.
+/// The time until February begins. The test date is 25 January at midnight in UTC.
 const UNTIL_FEBRUARY_US: u64 = 7 * DAY_US;
 
 /// Returns two shards with the same history. Only on the second one is the row written after each step.

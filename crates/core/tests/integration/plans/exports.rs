@@ -1,4 +1,4 @@
-//! A list of all keys says that it is complete only if it has every line.
+//! Tests that the list of a month's periods for all keys claims to be complete only if it has every period.
 
 use onceward_core::{codec::keys, format::Format};
 
@@ -6,7 +6,7 @@ use super::*;
 
 const DAY_MS: u64 = DAY_US / 1_000;
 
-/// Returns how many lines a month has, and whether it is complete.
+/// Returns how many periods are listed for a month, and whether the list is complete.
 fn month(shard: &Shard, month: u8) -> (usize, bool) {
     let page = shard.periods_page(WhichPeriods::EndingIn { year: 2026, month, day: None }, None, 9);
     (page.periods.len(), page.is_complete)

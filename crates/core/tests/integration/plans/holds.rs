@@ -1,4 +1,4 @@
-//! A hold in the log ends as its check did, whoever ends it and however late.
+//! Tests that a logged hold always ends with the outcome of its check, no matter who ends it or how late.
 
 use onceward_core::{cluster::ShardId, command::Command, time::ShardTime};
 
@@ -62,7 +62,7 @@ fn a_refund_waits_for_the_commit_of_its_check() {
     shard.apply(holding(1, 7, item(3, None, None)));
     assert_eq!(shard.refund(3, "1"), RefundReply::AwaitsHold);
     shard.end_hold(1, 7, true);
-    // This repetition takes nothing, so nobody can be admitted by its hold after the refund.
+    // This retry takes nothing, so its hold must not admit another attempt after the refund.
     assert!(is_allowed(shard.apply(holding(1, 8, item(3, None, None)))));
     assert_eq!(shard.refund(3, "1"), RefundReply::Refunded { credited: 3, limit: 10, remaining: 10 });
     assert_eq!(shard.apply(holding(1, 9, item(3, None, None))), Reply::Hold(HoldReply::Busy));

@@ -1,4 +1,4 @@
-//! A period has what its key owes, and says when it doesn't have everything.
+//! Tests that a billing period records what its key owes, and that a list of periods reports when it is incomplete.
 
 use onceward_core::format::{Format, RaiseFormat};
 
@@ -154,7 +154,7 @@ fn a_new_billing_day_begins_no_period_before_the_last_has_ended() {
     let mut shard = Shard::dated(keeping(9, "100/month", &[]));
     shard.check(5);
     (0..2).for_each(|_| shard.idle(8 * DAY_US));
-    // That is 15 January.
+    // This timestamp is 15 January.
     shard.set_anchor(1_768_435_200);
     shard.check(7);
     let [first, second] = &shard.history()[..] else { panic!() };

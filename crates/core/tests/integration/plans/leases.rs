@@ -1,4 +1,4 @@
-//! The rules of reservations and slots.
+//! Tests of reservations and slots.
 
 use onceward_core::limits::bounds::{LATE_SETTLE_US, LEASES_OF_ID_MAX};
 
@@ -320,7 +320,7 @@ fn a_repeat_guards_only_what_a_service_repeats_and_keeps_that_beside_a_new_lease
         shard.policy("other", bucket("1/h:10", &[]));
         shard.apply(checking(vec![asked.clone()], Some("1")));
         asked.options.is_guarded = is_guarded;
-        // Both leases share a row.
+        // Both leases are stored in one row.
         shard.apply(checking(vec![asked.clone(), CheckItem { policy: "other".into(), ..asked }], Some("1")));
         let items =
             vec![LeaseItem { policy: "api".into(), key: "k".into(), action: LeaseAction::Settle { cost: Some(0) } }];
@@ -346,7 +346,7 @@ fn late_settlements_share_a_refill_only_if_their_leases_had_lapsed_together() {
         let before = shard.peek(0).remaining;
         shard.settle_at(id, 0).remaining - before
     };
-    // A lease of a power of two ends exactly after that time, if it begins at a multiple of it.
+    // A lease whose length is a power of two is not rounded, if it begins at a multiple of that length.
     const LEASE_US: u64 = 1 << 23;
     let mut shard = Shard::dated(bucket("60/min", &[]));
     shard.now = shard.now.next_multiple_of(LEASE_US);
@@ -358,7 +358,7 @@ fn late_settlements_share_a_refill_only_if_their_leases_had_lapsed_together() {
     assert_eq!(returned(&mut shard, "early"), 0);
     shard.now += 3 * SECOND;
     assert_eq!(returned(&mut shard, "a"), 7);
-    // No token refills for this one, so it changes nothing for the others.
+    // No token refills during this lease, so it doesn't affect the others.
     shard.reserve("brief", 1, SECOND / 10);
     shard.now += SECOND / 5;
     assert_eq!(["brief", "b"].map(|id| returned(&mut shard, id)), [1, 10]);

@@ -1,4 +1,4 @@
-//! The rules of plans and assignments, each with an example.
+//! Example-based tests of plans and assignments.
 
 mod bans;
 mod crashes;

@@ -1,5 +1,6 @@
-//! A list of periods is complete and final exactly if it has all that was charged under its name. The model is a list
-//! of charges, each with its day and its policy.
+//! Property test that a list of periods is complete and final exactly if it has every charge made under the policy's
+//! name, including under earlier generations of that name. The model is a list of charges, each with its day and its
+//! policy.
 
 use onceward_core::{
     format::Format,
@@ -16,7 +17,7 @@ use super::{
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Creates or edits the policy, so that it keeps so many periods.
+    /// Creates or edits the policy, so that it keeps this many periods.
     Put(u64),
     Delete,
     Purge,
@@ -101,7 +102,7 @@ impl Trial {
         self.both.copy();
     }
 
-    /// Each call costs 1 in the end, whatever has become of its policy.
+    /// Settles a charge at a cost of 1, even if its policy has been deleted.
     fn settle(&mut self, at: usize) {
         if std::mem::take(&mut self.charges[at].is_open) && !self.is_purged(self.charges[at].policy) {
             self.both.data.settle_at(&at.to_string(), 1);
@@ -118,7 +119,8 @@ impl Trial {
         (page.periods.iter().map(|period| period.count.charged).sum(), is_final)
     }
 
-    /// No export succeeds without all charges. When all `is_quiet`, each one that has them succeeds.
+    /// Asserts that no export is final unless it has all charges. If `is_quiet`, every export that has them must be
+    /// final.
     fn judge(&self, is_quiet: bool) {
         let Some(live) = self.live().filter(|it| it.spec.keep_periods() > 0).map(|it| it.created_revision) else {
             return;

@@ -1,4 +1,4 @@
-//! A quota keeps what each key was charged in each period, and tells it once.
+//! Tests that a quota keeps what each key was charged in each period, and sends one event when a period closes.
 
 use onceward_core::{
     codec::keys,
@@ -20,7 +20,7 @@ fn on_day(month: u8, day: u8) -> WhichPeriods {
     WhichPeriods::EndingIn { year: 2026, month, day: Some(day) }
 }
 
-/// Returns a shard that has this much left of its first day.
+/// Returns a shard whose clock is `us` microseconds before the end of its first day.
 fn before_midnight(us: u64) -> Shard {
     let mut shard = Shard::dated(keeping(9, "100/day", &[]));
     shard.now += DAY_US - us;
@@ -120,7 +120,7 @@ fn the_expiry_of_their_rows_closes_no_more_periods_than_a_piece() {
 fn a_period_is_listed_under_the_last_day_that_its_anchor_gives_it() {
     let mut shard = Shard::dated(keeping(1, "100/month", &[]));
     shard.check(5);
-    // That is 15 January.
+    // This timestamp is 15 January.
     shard.set_anchor(1_768_435_200);
     assert_eq!([JANUARY, on_day(2, 14)].map(|which| shard.periods(&which).len()), [0, 1]);
     shard.idle(21 * DAY_US);
@@ -270,7 +270,7 @@ fn an_open_period_is_filed_once_and_not_looked_at_before_it_can_be_final() {
     shard.settle_at("r", 4);
     assert_eq!(shard.rows_of(Kind::DuePeriod), 1);
 
-    // It can be refunded for another half millisecond.
+    // The check can be refunded for another half millisecond.
     let mut shard = before_midnight(ADMITTED_ID_US);
     shard.check(1);
     shard.now += 500;
@@ -294,7 +294,7 @@ fn the_end_of_a_hold_of_format_3_makes_no_period_final() {
     assert_eq!(charged(&shard), [(10, false)]);
 }
 
-/// Returns a shard whose date is this far from the beginning of February, and whose key was charged in January.
+/// Returns a shard whose date is `ms` from the beginning of February, and whose key was charged in January.
 fn near_february(ms: i64) -> Shard {
     let mut shard = Shard::dated(keeping(9, "100/month", &[]));
     shard.check(5);
@@ -320,12 +320,12 @@ fn a_move_of_the_zone_leaves_each_charge_within_the_bounds_of_its_period() {
     move_to(&mut shard, "200/month", 2);
     assert_eq!(end_ms(&shard), february_ms - 2 * HOUR_MS);
 
-    // February has begun there, so the edit ends January.
+    // February has begun in the new time zone, so the edit ends January.
     let mut shard = near_february(-3_599_700);
     move_to(&mut shard, "100/month", 2);
     assert_eq!(end_ms(&shard), february_ms - HOUR_MS + 1_000);
 
-    // February has yet to begin there, but January is over.
+    // February has not begun in the new time zone, but January has already ended.
     let mut shard = near_february(3_600_300);
     move_to(&mut shard, "100/month", -5);
     shard.check(1);

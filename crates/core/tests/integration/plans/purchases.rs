@@ -1,4 +1,5 @@
-//! Purchases are listed and revoked, and events tell of shortages.
+//! Tests of listing and revoking credit purchases, and of the events for low credits, exhausted credits and capped
+//! overage.
 
 use onceward_core::{
     format::{Format, RaiseFormat},

@@ -1,4 +1,4 @@
-//! The rules of calendar quotas and their thresholds.
+//! Tests of calendar quotas and their threshold events.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const DAY_MS: u64 = 86_400_000;
 const HOUR_MS: u64 = DAY_MS / 24;
-/// This is 1 February 2026.
+/// 1 February 2026.
 const FEBRUARY_MS: u64 = DATE_MS + 7 * DAY_MS;
 
 fn period(shard: &mut Shard) -> Period {
@@ -114,7 +114,8 @@ fn estimates_fire_no_threshold_and_the_first_refusal_for_real_use_fires_100() {
     assert_eq!((refused.retry_after_us, usage(refused).is_denied_by_reservations), (Some(SECOND), true));
     shard.settle_at("r", 7);
     assert!(shard.notices().is_empty());
-    // A check over several shards is refused by a peek, which says that the shard has to be told.
+    // A check over several shards is denied by a peek, whose result says that the refusal must still be recorded on the
+    // shard.
     for owes_notice in [true, false] {
         let refused = usage(shard.peek(4));
         assert_eq!((refused.owes_notice, refused.is_denied_by_reservations), (owes_notice, false));

@@ -1,4 +1,4 @@
-//! What a result says besides whether the cost was admitted.
+//! Tests of the fields of a check's result other than `allowed`.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Rows are written only if they say something, stay small, and go when they say no more than an absent one.
+//! Tests that rows are written only when needed, stay small, and are deleted once they are equivalent to an absent row.
 
 use onceward_core::{codec::keys, command::Command};
 

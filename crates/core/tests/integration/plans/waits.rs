@@ -1,4 +1,4 @@
-//! The waits that a rate tells, beside leases, debits and debts.
+//! Tests of the wait times that a rate limit reports when there are leases, debits or debts.
 
 use onceward_core::format::{Format, RaiseFormat};
 
@@ -15,7 +15,7 @@ fn a_wait_ends_before_a_debit_or_includes_it() {
     shard.change_leader();
     assert_eq!([2, 5, 80].map(|cost| retry_after_us(&mut shard, cost)), [1, 4, 79].map(|s| Some(s * SECOND)));
 
-    // What a debit can't take is not owed.
+    // A debit that exceeds the remaining tokens causes no debt.
     let mut shard = Shard::dated(bucket("1/s:80", &[]));
     shard.check(80);
     shard.change_leader();

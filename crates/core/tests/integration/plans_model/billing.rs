@@ -1,5 +1,6 @@
-//! G17: each period has exactly what its key was charged in it, and each credit is spent once. The model has a calendar
-//! and a list of calls. It knows nothing of limits, and believes the shard only in whether a call was admitted.
+//! Property tests of the billing guarantee (G17): each period has exactly what its key was charged in it, and each
+//! credit is spent once. The model is a calendar and a list of calls. It knows nothing of limits, and trusts the shard
+//! only on whether a call was admitted.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +14,13 @@ use super::{
 };
 use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
 
-/// The allowances and the overages.
+/// The allowance and the overage of each limit that a run can use.
 const TERMS: [(u64, &str); 4] = [(7, "0"), (20, "9"), (0, "0"), (3, "unlimited")];
 
 #[derive(Debug, Clone)]
 pub enum Action {
     Key(Step),
-    /// The id also decides the amount, and whether the credits expire.
+    /// Adds credits under this purchase id, which also determines the amount and whether the credits expire.
     AddCredits(u64),
 }
 
@@ -36,7 +37,7 @@ struct Call {
     bill: usize,
     is_leased: bool,
     is_held: bool,
-    /// It was settled, refunded or aborted.
+    /// Whether the call was settled, refunded or aborted.
     is_over: bool,
 }
 
@@ -48,15 +49,15 @@ struct Trial {
     zone: usize,
     anchor: Option<Local>,
     periods: Periods,
-    /// The date is this far ahead of the shard's clock.
+    /// How far the date is ahead of the shard's clock, in microseconds.
     ahead_us: u64,
     local_s: i64,
-    /// No edit makes a period end before the end of the second in which it is made.
+    /// The end of the second in which the last edit was made. No edit makes a period end before that.
     edited_ms: u64,
     bills: Vec<Bill>,
     is_billed: bool,
     calls: Vec<Call>,
-    /// The expiry of each id that has added credits.
+    /// The expiry time of each purchase, by its id.
     credits: BTreeMap<u64, Option<u64>>,
     finals: BTreeMap<usize, PeriodCount>,
     is_steady: bool,
@@ -149,7 +150,7 @@ impl Trial {
         }
     }
 
-    /// The date has whole milliseconds, so the model lets no parts of them pass.
+    /// Advances the time to a whole millisecond, which is the resolution of the date.
     fn wait(&mut self, us: u64) {
         self.shard.now = (self.shard.now + us).next_multiple_of(1_000);
         self.set_date();
@@ -173,7 +174,7 @@ impl Trial {
     /// Returns the bill of the present period.
     fn bill(&mut self) -> usize {
         if !std::mem::replace(&mut self.is_billed, true) {
-            // No bill begins after its first charge, unless the one before ends later.
+            // A bill begins no later than its first charge, unless the previous bill ends later.
             let (start_ms, end_ms) = self.periods.bounds_ms(ZONES[self.zone].1);
             let earlier_end_ms = self.bills.last().map_or(0, |bill| bill.bounds_ms.1);
             let bounds_ms = (start_ms.min(self.date_ms() / 1_000 * 1_000).max(earlier_end_ms), end_ms);
@@ -221,7 +222,7 @@ impl Trial {
                 (self.unit, self.zone) = (unit.unwrap_or(self.unit), zone.unwrap_or(self.zone));
                 self.edit();
             }
-            // Periods of days are kept for 1000 days, and no trial lasts that long.
+            // Daily periods are kept for 1000 days, and no run lasts that long.
             Step::Jump(ms @ 1..) if self.date_ms() < DATE_MS + 500 * 86_400_000 => self.ahead_us += ms as u64 * 1_000,
             Step::JumpToEnd { is_over } => {
                 let end_ms = self.periods.bounds_ms(ZONES[self.zone].1).1 - if is_over { 0 } else { 3 };
@@ -259,7 +260,7 @@ impl Trial {
         }
     }
 
-    /// A cost beyond the estimate counts when it is settled.
+    /// Ends a call at its real cost. Any excess over the estimate is billed in the period of the settlement.
     fn end(&mut self, at: usize, real: u64) {
         let Call { cost, bill, .. } = self.calls[at];
         self.calls[at].is_over = true;
@@ -268,7 +269,8 @@ impl Trial {
             let bill = self.bill();
             self.bills[bill].charged += real - cost;
         } else if let Some(period) = self.shard.history().get(self.bills.len()) {
-            // The estimate had hidden a debt from a purchase.
+            // The estimate had hidden a debt from a purchase of credits. The present period now has prepaid units, and
+            // so a bill.
             assert!(real < cost && period.count.prepaid > 0);
             self.bill();
         }

@@ -4,7 +4,7 @@ use onceward_core::limits::PeriodUnit;
 
 const DAY_S: i64 = 86_400;
 
-/// This is a year, a month from 0, a day from 1 and a second of the day, on the clocks of the zone.
+/// A local time: the year, the month (from 0), the day (from 1) and the second of the day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Local(pub i64, pub i64, pub i64, pub i64);
 

@@ -1,15 +1,16 @@
-//! What a key has used, for each kind of policy. The model learns of every moment at once, and has no rows.
+//! The model of a key's usage under each kind of policy. It is updated eagerly as time passes, and has no rows.
 
 use std::collections::BTreeMap;
 
 use super::calendar::Periods;
 
-/// A token has as many parts as an hour has µs, so every rate brings a whole number of parts in each µs.
+/// The number of parts in a token. It equals the microseconds in an hour, so every rate refills a whole number of parts
+/// per microsecond.
 const PARTS: i128 = 3_600_000_000;
-/// All sliding windows have this length, so a sixteenth of one is a second.
+/// The length of all sliding windows, chosen so that a sub-window (a sixteenth) lasts one second.
 pub const WINDOW_S: u64 = 16;
 
-/// Only token buckets have a rate of their own.
+/// A key's limit. Only token buckets use the refill rate, which is `amount` per `every_s`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limit {
     pub limit: u64,
@@ -19,12 +20,12 @@ pub struct Limit {
 
 #[derive(Debug)]
 pub enum Count {
-    /// This many parts are used or reserved.
+    /// The parts of tokens that are used or reserved.
     Bucket(i128),
-    /// These tokens were spent in these seconds, and so many are owed. What is reserved comes on top.
+    /// The tokens spent in each second, and the debt. Reserved tokens are not included.
     Window(Vec<(u64, i64)>, u64),
     Quota(Quota),
-    /// The live leases are the count.
+    /// No state is needed, because the usage is the number of live leases.
     Slots,
 }
 
@@ -32,11 +33,11 @@ pub enum Count {
 pub struct Quota {
     pub periods: Periods,
     pub taken: u64,
-    /// Settles went this far beyond the limit.
+    /// The amount by which settlements exceeded the limit.
     pub beyond: u64,
-    /// All that has led to these two.
+    /// The events from which `taken` and `beyond` are computed.
     pub past: Vec<Event>,
-    /// Each threshold was told under this limit.
+    /// For each threshold that has fired, the limit under which it fired.
     pub told: BTreeMap<u64, u64>,
 }
 
@@ -53,7 +54,7 @@ pub enum Event {
 }
 
 impl Limit {
-    /// A bucket counts in steps of so many parts.
+    /// Returns the resolution of a bucket under this limit, in parts of a token.
     fn grain(self) -> i128 {
         PARTS / i128::from(self.every_s * 1_000_000)
     }
@@ -68,7 +69,7 @@ impl Quota {
         self.beyond.min(self.taken.saturating_sub(limit.limit))
     }
 
-    /// Begins the periods that the local time has reached, each as another era.
+    /// Begins each period that the local time has reached, and increments `era` for each.
     pub fn move_on(&mut self, local_s: i64, limit: Limit, era: &mut u64) {
         while self.periods.move_on(local_s) {
             self.note(Event::End(limit));
@@ -89,7 +90,8 @@ impl Quota {
         };
     }
 
-    /// The cost of this time was lower, and the count reads as if that had been known.
+    /// Lowers the cost taken at `taken_at_us` by `unused`, and recomputes the count as if that had been known from the
+    /// start.
     fn correct(&mut self, taken_at_us: u64, mut unused: u64) {
         (self.taken, self.beyond) = (0, 0);
         for mut event in std::mem::take(&mut self.past) {
@@ -108,7 +110,7 @@ fn sum(spent: &[(u64, i64)]) -> u64 {
 }
 
 impl Count {
-    /// Time passes while these tokens are reserved.
+    /// Advances the time while `reserved` tokens are reserved.
     pub fn pass(&mut self, (from_us, until_us): (u64, u64), limit: Limit, reserved: u64) {
         match self {
             Count::Bucket(used) => *used -= limit.grain() * i128::from(limit.amount * (until_us - from_us)),
@@ -129,14 +131,14 @@ impl Count {
         self.keep_reserved(limit, reserved);
     }
 
-    /// A bucket never has the tokens that are reserved.
+    /// Keeps a bucket from refilling the tokens that are reserved.
     pub fn keep_reserved(&mut self, limit: Limit, reserved: u64) {
         if let Count::Bucket(used) = self {
             *used = (*used).max(PARTS * i128::from(reserved.min(limit.limit)));
         }
     }
 
-    /// Returns all that counts, with the `reserved` tokens among it. A part of a token counts as one.
+    /// Returns the usage, including the `reserved` tokens. A fraction of a token is rounded up.
     pub fn taken(&self, reserved: u64) -> u64 {
         match self {
             Count::Bucket(used) => ((used + PARTS - 1) / PARTS) as u64,
@@ -146,7 +148,7 @@ impl Count {
         }
     }
 
-    /// Takes tokens for good, whether they fit or not.
+    /// Charges tokens permanently, whether they fit or not.
     pub fn take(&mut self, tokens: u64, now_us: u64, limit: Limit, reserved: u64) {
         let fitting = tokens.min(limit.limit.saturating_sub(self.taken(reserved)));
         match self {
@@ -160,7 +162,7 @@ impl Count {
         }
     }
 
-    /// Reserved tokens are spent as of this time. Only a window has not counted them yet.
+    /// Marks reserved tokens as spent at `taken_at_us`. Only a sliding window has not counted them yet.
     pub fn spend(&mut self, tokens: u64, taken_at_us: u64, now_us: u64) {
         if let Count::Window(spent, _) = self
             && now_us / 1_000_000 - taken_at_us / 1_000_000 <= WINDOW_S
@@ -194,7 +196,7 @@ impl Count {
         }
     }
 
-    /// The key goes over to another plan, and keeps what it has used.
+    /// Switches the key to another plan. It keeps its usage.
     pub fn switch(&mut self, to: Limit) {
         if let Count::Bucket(used) = self {
             *used = to.round_up(*used);
@@ -211,8 +213,8 @@ impl Count {
         Count::Window(vec![(now_us / 1_000_000, spent as i64)], taken.saturating_sub(limit.limit))
     }
 
-    /// The key's plan is changed or deleted. As after any change of a policy, a bucket that isn't full keeps what it
-    /// has left.
+    /// Applies an edit or deletion of the key's plan. As after any policy change, a bucket that isn't full keeps its
+    /// remaining tokens.
     pub fn change(&mut self, from: Limit, to: Limit) {
         if let Count::Bucket(used @ 1..) = self {
             *used = to.round_up(*used + PARTS * (i128::from(to.limit) - i128::from(from.limit))).max(0);

@@ -1,8 +1,9 @@
-//! What was bought is spent, left, expired or revoked, and the books read as if no estimate had been too high.
+//! Property tests that every purchased credit is spent, left, expired or revoked, and that the ledger reads as if no
+//! estimate had been too high.
 //!
-//! The model has no reservations. It writes down what has happened, corrects a cost when it becomes known, and computes
-//! the books from the beginning, with a remainder for each purchase. It believes the shard only in whether a call was
-//! admitted, and in which periods are final.
+//! The model has no reservations. It records each event, corrects a cost when it becomes known, and recomputes the
+//! ledger from the beginning, with a remainder for each purchase. It trusts the shard only on whether a call was
+//! admitted, and on which periods are final.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +15,16 @@ use proptest::{prelude::*, sample::Index};
 
 use crate::kit::{Shard, ahead::SECOND, billing::keeping, plans::*, webhooks::DAY_US};
 
-/// Each plan has its allowance and its cap.
+/// The name, the allowance and the cap of each plan.
 const PLANS: [(&str, u64, u64); 7] =
     [("a", 10, UNLIMITED), ("b", 40, UNLIMITED), ("c", 0, 0), ("d", 10, 5), ("e", 3, 8), ("f", 40, 41), ("g", 3, 8)];
 
 #[derive(Debug, Clone, Copy)]
 enum Way {
     Lease,
-    /// It is refunded, or costs its estimate.
+    /// The call is refunded, or costs its estimate.
     Refund,
-    /// It is aborted.
+    /// The call is a hold that is aborted.
     Hold,
 }
 
@@ -62,7 +63,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The key begins with a debt, and often changes its plan.
+/// Generates steps in which the key begins with a debt and often changes its plan.
 fn steps_in_debt() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         1 => buy(),
@@ -92,23 +93,23 @@ struct Entry {
     event: Event,
     at_us: u64,
     plan: usize,
-    /// It has had a cost, even if all of that has come back.
+    /// Whether the entry had a cost, even if all of it has been returned.
     is_call: bool,
-    /// The credits that it has spent by their expiries, and its overage. They stay as they are once its day is final.
+    /// The credits that the entry spent, by expiry time, and its overage. Both are fixed once its day is final.
     payment: (BTreeMap<u64, u64>, u64),
 }
 
 #[derive(Default)]
 struct Books {
-    /// Each purchase has its expiry, what is left, and what was revoked.
+    /// For each purchase: its expiry time, the credits left, and the credits revoked.
     purchases: Vec<(u64, u64, u64)>,
-    /// Each day has what was charged, prepaid and overage.
+    /// For each day: the amounts charged, prepaid and billed as overage.
     days: BTreeMap<u64, [u64; 3]>,
-    /// Each day has the plan of its last call or payment.
+    /// For each day: the plan of its last call or payment.
     plans: BTreeMap<u64, usize>,
-    /// The debts with which the days without a reset began.
+    /// For each day without a reset: the debt carried into it.
     carried_debts: BTreeMap<u64, u64>,
-    /// What the allowance has paid since the last reset or midnight, and the part of it that is a debt.
+    /// The amount charged to the allowance since the last reset or midnight. `owed` is the part of it that is a debt.
     used: u64,
     owed: u64,
     overage: u64,
@@ -189,11 +190,12 @@ struct Trial {
     entries: Vec<Entry>,
     open: Vec<Call>,
     final_days: Vec<u64>,
-    /// A give-back is no estimate. A payment that it undoes may still give its plan to the day.
+    /// The days with a give-back. Unlike a corrected estimate, a payment that a give-back undoes may still determine
+    /// the day's plan.
     days_with_give_backs: Vec<u64>,
 }
 
-/// Later purchases have earlier ids.
+/// Returns the id of a purchase. Later purchases have ids that sort earlier.
 fn purchase_id(number: usize) -> String {
     (999 - number).to_string()
 }
@@ -271,7 +273,7 @@ impl Trial {
         }
     }
 
-    /// A cap that exceeds the allowance pays a debt without a call.
+    /// Records the debt payment that happens without a call if the plan's cap exceeds its allowance.
     fn pay_idly(&mut self) {
         let (_, allowance, cap) = PLANS[self.plan];
         if (allowance + 1..UNLIMITED).contains(&cap) {
@@ -310,7 +312,7 @@ impl Trial {
         }
     }
 
-    /// The latest costs since the last reset or midnight are lowered.
+    /// Lowers the latest costs since the last reset or midnight by at most `most` in total.
     fn give_back(&mut self, most: u64) {
         self.days_with_give_backs.push(self.now_us() / DAY_US);
         let mut left = most;
@@ -390,7 +392,7 @@ proptest! {
     }
 }
 
-/// Returns the amounts and the lines in a key's books after these steps. It owes 25 after `overrun`, and `call` costs
+/// Returns the balances and the periods of a key after `steps`. The step `overrun` leaves it owing 25, and `call` costs
 /// `cost`.
 fn books_with(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std::fmt::Debug, Vec<PeriodCount>) {
     let mut shard = Trial::new(Format::NEWEST).shard;

@@ -1,7 +1,8 @@
-//! G17: an export that says it is complete has every line. Twelve keys use a quota while the date jumps, leaders change
-//! and the closer lags, and somebody polls the export of May. A ledger knows only the calls and their dates.
+//! Tests the billing guarantee (G17) that an export that claims to be complete has every period. Twelve keys use a
+//! quota while the date jumps, leaders change and the closing of periods lags. Meanwhile a client polls the export of
+//! May. The model is a ledger of the calls and their dates.
 //!
-//! `ONCEWARD_STORIES` sets how many random stories are tried.
+//! `ONCEWARD_STORIES` sets the number of random scenarios.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -39,7 +40,7 @@ struct Story {
     dice: Dice,
     shard: Shard,
     zone: Zone,
-    /// The wall clocks are this far ahead of the shard's clock.
+    /// How far the wall clocks are ahead of the shard's clock, in milliseconds.
     ahead_ms: u64,
     ledger: Vec<Charge>,
     calls: Vec<Call>,
@@ -101,7 +102,7 @@ impl Story {
         ShardDate::of(&self.shard.rows).unwrap().unwrap().now_ms(ShardTime(self.shard.now))
     }
 
-    /// Moves the wall clocks on. The leader may be killed before or after it has followed them.
+    /// Advances the wall clocks. The leader may be killed before or after it has updated the shard's date.
     fn jump_to(&mut self, wall_ms: u64) {
         self.ahead_ms += wall_ms.saturating_sub(self.wall_ms());
         if !self.dice.one_in(3) {
@@ -170,7 +171,8 @@ impl Story {
         }
     }
 
-    /// Refunds or settles a call. A cost beyond the estimate counts when it is settled, and may leave a debt.
+    /// Refunds or settles a call. Any excess over the estimate is billed at the time of the settlement, and may leave a
+    /// debt.
     fn end_call(&mut self) {
         if self.calls.is_empty() {
             return;
@@ -196,7 +198,7 @@ impl Story {
         }
     }
 
-    /// Reads the pages of May, while the shard goes on between them.
+    /// Reads the pages of May's export, with further steps on the shard between the pages.
     fn export(&mut self) {
         let (mut lines, mut after, limit) = (Vec::new(), None::<Bytes>, self.dice.pick(&[5, 1_000]));
         loop {

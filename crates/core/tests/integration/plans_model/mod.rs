@@ -1,4 +1,5 @@
-//! Plans, quotas, reservations and slots do what a simple model does, whatever happens to a key and in whatever order.
+//! Property tests that plans, quotas, reservations and slots match a simple model, for any sequence of operations on a
+//! key.
 
 mod billing;
 mod calendar;
@@ -29,7 +30,7 @@ use crate::kit::{Shard, ahead::SECOND, denying, plans::*, webhooks::DAY_US};
 const ZONES: [(&str, i64); 3] =
     [("Africa/Maputo", 7_200), ("Pacific/Kiritimati", 50_400), ("Pacific/Honolulu", -36_000)];
 const LOCAL_S: i64 = (DATE_MS / 1_000) as i64 + ZONES[0].1;
-/// The era of a reservation whose row is gone.
+/// The `era` value that marks a reservation whose row has been deleted.
 const GONE: u64 = u64::MAX;
 const LIMITS: [Limit; 4] = [
     Limit { limit: 7, amount: 10, every_s: 60 },
@@ -46,7 +47,7 @@ enum Counting {
     Slots,
 }
 
-/// A trial takes the same steps with a shard and with the model.
+/// One test run, which applies the same steps to a shard and to the model.
 struct Trial {
     counting: Counting,
     shard: Shard,
@@ -187,7 +188,7 @@ impl Trial {
         self.wait(0);
     }
 
-    /// Returns the place of one of the last four costs that are meant.
+    /// Returns the index of one of the last four costs that satisfy `is_meant`.
     fn pick(&self, which: Index, is_meant: impl Fn(&Cost) -> bool) -> Option<usize> {
         let costs = &self.model.costs;
         let places: Vec<usize> = (0..costs.len()).rev().filter(|&at| is_meant(&costs[at])).take(4).collect();
@@ -230,7 +231,7 @@ impl Trial {
             return model.tell(false);
         }
         model.assert_result(&result, Some(tokens));
-        // A hold whose lease has ended may have nothing to give back, so a check need not wait for it.
+        // A hold whose lease has ended may have no tokens to return, so a check need not wait for it.
         let may_wait = model.fits_without(tokens, model.held(|_| true));
         let held = model.held(|cost| cost.lease.is_none() || cost.is_leased(now_us));
         let must_wait =
@@ -242,11 +243,11 @@ impl Trial {
         self.assert_wait(item(tokens, named, None), &result);
     }
 
-    /// Asserts that a denied cost fits after the wait that was told, and on a rate no earlier.
+    /// Asserts that a denied cost fits after the reported wait and, under a rate limit, no earlier.
     fn assert_wait(&mut self, item: CheckItem, denied: &ItemResult) {
         let reserved = self.model.reserved();
         let is_promised = match self.counting {
-            // Nobody knows when a reservation will end.
+            // It is unknown when a reservation will be settled.
             Counting::Bucket | Counting::Window => {
                 reserved == 0 || self.model.held(|_| true) == 0 && item.cost + reserved <= self.model.limit().limit
             }
@@ -258,7 +259,7 @@ impl Trial {
         };
         let Some(wait_us) = denied.retry_after_us.filter(|_| is_promised) else { return };
         if let Counting::Quota(_) = self.counting {
-            // The wait may be longer than a date lasts that its leader doesn't keep up.
+            // The wait may be longer than a date stays valid without the leader refreshing it.
             let mut later = self.shard.reopened();
             later.now += wait_us;
             let wall_ms = self.model.wall.0 + (later.now - self.model.wall.1) / 1_000;
@@ -266,7 +267,7 @@ impl Trial {
             return assert!(result_of(later.peek_item(item)).allowed);
         }
         self.shard.now += wait_us - 1;
-        // A window pays its debt sooner if a lease lapses meanwhile.
+        // A window pays its debt sooner if a lease expires meanwhile.
         let is_exact = self.counting == Counting::Bucket || self.counting == Counting::Window && reserved == 0;
         assert!(!is_exact || !result_of(self.shard.peek_item(item.clone())).allowed);
         self.shard.now += 1;
@@ -382,7 +383,7 @@ impl Trial {
         self.counting.spec(&self.model.limits, self.model.overridden, self.zone)
     }
 
-    /// The key had this limit before.
+    /// Stores the edited policy. `before` is the key's limit before the edit.
     fn put_policy(&mut self, before: Limit) {
         let model = &mut self.model;
         model.count.change(before, model.limit());
@@ -412,8 +413,8 @@ impl Trial {
 
     fn order_date(&mut self) {
         if let Counting::Quota(_) = self.counting {
-            // The key is used under the wrong date. One that is not gets its former count back, which `plans::dates`
-            // shows.
+            // Use the key under the wrong date. An unused key would get its earlier count back, which `plans::dates`
+            // tests.
             self.ids += 1;
             self.shard.reserve(&self.ids.to_string(), 0, SECOND);
             self.shard.settle_at(&self.ids.to_string(), 0);
@@ -456,15 +457,16 @@ impl Trial {
         self.shard.ahead(AheadCommand::Open);
     }
 
-    /// Compares a peek and the number of messages. So each message is in the entry of its cause.
+    /// Compares a peek and the number of event messages with the model. This proves that each message is stored in the
+    /// same entry as its cause.
     fn compare(&mut self) {
         let model = &mut self.model;
         assert_eq!(self.shard.rows_of(Kind::Payload), model.notices.len());
         if [Kind::Bucket, Kind::Quota, Kind::Slots].iter().all(|&kind| self.shard.rows_of(kind) == 0) {
             assert_eq!((model.taken(), model.reserved()), (0, 0), "the row is gone too early");
             model.plan = model.chosen(None);
-            // The key has had back all that was reserved before. A refund is a gift, which only a reset keeps from
-            // arriving.
+            // All earlier reservations have been returned to the key. A refund is still credited, unless there was a
+            // reset.
             if self.counting.is_rate() {
                 let was_reset = std::mem::take(&mut model.era) > 0;
                 model.costs.retain(|cost| !was_reset || cost.lease.is_some() || cost.hold.is_some());
@@ -477,7 +479,7 @@ impl Trial {
         }
     }
 
-    /// In the end only the assignment is left, and that goes with its policy.
+    /// Asserts that only the assignment is left in the end, and that it is deleted with its policy.
     fn finish(mut self) {
         let told =
             |notice: &serde_json::Value| ["threshold", "limit", "used"].map(|it| notice["data"][it].as_u64().unwrap());

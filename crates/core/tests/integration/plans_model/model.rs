@@ -14,24 +14,24 @@ pub const THRESHOLDS: [u64; 3] = [50, 80, 100];
 
 pub struct Model {
     pub now_us: u64,
-    /// The wall clocks said so many ms at this time.
+    /// The last reading of the wall clocks in milliseconds, and the shard time at which it was taken.
     pub wall: (u64, u64),
     pub date_ms: u64,
     pub offset_s: i64,
-    /// The latest time that the zones of the policy have shown while it had them.
+    /// The latest local time reached in any time zone that the policy has had.
     pub local_s: i64,
     pub limits: BTreeMap<Plan, Limit>,
     pub overridden: Option<Limit>,
     pub assigned: Plan,
-    /// The key was last counted under this plan.
+    /// The plan under which the key was last counted.
     pub plan: Plan,
     pub count: Count,
-    /// Each reset and each period begins another era.
+    /// A counter that each reset and each new period increments.
     pub era: u64,
     pub costs: Vec<Cost>,
-    /// So much of the refill between these times has stood for the tokens of late settlements.
+    /// The start and end of an interval, and how much of its refill has already been deducted from late settlements.
     pub refilled_late: (u64, u64, u64),
-    /// Each notice has its threshold, the limit, and what was used.
+    /// The threshold events so far, each as its threshold, the limit and the usage.
     pub notices: Vec<[u64; 3]>,
 }
 
@@ -41,19 +41,19 @@ pub struct Cost {
     pub tokens: u64,
     pub era: u64,
     pub checked_at_us: u64,
-    /// The commit of a hold moves this.
+    /// When the tokens were taken. Committing a hold updates this time.
     pub taken_at_us: u64,
     /// When the lease ends.
     pub lease: Option<u64>,
-    /// When the hold lets the tokens refill. `None` once it is committed.
+    /// When the hold stops blocking the refill of its tokens. `None` once it is committed.
     pub hold: Option<u64>,
-    /// It has this real cost since this time.
+    /// The real cost, and the time of the settlement.
     pub settled: Option<(u64, u64)>,
-    /// The check got this answer, or else the settle.
+    /// The result of the check, or of the settlement once there is one.
     pub answer: Option<ItemResult>,
 }
 
-/// Returns an end that is at most 1/32 late, and a multiple of a power of two.
+/// Returns `now_us + length_us`, rounded up to a multiple of a power of two by at most 1/32 of the length.
 pub fn end_after(now_us: u64, length_us: u64) -> u64 {
     (now_us + length_us).next_multiple_of((length_us / 32 + 1).next_power_of_two() / 2)
 }
@@ -67,7 +67,7 @@ impl Cost {
         self.hold.is_some_and(|end| now_us < end)
     }
 
-    /// Returns when its tokens count as spent, unless they do already because of a settlement or a commit.
+    /// Returns when the tokens will count as spent, or `None` if a settlement or a commit has already spent them.
     pub fn lapses_at(&self) -> Option<u64> {
         self.lease.or(self.hold).filter(|_| self.settled.is_none())
     }
@@ -126,7 +126,7 @@ impl Model {
         self.costs.iter().filter(|cost| cost.era == self.era && is_meant(cost)).map(|cost| cost.tokens).sum()
     }
 
-    /// Returns what may still come back.
+    /// Returns the tokens that leases and holds may still return.
     pub fn reserved(&self) -> u64 {
         self.sum(|cost| cost.is_leased(self.now_us) || cost.lease.is_none() && cost.is_held(self.now_us))
     }
@@ -139,17 +139,17 @@ impl Model {
         self.count.taken(self.reserved())
     }
 
-    /// Returns whether a cost would fit if so much came back.
+    /// Returns whether `cost` would fit if `coming_back` tokens were returned.
     pub fn fits_without(&self, cost: u64, coming_back: u64) -> bool {
         self.taken().saturating_sub(coming_back) + cost <= self.limit().limit
     }
 
-    /// Returns whether a lease can be extended. Only slots are lost by a reset.
+    /// Returns whether a lease can be extended. A reset ends only the leases of slots.
     pub fn is_live(&self, cost: &Cost) -> bool {
         cost.is_leased(self.now_us) && (cost.era == self.era || !matches!(self.count, Count::Slots))
     }
 
-    /// Gives back tokens that count as spent since this time.
+    /// Returns tokens that have counted as spent since `spent_at_us`.
     pub fn give_back(&mut self, cost: &Cost, tokens: u64, spent_at_us: u64) {
         let tokens = match &self.count {
             Count::Window(..) if self.now_us / SECOND - spent_at_us / SECOND > WINDOW_S => 0,
@@ -161,7 +161,7 @@ impl Model {
         self.count.keep_reserved(self.limit(), self.reserved());
     }
 
-    /// Puts the real cost in the place of a lease or a hold. `costs` must no longer have it as one that is reserved.
+    /// Replaces a lease or a hold with its real cost. `costs` must no longer list it as reserved.
     pub fn close(&mut self, cost: &Cost, real: u64) {
         let (end, unused, limit) = (cost.lapses_at().unwrap(), cost.tokens.saturating_sub(real), self.limit());
         match &self.count {
@@ -185,14 +185,15 @@ impl Model {
         self.count.take(real.saturating_sub(cost.tokens), self.now_us, limit, self.reserved());
     }
 
-    /// Returns whether a refusal of this cost is the first of its period that real use causes.
+    /// Returns whether denying `cost` would be the period's first denial that is due to real usage, not to
+    /// reservations.
     pub fn is_first_refusal(&self, cost: u64) -> bool {
         matches!(&self.count, Count::Quota(quota) if quota.told.get(&100) < Some(&self.limit().limit))
             && cost <= self.limit().limit
             && !self.fits_without(cost, self.reserved())
     }
 
-    /// Notes the thresholds that are reached. A shard looks at them whenever it writes a count.
+    /// Records an event for each threshold that has been reached. A shard checks thresholds whenever it writes a count.
     pub fn tell(&mut self, is_refused: bool) {
         let (limit, used) = (self.limit().limit, self.taken().saturating_sub(self.reserved()));
         let Count::Quota(quota) = &mut self.count else { return };
@@ -206,7 +207,7 @@ impl Model {
         }
     }
 
-    /// Asserts that a result shows the key as it is now. `denied` has the cost that did not fit.
+    /// Asserts that `result` shows the key's current state. `denied` is the cost that did not fit, if any.
     pub fn assert_result(&self, result: &ItemResult, denied: Option<u64>) {
         let (limit, taken, reserved) = (self.limit().limit, self.taken(), self.reserved());
         assert_eq!(
@@ -214,7 +215,7 @@ impl Model {
             (denied.is_none(), limit, limit.saturating_sub(taken))
         );
         assert_eq!(result.retry_after_us.is_none(), denied.is_some_and(|cost| cost > limit));
-        // A rate shows what is held as used.
+        // A rate limit reports held tokens as used.
         let is_rate = matches!(self.count, Count::Bucket(_) | Count::Window(..));
         let reserved = if is_rate { self.sum(|cost| cost.is_leased(self.now_us)) } else { reserved };
         let (used, over) = (taken.saturating_sub(reserved), taken.saturating_sub(limit));

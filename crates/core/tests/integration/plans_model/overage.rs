@@ -1,5 +1,5 @@
-//! G17: an overage is owed. The model knows no estimates: it pays each call's real cost at the time of its check, from
-//! what the key had then.
+//! Tests the billing guarantee (G17) that overage is billed only if it is really owed. The model has no estimates: it
+//! pays each call's real cost at the time of its check, from what the key had then.
 
 use proptest::{prelude::*, sample::Index};
 

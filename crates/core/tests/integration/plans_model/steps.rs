@@ -1,4 +1,4 @@
-//! What can happen to a key. A step that names a cost by its `Index` picks one of those admitted so far.
+//! The random operations on a key. A step with an `Index` picks one of the costs admitted so far.
 
 use onceward_core::limits::PeriodUnit;
 use proptest::{
@@ -20,7 +20,7 @@ pub enum Step {
     Wait(u64),
     /// Time passes until the last instant at which a lease is certain to be live.
     WaitForEnd(Index),
-    /// `is_held`: the check is over several shards.
+    /// A check. If `is_held`, it is part of a check over several shards.
     Check {
         cost: u64,
         plan: Plan,
@@ -44,16 +44,16 @@ pub enum Step {
     Reset,
     Assign(Plan),
     Anchor(Local),
-    /// The default or a plan gets one of the limits. `None` deletes a plan.
+    /// Sets the limit of the default or of a plan. `None` deletes the plan.
     Edit {
         plan: Plan,
         limit: Option<usize>,
     },
-    /// A quota gets another unit, and one of the zones.
+    /// Changes a quota's period unit, its time zone, or both.
     Reschedule(Option<PeriodUnit>, Option<usize>),
     /// A token bucket becomes a sliding window, or the other way round.
     ChangeAlgorithm,
-    /// The wall clocks jump by so many ms.
+    /// The wall clocks jump by this many milliseconds.
     Jump(i64),
     /// The wall clocks are years ahead or behind for a moment.
     Leap {
@@ -61,7 +61,7 @@ pub enum Step {
     },
     /// An operator sets the date by the wall clocks.
     OrderDate,
-    /// The key is exempt, or denied by an override, while it is asked for once.
+    /// The key is exempted, or denied by an override, for the duration of one check.
     Interlude {
         is_exempt: bool,
     },

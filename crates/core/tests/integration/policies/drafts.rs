@@ -1,4 +1,4 @@
-//! The defaults of a policy, and the faults that it can have.
+//! Tests of a policy's defaults and validation errors.
 
 use std::collections::BTreeMap;
 

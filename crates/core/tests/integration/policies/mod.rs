@@ -1,4 +1,4 @@
-//! How a policy is read and checked, and what it comes to without a shard.
+//! Tests of parsing and validating policies, and of what can be computed from a policy without a shard.
 
 mod drafts;
 mod exemptions;

@@ -1,4 +1,4 @@
-//! Rates as people write them.
+//! Tests of parsing and formatting rates.
 
 use onceward_core::limits::{bounds::TOKENS_PER_US_MAX, *};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! The share of a limit that a node keeps by itself.
+//! Tests of the local share of a limit, which a node enforces by itself while the shard is unavailable.
 
 use onceward_core::limits::*;
 
@@ -24,7 +24,7 @@ fn it_starts_empty_and_fills_at_its_share() {
     assert!(!bucket.take(&share, 1, 1_000_004).allowed);
     assert!(bucket.take(&share, 1, 1_000_005).allowed);
     assert_eq!(bucket.take(&share, 3, 1_000_005).retry_after_us, None);
-    // A monotonic clock that steps back gives nothing.
+    // A monotonic clock that goes backwards adds no tokens.
     assert!(!bucket.take(&share, 1, 0).allowed);
 }
 

@@ -1,4 +1,4 @@
-//! Applications: their names, and where they are found.
+//! Tests of applications: their ids and uids, and the shards that they are on.
 
 use onceward_core::{
     cluster::{Generation, Manifest, NodeEntry, NodeId, ShardId},
@@ -42,12 +42,12 @@ fn ids_sort_by_age_and_say_where_they_were_made() {
             let text = app.id.to_string();
             assert!(text > last, "{text} behind {last}");
             assert_eq!((AppId::parse(&text), app.id.shard()), (Some(app.id), shard.id));
-            // The id names its shard, also where it is used as an account's name.
+            // The id encodes its shard, even when it is used as an account name.
             assert_eq!(manifest().app_shard(&AppRef::Id(app.id)), Some(shard.id));
             assert_eq!(manifest().account_shard(&app.account()), shard.id);
             last = text;
         }
-        // In the second entry the clock stands still, in the third it has moved on.
+        // The clock stands still for the second entry, and has advanced for the third.
         shard.now += entry % 2;
         shard = shard.reopened();
     }
@@ -102,7 +102,7 @@ fn an_applications_uid_is_fixed_when_it_is_made() {
     ] {
         assert_eq!(shard.refused(action), Refusal::UidFixed);
     }
-    // The one that it has is no change, and a body that names none leaves it.
+    // Repeating the current uid is not a change, and a body without a uid keeps it.
     for action in [put(&named, Some("acme")), patch(&named, Some("acme")), patch(&unnamed, None), put(&named, None)] {
         assert!(matches!(shard.act(action), WebhookReply::App { created: false, .. }));
     }
@@ -136,7 +136,7 @@ fn put_makes_what_its_path_names_by_a_uid_and_never_by_an_id() {
     shard.act(Action::DeleteApp { app: AppRef::Id(gone) });
     assert_eq!(shard.refused(put(&gone.to_string())), Refusal::NoApp);
     assert_eq!(Name::parse_uid(&app_id.to_string()), Err(NameError::IsId));
-    // An id of another kind reads as a uid. Like other names of accounts, it needs format 3.
+    // An id of another kind of object is treated as a uid. Like other unusual account names, it needs format 3.
     let accounts = [other_id.to_string(), "auth0|123".to_owned()];
     accounts.iter().for_each(|account| assert_eq!(shard.refused(put(account)), Refusal::NotRisen));
     shard.rise();

@@ -1,4 +1,4 @@
-//! Endpoints: how many there may be, their secrets and their headers.
+//! Tests of endpoints: their maximum number, their secrets and their headers.
 
 use onceward_core::{
     codec::keys::Kind,
@@ -43,7 +43,7 @@ fn a_rotated_secret_signs_from_its_entry_on_and_the_former_one_until_its_grace_i
     };
     assert_eq!(told, secret(2));
 
-    // Back to a former one: it is the newest, and no former one any more.
+    // Rotating back to a previous secret makes it the newest, and removes it from the previous ones.
     shard.rotate(endpoint, secret(3), HOUR_US);
     shard.rotate(endpoint, secret(2), HOUR_US);
     assert_eq!(shard.secrets_of(endpoint), [secret(2), secret(3)]);

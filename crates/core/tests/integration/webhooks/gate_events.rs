@@ -1,4 +1,4 @@
-//! Events that the API behind a gate announces with its answer.
+//! Tests of the events that a gate's upstream announces in its response.
 
 use onceward_core::{
     gates::GateName,
@@ -32,7 +32,7 @@ fn an_event_is_published_in_the_entry_of_its_answer_and_makes_its_application() 
     let complete = announcing(&shard, token, "acme", Ok(message_with_id("evt", "{}")));
     assert!(is_completed(&shard.apply(complete.clone())));
     assert_eq!((shard.rows_of(Kind::App), shard.rows_of(Kind::Message)), (1, 1));
-    // A repeated call is answered alike and publishes nothing more.
+    // A retried completion gets the same reply and publishes nothing more.
     assert!(is_completed(&shard.apply(complete)));
     assert_eq!((shard.rows_of(Kind::App), shard.rows_of(Kind::Message)), (1, 1));
     assert!(shard.publish_again(message_with_id("evt", "{}")).1);

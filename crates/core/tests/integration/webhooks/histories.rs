@@ -1,11 +1,11 @@
-//! Statistics and lists of a time don't read an endpoint's whole history.
+//! Tests that statistics and lists for a time range don't read an endpoint's whole history.
 
 use onceward_core::format::{Format, RaiseFormat};
 use proptest::{prelude::*, sample::Index};
 
 use super::*;
 
-/// Returns the sums as the API asks for them, and how many queries that took.
+/// Sums an endpoint's statistics as the API does, and returns the sums and the number of queries needed.
 fn stats(shard: &Shard, key: EndpointKey, since_wall_ms: u64, until_wall_ms: u64) -> ([u64; 4], usize) {
     let (mut sums, mut before, mut queries) = ([0; 4], None, 0);
     while queries == 0 || before.is_some() {

@@ -1,4 +1,4 @@
-//! Inboxes store each event once, and belong to no customer.
+//! Tests that inboxes store each event once, and belong to no customer.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,7 @@ fn risen() -> Shard {
     shard
 }
 
-/// Returns the event's message, and whether the reply calls it a duplicate. A command that is sent again has the same
-/// nonce.
+/// Returns the event's message, and whether the reply marks it as a duplicate. A resent command has the same nonce.
 fn receive(shard: &mut Shard, event_id: &str, body: &str, nonce: u8) -> (MessageView, bool) {
     arrive(shard, receiving(event_id, body), nonce)
 }
@@ -89,7 +88,7 @@ fn each_subscriber_has_its_copy_also_of_an_event_that_format_4_has_stored() {
 fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outlives_its_event() {
     let mut shard = risen();
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
-    // The secret 2 has verified it.
+    // Secret number 2 has verified this event.
     let (old, _) = arrive(&mut shard, receiving_for("old", 1, "/hooks"), 0);
     assert_eq!(shard.refused(receiving_signed("old", &[2], None)), Refusal::NotRisen);
     shard.apply(RaiseFormat { to: Format::SIX }.into());

@@ -1,4 +1,4 @@
-//! Lists: whichever way they are walked, and whatever is filtered, everything comes once.
+//! Tests that lists return every item exactly once, in any direction and with any filter.
 
 use std::cell::Cell;
 
@@ -61,7 +61,7 @@ fn every_way() -> impl Iterator<Item = (u32, bool, bool)> {
     })
 }
 
-/// Everything that a list has, by pages in one direction; checks that each page has at most `limit` items.
+/// Collects all pages of a list in one direction, and asserts that each has at most `limit` items.
 fn walk<T: Clone>(limit: u32, backwards: bool, descending: bool, list: impl Fn(PageIn) -> Page<T>) -> Vec<T> {
     let (mut found, mut cursor) = (Vec::new(), None);
     loop {
@@ -76,7 +76,7 @@ fn walk<T: Clone>(limit: u32, backwards: bool, descending: bool, list: impl Fn(P
     }
 }
 
-/// The list is the same whichever way it is walked.
+/// Asserts that paging through a list gives `expected` for every page size, order and direction.
 fn assert_pages<T: Clone + PartialEq + std::fmt::Debug>(expected: &[T], list: impl Fn(PageIn) -> Page<T>) {
     for (limit, backwards, descending) in every_way() {
         let mut expected = expected.to_vec();
@@ -278,7 +278,7 @@ fn a_page_comes_short_rather_than_slow_or_large_and_goes_on() {
     assert!(page.items[0].id == rare && page.done);
 }
 
-/// Rows that count what is read of them.
+/// A row store that counts the rows and bytes read from it.
 struct Counting<'r> {
     rows: &'r dyn ReadRows,
     reads: Cell<usize>,
@@ -308,8 +308,8 @@ impl ReadRows for Counting<'_> {
     }
 }
 
-/// Asks for a page of which nothing is wanted; checks that it takes about as much work as it may, leads on, and that
-/// the list ends at last.
+/// Pages through a list whose filter matches nothing. Asserts that each page reads about as much as its budget allows
+/// and advances the cursor, and that the list ends.
 fn assert_a_vain_search_is_paid_by_the_page(shard: &Shard, query: impl Fn(PageIn) -> (WebhookQuery, &'static str)) {
     let (mut asked, mut pages) = (all_of_it(), 0);
     loop {
@@ -322,7 +322,7 @@ fn assert_a_vain_search_is_paid_by_the_page(shard: &Shard, query: impl Fn(PageIn
             other => panic!("{other:?}"),
         };
         assert_eq!(found, 0, "{list}");
-        // What is read at a time may go beyond it.
+        // The last batch of reads may exceed the budget.
         assert!(rows.reads.get() <= PAGE_READS_MAX + 500, "{list}: {} rows", rows.reads.get());
         assert!(rows.bytes.get() <= PAGE_READ_BYTES_MAX + (3 << 20), "{list}: {} bytes", rows.bytes.get());
         pages += 1;

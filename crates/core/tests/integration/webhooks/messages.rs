@@ -1,4 +1,4 @@
-//! Messages: whom they go to, under which numbers, and what a repeated call comes to.
+//! Tests of messages: the endpoints that receive them, their sequence numbers, and retried calls.
 
 use std::collections::BTreeSet;
 
@@ -44,7 +44,7 @@ fn a_message_goes_to_the_endpoints_that_want_its_type_and_one_of_its_channels() 
         let next = pending_delivery(&shard.rows, all, message).unwrap().expect("pending");
         assert_eq!((next.tries, next.payload), (0, Bytes::from_static(b"{}")));
     }
-    // What is changed of an endpoint counts from its entry on, and for no message before.
+    // A change to an endpoint applies only to messages published after it.
     let patch = EndpointPatch { event_types: Some(Some([name("user.created")].into())), ..EndpointPatch::default() };
     shard.patch(all, patch);
     let unwanted = late_for_it(&mut shard, "invoice.paid", &[]);
@@ -62,7 +62,7 @@ fn an_endpoints_messages_are_numbered_one_by_one() {
     let sent = shard.publish(NewMessage { event_type: name("invoice.sent"), ..message("2") });
     shard.set_disabled(all, true);
     let withheld = shard.publish(message_with_id("evt", "3"));
-    // What is published again gets no number, nor does what is refused.
+    // Duplicate and rejected messages get no sequence number.
     assert_eq!(shard.publish_again(message_with_id("evt", "3")), (withheld, true));
     assert_eq!(shard.refused(publishing(message_with_id("evt", "4"))), Refusal::EventIdTaken);
     shard.set_disabled(all, false);
@@ -86,7 +86,7 @@ fn a_repeated_event_id_answers_the_first_message_or_is_refused_with_other_conten
     shard.now += SECOND_US;
     shard = shard.reopened();
     let rows = shard.rows.state.len();
-    // How long its payload is to be kept is not what it says.
+    // The payload retention is not part of a message's content.
     let same = NewMessage { payload_retention_us: Some(DAY_US), ..first.clone() };
     assert_eq!([first.clone(), same].map(|same| shard.publish_again(same)), [(id, true); 2]);
     assert_eq!(shard.rows.state.len(), rows);
@@ -98,7 +98,7 @@ fn a_repeated_event_id_answers_the_first_message_or_is_refused_with_other_conten
     ] {
         assert_eq!(shard.refused(publishing(other)), Refusal::EventIdTaken);
     }
-    // It is known as long as the message is.
+    // The event id is remembered for as long as the message is stored.
     shard.now += RETENTION_US;
     shard.report_one(endpoint, id, 0, Verdict::Succeeded);
     expire_all(&mut shard);
@@ -122,7 +122,7 @@ fn a_completion_and_its_messages_are_both_there_or_neither() {
         assert_eq!(shard.complete_with(token, messages), CompleteReply::MessageRefused { index, refusal });
         assert_eq!(shard.rows, rows);
         assert_eq!(shard.state(), Some(RecordState::InProgress));
-        // The key is still its own.
+        // The attempt still owns the key.
         let CompleteReply::Completed { messages, .. } = shard.complete_with(token, vec![good.clone()]) else {
             panic!("not completed")
         };
@@ -181,7 +181,7 @@ fn a_call_repeated_under_its_idempotency_key_is_answered_alike_for_a_day() {
     assert_eq!(shard.act_once("acme", "k", 2, creating(acme(), None, everything())), mismatch);
     assert_eq!(shard.act_once("acme", "k", 2, publishing(message("{}"))), mismatch);
     assert_eq!(shard.rows, rows);
-    // The same key in another scope is another, however the two are cut.
+    // The same key in another scope is a different key, even if scope and key concatenate to the same text.
     for (scope, key) in [("acm", "ek"), ("acmek", "k"), ("", "acmek")] {
         let create = CreateApp { uid: None, spec: app_spec("Other"), get_if_exists: false };
         let reply = shard.act_once(scope, key, 3, Action::CreateApp(create));
@@ -199,7 +199,7 @@ fn a_call_repeated_under_its_idempotency_key_is_answered_alike_for_a_day() {
         let anew = shard.act_once("acme", "k", 2, creating(acme(), None, everything()));
         assert!(matches!(anew, WebhookReply::Endpoint { created: true, .. }));
         assert_ne!(anew, first);
-        // What was filed for the one of before does not take the new one away.
+        // The expiry scheduled for the earlier request doesn't remove the new one.
         shard.now += SECOND_US;
         expire_all(&mut shard);
         assert_eq!(shard.act_once("acme", "k", 2, creating(acme(), None, everything())), anew);

@@ -1,4 +1,4 @@
-//! What each command on webhooks promises, by example. The laws are in `webhooks_model`.
+//! Example-based tests of each webhook command. The property tests are in `webhooks_model`.
 
 mod apps;
 mod endpoints;
@@ -32,7 +32,7 @@ fn sequence(shard: &Shard, endpoint: EndpointKey, message: MessageId) -> u64 {
     shard.delivery(endpoint, message).expect("a delivery").sequence
 }
 
-/// Works the expiry table off as a shard's leader would, until nothing is due or is due right behind.
+/// Runs expiry and background batches as a shard's leader would, until nothing is due now or immediately after.
 fn expire_all(shard: &mut Shard) {
     let mut idle = 0;
     while idle < 2 {
@@ -41,7 +41,8 @@ fn expire_all(shard: &mut Shard) {
     }
 }
 
-/// A shard with operational endpoints in it: one that wants everything, and one that wants nothing of ours.
+/// Returns a shard with two operational endpoints, and the key of the first. The first subscribes to all operational
+/// events except endpoint changes, and the second to none of them.
 fn with_operational() -> (Shard, EndpointKey) {
     let mut shard = Shard::with_acme();
     let ids = operational_ids(2);

@@ -1,4 +1,4 @@
-//! The filter, the template and the preset of an endpoint.
+//! Tests of an endpoint's filter, template and preset.
 
 use bytes::Bytes;
 use onceward_core::format::{Format, RaiseFormat};
@@ -138,7 +138,7 @@ proptest! {
         prop_assert_eq!((sent, text), (json!([value]), json!([format!("={value}")])));
     }
 
-    /// The numbers are those of each service's documentation.
+    /// The limits are from each service's documentation.
     #[test]
     fn a_preset_stays_within_its_services_limits_and_has_no_markup(payload in any_payload(), length in 1_usize..=256) {
         let [slack, discord, teams] = Preset::ALL.map(|preset| {

@@ -1,4 +1,4 @@
-//! Ordered delivery: who waits for whom, and what ends the waiting.
+//! Tests of ordered delivery: which messages wait for which, and what unblocks them.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -115,7 +115,7 @@ fn a_payload_that_is_removed_holds_nobody_up() {
     shard.act(expunge(first));
     assert_eq!(shard.due_now(endpoint), [second]);
     report(&mut shard, endpoint, second, Verdict::Exhausted);
-    // The blocking message is removed after its retention; what waits is kept.
+    // The blocking message is removed after its retention, but the waiting messages are kept.
     shard.now += RETENTION_US + HOUR_US;
     expire_all(&mut shard);
     assert_eq!(shard.due_now(endpoint), [fourth]);
@@ -176,7 +176,7 @@ fn a_job_waits_for_the_queue_of_a_key_only_while_that_moves() {
 #[derive(Debug, Clone)]
 enum Step {
     Publish(usize),
-    /// What becomes of the message that is due in a queue.
+    /// Reports this outcome for the message that is due in a queue.
     End(usize, Verdict),
     Skip(usize, Index),
     Resend(usize, Index),
@@ -232,7 +232,7 @@ proptest! {
                     queue.remove(at);
                     *blocks &= at != 0;
                 }
-                // The first one is tried again, and succeeds. Others keep their places.
+                // The first message is retried and succeeds. The others keep their positions.
                 Step::Resend(key, which) => {
                     let (queue, blocks) = &mut queues[key];
                     if queue.is_empty() {

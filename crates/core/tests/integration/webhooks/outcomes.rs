@@ -1,4 +1,4 @@
-//! Outcomes: what they make of deliveries and endpoints, and who is told.
+//! Tests of how delivery outcomes change deliveries and endpoints, and which operational events they cause.
 
 use onceward_core::{
     codec::keys::{self, Kind},
@@ -21,7 +21,7 @@ fn an_outcome_counts_once() {
     assert_eq!(shard.report(vec![failed.clone()]), 0);
     assert_eq!(shard.attempts_of(message).len(), 1);
     let due = shard.delivery(endpoint, message).unwrap().due;
-    // A leader of before says what it saw of the first try: that it failed is known, that it succeeded is news.
+    // A previous leader reports its outcome of the first attempt. A failure is already recorded, but a success is new.
     for verdict in [RETRY, Verdict::Exhausted, Verdict::Gone] {
         assert_eq!(shard.report(vec![outcome(endpoint, message, 0, verdict)]), 0);
     }
@@ -81,7 +81,7 @@ fn a_retry_is_due_again_when_its_time_has_come() {
     assert_eq!(shard.due_now(endpoint), [second, first]);
     let told = pending_delivery(&shard.rows, endpoint, first).unwrap().expect("pending");
     assert_eq!((told.tries, told.sequence), (1, Some(1)));
-    // "At once" is behind this entry, too.
+    // Even an immediate retry is due only after this entry.
     shard.report_one(endpoint, first, 1, Verdict::Retry { after_us: 0 });
     assert_eq!(shard.delivery(endpoint, first).unwrap().due, Some(ShardTime(shard.now + 1)));
 }
@@ -192,7 +192,7 @@ fn an_endpoint_that_is_gone_or_fails_for_too_long_is_disabled_and_that_is_told_o
             shard.report_one(endpoint, last, 0, Verdict::Exhausted);
         }
         assert!(shard.view_of(endpoint).spec.disabled && shard.target_of(endpoint).unwrap().disabled);
-        // What its deliveries come to is recorded still, and says nothing new.
+        // The outcomes of its deliveries are still recorded, but cause no further event.
         shard.report_one(endpoint, messages[2], 0, Verdict::Gone);
         let mut notices = shard.notices();
         assert_eq!(shard.due_now(told).len(), notices.len());
@@ -227,7 +227,7 @@ fn success_starts_an_endpoints_time_of_failing_anew_and_so_does_enabling_it() {
     }
 }
 
-/// The first failed attempt after a quiet time disabled an endpoint.
+/// Regression test: the first failed attempt after a quiet time must not disable an endpoint.
 #[test]
 fn only_messages_that_are_given_up_disable_an_endpoint_and_an_old_one_is_forgotten() {
     let mut shard = Shard::with_acme();

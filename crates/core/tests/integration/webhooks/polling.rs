@@ -1,4 +1,4 @@
-//! Polling: numbers, consumers, and what becomes of both.
+//! Tests of polled endpoints: message numbers, consumers, and the removal of both.
 
 use onceward_core::{codec::keys::Kind, webhooks::*};
 
@@ -23,7 +23,7 @@ fn poll_with(
     }
 }
 
-/// The numbers and the messages that a consumer gets.
+/// Polls as `consumer`, and returns the messages with their numbers.
 fn read(shard: &Shard, endpoint: EndpointKey, consumer: &str) -> Vec<(u64, MessageId)> {
     let polled = poll_with(shard, endpoint, ReadFrom::Consumer(name(consumer)), MessageFilter::default(), 250);
     assert!(polled.done);

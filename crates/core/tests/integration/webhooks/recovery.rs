@@ -1,4 +1,4 @@
-//! Sending messages again: one by one, and by jobs. And removing what they contain.
+//! Tests of redelivering messages, singly and in jobs, and of removing their payloads.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ fn a_message_is_sent_once_more_whatever_became_of_it() {
         assert_eq!(resend(&mut shard, endpoint, id), WebhookReply::Done);
         assert_eq!(resend(&mut shard, endpoint, id), WebhookReply::Done, "it is due once all the same");
         assert_eq!((shard.due_now(endpoint), shard.status(endpoint, id)), (vec![id], Some(DeliveryStatus::Pending)));
-        // The schedule is over, so a failure has no consequences.
+        // The retry schedule has ended, so a failure changes nothing.
         for verdict in [RETRY, Verdict::Exhausted] {
             let tries = shard.delivery(endpoint, id).unwrap().tries;
             shard.report_one(endpoint, id, tries, verdict);
@@ -167,7 +167,7 @@ fn a_payload_can_be_removed_and_is_then_sent_to_nobody() {
     assert_eq!(shard.attempts_of(id)[0].answer.body, "EXPUNGED");
 }
 
-/// Makes what is due, as a dispatcher would, and returns what it was.
+/// Reports success for every due delivery, as a dispatcher would, and returns their messages.
 fn deliver(shard: &mut Shard, endpoint: EndpointKey) -> Vec<MessageId> {
     let due = shard.due_now(endpoint);
     for id in &due {
@@ -228,7 +228,7 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
     while sent.len() < MESSAGES {
         shard.now += 100_000;
         shard.run_pieces();
-        // It goes on from its rows alone.
+        // The job resumes from its stored rows alone.
         shard = shard.reopened();
         let due = deliver(&mut shard, endpoint);
         assert!((1..=512).contains(&due.len()), "{} are due", due.len());
@@ -261,7 +261,7 @@ fn a_job_without_room_looks_again_soon_and_then_less_and_less_often() {
     assert_eq!(waits_ms, [10, 10, 20, 40, 80, 160, 320, 500, 500]);
 }
 
-/// Endpoints that have missed a thousand messages.
+/// Returns a shard with endpoints that have missed a thousand messages.
 fn with_missed<const ENDPOINTS: usize>() -> (Shard, [EndpointKey; ENDPOINTS]) {
     let mut shard = Shard::with_acme();
     for _ in 0..1_000 {
@@ -351,7 +351,8 @@ fn jobs_and_removals_that_were_filed_in_the_expiry_table_go_on() {
         .rows
         .state
         .retain(|key, _| !matches!(Kind::of(key), Some(Kind::Turn | Kind::NextTurn | Kind::Piece | Kind::NextPiece)));
-    // The row of a job had one field less. Its number follows the version, and the field is one byte.
+    // Simulate the older row of a job, which had one field less. The field count follows the version byte, and the
+    // field is one byte.
     let mut older = shard.rows.state[&keys::job(job)].to_vec();
     older[1] -= 1;
     older.pop();
@@ -363,7 +364,8 @@ fn jobs_and_removals_that_were_filed_in_the_expiry_table_go_on() {
     assert_eq!((shard.job_view(job).sent, shard.rows_of(Kind::Clearing)), (512, 0));
 }
 
-/// Its deliveries are read together with those of other endpoints, also of deleted ones, whose number isn't known.
+/// A job reads its endpoint's deliveries together with those of other endpoints, including deleted ones, whose number
+/// is unknown.
 #[test]
 fn a_job_finds_its_deliveries_among_those_of_any_number_of_endpoints() {
     for (others, deleted) in [(0, 0), (0, 3), (3, 1), (6, 2)] {

@@ -1,4 +1,4 @@
-//! What goes, when, and that nothing is left of it.
+//! Tests of when webhook data is deleted, and that no rows are left behind.
 
 use std::{cell::Cell, collections::BTreeSet};
 
@@ -33,7 +33,7 @@ const KINDS_OF_APP: [Kind; 12] = [
     Kind::AttemptOfEndpoint,
 ];
 
-/// `acme` with two endpoints and more rows than one step removes, in every state.
+/// Returns a shard where `acme` has two endpoints, deliveries in every state, and more rows than one step removes.
 fn with_much() -> (Shard, EndpointKey, EndpointKey) {
     let mut shard = Shard::with_acme();
     let (one, two) = (shard.endpoint_of(acme(), Some("one"), everything()), shard.endpoint(everything()));
@@ -67,7 +67,7 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
     assert_eq!(shard.machine.take_moved().len(), 2, "the dispatcher is told of both endpoints");
     assert_eq!([shard.target_of(one), shard.target_of(two)], [None, None]);
     assert_eq!(shard.refused(publishing(message("{}"))), Refusal::NoApp);
-    // Outcomes of what was under way come too late, also while the rows go.
+    // The outcomes of attempts in flight are ignored, even while the rows are being removed.
     let late = |shard: &mut Shard| {
         let rows = shard.rows.clone();
         let late = |item: &DueItem| outcome(one, item.message, 1, RETRY);
@@ -85,12 +85,12 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
         steps += 1;
     }
     assert!(steps > 2, "in {steps} steps");
-    // A new one of the name has nothing of the old one.
+    // A new application with the same name inherits nothing from the old one.
     shard.app("acme");
     let new = shard.endpoint_of(acme(), Some("one"), everything());
     let message = shard.publish(message_with_id("evt-1", "other"));
     assert_eq!(sequence(&shard, new, message), 1);
-    // The messages of the old one come up when their retention is over, and are not there.
+    // Expiry visits the old application's messages when their retention ends, and finds them gone.
     shard.report_one(new, message, 0, Verdict::Succeeded);
     shard.now += 2 * RETENTION_US;
     expire_all(&mut shard);
@@ -98,7 +98,8 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
     assert_eq!(shard.rows_of(Kind::Message), 0);
 }
 
-/// Rows under a removal: on disk, every scan passes over what was removed behind its beginning.
+/// A row store that tracks the reads and deletions of a removal. On disk, every scan has to skip the tombstones of the
+/// deleted rows in its range.
 struct Watched<'a> {
     rows: &'a mut MemoryRows,
     removed: &'a mut BTreeSet<Bytes>,
@@ -149,7 +150,7 @@ impl Rows for Watched<'_> {
     }
 }
 
-/// Removes all that was deleted; returns in how many entries.
+/// Runs all pending removals, and returns the number of entries that they took.
 fn clear_under_watch(shard: &mut Shard) -> usize {
     let (mut removed, mut entries) = (BTreeSet::new(), 0);
     while shard.rows_of(Kind::Clearing) > 0 {
@@ -190,7 +191,7 @@ fn a_removal_goes_on_where_it_was_and_reads_little_at_a_time() {
 fn a_removal_that_never_noted_how_far_it_was_leaves_nothing_behind_either() {
     let (mut shard, ..) = with_much();
     shard.act(Action::DeleteApp { app: acme() });
-    // As it was left by one that removed messages and attempts before what goes with them.
+    // Simulate an older removal, which deleted messages and attempts before their dependent rows.
     let mut number = 0;
     shard.rows.state.retain(|key, _| {
         number += 1;
@@ -226,7 +227,7 @@ fn a_deleted_endpoint_has_nothing_pending_and_its_neighbour_keeps_everything() {
         page: all_of_it(),
     });
     assert_eq!(missing, WebhookAnswer::NotFound(Missing::Endpoint));
-    // It holds no message back.
+    // The deleted endpoint doesn't keep any message from expiring.
     for item in kept {
         assert!(shard.report(vec![outcome(two, item.message, 1, Verdict::Succeeded)]) <= 1);
         shard.report(vec![outcome(two, item.message, 0, Verdict::Succeeded)]);
@@ -290,7 +291,7 @@ fn a_pending_delivery_keeps_its_message_unless_its_endpoint_is_disabled_or_gone(
             1 => shard.set_disabled(endpoint, true),
             _ => shard.delete_endpoint(endpoint),
         }
-        // It is looked at every hour.
+        // Expiry checks the message every hour.
         shard.now += HOUR_US;
         expire_all(&mut shard);
         let of_endpoint = shard.rows_of(Kind::DeletedEndpoint);
@@ -315,7 +316,7 @@ fn a_payload_goes_before_the_rest_where_its_publisher_asked_for_it() {
     assert_eq!(shard.attempts_of(delivered).len(), 1);
     assert_eq!(shard.publish_again(sensitive("1")), (delivered, true), "its event id is known");
 
-    // A disabled endpoint keeps nothing back: its pending deliveries are given up.
+    // A disabled endpoint doesn't keep the payload: its pending deliveries fail.
     shard.set_disabled(endpoint, true);
     shard.now += HOUR_US;
     expire_all(&mut shard);
@@ -327,7 +328,7 @@ fn a_payload_goes_before_the_rest_where_its_publisher_asked_for_it() {
     expire_all(&mut shard);
     assert_eq!((rows_of_messages(&shard), shard.rows.expiry.len()), (0, 0));
 
-    // Longer than the rest it is not kept.
+    // A payload is never kept longer than its message.
     let longer = NewMessage { payload_retention_us: Some(2 * RETENTION_US), ..message("{}") };
     let longer = shard.publish(longer);
     shard.report_one(endpoint, longer, 0, Verdict::Succeeded);

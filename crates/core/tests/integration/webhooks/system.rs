@@ -1,4 +1,4 @@
-//! The system shard: operational endpoints and their copies, and event types.
+//! Tests of the webhook data on the system shard: operational endpoints, their copies, and event types.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ fn operational_endpoints_are_copied_whole_and_only_upwards() {
     let second = *shard.due_now(told).last().unwrap();
     assert_eq!(shard.delivery(told, second).unwrap().sequence, numbered + 1, "the copy keeps what it counts");
 
-    // One that is not among them is removed, with what is pending.
+    // An endpoint missing from the copy is removed, with its pending deliveries.
     shard.copy_operational(8, vec![]);
     assert_eq!(shard.target_of(told), None);
     expire_all(&mut shard);
@@ -86,7 +86,7 @@ fn the_system_shard_counts_each_change_of_an_operational_endpoint() {
     assert_eq!(all(&shard), CopyOperational { revision: 5, endpoints: vec![] });
     expire_all(&mut shard);
     assert!(shard.rows.expiry.is_empty());
-    // To the cluster itself nothing but endpoints belongs.
+    // The cluster's operational application can have only endpoints.
     for action in [
         Action::PutApp(PutApp { app: AppRef::Operational, uid: None, spec: app_spec("x") }),
         Action::PatchApp(PatchApp { app: AppRef::Operational, patch: AppPatch::default() }),

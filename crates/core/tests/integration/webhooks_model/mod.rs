@@ -1,9 +1,9 @@
-//! Webhooks against a small reference: random histories of calls, outcomes and copies, with lost answers, crashes, and
-//! time that stands still, comes to the edge of something, or runs far.
+//! Property test of webhooks against a small reference model. It runs random sequences of calls, outcomes and copies,
+//! with lost responses, crashes, and a clock that stands still, stops at a deadline, or jumps far ahead.
 //!
-//! Behind every entry the replies and rows must be the reference's: each message is, for each endpoint that it matched,
-//! pending and in the due index, succeeded, failed or withheld, under numbers without a hole; and nothing goes that may
-//! not go yet. In the end, nothing is left of what was delivered or deleted.
+//! After every entry, the replies and rows must match the reference. For each endpoint that a message matched, its
+//! delivery is pending and in the due index, succeeded, failed or withheld, and the sequence numbers have no gaps.
+//! Nothing is deleted too early. In the end, no rows are left of what was delivered or deleted.
 
 mod reference;
 
@@ -33,7 +33,7 @@ use crate::kit::{
     webhooks::*,
 };
 
-/// Applications by uid; the last slot has none.
+/// The uids of the applications. One further slot stands for an application without a uid.
 const APPS: [&str; 2] = ["acme", "beta"];
 const HOUR_US: u64 = 3_600_000_000;
 
@@ -50,7 +50,7 @@ enum Call {
     CopyOperational { ahead: u64, which: u8 },
 }
 
-/// What a message says, of few things that there are to say.
+/// The content of a generated message. Each field is an index into a small set of values.
 #[derive(Debug, Clone, Copy)]
 struct Said {
     event_id: Option<usize>,
@@ -60,7 +60,7 @@ struct Said {
     payload_retention_us: Option<u64>,
 }
 
-/// An outcome of a delivery that is pending or that ever was, as of its tries or of others.
+/// A generated outcome for a pending or past delivery. `off` is added to the delivery's real number of attempts.
 #[derive(Debug, Clone)]
 struct Reported {
     of_pending: bool,
@@ -73,7 +73,7 @@ struct Reported {
 enum Passing {
     By(u64),
     Back(u64),
-    /// To an instant at which something changes by itself, 1 µs before or 1 µs behind it.
+    /// Jumps to an instant at which something expires or becomes due, or to 1 µs before or after it.
     ToAnEdge(Index, i64),
 }
 
@@ -88,7 +88,7 @@ enum Step {
         before_us: u64,
         limit: u32,
     },
-    /// The answers to the entry before were lost, and it is sent again.
+    /// The replies to the previous entry were lost, so it is sent again.
     Again(Passing),
     Crash,
 }
@@ -176,13 +176,13 @@ impl Said {
     }
 }
 
-/// Both sides of the comparison.
+/// One test run, with the shard and the reference model.
 struct Trial {
     shard: Shard,
-    /// Its machine is made anew before each entry.
+    /// A second shard, whose state machine is recreated before each entry.
     twin: Shard,
     reference: Reference,
-    /// Endpoints of the system shard that may be copied, and those that were.
+    /// The system shard's endpoints that may be copied. `copied` has those that were.
     operational: Vec<EndpointId>,
     copied: BTreeSet<EndpointId>,
     last: Vec<Command>,
@@ -228,7 +228,7 @@ impl Trial {
                 self.last = vec![Command::Expire { up_to, limit: *limit }, Command::RunPieces];
                 self.entry(stamp);
             }
-            // That a key is completed once, its own model shows.
+            // `idempotency_model` tests that a key is completed only once.
             Step::Again(passing) => {
                 if !self.last.iter().any(|command| matches!(command, Command::Begin(_))) {
                     self.entry(self.stamp(passing));
@@ -257,13 +257,13 @@ impl Trial {
         }
     }
 
-    /// An application as a path names it.
+    /// Returns the reference to an application, as a URL path would give it.
     fn app(&self, slot: usize) -> AppRef {
         let unnamed = || self.reference.apps.iter().find(|(_, app)| app.uid.is_none()).map(|(id, _)| AppRef::Id(*id));
         APPS.get(slot).map(|uid| AppRef::Uid(name(uid))).or_else(unnamed).unwrap_or_else(|| AppRef::Uid(name("none")))
     }
 
-    /// One of its endpoints; where there are none, one that is no endpoint.
+    /// Returns one of the application's endpoints, or a nonexistent one if it has none.
     fn endpoint(&self, app: &AppRef, which: &Index) -> EndpointRef {
         let ids: Vec<EndpointId> = self
             .reference
@@ -333,7 +333,7 @@ impl Trial {
         vec![Command::Webhook(Box::new(WebhookCommand { request, ..self.shard.webhook(action) }))]
     }
 
-    /// The key is new, and is begun in the same entry.
+    /// Returns the commands that begin a new key and complete it in the same entry.
     fn completion(&mut self, slot: usize, said: &[Said], retention_us: u64) -> Vec<Command> {
         self.completions += 1;
         let account = match self.app(slot) {
@@ -375,7 +375,7 @@ impl Trial {
         Command::RecordOutcomes(self.shard.recording(outcomes.collect()))
     }
 
-    /// What the dispatcher finds to be done, now or later, those to operational endpoints excepted.
+    /// Returns the deliveries that the dispatcher sees as pending, due or not, except those to operational endpoints.
     fn pending(&self) -> Vec<(EndpointKey, MessageId)> {
         let endpoints = pending_endpoints(&self.shard.rows, None, 1_000).unwrap();
         let of_apps = endpoints.into_iter().filter(|(endpoint, _)| endpoint.app != AppId::OPERATIONAL);
@@ -386,7 +386,7 @@ impl Trial {
             .collect()
     }
 
-    /// One entry of the commands at hand, on both shards and the reference.
+    /// Applies the current commands as one entry to both shards and to the reference.
     fn entry(&mut self, stamp: u64) {
         self.reference.now = self.reference.now.max(stamp);
         let notices_before = self.notices();
@@ -413,7 +413,7 @@ impl Trial {
         rows.take_while(move |(key, _)| key.starts_with(&prefix))
     }
 
-    /// Messages to operational endpoints.
+    /// Returns the number of messages to operational endpoints.
     fn notices(&self) -> usize {
         self.rows_of(keys::rows_of_app(Kind::Message, AppId::OPERATIONAL)).count()
     }
@@ -422,7 +422,7 @@ impl Trial {
         self.shard.rows.state.contains_key(&row)
     }
 
-    /// Whatever went, the reference says whether it may.
+    /// Removes from the reference what the shard has deleted, asserting that each deletion was allowed.
     fn lose_what_is_gone(&mut self) {
         let messages = self
             .reference
@@ -464,9 +464,10 @@ impl Trial {
         }
     }
 
-    /// Whatever is pending is delivered in the end; then, long after, only applications and endpoints are left.
+    /// Delivers everything that is pending, advances the clock far ahead, and asserts that only applications and
+    /// endpoints are left.
     fn end(&mut self, limit: u32) {
-        // What was deleted is cleared away first, so that there is nothing else in the due index.
+        // Finish pending removals first, so that the due index has only live deliveries.
         for _ in 0..2 {
             self.step(&Step::Expire { passing: Passing::By(1), before_us: 0, limit: u32::MAX });
         }

@@ -1,5 +1,5 @@
-//! What webhooks promise, in the fewest words: maps of what is there, and one function a command. When rows go is not
-//! said here, only when they may.
+//! The reference model of webhooks: maps of the stored objects, and one function per command. It specifies when rows
+//! may be deleted, not when they are.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::kit::webhooks::StoredDelivery;
 pub struct Reference {
     pub now: u64,
     pub apps: BTreeMap<AppId, App>,
-    /// All that ever were: late outcomes name them.
+    /// Every delivery that has ever existed, so that late outcomes can refer to them.
     pub deliveries_ever: Vec<(EndpointKey, MessageId)>,
     pub tokens: u64,
     requests: BTreeMap<(String, String), Request>,
@@ -43,7 +43,7 @@ pub struct Endpoint {
 pub struct Message {
     pub said: NewMessage,
     pub expires_at: u64,
-    /// Before the rest.
+    /// When the payload expires, if that is earlier than the message.
     pub payload_expires_at: Option<u64>,
     pub has_payload: bool,
     pub deliveries: BTreeMap<EndpointId, StoredDelivery>,
@@ -62,7 +62,7 @@ impl Reference {
         self.apps.iter().find(|(id, found)| *app == AppRef::Id(**id) || found.is(app)).map(|(id, _)| *id)
     }
 
-    /// Checks a reply and does what it says; returns how many messages to operational endpoints there are more.
+    /// Checks a reply and applies its effect. Returns the number of new messages to operational endpoints.
     pub fn apply(&mut self, command: &Command, reply: &Reply) -> usize {
         match (command, reply) {
             (Command::Webhook(command), Reply::Webhook(reply)) => return self.call(command, reply),
@@ -91,7 +91,8 @@ impl Reference {
 
     fn call(&mut self, command: &WebhookCommand, reply: &WebhookReply) -> usize {
         let Some(request) = &command.request else { return self.act(&command.action, reply) };
-        // Within an application that is there, the application is whom the answer is for, whatever it was called by.
+        // For a call within an existing application, the stored reply is scoped to that application, whether it was
+        // named by id or by uid.
         let within = match &command.action {
             Action::CreateEndpoint(CreateEndpoint { app, .. }) | Action::Publish(Publish { app, .. }) => {
                 self.app_of(app)
@@ -190,7 +191,7 @@ impl Reference {
         }
     }
 
-    /// The message that has its event id.
+    /// Returns the earlier message with the same event id, if any.
     fn earlier(&self, app: AppId, said: &NewMessage) -> Option<(MessageId, &NewMessage)> {
         let messages = self.apps[&app].messages.iter().map(|(id, message)| (*id, &message.said));
         said.event_id.as_ref()?;
@@ -202,7 +203,7 @@ impl Reference {
         earlier.is_some_and(|(_, known)| content(known) != content(said))
     }
 
-    /// Returns whether it was there before.
+    /// Publishes a message, and returns whether it was a duplicate.
     fn publish(&mut self, app: Option<AppId>, said: &NewMessage, retention_us: u64, id: MessageId) -> bool {
         let app_id = app.expect("looked up");
         assert!(!self.is_taken(app, said));
@@ -264,13 +265,14 @@ impl Reference {
         }
     }
 
-    /// How many outcomes count, and how many messages about them there are.
+    /// Returns how many outcomes were recorded, and how many operational messages they caused.
     fn record(&mut self, record: &RecordOutcomes) -> (u32, usize) {
         let (now, told) = (self.now, usize::from(!self.operational.is_empty()));
         let (mut counted, mut notices) = (0, 0);
         for outcome in &record.outcomes {
             if outcome.app == AppId::OPERATIONAL {
-                // Messages to them are not followed here; those reported are pending.
+                // The model doesn't track messages to operational endpoints. Those that are reported are always
+                // pending.
                 counted += 1;
                 continue;
             }
@@ -316,7 +318,7 @@ impl Reference {
         (counted, notices)
     }
 
-    /// A payload that is gone: what was pending of it is given up.
+    /// Records that a payload was deleted, which fails its pending deliveries.
     pub fn lose_payload(&mut self, app: AppId, id: MessageId) {
         let is_over = |at: u64| at <= self.now;
         let found = &self.apps[&app];
@@ -330,7 +332,7 @@ impl Reference {
         }
     }
 
-    /// A message that is gone.
+    /// Records that a message was deleted.
     pub fn lose(&mut self, app: AppId, id: MessageId) {
         assert!(self.apps[&app].messages[&id].expires_at <= self.now);
         if self.apps[&app].messages[&id].has_payload {
@@ -343,7 +345,7 @@ impl Reference {
         self.apps.get_mut(&app.expect("looked up")).expect("there")
     }
 
-    /// Ids only ever grow.
+    /// Asserts that `id` is greater than all earlier ids.
     fn see(&mut self, id: Id) {
         assert!(self.newest_id.is_none_or(|newest| id > newest));
         self.newest_id = Some(id);
@@ -355,7 +357,7 @@ impl App {
         matches!((app, &self.uid), (AppRef::Uid(name), Some(uid)) if name == uid)
     }
 
-    /// Whether a delivery of the message is still to be made, to an endpoint that takes any.
+    /// Returns whether the message has a pending delivery to an enabled endpoint.
     fn pins(&self, message: MessageId) -> bool {
         let takes_any = |endpoint: &EndpointId| self.endpoints.get(endpoint).is_some_and(|found| !found.spec.disabled);
         let deliveries = &self.messages[&message].deliveries;
@@ -363,7 +365,7 @@ impl App {
     }
 }
 
-/// What a message says; how long its payload is kept is not part of it.
+/// Returns a message's content, which excludes its payload retention.
 fn content(said: &NewMessage) -> NewMessage {
     NewMessage { payload_retention_us: None, ..said.clone() }
 }

@@ -1,4 +1,4 @@
-//! Short words for a shard whose leader answers ahead.
+//! Test helpers for a shard whose leader answers ahead.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -12,7 +12,7 @@ use super::{MemoryRows, Shard, decision, token_bucket};
 
 pub const SECOND: u64 = 1_000_000;
 
-/// This policy brings one token a second, holds 80, and has an advance of 10.
+/// Returns a token bucket that refills one token a second, holds 80, and has an advance of 10.
 pub fn usual() -> PolicySpec {
     token_bucket("1/s", 80)
 }
@@ -25,7 +25,7 @@ impl Shard {
         shard
     }
 
-    /// Returns such a shard after it has risen to the newest format and was opened.
+    /// Returns a shard with the policy `api` that has been upgraded to the newest format and opened.
     pub fn opened(spec: PolicySpec) -> Shard {
         Shard::opened_at(Format::NEWEST, spec)
     }
@@ -47,14 +47,14 @@ impl Shard {
         self.apply_all(Vec::new());
     }
 
-    /// Changes the leader, waits until the former one is silent, and opens the shard.
+    /// Changes the leader, waits until the previous leader's lease has ended, and opens the shard.
     pub fn crash_and_recover(&mut self) {
         self.change_leader();
         self.now += 2 * SECOND;
         self.ahead(AheadCommand::Open);
     }
 
-    /// Returns how many tokens the rows leave a key of `api`.
+    /// Returns the tokens that a key of `api` has left according to the stored rows.
     pub fn tokens(&mut self, key: &str) -> u64 {
         decision(self.check_as(Mode::Peek, &[("api", key, 0)], None)).results[0].remaining
     }

@@ -1,4 +1,4 @@
-//! Short words for periods and credits. They are about the key `k` of the policy `api`.
+//! Test helpers for periods and credits. They act on the key `k` of the policy `api`.
 
 use bytes::Bytes;
 use onceward_core::{codec::keys::Kind, command::Reply, limits::*, time::ShardTime};
@@ -26,7 +26,7 @@ impl Shard {
         }
     }
 
-    /// Returns what was taken back, and the credits that the key has then.
+    /// Revokes a purchase. Returns the credits taken back, and the credits that the key has afterwards.
     pub fn revoke(&mut self, id: &str) -> Option<[u64; 2]> {
         match self.apply(RevokeCredits { policy: "api".into(), key: "k".into(), id: id.into() }.into()) {
             Reply::AddCredits(CreditsReply::Revoked { credits, revoked, .. }) => Some([revoked, credits]),
@@ -65,7 +65,7 @@ impl Shard {
         self.periods(&WhichPeriods::OfKey("k".into())).into_iter().rev().collect()
     }
 
-    /// Lets this time pass, and then does all that is due.
+    /// Advances the clock by `us`, and then runs expiry until nothing is due.
     pub fn idle(&mut self, us: u64) {
         self.now += us;
         loop {
@@ -81,7 +81,7 @@ impl Shard {
         self.told("limit.period.closed")
     }
 
-    /// Reserves a cost for a second, and names what it costs if it expires.
+    /// Reserves `cost` for a second, with the cost to charge if the reservation expires.
     pub fn reserve_priced(&mut self, request_id: &str, cost: u64, expiry_cost: u64) {
         let mut item = item(cost, None, Some(1_000_000));
         item.options.expiry_cost = Some(expiry_cost);

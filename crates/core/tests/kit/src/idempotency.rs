@@ -1,4 +1,4 @@
-//! Short words for idempotency keys: most tests need one key, `k` of the account `acme`.
+//! Test helpers for idempotency keys. Most tests need only one key, `k` of the account `acme`.
 
 use bytes::Bytes;
 use onceward_core::{
@@ -12,7 +12,7 @@ use super::Shard;
 
 pub const LEASE_US: u64 = 30_000_000;
 pub const TTL_US: u64 = 86_400_000_000;
-/// Display time at the beginning of a shard's clock.
+/// The wall-clock time at which a shard's clock is zero.
 const WALL_MS: u64 = 1_700_000_000_000;
 
 pub fn account(name: &str) -> Account {
@@ -31,7 +31,7 @@ pub fn given(attempt: &str) -> AttemptId {
     AttemptId::Given(attempt.to_owned())
 }
 
-/// A response that differs by its body alone.
+/// Returns a fixed response with this body.
 pub fn response(body: &str) -> Response {
     let headers = vec![("content-type".to_owned(), HeaderValues::One("text/plain".to_owned()))];
     Response { status: 201, headers, body: Body::Text(body.to_owned()) }
@@ -42,7 +42,7 @@ impl Shard {
         WALL_MS.saturating_add(self.now / 1_000)
     }
 
-    /// A `begin` of the one key, with what it defaults to.
+    /// Returns a `begin` of the key `k`, with default options.
     pub fn beginning(&self, attempt: &str) -> BeginCommand {
         BeginCommand {
             account: account("acme"),
@@ -68,7 +68,7 @@ impl Shard {
         }
     }
 
-    /// The token that a `begin` got.
+    /// Applies a `begin` that must start an attempt, and returns its fencing token.
     pub fn start(&mut self, command: BeginCommand) -> u64 {
         match self.begin(command) {
             BeginReply::Started { token, .. } => token,
@@ -92,7 +92,7 @@ impl Shard {
         }
     }
 
-    /// What a completion at this moment answers.
+    /// Returns the reply expected for a completion at the current time.
     pub fn completed_now(&self) -> CompleteReply {
         let completed_wall_ms = self.wall_ms();
         CompleteReply::Completed {
@@ -170,7 +170,7 @@ impl Shard {
         has_moved_on(&self.rows, &account("acme"), &key("k"), token).expect("memory rows are sound")
     }
 
-    /// One page: the keys in it, and behind which key it goes on.
+    /// Returns one page of records, and the key after which the next page begins.
     pub fn page(
         &self,
         of: &str,
@@ -185,11 +185,11 @@ impl Shard {
         }
     }
 
-    /// All pages of a list.
+    /// Returns the records of all pages.
     pub fn list(&self, of: &str, state: Option<RecordState>, limit: u32) -> Vec<RecordSummary> {
         let (mut all, mut next) = self.page(of, state, None, limit);
         while let Some(after) = next {
-            // Behind a key, in the form that callers write.
+            // Pass the cursor key in the form that callers write.
             let (records, behind) = self.page(of, state, Some(&after.to_string()), limit);
             assert!(records.len() <= limit as usize);
             all.extend(records);

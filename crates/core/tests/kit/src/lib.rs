@@ -1,7 +1,7 @@
-//! A shard in memory for tests: rows in ordered maps, a machine over them, and short words for commands.
+//! An in-memory shard for tests: rows in ordered maps, the state machine over them, and shorthands for commands.
 //!
-//! It checks all rows after each entry, which is most of the work of the tests. As a crate of its own, it is optimised
-//! although the tests are not.
+//! It validates all rows after each entry, which takes most of the tests' time. It is a separate crate so that it can
+//! be optimised although the tests are not.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -99,7 +99,7 @@ pub struct Shard {
     /// The term of the leader that makes the entries. 0 stands for one that never answers from memory.
     pub term: u64,
     pub revision: u64,
-    /// What peeks decode once.
+    /// The cache of decoded policies that peeks use.
     pub policies: DecodedPolicies,
 }
 
@@ -121,14 +121,14 @@ impl Shard {
         }
     }
 
-    /// A data shard with the policy `api`.
+    /// Returns a data shard with the token bucket policy `api`.
     pub fn with(rate: &str, burst: u64) -> Shard {
         let mut shard = Shard::data();
         shard.policy("api", token_bucket(rate, burst));
         shard
     }
 
-    /// The same rows under a machine that has seen nothing of them.
+    /// Returns a copy of the shard with a fresh state machine, as after a restart.
     pub fn reopened(&self) -> Shard {
         Shard {
             id: self.id,
@@ -145,7 +145,7 @@ impl Shard {
         self.apply_all(vec![command]).remove(0)
     }
 
-    /// Several commands in one entry.
+    /// Applies several commands in one entry.
     pub fn apply_all(&mut self, commands: Vec<Command>) -> Vec<Reply> {
         let batch = as_others_read_it(EntryBatch { stamp: ShardTime(self.now), commands, term: self.term });
         let replies = self.machine.apply(&mut self.rows, &batch).expect("memory rows are sound");
@@ -157,9 +157,10 @@ impl Shard {
         replies
     }
 
-    /// Every row of the limits that can expire is filed exactly once. Of the other mechanisms, each that can expire is
-    /// filed at least once, idempotency records that are indeterminate excepted; what is filed for one that is gone
-    /// goes when it comes up. Nothing else is filed. Jobs and removals may have a piece in the queue instead.
+    /// Asserts that the expiry table is consistent. Every rate-limit row that can expire is scheduled exactly once.
+    /// Every other row that can expire is scheduled at least once, except for indeterminate idempotency records, and
+    /// the entry of a deleted row is dropped when it is due. Nothing else is scheduled. Jobs and removals may have a
+    /// batch in the queue instead.
     fn assert_rows_are_filed(&self) {
         const AT_LEAST_ONCE: [Kind; 7] = [
             Kind::Record,
@@ -183,7 +184,7 @@ impl Shard {
             assert!(is_noted || filed.binary_search(&row).is_ok(), "{row:?} never comes up");
         }
         filed.retain(|row| !AT_LEAST_ONCE.iter().any(|&kind| Kind::of(row) == Some(kind)));
-        // The removal of a deleted policy's assignments is filed under the place that it has reached.
+        // The removal of a deleted policy's assignments is scheduled under the position that it has reached.
         filed.retain(|row| !Kind::GO_WITH_POLICY.iter().any(|&kind| Kind::of(row) == Some(kind)));
         for row in [Kind::Hold, Kind::Outcome].into_iter().flat_map(|kind| of_kinds(kind as u8..=kind as u8)) {
             assert!(
@@ -200,7 +201,7 @@ impl Shard {
         assert_eq!(filed, of_kinds(4..=6).chain(default_buckets).chain(of_plans).chain(others).collect::<Vec<_>>());
     }
 
-    /// The items of a queue, whose first due time must be noted in the row `head`.
+    /// Returns the items of a queue, and asserts that the row `head` has its first due time.
     fn queue(&self, prefix: &[u8], head: &[u8]) -> Vec<Bytes> {
         let rows = self.rows.scan(Table::State, prefix, None, usize::MAX).unwrap();
         let items = rows.iter().map(|(key, _)| keys::parse_due(&key.slice(prefix.len()..)).unwrap());
@@ -209,7 +210,8 @@ impl Shard {
         items
     }
 
-    /// Only jobs and removals have a piece, one each, and exactly their applications have a turn.
+    /// Returns the rows that have a queued batch. Asserts that they are jobs and removals, with one batch each, and
+    /// that exactly their applications have a turn.
     fn rows_with_a_piece(&self) -> Vec<Bytes> {
         let (apps, mut rows) = (self.queue(&Kind::Turn.prefix(), &keys::NEXT_TURN), Vec::new());
         for app in apps.iter().flat_map(|row| keys::ids(row)).map(AppId) {
@@ -239,7 +241,7 @@ impl Shard {
         self.copy(name, Some(Policy { created_revision, ..self.next_policy(name, spec) }));
     }
 
-    /// Returns the policy as the next revision has it.
+    /// Returns a policy with this spec and the next revision.
     pub fn next_policy(&self, name: &str, spec: PolicySpec) -> Policy {
         let (name, placement) = (PolicyName::parse(name).unwrap(), Placement::PolicyAndKey);
         Policy { name, revision: self.revision + 1, created_revision: 1, spec, placement }
@@ -263,7 +265,7 @@ impl Shard {
         decision(self.check_as(Mode::Enforce, items, None))
     }
 
-    /// A check of `api`/`k`.
+    /// Checks `cost` on the key `k` of the policy `api`.
     pub fn check(&mut self, cost: u64) -> ItemResult {
         self.checks(&[("api", "k", cost)]).results.remove(0)
     }
@@ -319,7 +321,7 @@ impl Shard {
         }
     }
 
-    /// Returns whether a piece was due.
+    /// Runs the due background batches, and returns whether there was one.
     pub fn run_pieces(&mut self) -> bool {
         let is_due = next_piece(&self.rows).unwrap().is_some_and(|at| at.0 <= self.now);
         assert_eq!(self.apply(Command::RunPieces), Reply::RunPieces);
@@ -334,7 +336,7 @@ impl Shard {
     }
 }
 
-/// What was decided, or would be if no hold were given back.
+/// Returns the decision in a reply. For a check that waits for holds, that is the decision if no hold is released.
 pub fn decision(reply: CheckReply) -> Decision {
     match reply {
         CheckReply::Decided(decision) | CheckReply::AwaitsHolds(decision) => decision,
@@ -342,7 +344,7 @@ pub fn decision(reply: CheckReply) -> Decision {
     }
 }
 
-/// What goes through the log or over the wire is there what it was here.
+/// Encodes and decodes `value`, as the log or the network would, and asserts that it is unchanged.
 pub fn as_others_read_it<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> T {
     let read: T = codec::decode(&codec::encode(&value)).expect("what was encoded");
     assert_eq!(read, value);
@@ -362,7 +364,7 @@ pub fn sliding_window(rate: &str) -> PolicySpec {
     PolicyDraft { algorithm, rate: Some(rate.into()), ..PolicyDraft::default() }.check().expect("valid")
 }
 
-/// The policy with a `deny` override for the key.
+/// Returns `spec` with a `deny` override for the key.
 pub fn denying(mut spec: PolicySpec, key: &str) -> PolicySpec {
     spec.overrides.insert(key.into(), Override::Deny);
     spec

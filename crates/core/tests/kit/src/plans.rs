@@ -1,4 +1,4 @@
-//! Short words for plans, quotas, slots and leases. They are about the key `k` of the policy `api`.
+//! Test helpers for plans, quotas, slots and leases. They act on the key `k` of the policy `api`.
 
 use onceward_core::{
     cluster::ShardId,
@@ -15,9 +15,9 @@ use super::{
 };
 
 pub const HOUR_US: u64 = DAY_US / 24;
-/// This is 25 January 2026 at midnight in UTC, a Sunday.
+/// 25 January 2026 at midnight in UTC, a Sunday.
 pub const DATE_MS: u64 = 1_769_299_200_000;
-/// Messages about thresholds outlive every test.
+/// A retention long enough that threshold messages never expire during a test.
 const RETENTION_US: u64 = 400_000 * DAY_US;
 
 /// Returns a policy of this algorithm. Each limit is `deny`, a number of slots, a rate, a rate and a burst like
@@ -48,7 +48,7 @@ pub fn bucket(default: &str, plans: &[(&str, &str)]) -> PolicySpec {
     draft("token_bucket", default, plans).check().unwrap()
 }
 
-/// The quota counts in UTC, and tells of 80 % and 100 %.
+/// Returns a calendar quota in UTC, with threshold events at 80 % and 100 %.
 pub fn quota(default: &str, plans: &[(&str, &str)]) -> PolicySpec {
     PolicyDraft { notify_at: vec![80, 100], ..draft("calendar", default, plans) }.check().unwrap()
 }
@@ -65,7 +65,7 @@ pub fn setting_date(wall_ms: u64, zone: Zone) -> Command {
     SetDate { wall_ms, zones: vec![zone], nonce: NONCE, retention_us: RETENTION_US, is_ordered: false }.into()
 }
 
-/// An operator vouches for this date.
+/// Returns the command with which an operator sets the date.
 pub fn ordering_date(wall_ms: u64, zone: Zone) -> Command {
     SetDate { wall_ms, zones: vec![zone], nonce: NONCE, retention_us: RETENTION_US, is_ordered: true }.into()
 }
@@ -82,7 +82,7 @@ pub fn checking(items: Vec<CheckItem>, request_id: Option<&str>) -> Command {
     Command::Check(CheckCommand { items, request_id: request_id.map(str::to_owned) })
 }
 
-/// The hold of a request has its number as its id and as its request_id.
+/// Returns a hold command that uses `number` as both its id and its `request_id`.
 pub fn holding(number: u128, attempt: u128, item: CheckItem) -> Command {
     let request_id = Some(number.to_string());
     HoldCommand { id: HoldId(number), attempt, decider: ShardId(2), items: vec![item], request_id }.into()

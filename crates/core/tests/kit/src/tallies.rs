@@ -17,20 +17,23 @@ use serde::{Deserialize, de::IgnoredAny as Any};
 
 use super::Shard;
 
-/// A quota as its row spells it: the revision that has created its policy, and at last its books.
+/// The row encoding of a quota. The first field is the revision that created its policy, and the last is its accounting
+/// state.
 #[derive(Deserialize)]
 struct StoredQuota(u64, Any, Any, Any, Any, Any, Any, Any, Any, #[serde(default)] Any, #[serde(default)] StoredBooks);
 
 #[derive(Default, Deserialize)]
 struct StoredBooks(Any, Vec<StoredTally>, #[serde(default)] Any);
 
-/// A tally's first epoch, its count and its last day, and at last the day and the date under which it is filed.
+/// The row encoding of a tally: its first epoch, its count and its last day, and near the end the day and the date
+/// under which it is scheduled.
 #[derive(Deserialize)]
 struct StoredTally(u64, Any, PeriodCount, Day, Any, Any, Any, Any, Any, Any, Option<(Day, u64)>, #[serde(default)] Any);
 
 impl Shard {
-    /// Each period's row is due once, where the closer will find it in time. From format 8 on, the open rows of
-    /// a policy that keeps periods are exactly those of its tallies, and each final one is also listed for its key.
+    /// Asserts that each period's row is scheduled once, where the closing task will find it in time. From format 8 on,
+    /// the open rows of a policy that keeps periods must be exactly those of its tallies, and each final one must also
+    /// be listed for its key.
     pub(super) fn assert_tallies_are_filed(&self) {
         // At the end of time, every row expires.
         if self.now == u64::MAX {
@@ -67,7 +70,7 @@ impl Shard {
         }
     }
 
-    /// Returns whether a policy keeps periods, is under no review, and has its zone on this shard.
+    /// Returns whether a policy keeps periods, has no review pending, and has its time zone on this shard.
     fn can_be_complete(&self, policy: &str, chain: &PolicyChain) -> bool {
         let has = |row: Bytes| self.rows.state.contains_key(&row);
         chain.spec().keep_periods() > 0
@@ -80,7 +83,8 @@ impl Shard {
         self.rows.scan(Table::State, prefix, None, usize::MAX).unwrap()
     }
 
-    /// A policy that has counted something else for a while has lost its periods, and says so.
+    /// Returns whether the period is recorded as lost, which happens when its policy has had another algorithm for a
+    /// while.
     fn is_noted_as_lost(&self, row: &[u8]) -> bool {
         let keys::PeriodKey { policy, created_revision, last_day, .. } = keys::parse_period(row).unwrap();
         self.rows.state.get(&keys::losses(policy, created_revision)).is_some_and(|losses| {
@@ -96,7 +100,7 @@ impl Shard {
         assert!(self.rows.expiry.contains_key(&keys::due(due, &keys::CLOSER)), "the closer is not filed at {due:?}");
         let (due_ms, _) = keys::parse_due_period(first).unwrap();
         let date = ShardDate::of(&self.rows).unwrap().unwrap();
-        // The date has whole milliseconds.
+        // The date has a resolution of one millisecond.
         let earlier = ShardTime(due.0.saturating_sub(2_000));
         assert!(earlier.0 <= self.now || date.now_ms(earlier) < due_ms, "the closer is late for {first:?}");
     }

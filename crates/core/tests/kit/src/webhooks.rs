@@ -1,4 +1,5 @@
-//! Short words for webhooks: most tests need one application, `acme`, which is the account of the keys, too.
+//! Test helpers for webhooks. Most tests need only one application, `acme`, which is also the account of the
+//! idempotency keys.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use super::{
 pub const DAY_US: u64 = 86_400_000_000;
 pub const RETENTION_US: u64 = 90 * DAY_US;
 pub const DISABLE_AFTER_US: u64 = 5 * DAY_US;
-/// Ids need no chance here: clock and counter tell them apart.
+/// A fixed nonce. Ids need no randomness in tests, because the clock and a counter keep them unique.
 pub const NONCE: Nonce = [7; 6];
 
 pub fn name(text: &str) -> Name {
@@ -42,7 +43,7 @@ pub fn secret(fill: u8) -> Secret {
     Secret::new(SecretKind::Hmac, Sealed::Clear(vec![fill; 24].into())).expect("24 bytes")
 }
 
-/// An endpoint that wants everything.
+/// Returns the spec of an endpoint that subscribes to all messages.
 pub fn everything() -> EndpointSpec {
     EndpointSpec {
         url: "https://receiver.example/hook".to_owned(),
@@ -60,7 +61,7 @@ pub fn everything() -> EndpointSpec {
     }
 }
 
-/// An endpoint that wants these types on these channels. Without any, it wants all.
+/// Returns the spec of an endpoint that subscribes to these event types and channels. An empty list means all.
 pub fn wanting(types: &[&str], channels: &[&str]) -> EndpointSpec {
     EndpointSpec {
         event_types: Some(types).filter(|types| !types.is_empty()).map(|all| all.iter().map(|one| name(one)).collect()),
@@ -121,7 +122,7 @@ pub fn all_of_it() -> PageIn {
     PageIn { cursor: None, backwards: false, descending: false, limit: 250 }
 }
 
-/// A delivery as its row spells it.
+/// A delivery as decoded from its row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredDelivery {
     pub sequence: u64,
@@ -162,7 +163,7 @@ impl Shard {
         shard
     }
 
-    /// Raises the shard to format 3.
+    /// Upgrades the shard to format 3.
     pub fn rise(&mut self) {
         self.apply(RaiseFormat { to: Format::THREE }.into());
     }
@@ -176,7 +177,7 @@ impl Shard {
         self.webhook_reply(command)
     }
 
-    /// With an `idempotency-key`; what the call is, its fingerprint says.
+    /// Applies an action with an `idempotency-key`. The fingerprint identifies the request.
     pub fn act_once(&mut self, scope: &str, key: &str, fingerprint: u8, action: Action) -> WebhookReply {
         let key = Key::parse(key).expect("a key");
         let request = RequestKey { scope: scope.to_owned(), key, fingerprint: [fingerprint; 32] };
@@ -191,7 +192,7 @@ impl Shard {
         }
     }
 
-    /// What is refused changes nothing.
+    /// Applies an action that must be refused, asserts that no row has changed, and returns the reason.
     pub fn refused(&mut self, action: Action) -> Refusal {
         self.apply_all(vec![]);
         let rows = self.rows.clone();
@@ -223,7 +224,7 @@ impl Shard {
         }
     }
 
-    /// An endpoint of `acme`.
+    /// Creates an endpoint of `acme`.
     pub fn endpoint(&mut self, spec: EndpointSpec) -> EndpointKey {
         self.endpoint_of(acme(), None, spec)
     }
@@ -280,7 +281,7 @@ impl Shard {
         }))
     }
 
-    /// Publishes what was not published before.
+    /// Publishes a message that must not be a duplicate.
     pub fn publish(&mut self, message: NewMessage) -> MessageId {
         match self.publish_again(message) {
             (id, false) => id,
@@ -288,7 +289,7 @@ impl Shard {
         }
     }
 
-    /// The message, and whether it was there before.
+    /// Publishes a message, and returns its id and whether it was a duplicate.
     pub fn publish_again(&mut self, message: NewMessage) -> (MessageId, bool) {
         match self.act(publishing(message)) {
             WebhookReply::Published { message, repeated } => (message.id, repeated),
@@ -296,7 +297,7 @@ impl Shard {
         }
     }
 
-    /// Completes the one key together with messages.
+    /// Completes the key `k` and publishes `messages` with it.
     pub fn complete_with(&mut self, token: u64, messages: Vec<NewMessage>) -> CompleteReply {
         let publishing = Publishing { messages, retention_us: RETENTION_US, nonce: NONCE, event: None };
         let (account, key, response, wall_ms) = (account("acme"), key("k"), response("ok"), self.wall_ms());
@@ -328,7 +329,7 @@ impl Shard {
         }
     }
 
-    /// Reports one of the attempt that a dispatcher would make now. It changes something.
+    /// Reports the outcome of the attempt that a dispatcher would make now, and asserts that it is recorded.
     pub fn report_one(&mut self, endpoint: EndpointKey, message: MessageId, tries_before: u16, verdict: Verdict) {
         let asked = pending_delivery(&self.rows, endpoint, message).unwrap().and_then(|pending| pending.asked);
         let outcome = DeliveryOutcome { asked, ..outcome(endpoint, message, tries_before, verdict) };
@@ -397,7 +398,7 @@ impl Shard {
         }
     }
 
-    /// What stands of a message for an endpoint; `None`: it did not match.
+    /// Returns the status of a message's delivery to an endpoint, or `None` if the endpoint did not match it.
     pub fn status(&self, endpoint: EndpointKey, message: MessageId) -> Option<DeliveryStatus> {
         self.delivery(endpoint, message).map(|delivery| delivery.status)
     }
@@ -406,13 +407,13 @@ impl Shard {
         self.rows.state.get(&keys::delivery(endpoint, message)).map(|bytes| StoredDelivery::read(bytes))
     }
 
-    /// Everything that is pending of an endpoint, due or not.
+    /// Returns all pending deliveries of an endpoint, due or not.
     pub fn pending(&self, endpoint: EndpointKey) -> Vec<DueItem> {
         let (found, _) = due(&self.rows, endpoint, ShardTime(u64::MAX), None, 10_000).expect("memory rows are sound");
         found.iter().map(|due| due.item).collect()
     }
 
-    /// What is due of an endpoint by now.
+    /// Returns the messages that are due for an endpoint now.
     pub fn due_now(&self, endpoint: EndpointKey) -> Vec<MessageId> {
         let (found, _) = due(&self.rows, endpoint, ShardTime(self.now), None, 10_000).expect("memory rows are sound");
         found.iter().map(|due| due.item.message).collect()
@@ -435,16 +436,16 @@ impl Shard {
             .count()
     }
 
-    /// The messages to operational endpoints, oldest first: their types and bodies.
+    /// Returns the payloads of the messages to operational endpoints, oldest first.
     pub fn notices(&self) -> Vec<serde_json::Value> {
         let prefix = keys::rows_of_app(Kind::Payload, AppId::OPERATIONAL);
         let rows = self.rows.state.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));
         rows.map(|(_, payload)| serde_json::from_slice(payload).expect("JSON")).collect()
     }
 
-    /// The due index has each pending delivery of an endpoint that is there once, at its time, and no other but those
-    /// of endpoints that are being cleared away. Those that wait for others are in their queue instead. A pending one
-    /// has its payload.
+    /// Asserts that the due index has each pending delivery of an existing endpoint once, at its due time. Its only
+    /// other entries may belong to endpoints that are being removed. Deliveries that wait for others are in their queue
+    /// instead. Every pending delivery has its payload.
     pub(super) fn assert_what_is_pending_is_due(&self) {
         let of_kind = |kind: Kind| {
             let from = Bytes::copy_from_slice(&kind.prefix());
@@ -499,7 +500,7 @@ pub fn publishing(message: NewMessage) -> Action {
     Action::Publish(Publish { app: acme(), message, retention_us: RETENTION_US, only: None })
 }
 
-/// An operational endpoint that wants everything; its id is that of an endpoint of the system shard.
+/// Returns an operational endpoint that subscribes to everything. `id` must be that of an endpoint of the system shard.
 pub fn operational(id: EndpointId) -> OperationalEndpoint {
     OperationalEndpoint {
         id,
@@ -513,7 +514,7 @@ pub fn operational(id: EndpointId) -> OperationalEndpoint {
     }
 }
 
-/// Ids of endpoints that a system shard made.
+/// Returns endpoint ids generated by a system shard.
 pub fn operational_ids(number: usize) -> Vec<EndpointId> {
     let mut system = Shard::system();
     (0..number).map(|_| system.endpoint_of(AppRef::Operational, None, everything()).endpoint).collect()
