@@ -1,4 +1,5 @@
-//! An HTTP client for one node, which reuses connections, and the classes of outcomes in which the promises are stated.
+//! An HTTP client for one node, which reuses connections, and the classes of outcomes in which the guarantees are
+//! stated.
 
 use std::{
     collections::BTreeMap,
@@ -13,13 +14,14 @@ use reqwest::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-/// Longer than any deadline of the product. A node that is silent for this long is broken or frozen.
+/// The client's timeout. It is longer than any deadline of the product, so a node that is silent for this long is
+/// broken or frozen.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a call that has no deadline may compute before it counts as hung.
 const COMPUTING_MAX: Duration = Duration::from_secs(120);
-/// How long a write is repeated until all nodes have it.
+/// How long a write is retried until all nodes have it.
 const SETTLE_MAX: Duration = Duration::from_secs(60);
-/// What a leader wants to log is in an entry within a second.
+/// How long the shards must get no entries to count as idle. A leader logs anything that is pending within a second.
 const REST: Duration = Duration::from_millis(1_200);
 
 #[derive(Clone)]
@@ -28,7 +30,7 @@ pub struct Api {
     http: reqwest::Client,
 }
 
-/// Any answer of a node.
+/// An HTTP response of a node, with any status.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub status: u16,
@@ -36,7 +38,7 @@ pub struct Answer {
     pub body: String,
 }
 
-/// The request has no answer.
+/// The reason why a request got no response.
 #[derive(Debug, Clone)]
 pub enum NoAnswer {
     /// The request was never sent.
@@ -45,7 +47,7 @@ pub enum NoAnswer {
     Lost(String),
 }
 
-/// The outcome of a check or a write, in the classes of the promises.
+/// The outcome of a check or a write, in the classes that the guarantees use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     /// 2xx.
@@ -73,7 +75,7 @@ impl Answer {
         self.headers.get(name).map(|value| value.to_str().expect("headers of the product are ASCII"))
     }
 
-    /// Returns the answer if it has this status, otherwise panics with the whole answer.
+    /// Returns the response if it has this status, and otherwise panics with the whole response.
     #[track_caller]
     pub fn expect_status(self, status: u16) -> Answer {
         assert_eq!(self.status, status, "{self:?}");
@@ -135,7 +137,7 @@ pub struct Item<'a> {
     pub cost: u64,
 }
 
-/// The answer to `GET /v1/cluster`.
+/// The response to `GET /v1/cluster`.
 #[derive(Debug, Clone, Deserialize)]
 pub struct ClusterStatus {
     pub cluster_id: Option<String>,
@@ -173,12 +175,13 @@ impl Api {
         Api::with(url, HeaderMap::new(), None, SILENCE_MAX)
     }
 
-    /// A client for calls that have no deadline and take the debug build seconds of CPU time, like a large import.
+    /// Returns a client with a long timeout, for calls that have no deadline and take the debug build seconds of CPU
+    /// time, like a large import.
     pub fn patient(url: String) -> Api {
         Api::with(url, HeaderMap::new(), None, COMPUTING_MAX)
     }
 
-    /// A client with an access token, which connects from its own address.
+    /// Returns a client that sends an API token, and connects from the local address `from`.
     pub fn of_stranger(url: String, token: &str, from: IpAddr) -> Api {
         let value = HeaderValue::from_str(&format!("Bearer {token}")).expect("tokens are visible characters");
         Api::with(url, HeaderMap::from_iter([(AUTHORIZATION, value)]), Some(from), SILENCE_MAX)
@@ -233,7 +236,7 @@ impl Api {
         self.try_json("PUT", &format!("/v1/policies/{name}"), &policy).await.expect("an answer")
     }
 
-    /// Repeats the PUT of a policy or a gate until it is in force everywhere. A shard takes no policy for two seconds
+    /// Retries the PUT of a policy or a gate until it is in force everywhere. A shard accepts no policy for two seconds
     /// after a change of leaders.
     pub async fn settle(&self, path: &str, body: &Value) {
         let deadline = Instant::now() + SETTLE_MAX;

@@ -23,7 +23,8 @@ use crate::{
     process_stats::disk_bytes,
 };
 
-/// This is generous, because a machine with two cores may also be compiling something.
+/// How long a node may take to become ready. It is generous, because a machine with two cores may also be compiling
+/// something.
 const READY_MAX: Duration = Duration::from_secs(60);
 /// How many lines of each node's log a failed test shows.
 const LOG_LINES_SHOWN: usize = 60;
@@ -80,7 +81,7 @@ impl Builder {
         self
     }
 
-    /// Gives the nodes gates, which may call every API on this machine.
+    /// Enables gates on the nodes, with any port of this machine allowed as an upstream.
     pub fn with_gates(mut self) -> Builder {
         self.with_gates = true;
         self
@@ -98,7 +99,7 @@ impl Builder {
         self
     }
 
-    /// Founds the cluster on node 1, starts all nodes, and waits until all are ready.
+    /// Bootstraps the cluster on node 1, starts all nodes, and waits until all are ready.
     pub async fn start(self) -> Cluster {
         let with_gates = self.with_gates;
         let mut cluster = self.prepare();
@@ -210,7 +211,7 @@ impl Cluster {
         self.clients.clone()
     }
 
-    /// Clients of the APIs behind the gates of each node, see [`Builder::with_gates`].
+    /// Returns a client for the gates of each node, see [`Builder::with_gates`].
     pub fn gates(&self) -> Vec<Api> {
         self.gates.clone()
     }
@@ -225,8 +226,8 @@ impl Cluster {
         failpoints.write(&failpoints_file(self.dir.path(), id));
     }
 
-    /// The shards that a node with failpoints leads with checks that it has answered and not applied yet. If it was
-    /// killed, these are the shards as it left them.
+    /// Returns the shards on which a node with failpoints has answered checks that it has not applied yet. If the node
+    /// was killed, this is the state in which it died.
     pub fn unapplied(&self, id: u16) -> Vec<u16> {
         let told = std::fs::read(failpoints_file(self.dir.path(), id).with_extension("unapplied"));
         let shards = (0..).zip(told.unwrap_or_default());
@@ -268,7 +269,7 @@ impl Cluster {
         self.gone(id);
     }
 
-    /// Call this when a process has ended by itself.
+    /// Tells the network that a node's process has exited. Call this when it has exited by itself.
     pub fn gone(&mut self, id: u16) {
         if let Some(network) = &mut self.network {
             network.down(id);
@@ -348,7 +349,7 @@ impl Cluster {
         }
     }
 
-    /// The data shard (1 …) that has a bucket of a rate, or of a policy that was created at format 3.
+    /// Returns the data shard (1 …) that holds a bucket of an inline rate, or of a policy that was created at format 3.
     pub fn shard_of(&self, policy: &str, key: &str) -> u16 {
         let placement = if policy.starts_with('=') { Placement::PolicyAndKey } else { Placement::Key };
         placement.shard(policy, key, self.data_shards).0
@@ -359,12 +360,12 @@ impl Cluster {
         self.placement().account_shard(account).0
     }
 
-    /// The nodes that vote in a shard at the founding.
+    /// Returns the nodes that vote in a shard when the cluster is bootstrapped.
     pub fn voters(&self, shard: u16) -> Vec<u16> {
         self.placement().voters(ShardId(shard)).iter().map(|node| node.0).collect()
     }
 
-    /// The placement of shards on nodes, as the founder decides it.
+    /// Returns the placement of shards on nodes, as the bootstrap node decides it.
     fn placement(&self) -> Manifest {
         let node = |id| NodeEntry {
             id: NodeId(id),
@@ -482,14 +483,14 @@ impl Cluster {
     }
 
     /// Like [`Cluster::assert_equal_state`], but only for the data shards: the system shard records its nodes some time
-    /// after the cluster was founded.
+    /// after the cluster was bootstrapped.
     pub async fn assert_equal_data(&mut self) -> BTreeMap<u16, String> {
         let mut hashes = self.assert_equal_state().await;
         hashes.remove(&0);
         hashes
     }
 
-    /// Stops all running nodes in order.
+    /// Stops all running nodes gracefully.
     pub async fn stop_all(&mut self) {
         for node in &mut self.nodes {
             if node.is_running() {

@@ -4,7 +4,7 @@ use std::{fs, net::SocketAddr, path::Path};
 
 use toml::{Table, Value};
 
-/// The newest format is the open one.
+/// The format of the last release. The newest format is still in development.
 pub const LAST_RELEASED_FORMAT: u16 = onceward_core::format::Format::NEWEST.0 - 1;
 
 /// The secret that the nodes of a test share.
@@ -18,7 +18,7 @@ pub struct NodeAddress {
     pub id: u16,
     pub http: SocketAddr,
     pub peer: SocketAddr,
-    /// Where requests to APIs come in, if the cluster has gates.
+    /// The address of the listener for gates, if the cluster has any.
     pub gate: SocketAddr,
 }
 
@@ -26,8 +26,8 @@ pub struct NodeAddress {
 pub struct Settings(Table);
 
 impl Settings {
-    /// `all` has the addresses at which this node reaches the others, which need not be those at which they listen. Its
-    /// own address is the one that it announces.
+    /// Returns the settings of the node `own`. `all` has the addresses at which it reaches the others, which need not
+    /// be those at which they listen. Its own entry is the address that it announces.
     pub fn new(own: &NodeAddress, all: &[NodeAddress], data_dir: &Path, data_shards: u16) -> Settings {
         let mut settings = Settings(Table::new());
         let mut set = |name: &str, value: Value| settings.set(name, value);

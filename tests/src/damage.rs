@@ -1,4 +1,4 @@
-//! What clean-up scripts and bad disks do to the data directory of a stopped node.
+//! Damages the data directory of a stopped node, as clean-up scripts and bad disks do.
 
 use std::{
     fs,

@@ -1,12 +1,12 @@
 //! Seeded random decisions. The same seed and name give the same numbers on any machine, so that the decisions of a run
 //! can be repeated. This is not for secrets.
 
-/// SplitMix64. It visits every state, and every seed is a good one.
+/// A seeded random number generator (SplitMix64). It visits every state, and every seed is a good one.
 #[derive(Debug, Clone)]
 pub struct Draw(u64);
 
 impl Draw {
-    /// Different names give independent numbers.
+    /// Returns a generator for a seed and a name. Different names give independent numbers.
     pub fn new(seed: u64, name: &str) -> Draw {
         let mut draw = Draw(seed);
         for byte in name.bytes() {

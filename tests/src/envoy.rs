@@ -1,10 +1,10 @@
-//! The settings of an Envoy between clients and an API, which asks nodes about the limits of requests.
+//! The configuration of an Envoy between clients and an upstream, which calls the nodes as its rate-limit service.
 
 use serde_json::{Value, json};
 
 const TYPES: &str = "type.googleapis.com/envoy.extensions";
 
-/// A route to the API. `limits` are the rate limits of Envoy that hold for it, in a domain.
+/// Returns a route to the upstream. `limits` are Envoy's rate limits for it, in `domain`.
 pub fn route(path: &str, domain: &str, limits: Vec<Value>) -> Value {
     json!({
         "match": {"path": path},
@@ -17,7 +17,8 @@ pub fn route(path: &str, domain: &str, limits: Vec<Value>) -> Value {
     })
 }
 
-/// The settings as JSON. Nodes that aren't healthy are not asked. A request for which no node answers gets 500.
+/// Returns Envoy's configuration as JSON. Unhealthy nodes are not called. A request for which no node responds gets
+/// 500.
 pub fn settings(port: u16, api: u16, nodes: &[u16], routes: Vec<Value>) -> String {
     let mut limits = cluster("onceward", nodes);
     limits["typed_extension_protocol_options"] = json!({"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {

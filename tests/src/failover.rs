@@ -1,5 +1,5 @@
-//! Measures the death of a leader: how long it takes until every shard serves again through every survivor, and how
-//! many elections that takes. The caller judges the numbers.
+//! Measures a failover: how long it takes after a leader is killed until every shard serves again through every
+//! surviving node, and how many elections that takes. The caller asserts on the numbers.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,8 @@ use crate::{
     cluster::Cluster,
 };
 
-/// This is so short that a request that is stuck on the dead leader cannot hide that the shard serves again.
+/// The deadline of one probe. It is short, so that a request stuck on the dead leader cannot hide that the shard serves
+/// again.
 const TRY_MS: &str = "300";
 
 #[derive(Debug, Clone)]

@@ -10,13 +10,14 @@ pub const VARIABLE: &str = "ONCEWARD_FAILPOINTS";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Failpoints {
-    /// This is added to the wall clock.
+    /// An offset that is added to the wall clock.
     pub wall_offset_ms: i64,
-    /// How much faster than real time the monotonic clock runs, in millionths. This begins when the file is read.
+    /// How much faster than real time the monotonic clock runs, in parts per million, from the moment that the file is
+    /// read.
     pub monotonic_rate_ppm: i64,
-    /// This is added to the duration of each fsync.
+    /// A delay that is added to each fsync.
     pub sync_delay_ms: u64,
-    /// The next fsync fails.
+    /// Whether the next fsync fails.
     pub sync_fails: bool,
     /// The free space that the disk reports, instead of the true number.
     #[serde(skip_serializing_if = "Option::is_none")]

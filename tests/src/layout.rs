@@ -89,7 +89,7 @@ impl Layout {
         }
     }
 
-    /// A client of the API behind a node's gates, over a link that never fails. It has no token.
+    /// Returns a client for a node's gates, over a link that never fails. It has no token.
     pub fn gate(&self, id: u16) -> Api {
         Api::new(format!("http://{}", self.addresses[usize::from(id) - 1].gate))
     }

@@ -1,5 +1,5 @@
 //! The test kit: real `onceward` processes, an HTTP client that distinguishes "not sent" from "unknown", load that
-//! counts what was admitted, links between nodes that can be made to fail, and questions to a running cluster.
+//! counts what was admitted, links between nodes that can be made to fail, and queries of a running cluster's state.
 //!
 //! It knows the product only from outside, by config files, command line, HTTP and signals. From `core` it uses only
 //! the placement of buckets and the newest format. The black-box tests in this crate and `onceward-bench` are built on

@@ -17,13 +17,14 @@ use crate::client::{Api, Outcome};
 /// How long a worker pauses if a node didn't accept its request, so that a dead node doesn't keep a core busy.
 const REST: Duration = Duration::from_millis(10);
 
-/// Checks with cost 1. Several workers check one bucket after the other, through all nodes in turn.
+/// A background load of checks with cost 1. Several workers check one bucket after the other, through all nodes in
+/// turn.
 pub struct Load {
     stop: Arc<AtomicBool>,
     workers: JoinSet<Tally>,
 }
 
-/// The answers that came back.
+/// The counts of the responses that a load got.
 #[derive(Debug, Default, Clone)]
 pub struct Tally {
     /// Admitted checks of each key, without degraded ones.

@@ -1,5 +1,5 @@
-//! Two accounts on one shard: a normal one, whose answers are all checked, and a hostile one that does its worst with
-//! each mechanism.
+//! A noisy-neighbour test with two accounts on one shard: a normal one, whose responses are all checked, and a hostile
+//! one that abuses each mechanism.
 
 use std::{
     collections::BTreeMap,
@@ -41,14 +41,14 @@ const ORDERS_PER_S: u32 = 20;
 /// How long a message may take to its receiver.
 const ARRIVAL_MAX: Duration = Duration::from_secs(30);
 
-/// How many stored attempts the hostile account has, for filters that match none of them.
+/// How many stored attempts the hostile account has, so that a filter that matches none has much to scan.
 const STORED_ATTEMPTS: usize = 1_000;
-/// How many endpoints of its application answer late.
+/// How many endpoints of the hostile account respond slowly.
 const SLOW_ENDPOINTS: usize = 90;
 const SLOW: Duration = Duration::from_secs(5);
-/// The size of one of its messages: almost the longest payload.
+/// The size of one of the hostile account's messages: almost the longest payload.
 const PAYLOAD_BYTES: usize = 250 << 10;
-/// So many endpoints with the largest filter have all the terms that an application may have.
+/// The number of endpoints with the largest filter that together reach an application's limit of filter terms.
 const FILTERED_ENDPOINTS: usize = 20;
 /// How many calls the hostile account makes at once.
 const AT_ONCE: usize = 64;
@@ -140,7 +140,7 @@ pub struct Normal {
 pub struct Call {
     pub what: &'static str,
     pub took: Duration,
-    /// The answer, if it wasn't right.
+    /// The response, if it was not the expected one.
     pub wrong: Option<String>,
 }
 
@@ -167,7 +167,7 @@ impl Orders {
         let answer = answer.await;
         let took = began.elapsed();
         let right = answer.as_ref().is_ok_and(is_right);
-        // A busy machine can't promise an answer in time. A refusal would have another cause.
+        // A busy machine can't guarantee a response in time, so a 504 is not wrong. A refusal would have another cause.
         let late = answer.as_ref().is_ok_and(|answer| answer.status == 504);
         self.calls.push(Call { what, took, wrong: (!right && !late).then(|| format!("{answer:?}")) });
         answer.ok().filter(|_| right)
@@ -264,11 +264,12 @@ struct Tools {
     /// Clients with wrong tokens, at the normal account's address.
     guessers: Vec<Api>,
     receiver: Receiver,
-    /// Applications on the shard of the normal account: one with attempts and an endpoint, and one with slow endpoints.
+    /// Applications on the normal account's shard: `read` has stored attempts at `endpoint`, and `slow` has slow
+    /// endpoints.
     read: String,
     endpoint: String,
     slow: String,
-    /// Two more, with the same endpoints. Those of the second have filters and templates.
+    /// Two more applications with the same number of endpoints. Only those of `costly` have filters and templates.
     plain: String,
     costly: String,
     payload: String,
@@ -343,7 +344,7 @@ impl Hostile {
         }))
     }
 
-    /// Attacks for this long. Returns how often each status was answered, where 0 stands for no answer.
+    /// Runs an attack for this long. Returns how often each status was returned, where 0 stands for no response.
     pub async fn do_worst(&self, worst: Worst, length: Duration) -> BTreeMap<u16, usize> {
         let done = self.steadily(worst.rate(), length, |tools, number| tools.harm(worst, number)).await;
         self.0.sockets.lock().clear();
@@ -362,7 +363,7 @@ impl Hostile {
         .await
     }
 
-    /// How many deliveries its slow endpoints have got so far.
+    /// Returns how many deliveries the slow endpoints have got so far.
     pub fn slow_deliveries(&self) -> usize {
         self.0.receiver.count("/slow")
     }

@@ -12,7 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{client::Api, config::NodeAddress};
 
-/// A stop in order includes handing over leaderships and answering requests in flight. The deadlines limit both.
+/// How long a graceful shutdown may take. It includes handing over leaderships and finishing requests in flight, and
+/// deadlines limit both.
 const STOP_MAX: Duration = Duration::from_secs(20);
 
 pub struct Node {
@@ -164,7 +165,7 @@ impl Node {
         }
     }
 
-    /// How the process ended, if it did and this was not asked before.
+    /// Returns the exit status if the process has exited. It is returned only once.
     pub fn take_exit(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().expect("the child is ours")?;
         self.child = None;

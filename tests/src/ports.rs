@@ -10,12 +10,12 @@ use std::{
 const FIRST: u16 = 20_000;
 /// By default, the ephemeral range of Linux begins at 32768.
 const COUNT: u32 = 12_000;
-/// Spreads the ports of processes that start one after the other, like parallel runs. (It is 2^32 divided by the golden
-/// ratio.)
+/// A multiplier that spreads the ports of processes with consecutive ids, such as parallel runs. It is 2^32 divided by
+/// the golden ratio.
 const SPREAD: u32 = 2_654_435_769;
 
-/// A loopback port on which nobody listens. Each call returns another one. Until it ends, this process holds the UDP
-/// port of the same number, so that no other test takes the port while its node is down.
+/// Returns a free loopback port, another one for each call. This process holds the UDP port of the same number until it
+/// exits, so that no other test takes the port while its node is down.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let start = std::process::id().wrapping_mul(SPREAD);

@@ -1,5 +1,6 @@
-//! A receiver of webhooks on loopback. It keeps every delivery with the time at which it was read, verifies signatures
-//! with the public Standard Webhooks package, and behaves on each path as a test asks, also badly.
+//! A mock receiver of webhooks on loopback. It keeps every delivery with the time at which it was read, and verifies
+//! signatures with the public Standard Webhooks package. A test can script the behaviour of each path, including
+//! failures.
 //!
 //! It speaks HTTP/1.1 over plain sockets, because an HTTP library would do little of what bad receivers do. A path
 //! without a behaviour answers 200.
@@ -28,7 +29,7 @@ use crate::ports::free_port;
 
 /// The pause between two bytes of a dripping answer.
 const DRIP_PAUSE: Duration = Duration::from_millis(50);
-/// More than the product sends, which is a received event of 3 MiB and its head.
+/// The largest request that is accepted. The product sends at most an inbound event of 3 MiB and its head.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// What a path does with a delivery.
@@ -109,7 +110,8 @@ impl Delivery {
     }
 }
 
-/// Listens from [`Receiver::start`] until it is stopped or dropped, and always on the same port.
+/// A mock receiver of webhooks. It listens from [`Receiver::start`] until it is stopped or dropped, and always on the
+/// same port.
 pub struct Receiver {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -130,7 +132,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Path {
-    /// The last one is repeated.
+    /// The behaviours for the next deliveries. The last one is repeated.
     script: VecDeque<Behaviour>,
     deliveries: Vec<Delivery>,
     /// The ids of all messages that arrived.
@@ -176,12 +178,12 @@ impl Receiver {
         self.shared.with(path, |path| path.script = script);
     }
 
-    /// For all paths without a behaviour of their own.
+    /// Sets the behaviour of all paths that have none of their own.
     pub fn behave_by_default(&self, behaviour: Behaviour) {
         *self.shared.default.lock() = Some(behaviour);
     }
 
-    /// From now on, this function says the status of each answer, whatever the behaviours are.
+    /// Makes this function decide the status of every further response, overriding the behaviours.
     pub fn judge_with(&self, judge: impl Fn(&Delivery) -> u16 + Send + Sync + 'static) {
         assert!(self.shared.judge.set(Box::new(judge)).is_ok(), "it has a judge already");
     }
@@ -195,7 +197,8 @@ impl Receiver {
         self.shared.with(path, |path| path.deliveries.clone())
     }
 
-    /// All deliveries that aren't counted in `seen` yet, which has their number for each path. Counts them there.
+    /// Returns the deliveries that are new since the last call. `seen` holds the number of deliveries already returned
+    /// for each path, and is updated.
     pub fn news(&self, seen: &mut BTreeMap<String, usize>) -> Vec<Delivery> {
         let paths = self.shared.paths.lock();
         let mut news = Vec::new();
@@ -277,7 +280,7 @@ impl Behaviour {
     }
 }
 
-/// The connections belong to this task. Aborting it closes them all.
+/// Accepts connections. They belong to this task, so aborting it closes them all.
 async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
     loop {

@@ -66,8 +66,8 @@ impl WallClocks {
         builder
     }
 
-    /// Kills all nodes, and lets each see a new boot of its machine from its next start on. So only the wall clock
-    /// tells it how long it was down. Returns false if this machine can't show that.
+    /// Kills all nodes, and gives each a new boot id from its next start on. So only the wall clock tells it how long
+    /// it was down. Returns false if this machine can't simulate that.
     pub fn power_off(&self, cluster: &mut Cluster) -> bool {
         cluster.kill_all();
         let boot = self.dir.path().join("boot_id");
@@ -86,8 +86,8 @@ impl WallClocks {
         true
     }
 
-    /// Restarts a cluster with real clocks as if it had been off for so many days. Returns false if this machine can't
-    /// show that.
+    /// Restarts a cluster with real clocks as if it had been off for this many days. Returns false if this machine
+    /// can't simulate that.
     pub async fn pass_days(&self, cluster: &mut Cluster, days: u64) -> bool {
         let Some(library) = library().filter(|_| self.power_off(cluster)) else { return false };
         for id in cluster.ids() {
@@ -121,7 +121,7 @@ impl WallClocks {
 }
 
 impl Drop for WallClocks {
-    /// The library shares a file with the children of a process, and the file stays when the process is killed.
+    /// Removes libfaketime's shared-memory files of dead processes. They stay behind when a process is killed.
     fn drop(&mut self) {
         for entry in fs::read_dir("/dev/shm").into_iter().flatten().flatten() {
             let name = entry.file_name();

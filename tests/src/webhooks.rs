@@ -36,7 +36,7 @@ pub struct Accepted {
     pub payload: String,
 }
 
-/// What a receiver got at an endpoint, after [`judge`] found it correct.
+/// The counts of what a receiver got at an endpoint, after [`assert_deliveries`] found it correct.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Received {
     pub messages: usize,

@@ -17,7 +17,7 @@ use crate::{
 
 pub struct Delivered;
 
-/// The status `pending` of a delivery. Only `success` is less.
+/// The delivery status `pending`. Only `success` has a lower number.
 const PENDING: u8 = 1;
 /// The status `fail`.
 const FAILED: u8 = 2;
@@ -123,7 +123,7 @@ fn everything_arrives<'a>(
     verdict.measured("endpoints deleted, to which nothing has to come", unjudged.to_string());
 }
 
-/// The last answer about a delivery.
+/// The last status that the final reads reported for a delivery.
 struct Told {
     at_us: u64,
     /// `None` if the answer was that there is no such delivery.
@@ -153,7 +153,7 @@ fn last_told(history: &History) -> HashMap<(EndpointName<'_>, &str), Told> {
     told
 }
 
-/// The event id of the message that blocks each ordered endpoint, according to the final reads.
+/// Returns the event id of the message that blocks each ordered endpoint, according to the final reads.
 fn blockers(history: &History) -> HashMap<EndpointName<'_>, &str> {
     let final_reads = history.operations.iter().filter(|operation| operation.last);
     let blockers = final_reads.filter_map(|operation| match (&operation.call, operation.reply()?) {
@@ -165,7 +165,7 @@ fn blockers(history: &History) -> HashMap<EndpointName<'_>, &str> {
     blockers.collect()
 }
 
-/// The exhausted deliveries for which the API has promised one more attempt.
+/// Returns the exhausted deliveries for which the API has accepted a resend, which guarantees one more attempt.
 fn resent(history: &History) -> HashSet<(EndpointName<'_>, &str)> {
     let resent = history.operations.iter().filter_map(|operation| match (&operation.call, operation.reply()?) {
         (Call::Resend { app, endpoint, event_id }, Reply::Resending) => {
@@ -221,8 +221,8 @@ fn repeats_are_alike(log: &Log<'_>, verdict: &mut Verdict) {
     verdict.judged("messages that came more than once", repeated);
 }
 
-/// A publish may be refused for its content only if another content may have come first. Two contents are never both
-/// accepted.
+/// Checks that an event id is never accepted with two different payloads, and that a publish gets a conflict only if
+/// another payload may have come first.
 fn an_event_has_one_content<'a>(
     history: &'a History,
     published: &BTreeMap<Event<'a>, Published<'a>>,
@@ -252,7 +252,7 @@ fn an_event_has_one_content<'a>(
     verdict.judged("publishes refused for another content", conflicts);
 }
 
-/// The messages of a call that was refused because of the content of one of them.
+/// Returns the messages of a call that failed with a conflict over one of their payloads.
 fn conflicting(operation: &Operation) -> Option<&[Message]> {
     match (&operation.call, operation.reply()?) {
         (Call::Publish { message, .. }, Reply::Conflict) => Some(std::slice::from_ref(message)),

@@ -1,5 +1,4 @@
-//! G3: acknowledged is durable. What was answered as done is found by the final reads, unless something replaced it
-//! later, or may have.
+//! G3: acknowledged writes are durable. The final reads must find each one, unless a later write may have replaced it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -34,7 +33,7 @@ impl Checker for Durable {
 /// An object with an acknowledged write that no final read has found.
 struct Unread {
     object: String,
-    /// How long the object must exist.
+    /// The time until which the object must exist.
     until_us: u64,
 }
 
@@ -53,8 +52,8 @@ fn object_of(call: &Call) -> Option<String> {
     })
 }
 
-/// Final reads are repeated for longer than a cluster takes to recover. An object about which none of them is answered
-/// is lost. Returns how many objects were not read at all.
+/// Reports a violation for each acknowledged object whose final reads all went unanswered. Those reads are retried for
+/// longer than a cluster takes to recover, so such an object is lost. Returns how many objects were not read at all.
 fn nothing_is_out_of_reach(history: &History, unread: &[Unread], verdict: &mut Verdict) -> usize {
     let reads = history.operations.iter().filter(|operation| operation.last);
     let asked: HashMap<String, u64> =
@@ -73,7 +72,8 @@ fn nothing_is_out_of_reach(history: &History, unread: &[Unread], verdict: &mut V
     unasked
 }
 
-/// A policy or endpoint and its value. A put writes the value and a get reads it, in the same form.
+/// Returns the name of the policy or endpoint that an operation writes or reads, and its value. Puts and gets give the
+/// value in the same form.
 fn value_of(operation: &Operation) -> Option<(String, Option<String>)> {
     let value = match (&operation.call, operation.reply()) {
         (Call::PutPolicy { terms, .. }, None | Some(Reply::Policy { .. }))
@@ -153,7 +153,7 @@ fn last_records(history: &History, verdict: &mut Verdict) -> Vec<Unread> {
     unread
 }
 
-/// What must be left of a key, and how long.
+/// The record that must exist for an idempotency key, and the time span in which it must exist.
 struct Kept<'a> {
     since_us: u64,
     until_us: u64,
@@ -233,7 +233,7 @@ fn last_messages(history: &History, verdict: &mut Verdict) -> Vec<Unread> {
         .collect()
 }
 
-/// Applications stay, because nobody deletes them.
+/// Checks that a created application is always found, since no workload deletes one.
 fn apps_stay(history: &History, verdict: &mut Verdict) {
     let mut created: BTreeMap<&str, u64> = BTreeMap::new();
     for operation in &history.operations {
@@ -255,7 +255,7 @@ fn apps_stay(history: &History, verdict: &mut Verdict) {
     verdict.judged("applications", created.len());
 }
 
-/// What is known about a request_id on a bucket.
+/// The checks that were sent to one bucket with one request_id.
 struct Identified<'a> {
     /// When the first call that may have been admitted began.
     began_us: u64,
@@ -263,7 +263,7 @@ struct Identified<'a> {
     answers: Vec<(&'a Operation, bool)>,
 }
 
-/// If an admitted request_id is used again, it gets the same answer, unless it may have been refunded.
+/// Checks that a retry with an admitted request_id is admitted again, unless it may have been refunded.
 fn request_ids_stay(history: &History, verdict: &mut Verdict) {
     let mut refunded: HashMap<(&str, &str, &str), u64> = HashMap::new();
     for operation in history.operations.iter().filter(|operation| operation.may_have_applied()) {

@@ -9,17 +9,17 @@ pub(crate) type EndpointName<'a> = (&'a str, &'a str);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Known {
-    /// When the first call that may have created it began.
+    /// When the first call that may have created the endpoint began.
     pub first_us: u64,
-    /// When it certainly existed.
+    /// The time by which the endpoint certainly existed.
     pub created_us: u64,
     pub may_be_deleted: bool,
     /// Only calls disable an endpoint here: no run lasts as many days as an endpoint may fail, and no receiver answers
     /// 410.
     pub may_be_disabled: bool,
-    /// Until when a call may have disabled it.
+    /// The latest time at which a call may have disabled the endpoint.
     disabled_until_us: u64,
-    /// When the latest job began that sends what the endpoint has missed.
+    /// When the latest recovery job was requested. Such a job redelivers the messages that the endpoint has missed.
     recovered_us: Option<u64>,
 }
 
@@ -64,7 +64,8 @@ impl Known {
         }
     }
 
-    /// Whether a job must have sent a message that was accepted at this time, also if the endpoint was disabled then.
+    /// Returns whether a recovery job must have sent a message accepted at `accepted_us`, even if the endpoint was
+    /// disabled then.
     pub(crate) fn has_recovered(&self, accepted_us: Option<u64>) -> bool {
         let recovered = self.recovered_us.filter(|recovered_us| self.disabled_until_us < *recovered_us);
         recovered.zip(accepted_us).is_some_and(|(recovered_us, accepted_us)| accepted_us < recovered_us)

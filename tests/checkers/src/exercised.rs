@@ -1,11 +1,11 @@
-//! Whether a run did what it was for. A run in which a nemesis had no effect, or met no requests, proves nothing, and
-//! has failed.
+//! Checks that a run really exercised its nemeses. A run in which a nemesis had no effect, or overlapped with no
+//! request, proves nothing and fails.
 
 use std::collections::BTreeMap;
 
 use crate::history::{History, Nemesis, Outcome};
 
-/// What a run should have done and did not, with one sentence for each.
+/// Returns one sentence for each thing that the run should have exercised but didn't.
 pub fn exercised(history: &History) -> Vec<String> {
     let mut missing = Vec::new();
     if !history.operations.iter().any(|operation| matches!(operation.outcome, Outcome::Answered { .. })) {

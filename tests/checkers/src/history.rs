@@ -1,5 +1,5 @@
-//! What a run leaves behind: the calls of clients and their answers, the requests that receivers got, what was done to
-//! the cluster, and what observers saw of it. Each [`Record`] is one line of `history.jsonl`.
+//! The history of a test run: the clients' calls and their responses, the requests that receivers got, the injected
+//! faults, and what observers saw of the cluster. Each [`Record`] is one line of `history.jsonl`.
 //!
 //! Times are microseconds since the start of the run, on the monotonic clock of the process that records.
 
@@ -20,7 +20,7 @@ pub use self::nodes::{Members, Start};
 pub use self::rates::parse_rate;
 pub use self::service::{LastingFault, Probe, Saturation};
 
-/// An endpoint whose name begins with this gets its messages one after the other.
+/// The name prefix of endpoints that get their messages one at a time, in order.
 pub const ORDERED: &str = "fifo";
 
 /// One line of a history.
@@ -55,7 +55,7 @@ pub struct Run {
     pub seed: u64,
     pub nodes: u16,
     pub data_shards: u16,
-    /// As given on the command line, or what a simulation uses instead.
+    /// The nemesis as named on the command line, or the simulation's equivalent.
     pub nemesis: String,
     pub workload: String,
     pub duration_ms: u64,
@@ -92,8 +92,8 @@ pub struct Operation {
     /// The node that got the call.
     pub node: u16,
     pub invoked_us: u64,
-    /// When the answer arrived. For [`Outcome::Unknown`], when the client gave up, but the call may take effect even
-    /// later.
+    /// When the response arrived. For [`CallOutcome::Unknown`], when the client gave up, but the call may take effect
+    /// even later.
     pub returned_us: u64,
     /// Whether this is a final read, made after everything has healed and while nothing else is going on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -110,7 +110,7 @@ pub struct Operation {
 }
 
 impl Operation {
-    /// The latest time at which the call can have taken effect. It is open if the outcome is unknown.
+    /// Returns the latest time at which the call can have taken effect, or `u64::MAX` if its outcome is unknown.
     pub fn effective_until_us(&self) -> u64 {
         if self.reply().is_some() { self.returned_us } else { u64::MAX }
     }
@@ -145,7 +145,7 @@ pub enum Outcome {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "snake_case")]
 pub enum Call {
-    /// Limits.
+    /// A rate-limit check.
     Check {
         items: Vec<Item>,
         mode: Mode,
@@ -176,14 +176,14 @@ pub enum Call {
     DeletePolicy {
         policy: String,
     },
-    /// Plans, quotas, reservations and slots.
+    /// Creates or replaces a meter: a policy for the tests of plans, quotas, reservations and slots.
     PutMeter {
         policy: String,
         meter: Meter,
     },
-    /// Creates the operational endpoint that is told of thresholds and of closed periods.
+    /// Creates the operational endpoint that is notified of crossed thresholds and closed periods.
     WatchThresholds,
-    /// `None` takes the plan away.
+    /// Assigns a plan to a key. `None` removes the assignment.
     Assign {
         policy: String,
         key: String,
@@ -218,7 +218,7 @@ pub enum Call {
         id: String,
         amount: u64,
     },
-    /// Idempotency keys.
+    /// Begins an attempt on an idempotency key.
     Begin {
         account: String,
         key: String,
@@ -228,7 +228,7 @@ pub enum Call {
         ttl_ms: u64,
         hold: bool,
     },
-    /// `body` is unique for each attempt to complete a key.
+    /// Completes an idempotency key. `body` is unique for each attempt to complete it.
     Complete {
         account: String,
         key: String,
@@ -247,7 +247,7 @@ pub enum Call {
         token: u64,
         lease_ms: u64,
     },
-    /// Makes the key as if it had never been used.
+    /// Deletes the record, so that the key behaves as if it had never been used.
     DeleteRecord {
         account: String,
         key: String,
@@ -262,13 +262,14 @@ pub enum Call {
     },
     /// A provider sends a webhook to a gate. The copies of an event have different bytes.
     Receive {
-        /// It names the event together with its subscriber.
+        /// Identifies the event together with its subscriber.
         event_id: String,
         copy: u64,
-        /// It is signed with a wrong secret.
+        /// Whether the request is signed with a wrong secret.
         forged: bool,
     },
-    /// Webhooks. Applications, endpoints and messages are named by the names that the client gave them.
+    /// Creates a webhook application. This call and the following ones identify applications, endpoints and messages by
+    /// the names that the client chose.
     CreateApp {
         app: String,
     },
@@ -287,7 +288,7 @@ pub enum Call {
         app: String,
         endpoint: String,
     },
-    /// Sends everything again that failed or came while the endpoint was disabled.
+    /// Redelivers every message that failed, or that was published while the endpoint was disabled.
     Recover {
         app: String,
         endpoint: String,
@@ -313,13 +314,13 @@ pub enum Call {
         app: String,
         event_id: String,
     },
-    /// The state of a message at one endpoint.
+    /// Reads the state of a message at one endpoint.
     GetDelivery {
         app: String,
         endpoint: String,
         event_id: String,
     },
-    /// The number of attempts.
+    /// Reads the number of attempts of a delivery.
     GetAttempts {
         app: String,
         endpoint: String,
@@ -342,7 +343,7 @@ pub enum Mode {
     Shadow,
 }
 
-/// What a policy admits: the amount per window, and the capacity.
+/// The limit of a rate-limit policy: its algorithm, rate, burst and options.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Terms {
     pub algorithm: Algorithm,
@@ -357,7 +358,7 @@ pub struct Terms {
     /// tokens.
     #[serde(default)]
     pub escrow: bool,
-    /// Other limits for single keys.
+    /// Per-key limits that replace the policy's own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub overrides: BTreeMap<String, Override>,
     /// A key that is refused is banned for this long.
@@ -365,7 +366,7 @@ pub struct Terms {
     pub ban_ms: Option<u64>,
 }
 
-/// The limit of one key. Its fields mean the same as those of [`Terms`].
+/// The limit of one key. Its fields mean the same as those of [`PolicyLimit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Override {
     pub amount: u64,
@@ -380,22 +381,23 @@ impl Terms {
         Terms { algorithm, amount, window_us, burst, on_unavailable, escrow: false, overrides, ban_ms: None }
     }
 
-    /// Returns a sliding window that is otherwise like [`Terms::bucket`].
+    /// Returns a sliding window that is otherwise like [`PolicyLimit::bucket`].
     pub fn window(amount: u64, window_us: u64) -> Terms {
         Terms { algorithm: Algorithm::SlidingWindow, ..Terms::bucket(amount, window_us, amount) }
     }
 
-    /// Returns these terms with `escrow: "auto"`.
+    /// Returns this limit with `escrow: "auto"`, so that checks may be answered from memory.
     pub fn ahead(self) -> Terms {
         Terms { escrow: true, ..self }
     }
 
-    /// Returns these terms with the defaults of a policy: `escrow: "auto"` and `on_unavailable: "local"`.
+    /// Returns this limit with the defaults of a policy: `escrow: "auto"` and `on_unavailable: "local"`.
     pub fn with_defaults(self) -> Terms {
         Terms { on_unavailable: "local".to_owned(), ..self.ahead() }
     }
 
-    /// Returns the terms that hold for a key, without any overrides. `None` stands for a key that has no override.
+    /// Returns the effective limit of a key, with its override applied and the list of overrides emptied. `None` stands
+    /// for a key that has no override.
     pub fn of_key(&self, key: Option<&str>) -> Terms {
         let terms = Terms { overrides: BTreeMap::new(), ..self.clone() };
         match key.and_then(|key| self.overrides.get(key)) {
@@ -491,9 +493,9 @@ pub enum Reply {
         description: String,
         disabled: bool,
     },
-    /// A job sends the messages.
+    /// A job has been started to redeliver the messages.
     Recovering,
-    /// The message is due again.
+    /// The message is scheduled for another attempt.
     Resending,
     /// The message that the API shows with `"blocking": true`. If this page has none, `next` is the iterator of the
     /// next page. If both are `None`, the queue is not blocked.
@@ -515,7 +517,7 @@ pub enum Reply {
     Attempts {
         count: u64,
     },
-    /// The answer of the API: how many calls it had with this key.
+    /// The upstream's response, which says how many calls it has had with this idempotency key.
     Paid {
         calls: u64,
     },
@@ -532,9 +534,10 @@ pub struct ItemResult {
     pub limit: u64,
     pub remaining: u64,
     pub retry_after_ms: Option<u64>,
-    /// `on_unavailable` decided. Such an answer is judged by the node's share, and not by the limit.
+    /// Whether `on_unavailable` decided. Such a result is checked against the node's share of the limit, not the whole
+    /// limit.
     pub degraded: bool,
-    /// The reason of the refusal is a ban.
+    /// Whether the check was denied because the key is banned.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub banned: bool,
 }
@@ -557,24 +560,24 @@ pub struct Delivery {
     pub answered: Option<u16>,
 }
 
-/// A request with an idempotency key that the API behind the gates got.
+/// A request with an idempotency key that reached the upstream of a gate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiCall {
     pub at_us: u64,
     pub key: String,
 }
 
-/// A received event that the upstream of its gate got.
+/// An inbound webhook event that a gate forwarded to its upstream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HandOver {
     pub at_us: u64,
     pub event_id: String,
     pub message_id: String,
-    /// The copy whose bytes it has. `None` if they are those of no copy.
+    /// The number of the copy of the event whose bytes were forwarded. `None` if the bytes match no copy.
     pub copy: Option<u64>,
-    /// All of its signatures are made with secrets of its own subscriber.
+    /// Whether all signatures were made with secrets of the event's own subscriber.
     pub signed: bool,
-    /// The upstream has verified it, and has answered with 2xx.
+    /// Whether the upstream verified the event and responded with 2xx.
     pub accepted: bool,
 }
 
@@ -594,24 +597,26 @@ pub struct Replica {
     pub at_us: u64,
     pub node: u16,
     pub shard: u16,
-    /// A part of the replica's name. `None` if the node has no replica of the shard.
+    /// The serial that tells this replica from earlier ones of its shard. `None` if the node has no replica of the
+    /// shard.
     pub serial: Option<u16>,
 }
 
-/// A backup was taken, the cluster went on and was destroyed, and a new one was made of the backup.
+/// A restore: a backup was taken, the cluster kept running and was destroyed, and a new cluster was created from the
+/// backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     /// The backup has everything that was acknowledged before this time.
     pub backup_from_us: u64,
     /// The backup has nothing that was asked for after this time.
     pub backup_until_us: u64,
-    /// The old cluster is gone, and no node of the new one runs yet.
+    /// A time at which the old cluster was gone and no node of the new one was running yet.
     pub at_us: u64,
     /// Until this time, one node may have been the whole new cluster.
     pub formed_us: u64,
 }
 
-/// Something that was done to the cluster, from its start until it was undone.
+/// A fault that was injected into the cluster, from its start until it was undone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nemesis {
     pub from_us: u64,
@@ -619,8 +624,8 @@ pub struct Nemesis {
     pub name: String,
     /// The nodes or links, for people to read.
     pub target: String,
-    /// What shows that the nemesis had an effect, counted while it lasted. If one nemesis never had an effect, the run
-    /// has failed.
+    /// Counts of events during the fault that show that it had an effect. The run fails if some kind of nemesis never
+    /// had one.
     pub effects: Vec<Effect>,
 }
 
@@ -678,7 +683,7 @@ pub enum RecoveryFrom {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct History {
     pub run: Option<Run>,
-    /// The format that the cluster was founded with.
+    /// The format that the cluster was bootstrapped with.
     pub first_format: Option<u64>,
     pub operations: Vec<Operation>,
     pub deliveries: Vec<Delivery>,
@@ -701,7 +706,7 @@ pub struct History {
 }
 
 impl History {
-    /// Returns whether a call began before the cluster had risen to format 4. Its holds may then lapse, and count as
+    /// Returns whether a call began before the cluster was upgraded to format 4. Its holds may then expire and count as
     /// spent.
     pub(crate) fn is_of_older_format(&self, operation: &Operation) -> bool {
         let has_risen = |it: &Nemesis| it.name == "finish-upgrade" && it.until_us < operation.invoked_us;

@@ -1,4 +1,5 @@
-//! The judges: histories of what clients, receivers and observers saw, and a checker for each promise.
+//! Histories of what clients, receivers and observers saw in a test run, and a checker for each of the product's
+//! guarantees.
 //!
 //! The checkers are pure functions from a history to verdicts. The history may come from HTTP or from a simulation.
 //! They know nothing about the product except its contract.
@@ -40,7 +41,7 @@ pub use received::not_handed_over;
 pub use surviving::surviving;
 use verdict::{Checker, Verdict};
 
-/// Judges a history by all promises, in their order.
+/// Checks a history against every guarantee, and returns the verdicts in the order of the guarantees.
 pub fn judge(history: &History) -> Vec<Verdict> {
     let surviving = surviving(history);
     let judge = |checker: Box<dyn Checker>| {
@@ -53,7 +54,7 @@ pub fn judge(history: &History) -> Vec<Verdict> {
     all().into_iter().map(judge).collect()
 }
 
-/// The checkers of all promises, in their order.
+/// Returns one checker for each guarantee, in the order of the guarantees.
 pub fn all() -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(limits::Limits),

@@ -1,10 +1,10 @@
 //! Linearizability of one object, by just-in-time linearization (after Lowe, "Testing for linearizability", 2017).
 //!
-//! It goes through the starts and ends of calls in the order of time. Meanwhile it keeps every configuration that
-//! explains the answers so far: a state of the object, and the running calls that have already taken effect. A call
-//! takes effect before it ends. The work depends on the number of concurrent calls and not on the length of the
-//! history, so histories need not be cut into pieces. Models may be nondeterministic, and may depend on time, as leases
-//! do. The first answer without an explanation is known.
+//! The search walks through the starts and ends of calls in time order. It keeps every configuration that explains the
+//! responses so far: a state of the object, and the running calls that have already taken effect. A call must take
+//! effect before it ends. The cost depends on the number of concurrent calls and not on the length of the history, so
+//! histories need not be split. Models may be nondeterministic, and may depend on time, as leases do. The result names
+//! the first response that can't be explained.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -46,7 +46,7 @@ pub(crate) struct Span<C> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Judgement {
     Linearizable,
-    /// No order of calls explains all answers up to that of the call at this place.
+    /// No order of the calls explains all responses up to that of the call at this index.
     Violated(usize),
     /// There were too many concurrent calls.
     Undecided,
@@ -109,10 +109,10 @@ struct Search<'a, M: Model> {
     spans: &'a [Span<M::Call>],
     /// The running calls.
     slots: Vec<Option<usize>>,
-    /// The slots of calls that never return.
+    /// A bit mask of the slots whose calls never return.
     open: u128,
-    /// For each of those slots, the slots of earlier such calls that do the same. It makes no difference which of them
-    /// took effect, so they are tried only in the order in which they began.
+    /// For each slot in `open`, a bit mask of the earlier equivalent calls that never return. It makes no difference
+    /// which of them took effect, so they are tried only in the order in which they began.
     alike_before: [u128; SLOTS],
     steps_left: usize,
     configurations: Vec<Configuration<M::State>>,
@@ -179,7 +179,7 @@ impl<S: Clone + Eq + Hash> Frontier<S> {
         Frontier { open, least: HashMap::new() }
     }
 
-    /// Adds the configuration unless it is redundant.
+    /// Adds the configuration unless it is redundant, and returns whether it was added.
     fn gains(&mut self, state: &S, done: u128) -> bool {
         let needs = done & self.open;
         let others = self.least.entry((state.clone(), done & !self.open)).or_default();
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!([49, 101].map(judged), [Judgement::Violated(101); 2]);
     }
 
-    /// Tries all orders.
+    /// Decides linearizability by brute force, trying every order of the calls.
     fn is_linearizable(state: u8, left: &[&Span<Access>]) -> bool {
         // A call may be next if no other one returned before it began.
         let may_be_next = |next: &Span<Access>| {

@@ -13,11 +13,11 @@ pub(crate) type Event<'a> = (&'a str, &'a str);
 
 #[derive(Debug, Clone)]
 pub(crate) struct Published<'a> {
-    /// When the first call that may have published it began. `u64::MAX` if there was none.
+    /// When the first call that may have published the message began. `u64::MAX` if there was none.
     pub first_us: u64,
-    /// When it was certainly published, because it was answered, read or delivered.
+    /// The time by which the message was certainly published, because it had been acknowledged, read or delivered.
     pub accepted_us: Option<u64>,
-    /// When the latest read that did not find it began.
+    /// When the latest read that did not find the message began.
     pub absent_us: Option<u64>,
     /// The payloads that were acknowledged.
     pub accepted: BTreeSet<&'a str>,
@@ -25,7 +25,7 @@ pub(crate) struct Published<'a> {
     pub digests: BTreeSet<&'a str>,
     /// The ids that publishers and readers got.
     pub ids: BTreeSet<&'a str>,
-    /// Whether a call with it was refused.
+    /// Whether a call that carried the message was refused.
     pub refused: bool,
 }
 
@@ -124,7 +124,7 @@ impl Published<'_> {
         self
     }
 
-    /// Whether any call may have published it.
+    /// Returns whether any call may have published the message.
     pub(crate) fn possible(&self) -> bool {
         self.first_us != u64::MAX
     }

@@ -12,12 +12,12 @@ use crate::{
     verdict::{Checker, Verdict},
 };
 
-/// What a check held is given back within this time, unless something is done to the cluster.
+/// The time within which a denied check's holds are released, unless a fault is injected.
 const GIVEN_BACK_US: u64 = 1_000_000;
 
 pub struct Neighbours;
 
-/// What may have been taken from a bucket: when the check began, and how much.
+/// The checks that may have taken tokens from a bucket, each as its start time and cost.
 type Taken = Vec<(u64, u64)>;
 
 #[derive(Default)]
@@ -68,8 +68,8 @@ impl Checker for Neighbours {
     }
 }
 
-/// What the buckets of a policy have for certain, whatever becomes of leaders. Only token buckets without overrides are
-/// judged, and only if their terms never changed.
+/// Returns the guaranteed capacity of each policy's buckets: the burst less the tokens that leader changes can cost.
+/// Only token buckets without overrides are included, and only if their limit never changed.
 fn capacities(history: &History) -> BTreeMap<&str, u64> {
     let mut only: BTreeMap<&str, Option<&Terms>> = BTreeMap::new();
     for operation in &history.operations {
@@ -98,7 +98,8 @@ fn buckets(history: &History) -> BTreeMap<(&str, &str), Bucket<'_>> {
             if takes(operation) {
                 bucket.taken.push((operation.invoked_us, item.cost));
             }
-            // A fault may cost a rate what was held of it in memory, and at an older format any hold.
+            // A fault may cost a bucket the tokens that were held in a leader's memory. At an older format, it may cost
+            // any hold.
             let may_lapse = from_memory.contains(item.policy.as_str()) || history.is_of_older_format(operation);
             if items.len() > 1 && *mode != Mode::Peek && may_lapse && !is_calm(operation, history) {
                 bucket.taken.push((operation.invoked_us, item.cost));
@@ -117,7 +118,7 @@ fn is_denied(operation: &Operation) -> bool {
     matches!(operation.reply(), Some(Reply::Checked { allowed: false, results }) if results.iter().all(|result| !result.degraded))
 }
 
-/// G1 judges whether a ban had a cause.
+/// Returns whether a check was denied by a ban. G1 checks whether the ban had a cause.
 fn is_banned(operation: &Operation) -> bool {
     matches!(operation.reply(), Some(Reply::Checked { results, .. }) if results.iter().any(|result| result.banned))
 }
@@ -129,7 +130,7 @@ fn takes(operation: &Operation) -> bool {
         && !is_denied(operation)
 }
 
-/// Whether nothing was done to the cluster shortly before, during or shortly after the call.
+/// Returns whether no fault was injected shortly before, during or shortly after the call.
 fn is_calm(operation: &Operation, history: &History) -> bool {
     let met = |from_us: u64, until_us: u64| {
         operation.returned_us + GIVEN_BACK_US >= from_us && operation.invoked_us <= until_us + HEALING_MAX_US

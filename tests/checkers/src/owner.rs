@@ -1,5 +1,5 @@
-//! G2: one owner. A key has at most one live token at a time, its tokens grow strictly, a fenced token changes nothing,
-//! and replays return what was stored. So a gate calls the API once for each key.
+//! G2: an idempotency key has one owner. It has at most one live fencing token at a time, its tokens strictly increase,
+//! a fenced token changes nothing, and replays return what was stored. So a gate calls its upstream once for each key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +88,7 @@ fn is_read(operation: &Operation) -> bool {
     matches!(operation.call, Call::GetRecord { .. })
 }
 
-/// Calls that won the key, with their attempt and token.
+/// Returns the `Begin` calls that acquired the key, with their attempt id and fencing token.
 fn won<'a>(operations: &[&'a Operation]) -> impl Iterator<Item = (&'a Operation, &'a str, u64)> {
     operations.iter().filter_map(|operation| match (&operation.call, operation.reply()) {
         (Call::Begin { attempt_id, .. }, Some(Reply::Started { token })) => {
@@ -126,7 +126,7 @@ struct Win<'a> {
     attempt: &'a str,
 }
 
-/// The wins in the order of time, each with a greater token than all before.
+/// The acquisitions of a key in time order. Each entry holds the greatest fencing token so far.
 struct Wins<'a>(Vec<Win<'a>>);
 
 impl<'a> Wins<'a> {
@@ -169,8 +169,8 @@ fn fenced_changes_nothing((account, key): &KeyName<'_>, operations: &[&Operation
     }
 }
 
-/// The API gets each key at most once, and everybody who sends the key gets the answer of that call. Returns the number
-/// of keys.
+/// Checks that the upstream gets each key at most once, and that every client that sends the key gets the response of
+/// that call. Returns the number of keys.
 fn gates_call_once(history: &History, verdict: &mut Verdict) -> usize {
     let mut calls: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for call in &history.api_calls {

@@ -1,5 +1,5 @@
-//! G7: reads are linearizable on every node. Policies and endpoints are judged as registers, and records by a model of
-//! their own. A message that existed once must stay.
+//! G7: reads are linearizable on every node. Policies and endpoints are checked as registers, and idempotency records
+//! against their own model. A message that has existed once must always be found.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ impl Checker for Reads {
     }
 }
 
-/// The value of a register: the terms of a policy, or the part of an endpoint that only calls change.
+/// The value of a register: the limit of a policy, or the fields of an endpoint that only API calls change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Value<'a> {
     Terms(&'a Terms),

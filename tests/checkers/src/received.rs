@@ -1,4 +1,5 @@
-//! G16: an event that a gate has answered with 200 reaches the upstream, and is stored once however often it came.
+//! G16: an inbound event that a gate has acknowledged with 200 reaches the upstream, and is stored once however often
+//! it was sent.
 //!
 //! Retries go on for days, so no event is exhausted within a run, and each one must arrive.
 
@@ -13,15 +14,15 @@ use crate::{
 
 pub(crate) struct Received;
 
-/// All that was seen of one event.
+/// Everything that the history says about one inbound event.
 #[derive(Default)]
 struct Event<'h> {
-    /// Each with the number of its copy, and whether that was forged.
+    /// The calls that sent the event, each with the number of its copy and whether the signature was forged.
     sent: Vec<(&'h Operation, u64, bool)>,
     hand_overs: Vec<&'h HandOver>,
 }
 
-/// Returns the id of the message in an answer of 200, and whether the answer calls it a duplicate.
+/// Returns the message id in a 200 response, and whether the response marks the event as a duplicate.
 pub(crate) fn answer(operation: &Operation) -> Option<(&String, bool)> {
     match operation.reply()? {
         Reply::Received { message_id, duplicate } => Some((message_id, *duplicate)),
@@ -42,7 +43,7 @@ fn events(history: &History) -> BTreeMap<&str, Event<'_>> {
     events
 }
 
-/// Returns how many events were answered with 200, and have not reached the upstream yet.
+/// Returns how many events were acknowledged with 200 but have not reached the upstream yet.
 pub fn not_handed_over(history: &History) -> usize {
     events(&surviving(history)).values().filter(|event| event.is_owed()).count()
 }

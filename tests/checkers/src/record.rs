@@ -1,8 +1,8 @@
-//! An idempotency record as a sequential object that depends on time: the possible answers of calls on a key, one after
-//! the other.
+//! A sequential, time-dependent model of an idempotency record, for the linearizability check. It defines which replies
+//! each call on a key may get.
 //!
-//! A lease or a time to live ends at the earliest when it has passed on the fastest possible clock since the call that
-//! granted it began. It may end at any later time, because shard clocks may run slow.
+//! A lease or a time to live can't expire before its duration has passed on the fastest possible clock, counted from
+//! the start of the call that granted it. It may expire at any later time, because shard clocks may run slow.
 
 use std::{collections::BTreeMap, marker::PhantomData};
 
@@ -15,7 +15,7 @@ use crate::{
 /// An account and one of its keys.
 pub(crate) type KeyName<'a> = (&'a str, &'a str);
 
-/// All calls on each key that may have taken effect, and all reads.
+/// Groups the idempotency calls by key, leaving out the refused ones.
 pub(crate) fn by_key(history: &History) -> BTreeMap<KeyName<'_>, Vec<&Operation>> {
     let mut keys: BTreeMap<KeyName<'_>, Vec<&Operation>> = BTreeMap::new();
     for operation in history.operations.iter().filter(|operation| operation.may_have_applied()) {
@@ -67,8 +67,9 @@ pub(crate) fn may_be_deleted(operations: &[&Operation]) -> bool {
     })
 }
 
-/// If a node doesn't know the outcome of a `begin`, it sends it again with the same attempt. A copy that the network
-/// delayed gets the key when it is free again because it was abandoned, deleted or its lease ended. So one call can win
+/// Returns an extra call with an unknown outcome for a `begin` that a node may have resent. A node that doesn't know
+/// the outcome of a `begin` resends it with the same attempt id. A copy that the network delayed acquires the key if
+/// the key is free again, because it was abandoned or deleted or its lease expired. So one call can acquire a key
 /// twice.
 fn second_win(operation: &Operation) -> Option<Span<Option<Asked<'_>>>> {
     let Call::Begin { .. } = &operation.call else { return None };
@@ -84,12 +85,12 @@ struct Asked<'a> {
     reply: Option<&'a Reply>,
 }
 
-/// The model.
+/// The sequential model of one idempotency record.
 struct Record<'a>(PhantomData<&'a Operation>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct State<'a> {
-    /// The greatest token that is known to have been given.
+    /// The greatest fencing token that is known to have been issued.
     token_max: u64,
     record: RecordState<'a>,
 }
@@ -103,7 +104,7 @@ enum RecordState<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Holding<'a> {
-    /// `None` if nobody got the answer to the call that won the key.
+    /// The fencing token. `None` if the response to the call that acquired the key was lost.
     token: Option<u64>,
     attempt: &'a str,
     fingerprint: &'a str,
@@ -226,7 +227,7 @@ impl<'a> State<'a> {
         Some(State { token_max, record })
     }
 
-    /// The record as this token holds it, if that is possible.
+    /// Returns the state in which this fencing token holds the record, or `None` if it can't.
     fn owned_by(self, token: u64) -> Option<State<'a>> {
         let RecordState::Held(holding) = &self.record else { return None };
         match holding.token {

@@ -1,7 +1,8 @@
-//! G10: it comes back. After healing, every shard serves through every node within seconds, and losing a leader costs
-//! little time. While a fault lasts, a sound majority serves.
+//! G10: the cluster recovers. After healing, every shard serves through every node within seconds, and the loss of a
+//! leader causes only a short outage. While a fault lasts, a healthy majority keeps serving.
 //!
-//! These times assume a machine that is not saturated. A time that is missed on a saturated one is inconclusive.
+//! These deadlines assume a machine with spare CPU time. A deadline that is missed on a saturated machine is
+//! inconclusive.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::{
     verdict::{Checker, Verdict},
 };
 
-/// With fewer values, the median says no more than each of them.
+/// The fewest samples for which the median is checked. With fewer, it says no more than the single samples do.
 const MEDIAN_OF_MIN: usize = 3;
 
 pub struct Recoveries;

@@ -1,7 +1,7 @@
-//! G9: failures are distinguished. A call that was answered 503 was not applied, so nobody ever sees its effect. A node
-//! without a majority refuses, or says that its answer is degraded. Only a former leader may still answer checks from
-//! memory for a moment, and any node may reject a forged webhook, which needs no log. And no answer is outside the
-//! contract.
+//! G9: error responses mean what they say. A call that got 503 was not applied, so its effect is never seen. A node
+//! without a majority refuses calls, or marks its response as degraded. There are two exceptions: a previous leader may
+//! briefly answer checks from memory, and any node may reject a forged webhook, which needs no log. No response is
+//! outside the HTTP contract.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,7 +101,8 @@ fn is_degraded(reply: &Reply) -> bool {
     }
 }
 
-/// The traces that calls would leave, each by the beginning of a sentence about it.
+/// The observable effects that calls would have if applied. Each is keyed by its description, which begins the
+/// violation message.
 #[derive(Default)]
 struct Effects {
     traces: BTreeMap<String, Trace>,
@@ -109,9 +110,9 @@ struct Effects {
 
 #[derive(Default)]
 struct Trace {
-    /// When a call that would have left this trace was refused.
+    /// When a call that would have had this effect was refused.
     refused_us: Option<u64>,
-    /// Whether another call that may have been applied would have left it, too.
+    /// Whether another call, which may have been applied, would have had the same effect.
     sent_otherwise: bool,
     seen: Option<(u64, &'static str)>,
 }

@@ -1,5 +1,5 @@
-//! G8: replicas agree. At the same applied index of a shard, all replicas have the same state. A replica that
-//! was deleted never comes back under its name, because it has forgotten its votes and its log.
+//! G8: replicas agree. At the same applied index of a shard, all replicas have the same state. A deleted replica never
+//! comes back with the same serial, because it has forgotten its votes and its log.
 
 use std::collections::BTreeMap;
 

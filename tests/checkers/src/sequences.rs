@@ -1,5 +1,6 @@
-//! G6: sequences. Each endpoint gets 1, 2, 3 … in the order of commits and without gaps, with one message for each
-//! number. An ordered endpoint also gets them one after the other. The numbers may jump once for each restore.
+//! G6: sequence numbers. Each endpoint's messages are numbered 1, 2, 3 … in commit order, without gaps and with one
+//! message for each number. An ordered endpoint also gets them one at a time, in that order. The numbers may jump once
+//! for each restore.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -84,7 +85,7 @@ fn logs(history: &History) -> BTreeMap<EndpointName<'_>, Vec<&Delivery>> {
     logs
 }
 
-/// Returns the first number behind each jump, with the last one before it.
+/// Returns a map from the first sequence number after each jump to the last one before it.
 fn jumps(numbered: &BTreeMap<u64, &str>, restores: usize) -> BTreeMap<u64, u64> {
     let steps = numbered.keys().copied().zip([0].into_iter().chain(numbered.keys().copied()));
     steps.filter(|(to, from)| to - from > JUMP_MIN).take(restores).collect()
@@ -114,8 +115,9 @@ fn numbered<'a>(
     numbered
 }
 
-/// A number may be missing for each message that may have been accepted but has not arrived here. If the message still
-/// did not exist when the greatest number had arrived, its number can only be greater.
+/// Checks that the sequence numbers have no unexplained gaps. One number may be missing for each message that may have
+/// been accepted but has not arrived at this endpoint. A message that did not exist yet when the greatest number
+/// arrived explains no gap, because its own number must be greater.
 fn has_no_gaps(
     (app, endpoint): EndpointName<'_>,
     log: &[&Delivery],

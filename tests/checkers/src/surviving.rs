@@ -1,5 +1,5 @@
-//! A restore takes a cluster back to its backup. This module takes out of a history what restores may lose, so that the
-//! checkers can demand all the rest.
+//! Removes from a history the calls that a restore from backup may have lost, so that the checkers can require all the
+//! rest to survive.
 
 use std::{borrow::Cow, collections::HashSet};
 
@@ -8,9 +8,9 @@ use crate::{
     received,
 };
 
-/// Returns the history as the last cluster may have had it. A call that was answered before a backup began stays as it
-/// is. One that ran during the backup has an unknown outcome, and one that came between the backup and its restore is
-/// left out.
+/// Returns the history as the last restored cluster may have seen it. A call that was answered before a backup began
+/// stays as it is. A call that ran during the backup gets an unknown outcome, and one between the backup and its
+/// restore is left out.
 pub fn surviving(history: &History) -> Cow<'_, History> {
     if history.restores.is_empty() {
         return Cow::Borrowed(history);
@@ -20,7 +20,7 @@ pub fn surviving(history: &History) -> Cow<'_, History> {
     let mut left = history.clone();
     left.operations.retain_mut(|operation| restores.iter().all(|restore| survives(operation, restore)));
 
-    // A gate calls the API again for a key that the backup lacks.
+    // A gate calls its upstream again for a key that the backup lacks.
     let (late, early): (Vec<_>, Vec<_>) = history.api_calls.iter().partition(|call| may_be_lost(call.at_us));
     let mut forgotten: HashSet<&str> = HashSet::new();
     for call in late {

@@ -1,6 +1,6 @@
-//! Times for people to read.
+//! Formats times for violation messages.
 
-/// For example `12.034567 s`. It is as precise as the history, so that the line can be found there.
+/// Formats a time like `12.034567 s`. It is as precise as the history, so that the line can be found there.
 pub(crate) fn seconds(us: u64) -> String {
     if us == u64::MAX {
         return "the end".to_owned();

@@ -1,5 +1,5 @@
-//! G4: complete and publish are one. A completed key has all messages of its stored completion with their contents, and
-//! a completion that was not stored has none of its messages.
+//! G4: completing a key and publishing its messages is atomic. A completed key has all messages of its stored
+//! completion, with their payloads, and a completion that was not stored has none of its messages.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -15,7 +15,7 @@ pub struct Together;
 
 /// An application, and the event id of one of its messages.
 type Event<'a> = (&'a str, &'a str);
-/// A completion, however often it was sent. Its body is unique.
+/// Identifies a completion across retries, by its key and its unique body.
 type CompletionName<'a> = (KeyName<'a>, &'a str);
 
 struct Completion<'a> {
@@ -23,7 +23,7 @@ struct Completion<'a> {
     first_us: u64,
     /// The ids of its messages, once an answer said that it is stored.
     answered: Option<&'a [String]>,
-    /// Whether it may have been stored, according to its own answers.
+    /// Whether the completion may have been stored, judging only by its own responses.
     possible: bool,
 }
 
@@ -37,7 +37,7 @@ struct LastRecord<'a> {
 /// What is known about a message.
 #[derive(Default)]
 struct Seen<'a> {
-    /// How it is known that the message exists.
+    /// The evidence that the message exists, such as `delivered at …`, for violation messages.
     exists: Option<String>,
     last: Option<Last<'a>>,
 }
@@ -47,7 +47,7 @@ enum Last<'a> {
     Found { id: &'a str, digest: Option<&'a str> },
 }
 
-/// Everything that is known, by name.
+/// What the history says about completions, records and messages, indexed for the check.
 struct Facts<'a> {
     completions: BTreeMap<CompletionName<'a>, Completion<'a>>,
     records: HashMap<KeyName<'a>, LastRecord<'a>>,

@@ -1,38 +1,38 @@
-//! What a checker says about a history.
+//! The result of checking a history, and the trait that all checkers implement.
 
 use serde::{Deserialize, Serialize};
 
 use crate::history::History;
 
-/// The verdict about one promise. See `docs/internals/checkers.md`.
+/// The verdict on one guarantee. See `docs/internals/checkers.md`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verdict {
-    /// `G1` … `G17`.
+    /// The id of the guarantee, from `G1` to `G17`.
     pub promise: String,
-    /// What was judged and how often, like `("buckets", 412)`. If nothing was judged, the promise is not kept but
+    /// What was checked and how often, like `("buckets", 412)`. If nothing was checked, the guarantee counts as
     /// untested.
     pub judged: Vec<(String, u64)>,
     /// The violations. Each is a sentence with keys and times, so that it can be found in the history. If there are
-    /// none, the promise is kept.
+    /// none, the guarantee holds.
     pub violations: Vec<String>,
     /// Measurements for people, like `("median of leader losses", "0.93 s")`.
     #[serde(default)]
     pub measured: Vec<(String, String)>,
-    /// The times that were missed on a saturated machine. They leave the promise untested.
+    /// The deadlines that were missed on a saturated machine. They leave the guarantee untested.
     #[serde(default)]
     pub inconclusive: Vec<String>,
 }
 
-/// How many violations of one promise are listed. The others are only counted, because one fault can show in thousands
-/// of keys.
+/// How many violations of one guarantee are listed. The others are only counted, because one fault can show in
+/// thousands of keys.
 const VIOLATIONS_TOLD_MAX: usize = 20;
 
-/// Judges one promise.
+/// Checks a history against one guarantee.
 pub trait Checker {
     fn promise(&self) -> &'static str;
-    /// Judges what has [survived](crate::surviving) all restores.
+    /// Checks the part of a history that has [survived](crate::surviving_history) all restores.
     fn check(&self, history: &History) -> Verdict;
-    /// Judges the part of the promise that also holds for what a restore has lost. This gets the whole history.
+    /// Checks the part of the guarantee that also holds for calls that a restore has lost. It gets the whole history.
     fn check_across_restores(&self, _history: &History, _verdict: &mut Verdict) {}
 }
 
@@ -53,7 +53,7 @@ impl Verdict {
         self.violations.push(sentence);
     }
 
-    /// Cuts the list of violations to what somebody would read.
+    /// Truncates the list of violations to `VIOLATIONS_LISTED_MAX`, and appends the number of the others.
     pub(crate) fn told_briefly(mut self) -> Verdict {
         let more = self.violations.len().saturating_sub(VIOLATIONS_TOLD_MAX);
         if more > 0 {

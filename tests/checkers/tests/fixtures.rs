@@ -1,5 +1,5 @@
-//! Each checker must work: it rejects histories with one broken line, in words that name the fault. All checkers accept
-//! the same histories with that line corrected.
+//! Tests of the checkers on pairs of fixtures. Each checker must reject a history with one broken line, with a message
+//! that names the fault. All checkers must accept the same history with that line corrected.
 
 use std::{fs, path::Path};
 
@@ -9,7 +9,8 @@ use onceward_checkers::{
     verdict::Verdict,
 };
 
-/// A history, and what must be said about its broken version. The name begins with the promise.
+/// The name of each fixture, and the text that a violation of its broken version must contain. The name begins with the
+/// id of the guarantee.
 const FIXTURES: &[(&str, &str)] = &[
     ("g1-burst", "bucket api/k: admitted 6 between 1.010000 s and 1.061000 s, where at most 5.5"),
     ("g1-refill", "admitted 12"),

@@ -1,4 +1,4 @@
-//! Histories as files, and runs that did not do what they were for.
+//! Tests of reading and writing history files, and of detecting runs that did not exercise their nemeses.
 
 use std::{fs, path::Path};
 

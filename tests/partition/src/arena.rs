@@ -1,7 +1,7 @@
-//! A cluster of real processes, and everything that can be done to it and undone: its network, its processes, its
-//! clocks and its disks. Several nemeses act on it at the same time. So each change belongs to the nemesis that made
-//! it, and a flow has the conditions of all of them. An observer watches who leads and which processes end. Probes
-//! check whether shards serve.
+//! The cluster under test: real processes, with methods to inject and undo faults in their network, processes, clocks
+//! and disks. Several nemeses act on it at the same time. So each fault belongs to the nemesis that injected it, and a
+//! network flow gets the combined conditions of all of them. An observer watches which nodes lead and which processes
+//! exit. Probes check whether shards serve.
 
 mod backups;
 mod builds;
@@ -46,11 +46,11 @@ use crate::recorder::Recorder;
 /// How long a node may take to be ready after its start, on a busy machine.
 pub const READY_MAX: Duration = Duration::from_secs(30);
 const FAULT_VARIABLE: &str = "ONCEWARD_FAULT";
-/// A stop in order includes handing over leaderships and finishing running requests. Without a majority, the node waits
-/// for both.
+/// How long a graceful shutdown may take. It includes handing over leaderships and finishing running requests. Without
+/// a majority, the node waits for both.
 const STOP_MAX: Duration = Duration::from_secs(10);
-/// Checks are answered for some milliseconds before they are applied, and under a test's load there are some each
-/// second.
+/// How often to poll for checks that a node has answered but not applied. That state lasts some milliseconds, and
+/// occurs several times a second under a test's load.
 const UNAPPLIED_EVERY: Duration = Duration::from_millis(1);
 const UNAPPLIED_MAX: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_millis(50);
@@ -73,14 +73,14 @@ pub struct ArenaOptions {
     pub net: Net,
     /// A deliberate mistake that the program makes. In a mixed cluster, only upgraded nodes make it.
     pub fault: Option<String>,
-    /// The build that founds a mixed cluster.
+    /// The old build that bootstraps a mixed-version cluster.
     pub old: Option<Old>,
     pub self_healing: bool,
     /// Settings of all nodes, by their dotted names.
     pub settings: Vec<(String, toml::Value)>,
 }
 
-/// This is cheap to clone. All clones are the same cluster.
+/// A handle to the cluster under test. It is cheap to clone, and all clones refer to the same cluster.
 #[derive(Clone)]
 pub struct Arena {
     inner: Arc<Inner>,
@@ -96,7 +96,7 @@ struct Inner {
     gates: Vec<Api>,
     /// A key of the probes' policy on every data shard.
     probe_keys: Vec<String>,
-    /// The voters of every shard at the founding.
+    /// The voters of every shard when the cluster was bootstrapped.
     founding_voters: Vec<Vec<u16>>,
     /// The nodes that have not been drained, or have joined again.
     members: Mutex<BTreeSet<u16>>,
@@ -104,13 +104,13 @@ struct Inner {
     fault: Option<String>,
     recorder: Recorder,
     cluster: tokio::sync::Mutex<Cluster>,
-    /// Only a mixed cluster has these.
+    /// The old and the new build. `None` unless the cluster runs mixed versions.
     builds: Option<Builds>,
     faults: Mutex<ActiveFaults>,
     observed: Mutex<Observed>,
     observer: Mutex<Option<JoinHandle<()>>>,
-    /// The nemesis that decides which nodes reach each other holds the first, and the one that decides which processes
-    /// run holds the second.
+    /// A nemesis holds `links` while it decides which nodes reach each other, and `processes` while it decides which
+    /// processes run.
     links: Turns,
     processes: Turns,
     /// The nemesis that changes the members or deletes their directories holds this.
@@ -122,7 +122,7 @@ struct Inner {
 /// Lets one nemesis at a time act.
 type Turns = Arc<tokio::sync::Mutex<()>>;
 
-/// What is wrong at the moment, and which nemesis caused it.
+/// The faults that are injected at the moment. Network conditions are kept in one layer for each nemesis.
 #[derive(Default)]
 struct ActiveFaults {
     layers: BTreeMap<u64, BTreeMap<Flow, Condition>>,
@@ -154,7 +154,7 @@ fn launch(cluster: &mut Cluster, node: u16, builds: Option<&Builds>, recorder: &
 }
 
 impl Arena {
-    /// Founds a cluster, and waits until all of it serves.
+    /// Bootstraps a cluster, and waits until all of it serves.
     pub async fn start(options: ArenaOptions, recorder: Recorder) -> anyhow::Result<Arena> {
         let kind = match options.net {
             Net::Proxy => NetworkKind::Proxies,
@@ -270,8 +270,8 @@ impl Arena {
         voters.unwrap_or_else(|| self.inner.founding_voters[usize::from(shard)].clone())
     }
 
-    /// What the cluster did wrong outside the history, with a sentence for each. An example is a process that ended
-    /// although nobody asked for it. It was started again.
+    /// Returns one sentence for each failure of the cluster that the history doesn't show, such as a process that
+    /// exited unexpectedly. Such a process is restarted.
     pub async fn wrong(&self) -> Vec<String> {
         self.restart_ended().await;
         self.inner.observed.lock().wrong.clone()
@@ -285,7 +285,7 @@ impl Arena {
         }
     }
 
-    /// Fails the run because a change never ended. No further nemesis acts, because each would only wait for its
+    /// Fails the run because a change never finished. No further nemesis acts, because each would only wait for its
     /// timeout.
     pub(crate) fn give_up(&self, sentence: String) {
         self.inner.observed.lock().is_given_up = true;
@@ -334,7 +334,7 @@ impl Arena {
         cluster.kill_all();
     }
 
-    /// The client of a node whose link never fails.
+    /// Returns a client of the node, over a link that no nemesis affects.
     pub(crate) fn observer_of(&self, node: u16) -> &Api {
         &self.inner.direct[usize::from(node) - 1]
     }
@@ -347,7 +347,7 @@ impl Arena {
         look(&self.inner.observed.lock())
     }
 
-    /// Waits until a shard has a living leader. Returns the first node if there is none for very long.
+    /// Waits until a shard has a running leader, and returns it. Returns node 1 if there is none within [`READY_MAX`].
     pub(crate) async fn leader_of(&self, shard: u16) -> u16 {
         let deadline = Instant::now() + READY_MAX;
         while Instant::now() < deadline {
@@ -378,7 +378,7 @@ impl Arena {
     }
 }
 
-/// Networks.
+/// Network faults.
 impl Arena {
     /// Waits until no other nemesis cuts links. The plan keeps them apart, but undoing a cut may take longer than
     /// planned.
@@ -386,7 +386,8 @@ impl Arena {
         self.inner.links.clone().lock_owned().await
     }
 
-    /// Gives flows a condition until [`Arena::lift`] is called for the same layer. The conditions of other layers stay.
+    /// Applies a condition to flows until [`TestCluster::remove_layer`] is called for the same layer. The conditions of
+    /// other layers stay.
     pub(crate) async fn lay(&self, layer: u64, flows: &[Flow], condition: Condition) {
         let mut cluster = self.inner.cluster.lock().await;
         let combined: Vec<(Flow, Condition)> = {
@@ -415,7 +416,7 @@ impl Arena {
         self.inner.cluster.lock().await.network().half_close(flow).await;
     }
 
-    /// What the conditions of the network have done so far.
+    /// Returns the counts of what the network faults have done so far, by name.
     pub(crate) async fn network_counters(&self) -> BTreeMap<&'static str, u64> {
         self.inner.cluster.lock().await.network().counters()
     }
@@ -442,9 +443,9 @@ impl ActiveFaults {
     }
 }
 
-/// Processes.
+/// Process faults.
 impl Arena {
-    /// Like [`Arena::take_links`], for processes.
+    /// Like [`TestCluster::lock_links`], for processes.
     pub(crate) async fn take_processes(&self) -> OwnedMutexGuard<()> {
         self.inner.processes.clone().lock_owned().await
     }
@@ -460,9 +461,9 @@ impl Arena {
         self.inner.observed.lock().killed_with_unapplied += left;
     }
 
-    /// Waits until a node has answered checks that it has not applied yet, and returns it. The shards of the
-    /// `preferred` one may be closed after many crashes, so another will do. If no node has such checks, it returns the
-    /// preferred one.
+    /// Waits until a node has answered checks that it has not applied yet, and returns that node. It falls back to
+    /// other nodes, because the shards of `preferred` may have stopped answering from memory after many crashes. If no
+    /// node has such checks, it returns `preferred`.
     pub(crate) async fn wait_unapplied(&self, preferred: u16) -> u16 {
         let deadline = Instant::now() + UNAPPLIED_MAX;
         while Instant::now() < deadline {
@@ -526,7 +527,7 @@ impl Arena {
         true
     }
 
-    /// From now on, the process of this node is expected to end.
+    /// Marks the node's process as expected to exit, so that its exit doesn't fail the run.
     pub(crate) fn expect_exit(&self, node: u16) {
         self.inner.faults.lock().down.insert(node);
     }
@@ -548,7 +549,7 @@ impl Arena {
         }
     }
 
-    /// Starts a node that may exit again, unless it runs.
+    /// Starts a node unless it is running, and allows its process to exit again.
     pub(crate) async fn supervise(&self, node: u16) {
         self.expect_exit(node);
         if self.wait_exit(node, Duration::ZERO).await {
@@ -579,7 +580,7 @@ impl Arena {
     }
 }
 
-/// Clocks and disks.
+/// Clock and disk faults.
 impl Arena {
     /// Damages the directory of a stopped node.
     pub(crate) async fn damage(&self, node: u16, damage: Damage) {

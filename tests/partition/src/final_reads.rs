@@ -1,5 +1,5 @@
-//! The final reads: when everything has healed and nothing else is going on, everything is read that may exist
-//! according to the history. Before that, there is a wait until all deliveries have ended.
+//! The final reads. Once the cluster has healed and the clients have stopped, the run waits for all deliveries to
+//! finish. Then it reads every object that may exist according to the history.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,21 +21,22 @@ use crate::{
 };
 use onceward_tests::draw::Draw;
 
-/// Longer than the schedule of retries in these runs.
+/// How long to wait for deliveries to finish. It is longer than the retry schedule of these runs.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
-/// How many deliveries are asked about in each round.
+/// How many deliveries are polled in each round.
 const ASKED_MAX: usize = 100;
 /// The numbers of these statuses in Svix's API.
 const PENDING: u8 = 1;
 const SENDING: u8 = 3;
 /// How many reads are made at the same time.
 const READERS: u32 = 16;
-/// How often a read is repeated. Everything has healed, so it will soon be answered.
+/// How often a final read is tried. The cluster has healed, so it will soon get a response.
 const TRIES: u64 = 20;
 
-/// Waits until every delivery of an accepted message has succeeded, has failed for good or waits for a disabled
-/// endpoint, and until all thresholds and final periods are told and all received events are handed over. Meanwhile it
-/// resends messages that block a queue. It gives up after some time, because the checkers decide what is wrong.
+/// Waits until every delivery of an accepted message has succeeded, is exhausted or waits for a disabled endpoint. It
+/// also waits until all thresholds and final periods are notified and all inbound events are forwarded. Meanwhile it
+/// resends messages that block a queue. It returns after a timeout in any case, and leaves it to the checkers to report
+/// what is missing.
 pub async fn settle(load: &Arc<Load>) {
     let deadline = Instant::now() + SETTLE_MAX;
     let mut over = BTreeSet::new();
@@ -65,7 +66,7 @@ pub async fn settle(load: &Arc<Load>) {
     }
 }
 
-/// Asks about a delivery without recording the call.
+/// Returns whether a delivery needs no more waiting. The call is not recorded in the history.
 async fn is_over(load: &Load, (app, endpoint, event_id): &(String, String, String)) -> bool {
     let is_ordered = endpoint.starts_with(ORDERED);
     let (app, endpoint, event_id) = (app.clone(), endpoint.clone(), event_id.clone());

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::recorder::Recorder;
 
-/// How long the probes go on, once a sound majority must serve.
+/// How long probing goes on, from the time at which a healthy majority must serve.
 const PROBED_US: u64 = 3_000_000;
 const PAUSE: Duration = Duration::from_millis(400);
 
@@ -36,8 +36,8 @@ impl Caller for Api {
     }
 }
 
-/// Waits until a sound majority must serve, probes each shard through each node that must serve it, and records that.
-/// The fault must last until this returns.
+/// Waits until a healthy majority must serve, probes each shard through each node that must serve it, and records the
+/// results. The fault must last until this returns.
 pub async fn probe(mut fault: LastingFault, nodes: &[(u16, impl Caller)], recorder: &Recorder) {
     let from_us = fault.from_us + SERVING_FROM_US;
     sleep(Duration::from_micros(from_us.saturating_sub(recorder.now_us()))).await;

@@ -1,6 +1,6 @@
 //! The partition suite: a real cluster under load while networks, clocks, disks and processes fail. Everything is
-//! recorded, and the record is judged by every promise. `nemesis` has what can be done to a cluster, and `workload` has
-//! the calls that clients make. `onceward-checkers` decides what a correct history looks like.
+//! recorded in a history, which is checked against every guarantee. `nemesis` has the faults that can be injected, and
+//! `workload` has the calls that clients make. `onceward-checkers` decides whether a history is correct.
 
 pub mod arena;
 pub mod final_reads;

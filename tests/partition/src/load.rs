@@ -1,5 +1,5 @@
-//! What all clients of a run share, and a client. It makes one call at a time, at a steady rate and through any node,
-//! and records each call with its outcome.
+//! The load generator: the state that all clients of a run share, and the client. A client makes one call at a time, at
+//! a steady rate and through any node, and records each call with its outcome.
 
 use std::{
     sync::{
@@ -22,15 +22,15 @@ use crate::{
 
 /// If a client is further behind than this, it skips the missed calls, so that an outage is not followed by a burst.
 const BEHIND_MAX: Duration = Duration::from_secs(1);
-/// How often a client looks whether a pause is over.
+/// How often a paused client checks whether it may continue.
 const PAUSE_STEP: Duration = Duration::from_millis(50);
 
-/// Keeps the clients of a load from beginning their next turns. All clones are the same pause.
+/// A switch that keeps all clients of a load from starting their next step. Clones share the switch.
 #[derive(Clone, Default)]
 pub struct Pause(Arc<AtomicBool>);
 
 impl Pause {
-    /// Lets the clients pause until this work is done.
+    /// Pauses the clients until `work` is done.
     pub async fn during(&self, work: impl Future<Output = ()>) {
         self.0.store(true, Ordering::Relaxed);
         work.await;
@@ -73,7 +73,8 @@ impl Load {
         Arc::new(Load { seed, recorder, targets, stop, pause, nodes, processes: Arc::default(), workload: "" })
     }
 
-    /// More clients of the same run, over other links to the same nodes. They must be stopped separately.
+    /// Returns a load for more clients of the same run, over other links to the same nodes. It must be stopped
+    /// separately.
     pub fn by(&self, nodes: Vec<Arc<dyn NodeAccess>>) -> Arc<Load> {
         Arc::new(Load { stop: CancellationToken::new(), pause: Pause::default(), nodes, ..self.clone() })
     }
@@ -96,7 +97,7 @@ impl Load {
         self.processes.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The node with this number, cyclically.
+    /// Returns the node at index `at`, modulo the number of nodes, and its id.
     pub fn node(&self, at: u64) -> (u16, &dyn NodeAccess) {
         let index = usize::try_from(at).expect("64 bits") % self.nodes.len();
         (u16::try_from(index + 1).expect("few nodes"), self.nodes[index].as_ref())
@@ -104,7 +105,7 @@ impl Load {
 }
 
 impl Client {
-    /// Waits for the client's next turn. Returns false if the run is over.
+    /// Waits until the client's next step is due. Returns false if the run is over.
     pub async fn turn(&mut self) -> bool {
         self.load.pause.wait_over().await;
         let now = Instant::now();
@@ -147,7 +148,7 @@ impl Client {
         self.call_at(at, call, false).await
     }
 
-    /// Makes a call through the node with this number, cyclically.
+    /// Makes a call through the node at index `at`, modulo the number of nodes.
     pub async fn call_through(&mut self, at: u64, call: Call) -> Outcome {
         self.call_at(at, call, false).await
     }
@@ -189,8 +190,8 @@ impl Client {
         self.call_at(at, call, true).await
     }
 
-    /// Repeats a call through one node after the other until it is answered, or until it was made this many times. This
-    /// is for calls that take effect only once, however often they are made.
+    /// Retries a call on one node after the other until it is answered, at most `tries` times. Use it only for
+    /// idempotent calls.
     pub async fn insist(&mut self, call: Call, tries: u64) -> Option<Reply> {
         let first = self.draw.draw() >> 1;
         for at in 0..tries {
@@ -232,8 +233,8 @@ impl Client {
     }
 }
 
-/// Names that are used for a while and then replaced, so that the history of each stays short enough to be judged
-/// exactly.
+/// A pool of key names that are retired after a number of uses, so that the history of each stays short enough to be
+/// checked exactly.
 pub struct Rotation {
     prefix: &'static str,
     uses_max: u64,
@@ -253,7 +254,7 @@ impl Rotation {
         Rotation { prefix, uses_max, slots: Mutex::new(Slots { slots, next: width }) }
     }
 
-    /// A name for this many uses.
+    /// Picks a name, and counts `uses` uses of it.
     pub fn take(&self, draw: &mut Draw, uses: u64) -> String {
         self.name(self.number(draw, uses))
     }
@@ -262,7 +263,7 @@ impl Rotation {
         format!("{}-{number}", self.prefix)
     }
 
-    /// Counts further uses of a name, so that it is replaced earlier, because less can be learned from it from now on.
+    /// Counts extra uses of a name so that it is retired earlier, because its further history would show less.
     pub fn spend(&self, number: u64, uses: u64) {
         let mut slots = self.slots.lock();
         if let Some(slot) = slots.slots.iter_mut().find(|slot| slot.1 == number) {
@@ -270,7 +271,7 @@ impl Rotation {
         }
     }
 
-    /// The number of a name for this many uses.
+    /// Like [`KeyRotation::take`], but returns the number of the name.
     pub fn number(&self, draw: &mut Draw, uses: u64) -> u64 {
         let mut slots = self.slots.lock();
         let at = usize::try_from(draw.below(slots.slots.len() as u64)).expect("an index fits");

@@ -1,5 +1,5 @@
-//! The command line of the partition suite. Exit status 0: all promises were kept, and the run proves it. 1: a promise
-//! was broken. 2: the run cannot be made. 3: all promises were kept, but the run shows less than it should.
+//! The command line of the partition suite. The exit status is 0 if all guarantees held and the run proves it, 1 if one
+//! was violated, 2 if the run could not be made, and 3 if all held but the run covered less than it should.
 
 use std::{
     future::pending,
@@ -107,7 +107,7 @@ enum NetWord {
 
 /// The run cannot be made, because of a mistake in the command line or a problem of the machine.
 const CANNOT_RUN: u8 = 2;
-/// Every promise was kept, but the run shows less than it should.
+/// The exit status of a run that violated no guarantee, but covered less than it should.
 const INCONCLUSIVE: u8 = 3;
 /// The status that shells use for a program that was ended by SIGINT.
 const INTERRUPTED: u8 = 130;

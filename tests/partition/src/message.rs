@@ -7,7 +7,8 @@ use sha2::{Digest as _, Sha256};
 /// The type of every message.
 pub const EVENT_TYPE: &str = "partition.tested";
 
-/// The content of most messages, and another one that the same event must not have as well.
+/// The payload variants: the one that most messages have, and a conflicting one that must never be accepted for the
+/// same event id as well.
 const VARIANTS: [&str; 2] = ["first", "other"];
 
 pub fn message(app: &str, event_id: &str) -> Message {

@@ -1,5 +1,5 @@
-//! What a run with two builds has shown, according to its history. Such a run proves little unless nodes went both
-//! ways, replicas of both builds were compared, and the upgrade was finished.
+//! The coverage of a mixed-version run, according to its history. Such a run proves little unless nodes were both
+//! upgraded and rolled back, replicas of both builds were compared, and the upgrade was finished.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! How wall clocks are set, so that a month ends while one of them is a month ahead.
+//! Computes the wall-clock offsets that make a month end while one node's clock is a month ahead.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
-//! Faults that are seeded into the product. Each has a short run that must catch it, and the promise that must be
-//! violated. The same runs without the faults must be clean. A suite that misses known faults would miss unknown ones,
-//! too.
+//! Mutation tests: faults that are seeded into the product. Each has a short run that must catch it, and the guarantees
+//! that it must violate. The same runs without the faults must be clean. A suite that misses known faults would miss
+//! unknown ones, too.
 
 use std::{fmt::Write as _, path::Path, time::Duration};
 
@@ -29,7 +29,7 @@ pub struct Mutation {
     pub rate: f64,
     /// The format that the nodes act as before they are upgraded, if the run is mixed.
     pub old_format: Option<u16>,
-    /// At least one of these promises must be violated.
+    /// The guarantees of which at least one must be violated.
     pub promises: &'static [&'static str],
 }
 
@@ -476,7 +476,7 @@ impl Mutation {
         }
     }
 
-    /// Those of its promises that the run has shown to be violated.
+    /// Returns the mutation's expected guarantees that the run found violated.
     pub fn caught(&self, finished: &Finished) -> Vec<String> {
         let violated =
             finished.verdicts.iter().filter(|verdict| !verdict.kept()).map(|verdict| verdict.promise.as_str());

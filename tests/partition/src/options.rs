@@ -24,13 +24,13 @@ pub struct Options {
     pub out: PathBuf,
     /// A fault of the product that the run should catch.
     pub fault: Option<String>,
-    /// The build that founds the cluster, if the run is mixed.
+    /// The old build that bootstraps the cluster, if the run mixes versions.
     pub old: Option<Old>,
     /// Nodes that lose their disk or are damaged get no help from an operator.
     pub self_healing: bool,
 }
 
-/// A choice, and the words of the command line for it, without spaces.
+/// A parsed list from the command line, together with its original text without spaces.
 #[derive(Debug, Clone)]
 pub struct Chosen<T> {
     pub words: String,
@@ -43,7 +43,7 @@ impl<T> Chosen<T> {
     }
 }
 
-/// Nobody runs it for longer.
+/// The longest run that `--time` accepts.
 const TIME_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 impl Options {

@@ -14,7 +14,7 @@ use crate::recorder::Recorder;
 
 const TICK: Duration = Duration::from_millis(500);
 
-/// Clones write to the same line.
+/// The progress display of a run. Clones write to the same line.
 #[derive(Clone)]
 pub struct Progress {
     inner: Arc<Inner>,
@@ -33,7 +33,7 @@ impl Progress {
         Progress { inner: Arc::new(inner) }
     }
 
-    /// Says what happens from now on.
+    /// Sets the description of the current activity.
     pub fn say(&self, doing: &str) {
         doing.clone_into(&mut self.inner.doing.lock());
         if !self.inner.terminal {

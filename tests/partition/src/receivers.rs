@@ -25,26 +25,26 @@ use crate::{
     wire::{Targets, events, notice},
 };
 
-/// There are several, so that one can be down while others work.
+/// The number of receivers. There are several, so that one can be down while others work.
 const RECEIVERS: usize = 3;
 /// Deliveries are recorded within this time.
 const POLL: Duration = Duration::from_millis(250);
-/// How long the API works on a request: long enough that nodes die meanwhile.
+/// How long the upstream takes for a request: long enough that nodes die meanwhile.
 const API_TAKES: Duration = Duration::from_millis(50);
 /// The longest time for which a receiver misbehaves. It is much shorter than the schedule of retries in these runs.
 const TROUBLE_MS_MAX: u64 = 2_500;
 
-/// Clones are the same receivers.
+/// The mock servers of a run: webhook receivers and the upstreams of gates. Clones share them.
 #[derive(Clone)]
 pub struct Receivers {
     receivers: Arc<Mutex<Vec<Receiver>>>,
     urls: Vec<String>,
-    /// The API behind the gates. It never misbehaves.
+    /// The upstream of the gates. It never misbehaves.
     api: Arc<Receiver>,
     /// The upstream of the gate that receives webhooks.
     app: Arc<Receiver>,
     pub app_state: Arc<parking_lot::Mutex<events::App>>,
-    /// The receiver that is told of thresholds. It never misbehaves either.
+    /// The receiver of threshold notifications. It never misbehaves either.
     operator: Arc<Receiver>,
     /// Endpoints, by application and name, whose messages are read by [`Receivers::consume`].
     polled: Arc<parking_lot::Mutex<Vec<(String, String)>>>,
@@ -88,14 +88,14 @@ impl Receivers {
         Targets { receivers: self.urls.clone(), thresholds: self.operator.url("/thresholds") }
     }
 
-    /// From now on, the messages of this endpoint are read.
+    /// Adds an endpoint to those that [`Receivers::consume`] polls.
     pub fn read(&self, app: &str, endpoint: &str) {
         self.polled.lock().push((app.to_owned(), endpoint.to_owned()));
     }
 
-    /// Reads the messages of endpoints that nothing is sent to, through one node after the other, until it is stopped
-    /// and everything is read. Now and then this consumer dies before it has processed what it has read. Returns a
-    /// sentence for each answer that the API doesn't allow.
+    /// Polls the messages of polled endpoints through random nodes, until it is stopped and has read everything. Now
+    /// and then it acts like a consumer that crashes before it has processed what it has read. Returns a sentence for
+    /// each response that the API's contract doesn't allow.
     pub async fn consume(
         self,
         nodes: Vec<Api>,
@@ -148,7 +148,7 @@ impl Receivers {
         }
     }
 
-    /// From now on, an endpoint answers all requests with 500.
+    /// Makes an endpoint respond to all further requests with 500.
     pub async fn bury(&self, app: &str, endpoint: &str) {
         let receiver = self.targets().receiver(endpoint);
         self.receivers.lock().await[receiver].behave(&format!("/{app}/{endpoint}"), Behaviour::Answer(500));
@@ -211,20 +211,22 @@ impl Receivers {
     }
 }
 
-/// The next messages, the number up to which they go, and whether there are no more. `None` if the answer is an error.
+/// Parses a page of polled messages into the messages, the sequence number that they reach, and whether there are no
+/// more. `None` if the response is an error.
 fn page(answer: Answer) -> Option<(Vec<Value>, u64, bool)> {
     let page = (answer.status == 200).then(|| answer.json())?;
     let reached = page["iterator"].as_str()?.parse().ok()?;
     Some((page["data"].as_array()?.clone(), reached, page["done"].as_bool()?))
 }
 
-/// The consumer's endpoints exist throughout the run, so its only errors are 503 and 504.
+/// Describes a response that the consumer must not get. Its endpoints exist throughout the run, so its only valid
+/// errors are 503 and 504.
 fn not_allowed(path: &str, answer: Option<&Answer>) -> Option<String> {
     let Answer { status, body, .. } = answer.filter(|answer| ![200, 204, 503, 504].contains(&answer.status))?;
     Some(format!("{path} was answered with {status}: {body}"))
 }
 
-/// A message that was read, as if it had been sent.
+/// Converts a polled message into the request that a receiver would have got.
 fn received(message: &Value, path: String, status: u16) -> receiver::Delivery {
     let mut headers = HeaderMap::new();
     for (name, value) in message["headers"].as_object().into_iter().flatten() {
@@ -281,8 +283,8 @@ impl Secrets {
         }
     }
 
-    /// Asks all nodes until one knows the secret. `None` if none does for a long time, because the endpoint does not
-    /// exist.
+    /// Returns an endpoint's signing secret, querying all nodes until one responds. `None` if the endpoint doesn't
+    /// exist, or if no node responds for a long time.
     async fn of(&mut self, path: &str, app: &str, endpoint: &str) -> Option<String> {
         /// If a cluster can't be read for longer, a missing secret is the smaller problem.
         const TRIES: u32 = 300;

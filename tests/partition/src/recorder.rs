@@ -13,7 +13,7 @@ use std::{
 use onceward_checkers::history::{History, Record};
 use parking_lot::Mutex;
 
-/// This is cheap to clone. All clones write the same history.
+/// A handle that records the history of a run. It is cheap to clone, and all clones write the same history.
 #[derive(Clone)]
 pub struct Recorder {
     inner: Arc<Inner>,
@@ -53,7 +53,7 @@ impl Recorder {
         (self.inner.clock)()
     }
 
-    /// A real point in time on the clock of the history.
+    /// Converts an instant to microseconds since the start of the run.
     pub fn at_us(&self, instant: Instant) -> u64 {
         micros(instant.saturating_duration_since(self.inner.started))
     }
@@ -66,7 +66,7 @@ impl Recorder {
         log.history.push(record);
     }
 
-    /// What is recorded so far.
+    /// Calls a closure with the history recorded so far.
     pub fn with<T>(&self, look: impl FnOnce(&History) -> T) -> T {
         look(&self.inner.log.lock().history)
     }

@@ -33,34 +33,34 @@ use crate::{
 pub const HISTORY_FILE: &str = "history.jsonl";
 /// The command that repeats the run.
 const AGAIN_FILE: &str = "again.txt";
-/// What was wrong with the cluster itself, with one sentence per line.
+/// The file that lists failures of the cluster itself, one sentence per line.
 const CLUSTER_FILE: &str = "cluster.txt";
-/// This is used in place of a promise for problems of the cluster itself, which don't depend on the history.
+/// The id of the verdict on failures of the cluster itself, which don't depend on the history.
 pub const CLUSTER: &str = "cluster";
 /// Fewer than the default, because each shard takes CPU time, and a run has many processes on few cores.
 const DATA_SHARDS: u16 = 4;
-/// The promise about the time of recovery.
+/// The id of the guarantee about recovery time.
 const RECOVERY: &str = "G10";
-/// The promise about the meaning of a refusal.
+/// The id of the guarantee about the meaning of a refusal.
 const REFUSALS: &str = "G9";
-/// The promises whose workloads are left out if a build of format 2 founds the cluster.
+/// The guarantees whose workloads are left out if a build of format 2 bootstraps the cluster.
 const OF_FORMAT_3: [&str; 4] = ["G12", "G13", "G14", "G15"];
-/// The workloads of these are left out if a build of format 2 or 3 founds it.
+/// The guarantees whose workloads are left out if a build of format 2 or 3 bootstraps the cluster.
 const OF_FORMAT_4: [&str; 2] = ["G16", "G17"];
 /// How long there is load before the first nemesis and after the last, so that requests are running when each of them
 /// acts.
 const CALM: Duration = Duration::from_secs(2);
-/// A client ends together with its current call, which takes less than this.
+/// How long a client may take to stop. It stops after its current call, which takes less than this.
 const CLIENTS_END_MAX: Duration = Duration::from_secs(15);
 
-/// What a run says about the product.
+/// The overall result of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// Every promise was kept, and the run proves it.
+    /// Every guarantee held, and the run proves it.
     Passed,
-    /// Every promise was kept, but the run shows less than it should.
+    /// Every guarantee held, but the run covered less than it should.
     Inconclusive,
-    /// A promise was broken.
+    /// A guarantee was violated.
     Failed,
 }
 
@@ -77,8 +77,8 @@ impl Finished {
         self.verdicts.iter().any(|verdict| !verdict.kept())
     }
 
-    /// Whether no promise is violated, except perhaps the one about the time of recovery. Short runs have few
-    /// recoveries to judge, and on an overloaded machine they say more about the machine.
+    /// Returns whether no guarantee is violated, except perhaps the one about recovery time. Short runs have few
+    /// recoveries to check, and on an overloaded machine they say more about the machine.
     pub fn is_clean(&self) -> bool {
         self.verdicts.iter().all(|verdict| verdict.kept() || verdict.promise == RECOVERY)
     }
@@ -213,8 +213,8 @@ fn never_acted(history: &History) -> Vec<String> {
     missing.map(|name| format!("nemesis {name} never acted: the run is too short for all of its nemeses")).collect()
 }
 
-/// Promises for which there was nothing to judge, although all workloads ran. One of them needs refused calls, which
-/// not every nemesis causes.
+/// Reports the guarantees that had nothing to check although all workloads ran. G9 is exempt, because it needs refused
+/// calls, which not every nemesis causes.
 fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
     let all_worked = history.run.as_ref().is_some_and(|run| run.workload == "all");
     let is_excused = |promise: &str| {
@@ -229,7 +229,8 @@ fn never_judged(history: &History, verdicts: &[Verdict]) -> Vec<String> {
         .collect()
 }
 
-/// Killing leaders shows little about checks that are answered before they are applied, if there never were any.
+/// Reports a run in which no killed leader had answered checks that it had not applied yet. Such a run shows little
+/// about answering from memory.
 fn nothing_lost(history: &History) -> Option<String> {
     let mut kills =
         history.nemeses.iter().filter(|nemesis| nemesis.name == nemesis::Kind::KillLeader.name()).peekable();
@@ -241,13 +242,13 @@ fn nothing_lost(history: &History) -> Option<String> {
     .then(|| "no leader was killed that had answered checks and not applied them yet".to_owned())
 }
 
-/// The end of a month shows nothing about quotas, if all their answers are from one period.
+/// Reports a run in which a month ended, but all quota responses were from one period.
 fn no_period_began(history: &History) -> Option<String> {
     let has_ended = history.nemeses.iter().any(|nemesis| nemesis.name == nemesis::Kind::MonthEnd.name());
     (has_ended && periods_seen(history) == 1).then(|| "no quota was seen to begin a new period".to_owned())
 }
 
-/// Batches that were only refused or lost show nothing about their lines.
+/// Reports a run in which every batch was refused or lost, so that no line of a batch was checked.
 fn no_batch_decided(history: &History) -> Option<String> {
     let mut of_checks =
         history.operations.iter().filter(|it| matches!(it.call, Call::Check { .. } | Call::Spend { .. }));
@@ -255,7 +256,7 @@ fn no_batch_decided(history: &History) -> Option<String> {
     (has_workload(history, Workload::Batches) && !is_decided).then(|| "no batch was decided".to_owned())
 }
 
-/// A node that was cut off shows little about its share, if it never came to the end of one.
+/// Reports a run in which a node was cut off, but never used up its local share of a limit.
 fn no_share_used_up(history: &History, verdicts: &[Verdict]) -> Option<String> {
     let mut judged = verdicts.iter().flat_map(|verdict| &verdict.judged);
     let is_used_up = judged.any(|(what, count)| what == SHARES_USED_UP && *count > 0);

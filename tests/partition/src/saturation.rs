@@ -12,7 +12,8 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 /// Processors that are idle for less than this are saturated.
 const IDLE_PERCENT_MIN: u64 = 5;
 
-/// Records until the future is dropped. On a system that doesn't tell, nothing counts as saturated.
+/// Records intervals of CPU saturation until the future is dropped. On a system without `/proc/stat`, nothing counts as
+/// saturated.
 pub(crate) async fn watch(recorder: Recorder) -> Option<()> {
     let allowed = sched_getaffinity(None).ok()?;
     let sample =

@@ -1,4 +1,4 @@
-//! The results of a run on one screen: a row for each promise, and a row for each nemesis.
+//! The results of a run on one screen: a row for each guarantee, and a row for each nemesis.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -9,7 +9,7 @@ use onceward_checkers::{
 
 use crate::{mixed::Mixed, run::Finished};
 
-/// How many sentences are shown for each promise. The report has all of them.
+/// How many violations are shown for each guarantee. The report has the rest.
 const VIOLATIONS_SHOWN: usize = 5;
 
 pub fn summary(finished: &Finished) -> String {
@@ -108,7 +108,7 @@ fn nemeses(history: &History) -> BTreeMap<&str, Row> {
     rows
 }
 
-/// For example `0.93 s, at most 1.20 s`.
+/// Formats the median and the maximum, like `0.93 s, max 1.20 s`.
 fn median_and_max(mut took_us: Vec<u64>) -> String {
     took_us.sort_unstable();
     let Some(max) = took_us.last() else { return "–".to_owned() };

@@ -1,5 +1,5 @@
-//! Turns the calls of a history into HTTP, and HTTP answers into outcomes. Only the contract decides the class of an
-//! outcome. Everything that it does not allow is [`Outcome::Unexpected`], whatever it may mean.
+//! Turns the calls of a history into HTTP requests, and HTTP responses into outcomes. Only the API's contract decides
+//! the class of an outcome. Any response that it does not allow is [`CallOutcome::Unexpected`].
 
 pub mod batches;
 pub mod events;
@@ -29,19 +29,20 @@ use crate::{
     workload::polling,
 };
 
-/// Longer than the product's own deadline of 2 s. A node that is silent for this long is frozen or cut off.
+/// The client's timeout. It is longer than the product's own deadline of 2 s, so a node that is silent for this long is
+/// frozen or cut off.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// The deadline of a hurried call. It is enough for a write on a good day, and too short on a bad one.
+/// The short deadline that some calls get. It is enough for a write on a healthy cluster, and too short on a slow one.
 const HURRY_MS: &str = "20";
 const HURRY_EVERY: u64 = 12;
 
-/// Where endpoints lead.
+/// The URLs that webhook endpoints point to.
 #[derive(Debug, Clone)]
 pub struct Targets {
     /// The base URLs of receivers, like `http://127.0.0.1:4000`.
     pub receivers: Vec<String>,
-    /// The URL of the operational endpoint that is told of thresholds.
+    /// The URL of the operational endpoint that is notified of thresholds.
     pub thresholds: String,
 }
 
@@ -65,16 +66,16 @@ pub trait NodeAccess: Send + Sync {
     fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>>;
 }
 
-/// Access by HTTP.
+/// Calls a node over HTTP.
 pub struct HttpAccess {
     api: Api,
-    /// The API behind the node's gates.
+    /// The client for the node's gates.
     gate: Api,
     batches: reqwest::Client,
     /// The access token, if the node wants one.
     token: Option<&'static str>,
-    /// One of this many calls is hurried, so that some deadlines pass before a write is handed to the log, and some
-    /// after it.
+    /// One call in this many gets a short deadline, so that some deadlines pass before a write is handed to the log,
+    /// and some after it.
     hurry_every: u64,
     calls: AtomicU64,
 }
@@ -112,7 +113,7 @@ impl HttpAccess {
         api.send(method, &path, &headers, body).await
     }
 
-    /// Counts a call, and returns whether it is hurried.
+    /// Counts a call, and returns whether it gets the short deadline.
     fn is_turn_to_hurry(&self) -> bool {
         (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(self.hurry_every)
     }

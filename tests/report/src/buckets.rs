@@ -1,7 +1,7 @@
 //! What each bucket admitted, compared with its limit.
 //!
-//! This is for people to look at, not a verdict: a policy is drawn with the most generous terms that it or an override
-//! ever had, and a reset adds a whole capacity. The checker of limits is exact about both.
+//! The numbers are for display, not for a verdict: a policy is drawn with the most generous limit that it or an
+//! override ever had, and a reset adds a whole capacity. The checker of limits is exact about both.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -56,7 +56,7 @@ struct Events<'a> {
     denied: u64,
 }
 
-/// The buckets whose terms are in the history, with the busiest first.
+/// Returns the buckets whose policy is in the history, with the busiest first.
 pub fn buckets(history: &History) -> Vec<Bucket> {
     let terms = most_generous_terms(history);
     let mut events: BTreeMap<(&str, &str), Events> = BTreeMap::new();
@@ -207,8 +207,8 @@ fn worst_window(charges: &[Charge], gifts: &[Charge], capacity: f64, window_us: 
     worst
 }
 
-/// A row of amounts. It knows the greatest sum of an offset and all amounts from its place to the end. It is a binary
-/// tree in an array: the children of `i` are `2i` and `2i + 1`.
+/// A segment tree over amounts. It tracks the maximum, over all indexes, of the index's offset plus the sum of the
+/// amounts from that index to the end. It is stored in an array: the children of `i` are `2i` and `2i + 1`.
 struct Suffixes {
     nodes: Vec<Suffix>,
     leaves: usize,
@@ -229,7 +229,7 @@ impl Suffixes {
         Suffixes { nodes: nodes.collect(), leaves }
     }
 
-    /// An interval can start at a place once the place has an offset.
+    /// Adds an amount at an index. An interval can start at an index once that index has been given an offset.
     fn add(&mut self, place: usize, amount: f64, offset: f64) {
         let mut i = self.leaves + place;
         let leaf = &mut self.nodes[i];
@@ -255,7 +255,7 @@ fn curve(charges: &[Charge], gifts: &[Charge], terms: &Terms) -> Vec<Point> {
     let (Some(from_us), Some(until_us)) = (charges.iter().map(|charge| charge.invoked_us).min(), times.max()) else {
         return Vec::new();
     };
-    // A gift that lasts for ever, such as a reset, raises the allowed amount. A refund lowers the admitted amount.
+    // A top-up without an end, such as a reset, raises the allowed amount. A refund lowers the admitted amount.
     let (resets, refunds): (Vec<Charge>, Vec<Charge>) = gifts.iter().partition(|gift| gift.returned_us == u64::MAX);
     let mut steps: Vec<(u64, f64)> = charges.iter().map(|charge| (charge.returned_us, charge.cost)).collect();
     steps.extend(refunds.iter().map(|refund| (refund.returned_us, refund.cost)));

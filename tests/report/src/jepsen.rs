@@ -76,8 +76,8 @@ fn events_of_calls(operations: &[Operation]) -> Vec<Event> {
     events
 }
 
-/// The numbers of processes. For Jepsen's checkers, a process is gone once a call ended in `:info`. If it continues
-/// here, it gets a new number there.
+/// Assigns Jepsen's process numbers. For Jepsen's checkers, a process is gone once a call has ended in `:info`. So a
+/// client that continues after that gets a new number.
 struct ProcessNames {
     next: u64,
     gone: HashSet<u64>,

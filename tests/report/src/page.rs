@@ -1,4 +1,4 @@
-//! The page: whether the product kept its promises, and where to look if not.
+//! The HTML report of a run: whether each guarantee held, and where to look if not.
 //!
 //! It is a single file that needs no network. It needs a script only for the values under the pointer. The templates
 //! escape everything that comes from a history.
@@ -207,10 +207,11 @@ fn measured(verdict: &Verdict) -> Markup {
 
 /// How many violations are shown without a click.
 const VIOLATIONS_OPEN_MAX: usize = 10;
-/// One fault can show in every key. A page that lists them all would be of no use.
+/// The most violations that the page lists. One fault can show in every key, and a page that lists them all would be of
+/// no use.
 const VIOLATIONS_SHOWN_MAX: usize = 200;
 
-/// A sentence of a checker. Each time in it links to its place in the plots.
+/// Renders a violation. Each time in it links to that position in the plots.
 fn sentence(text: &str) -> Markup {
     let (mut parts, mut rest) = (Vec::new(), text);
     while let Some((before, at_us, time, after)) = promises::next_time(rest) {

@@ -1,5 +1,5 @@
-//! Plots that stretch. Their shapes are SVG in a box of 1000 × 100 that fills the available room. Their texts are HTML
-//! beside it.
+//! Resizable plots. Their shapes are SVG in a box of 1000 × 100 that stretches to the available space. Their labels are
+//! HTML beside it.
 //!
 //! Nothing here needs a script. All plots of a page share one time axis, from 0 to 1 of the run.
 
@@ -10,7 +10,7 @@ use maud::{Markup, html};
 const WIDTH: f64 = 1000.0;
 const HEIGHT: f64 = 100.0;
 
-/// Maps a value to its place on the vertical axis, from 0 at the bottom to 1 at the top.
+/// Maps a value to its position on the vertical axis, from 0 at the bottom to 1 at the top.
 #[derive(Clone)]
 pub struct Scale {
     kind: Kind,
@@ -128,7 +128,7 @@ fn vertical(y: f64) -> f64 {
 }
 
 impl Plot {
-    /// `under` has the bands and marks that are the same in every plot of the page.
+    /// Renders the plot. `under` has the background bands and marks that all plots of the page share.
     pub fn draw(&self, under: &Markup, ticks: &[(f64, String)]) -> Markup {
         html! {
             figure class={ "plot " (self.size) } {
@@ -160,7 +160,7 @@ impl Plot {
     }
 }
 
-/// `ticks` are places from 0 to 1, with their labels.
+/// Renders the time axis. `ticks` are positions from 0 to 1, with their labels.
 pub fn time_axis(ticks: &[(f64, String)]) -> Markup {
     html! {
         div .times aria-hidden="true" {

@@ -66,7 +66,7 @@ fn marks(verdicts: &[Verdict]) -> Vec<u64> {
     marks
 }
 
-/// The times at which any nemesis acted.
+/// Returns the merged intervals in which any nemesis acted.
 fn united(nemeses: &[Nemesis]) -> Vec<(u64, u64)> {
     let mut times: Vec<(u64, u64)> = nemeses.iter().map(|nemesis| (nemesis.from_us, nemesis.until_us)).collect();
     times.sort_unstable();
@@ -88,7 +88,7 @@ fn span(class: &str, timeline: &Timeline, from_us: u64, until_us: u64, label: &s
     }
 }
 
-/// One lane for each nemesis, in the order in which they first acted.
+/// Renders one row for each nemesis, in the order in which they first acted.
 fn nemesis_lanes(history: &History, timeline: &Timeline, ticks: &[(f64, String)]) -> Markup {
     let mut nemeses: Vec<&Nemesis> = history.nemeses.iter().collect();
     nemeses.sort_by_key(|nemesis| (nemesis.from_us, nemesis.until_us));
@@ -197,7 +197,7 @@ fn latency(timeline: &Timeline) -> Plot {
     }
 }
 
-/// One lane for each shard. Each span in it shows which node was the leader.
+/// Renders one row for each shard. Each span in it shows which node was the leader.
 fn leader_lanes(history: &History, timeline: &Timeline, ticks: &[(f64, String)]) -> Markup {
     let reigns = reigns(history, timeline.end_us);
     html! {

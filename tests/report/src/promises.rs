@@ -1,4 +1,4 @@
-//! The promises in words, and the state of each one after a run.
+//! The name and description of each guarantee, and its status after a run.
 
 use onceward_checkers::verdict::Verdict;
 
@@ -35,12 +35,12 @@ pub fn status(verdict: &Verdict) -> PromiseStatus {
     }
 }
 
-/// Whether this is one of the product's promises G1 to G17. The others are requirements on the run itself.
+/// Returns whether this is one of the product's guarantees G1 to G17. The others are requirements on the run itself.
 pub fn is_promise(name: &str) -> bool {
     name.starts_with('G')
 }
 
-/// The name of a promise, and a sentence that explains it.
+/// Returns the name of a guarantee, and a sentence that explains it.
 pub fn words(promise: &str) -> (&'static str, &'static str) {
     match promise {
         "G1" => (
@@ -128,5 +128,5 @@ pub fn next_time(text: &str) -> Option<(&str, u64, &str, &str)> {
     None
 }
 
-/// Times of the history have six digits after the point. A duration such as `5 s` is not a place in the history.
+/// Timestamps of the history have six digits after the point. That tells them from a duration such as `5 s`.
 const MICROSECOND_DIGITS: usize = 6;

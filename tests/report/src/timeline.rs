@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use onceward_checkers::history::{History, Operation, Outcome, Reply};
 
-/// A screen doesn't have many more pixels. With one step per second, this is enough for ten minutes and what comes
-/// after them.
+/// The most steps in a timeline. A screen doesn't have many more pixels, and at one step per second it covers a
+/// ten-minute run and its final phase.
 const STEPS_MAX: u64 = 720;
 /// Lengths of steps that are easy to read.
 const STEPS_US: [u64; 10] =
@@ -20,7 +20,8 @@ pub struct Timeline {
     pub steps: Vec<Step>,
 }
 
-/// Calls are counted in the step in which they ended. The final reads are not counted, because they are not load.
+/// The counts of one time step. A call is counted in the step in which it ended. The final reads are not counted,
+/// because they are not load.
 #[derive(Default, Clone)]
 pub struct Step {
     /// Calls that were answered and not denied.
@@ -100,7 +101,7 @@ impl Timeline {
         f64::from(count) * 1e6 / self.step_us as f64
     }
 
-    /// The place of a time in the run, from 0 to 1.
+    /// Returns the position of a time in the run, from 0 to 1.
     pub fn place(&self, at_us: u64) -> f64 {
         at_us.min(self.end_us) as f64 / self.end_us as f64
     }

@@ -32,7 +32,7 @@ struct SimulatedAccess {
 }
 
 impl SimulatedAccess {
-    /// Returns the whole answer, or the outcome of a call without one.
+    /// Sends a request, and returns the complete response. If there is none, the error is the outcome of the call.
     async fn ask(&self, method: &'static str, path: String, body: String) -> Result<Answered, Outcome> {
         self.travel().await;
         let Some(answer) = self.controls.ask(self.node, method, path, body).await else { return Err(Outcome::Refused) };

@@ -1,6 +1,6 @@
-//! Where the wall clocks of a run begin. A month ends while the nemeses act, and in runs with quotas one clock is a
-//! month ahead from the start. If all clocks jumped there later, a restart of all nodes would take that for time that
-//! has passed.
+//! The initial wall-clock times of a run. They are chosen so that a month ends while the nemeses act, and in runs with
+//! quotas one clock is a month ahead from the start. If all clocks jumped there later instead, a restart of all nodes
+//! would take the jump for elapsed time.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use onceward_core::cluster::NodeId;
 use onceward_partition::month_end::{AHEAD_MS, jump_ms};
 use onceward_tests::draw::Draw;
 
-/// The name under which the history has the clock that is ahead.
+/// The nemesis name under which the history records the clock that is ahead.
 pub const MONTH_END: &str = "month-end";
-/// The month of this time ends. Any time after 1970 would do.
+/// A time in the month that ends during the run. Any time after 1970 would do.
 const SOME_TIME_MS: u64 = 1_900_000_000_000;
-/// The month ends so long after the start.
+/// The range of the time from the start of the run to the end of the month.
 const LEFT_MS: (u64, u64) = (5_000, 13_000);
 
 #[derive(Debug, Clone, Copy)]

@@ -17,7 +17,7 @@ use crate::world::World;
 /// Monotonic clocks differ by up to a day.
 const ORIGIN_US_MAX: u64 = 86_400_000_000;
 
-/// The clocks continue while the process of the machine doesn't run.
+/// The clocks of a simulated machine. They keep running while its process is down.
 #[derive(Default)]
 pub struct MachineClock {
     wall_start_ms: i64,
@@ -58,7 +58,7 @@ impl Clock for MachineClock {
         u64::try_from(wall).unwrap_or_default()
     }
 
-    /// Each boot draws an origin, so that names it.
+    /// Uses the monotonic clock's origin as the boot id, because each boot draws a new one.
     fn uptime(&self) -> Option<Uptime> {
         Some(Uptime { boot: self.monotonic_origin_us.load(Ordering::Relaxed).into(), us: self.monotonic_us() })
     }

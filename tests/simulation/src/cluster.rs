@@ -1,6 +1,6 @@
-//! A cluster of machines, and the loop that lets time pass. In each step the events that are due come first, then every
-//! machine, then the scenario, which runs on a machine of its own that never fails. If the scenario wants something
-//! done to a machine, it gives an order, which is carried out between steps.
+//! A cluster of simulated machines, and the loop that advances time. Each step runs the events that are due, then every
+//! machine, and then the scenario, which runs on a machine of its own that never fails. The scenario acts on a machine
+//! by queuing a [`MachineCommand`], which is executed between steps.
 
 use std::{
     collections::BTreeMap,
@@ -23,12 +23,12 @@ use crate::{
     world::World,
 };
 
-/// A scenario that takes longer is taken for one that never ends.
+/// The longest virtual time that a scenario may take before it counts as hung.
 const TIME_MS_MAX: u64 = 300_000;
 /// How often the leaders of the shards are looked up.
 const LOOK_EVERY_MS: u64 = 20;
 
-/// Something to do to a machine.
+/// An action on a machine, which the scenario queues.
 pub enum Order {
     Start,
     Crash {
@@ -70,8 +70,8 @@ pub struct Controls {
     pub replicas: u8,
     pub recorder: Recorder,
     pub receivers: Receivers,
-    /// Whether a node has lost its disk. Each run has one that does so at most, because two could have been the only
-    /// ones with some entry.
+    /// Whether a node has lost its disk. At most one does in each run, because two could have had the only copies of
+    /// some entry.
     pub has_lost_disk: Arc<AtomicBool>,
     orders: Arc<Mutex<Vec<(NodeId, Order)>>>,
     leaders: Arc<Mutex<Leaders>>,
@@ -111,8 +111,8 @@ impl Controls {
         self.leaders.lock().changes
     }
 
-    /// Calls a node's HTTP API without a network in between. `None` means that nobody listens. An answer may never
-    /// arrive.
+    /// Calls a node's HTTP API without a network in between. `None` means that the node isn't listening. The response
+    /// may never arrive.
     pub async fn ask(
         &self,
         node: NodeId,
@@ -133,8 +133,7 @@ impl Controls {
     }
 }
 
-/// Runs a scenario on a cluster of new machines. An error describes something that must
-/// never happen and did, which also ended the scenario.
+/// Runs a scenario on a cluster of new machines. An error describes a fatal failure, which also ended the scenario.
 pub fn run<F, T>(
     options: &Options,
     recorder: impl FnOnce(Arc<World>) -> Recorder,
@@ -262,7 +261,7 @@ impl Cluster {
                 }
                 Order::Drift { every } => machine.set_drift(every),
                 Order::SyncSpike { ms } => machine.set_sync_spike(ms),
-                // The sender of the order may have given up.
+                // The sender of the command may have given up.
                 Order::Ask { method, path, body, reply } => drop(reply.send(machine.ask(method, path, body))),
                 Order::Status { reply } => drop(reply.send(machine.status())),
             }

@@ -5,13 +5,13 @@
 //! sync takes, which unsynced writes are left after a crash, and when elections begin. So a seed that fails will fail
 //! again in the same way.
 //!
-//! - [`cluster`]: the loop that lets time pass; [`world`]: the time and the planned events; [`randomness`]: the source
-//!   of random numbers
-//! - [`machine`]: a disk, clocks, and a process that can end at any moment; [`net`]: connections; [`receivers`]:
+//! - [`cluster`]: the main loop, which advances time; [`world`]: virtual time and scheduled events; [`randomness`]: the
+//!   source of random numbers
+//! - [`machine`]: a disk, clocks, and a process that can crash at any moment; [`net`]: connections; [`receivers`]:
 //!   receivers of webhooks
-//! - [`liveness`]: faults that last, during which a sound majority must serve
-//! - [`calendar`]: where the wall clocks begin
-//! - [`run`]: the run of one seed; [`nemesis`]: what is done to the cluster; [`access`]: how clients reach the nodes
+//! - [`liveness`]: lasting faults, during which a healthy majority must serve
+//! - [`calendar`]: the initial wall-clock times
+//! - [`run`]: the run of one seed; [`nemesis`]: fault injection; [`access`]: how clients reach the nodes
 
 pub mod access;
 pub mod calendar;

@@ -1,5 +1,5 @@
 //! The liveness phase of a run. Random faults of links, disks and processes begin together and stay. A random majority
-//! of the nodes is spared among itself, so that there is something that must serve.
+//! of the nodes, and the links between them, are left healthy, so that there is something that must serve.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ pub async fn run(controls: &Controls, mut draw: Draw) {
     controls.recorder.record(Record::Nemesis(Nemesis { from_us, until_us, name, target, effects }));
 }
 
-/// Does something to a node or its links, adds it to `fault`, and describes it.
+/// Injects a random fault into a node or its links, adds it to `fault`, and returns its description.
 fn harm(controls: &Controls, node: NodeId, fault: &mut LastingFault, draw: &mut Draw) -> Vec<String> {
     let (mut ways, common) = (around(controls, node), Some(LinkFault::draw(draw)).filter(|_| draw.chance(60)));
     let (_, other) = ways[2 * draw.below(ways.len() as u64 / 2) as usize];

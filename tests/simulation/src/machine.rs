@@ -1,7 +1,7 @@
-//! A machine has a disk and clocks that outlive its process. The process is the product's own code on a runtime of its
-//! own. Dropping the runtime is a crash: everything that ran in it ends between two polls, and writes that the disk had
-//! not synced are lost. The runtime's clock stands still until the machine is stepped, so a machine that is not stepped
-//! is frozen.
+//! A simulated machine, with a disk and clocks that survive its process. The process is the product's own code on a
+//! runtime of its own. Dropping the runtime is a crash: every task in it stops between two polls, and writes that the
+//! disk had not synced are lost. The runtime's clock stands still until the machine is stepped, so a machine that is
+//! not stepped is frozen.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -37,14 +37,14 @@ use crate::{
     world::World,
 };
 
-/// So few entries that replicas that lag behind must get snapshots.
+/// The number of entries between snapshots. It is so small that lagging replicas must get snapshots.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 30;
 const KEEP_BYTES: u64 = 1 << 10;
-/// Short enough that a run contains deliveries that are given up.
+/// The retry schedule of webhooks. It is short enough that some deliveries are exhausted within a run.
 const RETRY_MS: [u64; 6] = [100, 200, 400, 800, 1_500, 2_000];
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
-/// An HTTP answer: status and body.
+/// An HTTP response: status and body.
 pub type Answered = (u16, String);
 
 /// What all machines of a cluster share.
@@ -71,7 +71,8 @@ pub struct Machine {
     entropy: Arc<MachineEntropy>,
     starts: u64,
     frozen_ms: Option<u64>,
-    /// One of so many steps is made twice. If the number is negative, one of so many steps is left out.
+    /// The clock drift: one in this many steps is made twice. If the number is negative, one in this many steps is
+    /// skipped.
     drift_every: i64,
     steps: u64,
     process: Option<Process>,
@@ -83,7 +84,7 @@ struct Process {
     ended: Arc<AtomicBool>,
 }
 
-/// A node that answers calls, even if only with refusals.
+/// A started node that responds to calls, even if only with refusals.
 pub struct Live {
     pub node: Node,
     edge: Edge,
@@ -162,7 +163,7 @@ impl Machine {
         }
     }
 
-    /// Stops the process like SIGSTOP: nothing runs, and nobody is told.
+    /// Stops the process like SIGSTOP: nothing runs, and its peers are not notified.
     pub fn freeze(&mut self) {
         self.frozen_ms.get_or_insert(0);
         self.context.net.silence(self.id);
@@ -177,9 +178,9 @@ impl Machine {
         self.context.net.unsilence(self.id);
     }
 
-    /// Ends the process. A random part of the unsynced writes is lost, because the storage engine keeps its log in the
-    /// memory of the process until it syncs it. If the process is killed, the kernel closes its connections. If the
-    /// power is lost, nobody is told, and the machine must boot before it can start a process again.
+    /// Crashes the process. A random part of the unsynced writes is lost, because the storage engine keeps its log in
+    /// the memory of the process until it syncs it. If the process is killed, the kernel closes its connections. If the
+    /// power is lost, its peers are not notified, and the machine must boot before it can start a process again.
     pub fn crash(&mut self, power_loss: bool) {
         let Some(process) = self.process.take() else { return };
         process.ended.store(true, Ordering::Relaxed);
@@ -204,7 +205,7 @@ impl Machine {
         self.disk.damage();
     }
 
-    /// Returns whether the process has given its disk up, and is about to start again.
+    /// Returns whether the process has quarantined its disk to heal itself, and is about to restart.
     pub fn restarts_to_heal(&self) -> bool {
         self.is_up() && self.frozen_ms.is_none() && self.disk.is_set_aside()
     }
@@ -286,8 +287,8 @@ impl Machine {
         Some(status)
     }
 
-    /// Calls the node's HTTP API. If the process ends first, the answer never arrives. `None` means that nobody
-    /// listens.
+    /// Calls the node's HTTP API. If the process exits first, the response never arrives. `None` means that the node
+    /// isn't listening.
     pub fn ask(&self, method: &'static str, path: String, body: String) -> Option<oneshot::Receiver<Answered>> {
         let process = self.process.as_ref()?;
         let edge = process.live.get()?.edge.clone();
@@ -321,7 +322,7 @@ async fn write_log(mut rounds: Rounds, queued: Arc<Notify>, sync: Arc<SyncTime>,
     }
 }
 
-/// Does what the main function of the server does, with the simulated surroundings.
+/// Does what the server's main function does, in the simulated environment.
 async fn serve(
     config: NodeConfig,
     context: ClusterContext,

@@ -33,11 +33,12 @@ use tokio::{
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// A seed takes a second or two. If it takes this long, it hangs at a place where virtual time doesn't pass. The time
-/// in which it waits for a processor doesn't count, so a busy machine fails no seed.
+/// The real time after which a seed counts as hung at a point where virtual time doesn't pass. A seed normally takes a
+/// second or two. Time spent waiting for a CPU doesn't count, so a busy machine fails no seed.
 const REAL_TIME_MAX: Duration = Duration::from_secs(120);
 
-/// The start of the line in which a seed reports what could be judged and what was done to its cluster.
+/// The prefix of the line in which a seed reports its coverage: which guarantees were checked and which faults were
+/// injected.
 const SHOWN: &str = "shown: ";
 
 /// Simulates clusters, one for each seed, and checks that they kept the product's promises.
@@ -135,7 +136,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs one seed in this process. Returns whether it kept all promises.
+/// Runs one seed in this process. Returns whether all guarantees held.
 fn alone(options: &Options) -> Result<bool> {
     choose_fault(options.fault.as_deref())?;
     if env::var_os("RUST_LOG").is_some() {
@@ -165,7 +166,7 @@ fn write(dir: &Path, finished: &Finished) -> Result<()> {
     Ok(())
 }
 
-/// One entry in this many is refused although its leader leads on.
+/// One log entry in this many is refused although its leader stays the leader.
 #[cfg(feature = "faults")]
 const REFUSED_EVERY: u64 = 50;
 
@@ -186,7 +187,7 @@ fn choose_fault(name: Option<&str>) -> Result<()> {
     }
 }
 
-/// Runs all seeds, each in its own process. Returns whether all of them kept all promises.
+/// Runs all seeds, each in its own process. Returns whether all guarantees held in all of them.
 #[tokio::main(flavor = "current_thread")]
 async fn many(options: &Options) -> Result<bool> {
     choose_fault(options.fault.as_deref())?;
@@ -258,7 +259,7 @@ async fn one(options: &Options, seed: u64) -> Result<Seed> {
     Ok(Seed { failure, shown })
 }
 
-/// Reads the output of a seed: a description of the failure, if there was one, and what the seed showed. A process that
+/// Parses the output of a seed into a description of its failure, if there was one, and its coverage. A process that
 /// crashed or was killed has failed, too.
 fn told(output: &Output) -> (Option<String>, Vec<String>) {
     let text = String::from_utf8_lossy(&output.stdout);

@@ -1,5 +1,5 @@
-//! What is done to the cluster. Several tasks act at the same time, each doing one thing after the other and undoing it
-//! again. The seed decides all of it.
+//! Fault injection for the simulation. Several tasks act at the same time, each injecting and undoing one fault after
+//! the other. The seed decides all of it.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
 const JUMP_MS: i64 = 3_600_000;
 /// One step in a hundred, which is the assumed drift of monotonic clocks.
 const DRIFT_EVERY: u64 = 100;
-/// A node that crashes never answers.
+/// The timeout of a request to replace a node. A node that crashes never responds.
 const REPLACE_ASK_MAX: Duration = Duration::from_secs(5);
 const REPLACE_ASK_EVERY: Duration = Duration::from_millis(100);
 const HEALED_ASK_EVERY: Duration = Duration::from_millis(500);
@@ -75,7 +75,7 @@ impl Kind {
     }
 }
 
-/// Does one thing after the other until `until`.
+/// Injects one random fault after the other until `until`.
 pub async fn torment(controls: Controls, mut draw: Draw, until: tokio::time::Instant) {
     loop {
         sleep(Duration::from_millis(draw.between(50, 2_000))).await;
@@ -138,7 +138,7 @@ fn length_ms(draw: &mut Draw) -> u64 {
     }
 }
 
-/// Undoes everything, so that all machines run and all ways are open.
+/// Undoes all faults, so that all machines run and all links are open.
 pub fn heal(controls: &Controls) {
     controls.net.mend_all();
     for node in &controls.nodes {
@@ -257,7 +257,7 @@ async fn cut(controls: &Controls, ways: Vec<Way>, over: tokio::time::Instant) {
     controls.net.mend(ways);
 }
 
-/// All ways from and to a node.
+/// Returns both directions of every link of a node.
 pub(crate) fn around(controls: &Controls, node: NodeId) -> Vec<Way> {
     let others = controls.nodes.iter().copied().filter(|other| *other != node);
     others.flat_map(|other| [(node, other), (other, node)]).collect()

@@ -1,10 +1,10 @@
-//! The network between the machines. Its connections behave like those of TCP. The ways between machines lose nothing
-//! silently, but each direction can be cut, slow, closed to large packets, or closed to calls.
+//! The simulated network between the machines. Its connections behave like those of TCP. Links lose nothing silently,
+//! but each direction of a link can be cut, slow, closed to large packets, or closed to calls.
 //!
-//! If a way is cut or the receiving node is frozen, packets wait and arrive once the way is open again. So a call may
-//! arrive long after its caller has given up or died. It is lost only when the called process ends. A connection over a
-//! cut way dies after [`DEAD_AFTER_MS`]. Then the caller dials again, and both sides check each other's handshake. The
-//! caller learns whether a call was never sent.
+//! If a direction is cut or the receiving node is frozen, packets wait and arrive once it is open again. So a call may
+//! arrive long after its caller has given up or died. It is lost only when the called process exits. A connection over
+//! a cut link dies after [`DEAD_AFTER_MS`]. Then the caller dials again, and both sides check each other's handshake.
+//! The caller learns whether a call was never sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,14 +34,14 @@ use crate::world::World;
 const DEAD_AFTER_MS: u64 = DEAD_AFTER.as_millis() as u64;
 const DIAL_MS_MIN: u64 = BACKOFF_MIN.as_millis() as u64;
 const DIAL_MS_MAX: u64 = BACKOFF_MAX.as_millis() as u64;
-/// The greatest latency of a packet on a way that is not slow.
+/// The greatest latency of a packet on a link that is not slow.
 const LATENCY_MS_MAX: u64 = 3;
 
 /// The direction from a sending node to a receiving node.
 pub type Way = (NodeId, NodeId);
 type Answer = Result<Bytes, CallError>;
 
-/// This is cheap to clone. All clones are the same network.
+/// A handle to the simulated network. It is cheap to clone, and all clones refer to the same network.
 #[derive(Clone)]
 pub struct Net {
     world: Arc<World>,
@@ -55,9 +55,10 @@ struct State {
     cut: BTreeSet<Way>,
     /// The least and the greatest additional latency in milliseconds.
     slow: BTreeMap<Way, (u64, u64)>,
-    /// The size of the largest body that passes.
+    /// For each link with a wrong MTU, the size of the largest body that passes.
     narrow: BTreeMap<Way, usize>,
-    /// The lanes of connections that hang behind a large packet, each with the time at which it is dialled anew.
+    /// The connections, by traffic class, that are stuck behind a large packet, each with the time at which it is
+    /// dialled again.
     stuck: BTreeMap<(Way, Lane), u64>,
     /// The connections that a firewall stops.
     firewalled: BTreeSet<Way>,
@@ -105,7 +106,7 @@ struct Established {
     process: u64,
 }
 
-/// Each `call` has a different number.
+/// A message between two machines. `call` is a number that is unique for each call.
 #[expect(clippy::large_enum_variant, reason = "most packets are calls")]
 enum Packet {
     Call {
@@ -120,8 +121,8 @@ enum Packet {
         call: u64,
         body: Bytes,
     },
-    /// An answer contains the parts that were sent before it, too. Packets can overtake each other here, unlike on a
-    /// real connection.
+    /// The final response to a call. It repeats the parts that were sent before it, because packets can overtake each
+    /// other here, unlike on a real connection.
     Answer {
         connection: Way,
         lane: Lane,
@@ -132,7 +133,7 @@ enum Packet {
 }
 
 impl Packet {
-    /// Returns the lane of a connection that carries it, and the size of its body.
+    /// Returns the connection and the traffic class that carry the packet, and the size of its body.
     fn load(&self) -> ((Way, Lane), usize) {
         match self {
             Packet::Call { connection, request, .. } => ((*connection, request.lane), request.body.len()),
@@ -197,7 +198,8 @@ impl Net {
         self.state.lock().slow.insert(way, (least_ms, most_ms));
     }
 
-    /// Holds up larger bodies, and all that follows one on its lane.
+    /// Simulates a wrong MTU: holds up bodies larger than `bytes_max`, and everything that follows one in its traffic
+    /// class.
     pub fn narrow(&self, way: Way, bytes_max: usize) {
         self.state.lock().narrow.insert(way, bytes_max);
     }
@@ -208,7 +210,7 @@ impl Net {
         self.watch(connection);
     }
 
-    /// The node is frozen or has lost its power. Nobody is told, so the other nodes find out later that their
+    /// Marks a node as frozen or without power. The other nodes are not notified, and find out later that their
     /// connections are dead.
     pub fn silence(&self, node: NodeId) {
         self.state.lock().silent.insert(node);
@@ -227,8 +229,8 @@ impl Net {
         }
     }
 
-    /// The process of the node has ended, and with it its own connections. Connections of other nodes to it end at once
-    /// if its machine says so, and otherwise when those nodes find that they are dead.
+    /// Closes a node's listener and its own connections, because its process has exited. Other nodes' connections to it
+    /// end at once if `resets_peers` is set, and otherwise when those nodes find that they are dead.
     pub fn close_port(&self, node: NodeId, says_so: bool) {
         self.state.lock().ports.remove(&node);
         for other in self.others(node) {
@@ -522,7 +524,8 @@ struct MachineLinks {
     process: u64,
 }
 
-/// A call that waits for its answer. If the caller gives up, this is dropped, and the call no longer waits.
+/// A guard for a call that waits for its response. If the caller gives up, dropping the guard removes the call from its
+/// connection.
 struct Waiting {
     net: Net,
     way: Way,

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Returns when the process has had `limit` to run or to sleep. The time in which it waits for a processor is added.
+/// Completes when the process has existed for `limit`, not counting the time that it has waited for a CPU.
 pub async fn overdue(pid: u32, limit: Duration) {
     let began = Instant::now();
     while let Some(left) = (limit + waited(pid)).checked_sub(began.elapsed()) {

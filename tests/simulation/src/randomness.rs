@@ -13,8 +13,8 @@ use std::{
 
 static STATE: AtomicU64 = AtomicU64::new(0);
 
-/// Does work whose random numbers all depend on the seed. The work gets a thread of its own, because the keys of a hash
-/// map depend on the first numbers that its thread drew. The error is a panic of the work.
+/// Runs `work` with random numbers that all depend on the seed. It gets a thread of its own, because the keys of a hash
+/// map depend on the first numbers that its thread drew. Returns an error if `work` panics.
 pub fn seeded<T: Send>(seed: u64, work: impl FnOnce() -> T + Send) -> thread::Result<T> {
     // This reads the machine's CAs, which takes more hash maps on some machines than on others.
     onceward_tls::warnings();
@@ -42,7 +42,7 @@ fn draw() -> u64 {
 #[allow(unsafe_code, reason = "there is no other way to take the place of a function of libc")]
 pub unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, _flags: c_uint) -> isize {
     for at in 0..length {
-        // SAFETY: the caller promises that all `length` bytes may be written.
+        // SAFETY: the caller guarantees that all `length` bytes may be written.
         unsafe { buffer.cast::<u8>().add(at).write(draw() as u8) };
     }
     isize::try_from(length).unwrap_or(isize::MAX)

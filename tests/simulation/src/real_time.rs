@@ -1,7 +1,7 @@
 //! Stops the operating system's clocks for the thread of a run, by replacing a function of libc.
 //!
-//! The product reads them only for statistics. But a new period of those takes a new hash map, and that changes the
-//! order of all later ones.
+//! The product reads these clocks only for statistics. But each new statistics period creates a hash map, and that
+//! changes the iteration order of all later ones.
 
 use std::cell::Cell;
 
@@ -24,7 +24,7 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
         // SAFETY: the system call takes the arguments of this function.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as libc::c_int;
     }
-    // SAFETY: the caller promises that it may be written.
+    // SAFETY: the caller guarantees that `time` may be written.
     unsafe { time.write(libc::timespec { tv_sec: 1_800_000_000, tv_nsec: 0 }) };
     0
 }

@@ -1,5 +1,5 @@
-//! The receivers of webhooks. They record what they get. Sometimes they fail, hang, or answer in a way that loses the
-//! answer.
+//! The simulated receivers of webhooks, which record what they get. Sometimes they fail or hang, or their response is
+//! lost.
 
 use std::{
     sync::{
@@ -24,10 +24,10 @@ use crate::world::World;
 
 /// The URL of all endpoints.
 pub const URL: &str = "http://receiver.simulation";
-/// The URL of the receiver that is told of thresholds. It never misbehaves.
+/// The URL of the receiver of threshold notifications. It never misbehaves.
 pub const THRESHOLDS_URL: &str = "http://operator.simulation/thresholds";
 
-/// This is cheap to clone. All clones are the same receivers.
+/// A handle to the simulated receivers. It is cheap to clone, and all clones share them.
 #[derive(Clone)]
 pub struct Receivers {
     world: Arc<World>,

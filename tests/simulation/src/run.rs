@@ -1,4 +1,5 @@
-//! Runs one seed: founds a cluster, calls it, disturbs it, heals it, reads everything, and judges the history.
+//! Runs one seed: bootstraps a cluster, puts it under load, injects faults, heals it, reads everything, and checks the
+//! history.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -35,7 +36,7 @@ use crate::{
 const TORMENT: Duration = Duration::from_secs(12);
 /// The calls per second of all clients together.
 const RATE: f64 = 90.0;
-/// What clients do, and its part of the calls if they do everything.
+/// The simulated workloads, each with its share of the call rate when all of them run.
 pub const WORKLOADS: [(Workload, f64); 16] = [
     (Workload::Limits, 0.2),
     (Workload::Idempotency, 0.2),
@@ -54,7 +55,7 @@ pub const WORKLOADS: [(Workload, f64); 16] = [
     (Workload::Billing, 0.05),
     (Workload::Bans, 0.05),
 ];
-/// How many things are done to the cluster at the same time.
+/// How many nemesis tasks inject faults at the same time.
 const HANDS: u64 = 2;
 /// How long after the healing all nodes must be ready.
 const READY_MAX: Duration = Duration::from_secs(60);
@@ -65,14 +66,14 @@ const CALM: Duration = Duration::from_secs(2);
 /// How long it may take until all replicas have applied the same entries.
 const LEVEL_MAX: Duration = Duration::from_secs(20);
 
-/// What is done to the cluster, in this order.
+/// The phases of fault injection that a run has, in this order.
 #[derive(Clone, Copy)]
 pub struct Phases {
-    /// Nemeses come and go.
+    /// Whether random faults come and go.
     pub torment: bool,
-    /// Meanwhile, a node has to heal itself.
+    /// Whether a node has to heal itself meanwhile.
     pub self_healing: bool,
-    /// Faults last, as [`liveness`] describes.
+    /// Whether the run ends with lasting faults, as [`liveness`] describes.
     pub liveness: bool,
 }
 
@@ -86,7 +87,7 @@ impl Finished {
         self.verdicts.iter().all(Verdict::kept)
     }
 
-    /// The names of the promises that this run could judge, and of the nemeses that had an effect.
+    /// Returns the run's coverage: the guarantees that it could check, and the nemeses that had an effect.
     pub fn shown(&self) -> impl Iterator<Item = &str> {
         let promises = self.verdicts.iter().filter(|verdict| verdict.tested()).map(|verdict| verdict.promise.as_str());
         let bit = |nemesis: &&Nemesis| nemesis.effects.iter().any(|effect| effect.count > 0);
@@ -94,7 +95,7 @@ impl Finished {
     }
 }
 
-/// Returns whether the output of `simulate` has a violation that the checker of this promise has found.
+/// Returns whether the output of `simulate` reports a violation of this guarantee.
 pub fn tells_of(output: &str, promise: &str) -> bool {
     output.contains(&format!("\n  {promise}: "))
 }
@@ -105,7 +106,7 @@ pub fn tells_of(output: &str, promise: &str) -> bool {
 pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> Finished {
     let mut draw = Draw::new(seed, "cluster");
     let nodes = if draw.chance(if phases.liveness { 50 } else { 20 }) { 5 } else { 3 };
-    // 0: everything.
+    // A draw of 0 runs all workloads.
     let drawn = usize::try_from(Draw::new(seed, "workloads").below(WORKLOADS.len() as u64 + 1)).expect("few");
     let only = only.or_else(|| Some(WORKLOADS[drawn.checked_sub(1)?].0));
     let has_quotas = matches!(
@@ -141,7 +142,8 @@ pub fn run(seed: u64, only: Option<Workload>, phases: Phases, again: String) -> 
     Finished { history, verdicts }
 }
 
-/// A history that ended early is not judged, because everything after its end would seem to be lost.
+/// Returns the verdicts of a run. A history that ended early is not checked, because everything after its end would
+/// seem to be lost.
 fn judge(history: &History, ended: Result<Vec<String>, String>) -> Vec<Verdict> {
     let cluster = |violations| Verdict { violations, ..Verdict::new(CLUSTER) };
     match ended {
@@ -153,8 +155,8 @@ fn judge(history: &History, ended: Result<Vec<String>, String>) -> Vec<Verdict> 
     }
 }
 
-/// Everything from founding the cluster to the final reads. Returns what is wrong at the end. An error means that the
-/// run ended early.
+/// Runs everything from bootstrapping the cluster to the final reads. Returns the failures of the cluster at the end.
+/// An error means that the run ended early.
 async fn scenario(
     controls: Controls,
     seed: u64,

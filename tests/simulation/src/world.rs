@@ -1,5 +1,5 @@
-//! Time is a counter of milliseconds with a plan of events. Everything that takes time, such as a message or a restart,
-//! is an event here. Every random decision draws from the one seeded source.
+//! Virtual time: a counter of milliseconds with a queue of scheduled events. Everything that takes time, such as a
+//! message or a restart, is an event here. Every random decision draws from the one seeded source.
 //!
 //! Everything runs on one thread. There are locks because the product's traits require types that threads can share. No
 //! lock is held while an event runs.
@@ -25,7 +25,7 @@ pub struct World {
 
 #[derive(Default)]
 struct Agenda {
-    /// The key is the time, then the order in which the events were planned.
+    /// The scheduled events, by time and then by the order in which they were scheduled.
     events: BTreeMap<(u64, u64), Event>,
     planned: u64,
 }
@@ -47,7 +47,7 @@ impl World {
         self.now_ms() * 1_000
     }
 
-    /// Plans an event in `delay_ms`, but at least 1, so that an effect is always later than its cause.
+    /// Schedules an event in `delay_ms`, but at least 1, so that an effect is always later than its cause.
     pub fn after(&self, delay_ms: u64, event: impl FnOnce() + Send + 'static) {
         let at = self.now_ms() + delay_ms.max(1);
         let mut agenda = self.agenda.lock();

@@ -1,5 +1,4 @@
-//! Tests of the simulation: a seed decides everything in a run, seeds keep the promises, and seeds with deliberate
-//! mistakes don't.
+//! Tests of the simulation: a seed decides everything in a run, the guarantees hold, and seeded faults are caught.
 
 use std::{
     collections::BTreeSet,
@@ -62,7 +61,7 @@ fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
     assert!(output.status.success(), "{text}");
     let shown = text.lines().find_map(|line| line.strip_prefix("shown: ")).expect("it says what it showed");
     let shown: BTreeSet<&str> = shown.split(' ').collect();
-    // Gates are not simulated. The partition suite shows their promise.
+    // Gates are not simulated. The partition suite tests their guarantee.
     let promises = onceward_checkers::all().into_iter().map(|checker| checker.promise());
     let promises = promises.filter(|name| *name != "G16");
     for name in promises.chain(Kind::ALL.map(Kind::name)).chain([MONTH_END, liveness::NAME]) {
@@ -128,7 +127,8 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
             Fault::DebitOnlyRows | Fault::ForgetRefusedSpends | Fault::ChangeUndrained | Fault::GiveBackAdds => &["G1"],
             _ => MUTATIONS.iter().find(|mutation| mutation.fault == name).expect("a fault names its promises").promises,
         };
-        // The seeds before these miss the fault. If a change makes these miss it too, the search only takes longer.
+        // Start at a seed that is known to catch the fault. If a change makes it miss the fault, the search only takes
+        // longer.
         let first = match fault {
             Fault::SkipFsync => "13",
             Fault::ClockFollowsWall => "19",

@@ -41,7 +41,7 @@ pub struct Condition {
     pub corrupt_per_1000: u32,
 }
 
-/// The size of the largest packet that passes [`Passage::SmallOnly`].
+/// The size of the largest packet that passes [`FlowMode::SmallOnly`].
 pub const SMALL_BYTES_MAX: usize = 1400;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -52,7 +52,7 @@ pub enum Passage {
     SmallOnly,
     /// The connections that the sender has dialled hang, as behind a firewall. It can still answer on the others.
     AnswersOnly,
-    /// Nothing passes, and nobody is told. Connections hang, and continue afterwards if they still exist.
+    /// Nothing passes, and neither end is notified. Connections hang, and continue afterwards if they still exist.
     Hold,
     /// Existing connections are reset, and so are new ones.
     Reset,
@@ -147,7 +147,7 @@ impl Network {
         }
     }
 
-    /// What the conditions have done so far, by name.
+    /// Returns the counts of what the conditions have done so far, by name.
     pub fn counters(&self) -> BTreeMap<&'static str, u64> {
         match self {
             Network::Proxies(proxies) => proxies.counters(),

@@ -3,7 +3,7 @@
 //! `nft`.
 //!
 //! Names contain the id of this process, so a process can have the namespaces of only one cluster at a time. If a
-//! process was killed, the next one that makes namespaces removes its remains.
+//! process was killed, the next one that makes namespaces removes what it left behind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -195,7 +195,7 @@ impl Namespaces {
     /// Makes a traffic class for each slow flow that leaves this node.
     fn shape(&self, node: u16) {
         let tc = |arguments: &str| run(&format!("ip netns exec {} tc {arguments}", namespace(node)), "");
-        // This fails if there is none.
+        // This fails if the interface has no queueing discipline yet.
         let _ = try_run(&format!("ip netns exec {} tc qdisc del dev eth0 root", namespace(node)), "");
         let slow = |(flow, condition): &(&Flow, &Condition)| {
             flow.from == Party::Node(node) && (condition.bytes_per_s.is_some() || !condition.delay.is_zero())

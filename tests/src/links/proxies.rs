@@ -31,18 +31,20 @@ use super::{Condition, Flow, Party, Passage, SMALL_BYTES_MAX};
 use crate::{draw::Draw, ports::free_port};
 
 const CHUNK_BYTES: usize = 16 << 10;
-/// With [`CHUNK_BYTES`], this is one MiB for each direction of a connection, which is what kernels buffer.
+/// The most chunks that are queued for one direction of a connection. With [`CHUNK_BYTES`] that is one MiB, which is
+/// what kernels buffer.
 const QUEUED_CHUNKS_MAX: usize = 64;
-/// A throttled flow is written in pieces that take this long, so that it soon notices when it is healed.
+/// A throttled flow is written in chunks that take this long, so that it soon notices when it is healed.
 const PACE: Duration = Duration::from_millis(50);
 /// How often a connection that must wait checks whether its dialler is still there.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// An aborted task closes its socket as soon as it is scheduled.
+/// How long to wait for a previous listener to release its port. An aborted task closes its socket as soon as it is
+/// scheduled.
 const FREE_MAX: Duration = Duration::from_secs(10);
-/// Targets are on this machine, so they answer at once or not at all.
+/// The timeout for connecting to a target. Targets are on this machine, so they respond at once or not at all.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
-/// Who dials whom, and where the target listens.
+/// A route through a proxy: which party dials which, and where the target listens.
 #[derive(Debug, Clone, Copy)]
 pub struct Route {
     pub flow: Flow,
@@ -414,7 +416,7 @@ async fn write(
     ended
 }
 
-/// Writes as fast as the flow allows, and checks that again for each piece.
+/// Writes as fast as the flow's rate allows, and reads that rate again for each chunk.
 async fn write_paced(to: &mut WriteHalf<'_>, bytes: &[u8], way: &Way) -> io::Result<()> {
     let mut rest = bytes;
     while !rest.is_empty() {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A policy that is written before it is used. Only the default of one with an `overage` changes later.
+/// A policy with plans, a quota, reservations or slots. It is written before it is used, and only the default of one
+/// with an `overage` changes later.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Meter {
     pub kind: MeterKind,
@@ -18,10 +19,10 @@ pub struct Meter {
     /// Whether checks pass while their shard is unavailable.
     #[serde(default)]
     pub is_lenient: bool,
-    /// The percentages of a quota that are told.
+    /// The percentages of a quota at which a notification is sent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notify_at: Vec<u64>,
-    /// The quota keeps its periods, its keys get credits, and its plans have this overage.
+    /// The overage that the plans allow. If it is set, the quota also keeps its past periods, and its keys get credits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overage: Option<u64>,
 }
@@ -47,7 +48,7 @@ pub struct Allowance {
     pub per_minute: u64,
 }
 
-/// An item of a check of meters.
+/// One item of a check against meters: the cost for one policy and key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Charge {
     pub policy: String,
@@ -61,7 +62,7 @@ pub struct Charge {
     pub reserve: bool,
 }
 
-/// An item of an extension or a settlement.
+/// One item of a call that extends or settles leases.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lease {
     pub policy: String,
@@ -71,7 +72,7 @@ pub struct Lease {
     pub cost: Option<u64>,
 }
 
-/// What an answer says about one policy and key.
+/// The usage of one policy and key, as a response reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Count {
@@ -90,7 +91,8 @@ pub struct Count {
     pub beyond: u64,
 }
 
-/// The wall clock of a node was set, and goes on from there. It may show the new time a moment later, but not earlier.
+/// A record that a node's wall clock was set, and runs on from that time. The clock may show the new time a moment
+/// later, but not earlier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WallClock {
     pub at_us: u64,

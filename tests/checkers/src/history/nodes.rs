@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{History, Run};
 
-/// The former process of a node is gone, and the next one is about to start.
+/// The start of a node's process, recorded after its previous process has exited and just before the new one starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Start {
     pub at_us: u64,
@@ -40,14 +40,15 @@ impl History {
             && self.processes(node, from_us, until_us).iter().any(|start| start.is_old)
     }
 
-    /// Returns what may have held for the members at some time in this interval, the newest first.
+    /// Returns the memberships that may have been in force at some time in this interval, the newest first.
     pub(crate) fn memberships(&self, from_us: u64, until_us: u64) -> Vec<Members> {
         let founded = Members { at_us: 0, count: self.run.as_ref().map(|run| run.nodes) };
         in_force([founded].into_iter().chain(self.members.iter().copied()), |it| it.at_us, from_us, until_us)
     }
 }
 
-/// The records are in the order of their times, and each holds until the next one.
+/// Returns the records that were in force at some time in the interval, the newest first. `records` must be in time
+/// order, and each is in force until the next one.
 fn in_force<R>(
     records: impl DoubleEndedIterator<Item = R>,
     at_us: fn(&R) -> u64,

@@ -1,4 +1,4 @@
-//! Rates as the API writes them, and the checks that bring a rate instead of naming a policy.
+//! Parses rates as the API writes them, and handles checks that carry an inline rate instead of naming a policy.
 
 use super::{Item, Terms};
 
@@ -9,7 +9,7 @@ impl Item {
         self.policy.strip_prefix('=')
     }
 
-    /// Returns the terms that such a rate stands for.
+    /// Returns the limit that the item's inline rate stands for, if it has one.
     pub(crate) fn own_terms(&self) -> Option<Terms> {
         let (amount, window_us) = parse_rate(self.rate()?)?;
         Some(Terms::window(amount, window_us).with_defaults())

@@ -1,8 +1,8 @@
-//! What a history says about service during a fault, and about the machine that the run had.
+//! The records of a history about availability during a fault, and about CPU saturation of the test machine.
 
 use serde::{Deserialize, Serialize};
 
-/// A fault that stayed the same while shards were probed, and beside which nothing else was wrong.
+/// A fault that stayed unchanged while the shards were probed, with no other fault active.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastingFault {
     pub from_us: u64,
@@ -37,14 +37,14 @@ pub struct Saturation {
 }
 
 impl Probe {
-    /// Returns whether it only ran out of time, and got no wrong response.
+    /// Returns whether the probe failed only with a timeout, a 503 or a 504, and not with a wrong response.
     pub fn was_late(&self) -> bool {
         self.failure.as_ref().is_some_and(|failure| ["503", "504", "in time"].iter().any(|end| failure.ends_with(end)))
     }
 }
 
 impl LastingFault {
-    /// Returns whether the node is linked both ways to a sound, fully connected majority of the shard's voters.
+    /// Returns whether the node is linked both ways to a healthy, fully connected majority of the shard's voters.
     pub fn must_serve(&self, node: u16, shard: u16) -> bool {
         let voters = &self.voters[usize::from(shard)];
         let subset = |bits: u32| (0..).zip(voters).filter(move |(bit, _)| bits >> bit & 1 == 1).map(|(_, node)| *node);

@@ -1,7 +1,7 @@
 //! An acknowledged ban holds: no check that begins after its 200, or after a 429 that names it, is admitted.
 //!
-//! A ban can't have begun before the first call on its bucket. So it lasts at least until the bucket's shortest ban
-//! would have ended from then on, unless a reset may have lifted it.
+//! A ban can't have begun before the first call on its bucket. So it lasts at least from that call for the shortest ban
+//! duration that the bucket has, unless a reset may have lifted it.
 
 use super::{Bucket, BucketName, terms::Policy};
 use crate::{

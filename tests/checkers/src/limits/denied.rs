@@ -1,8 +1,8 @@
 //! Checks that were denied without a reason.
 //!
-//! Whatever happens to a policy, a bucket has at least its smallest capacity so far, minus everything that was ever
-//! taken from it. So no clock matters here. If a policy is answered from memory, the bucket may also lack what recent
-//! crashes have cost. A person's ban is a reason of its own.
+//! However a policy changes, a bucket holds at least its smallest capacity so far, minus everything that was ever taken
+//! from it. So this check needs no clock. If a policy is answered from memory, the bucket may also lack the tokens that
+//! recent leader crashes have cost. A ban through the API is a valid reason for a denial.
 
 use super::{Bucket, terms::Policy};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     time::seconds,
 };
 
-/// The first check that was denied although it must have fitted.
+/// Describes the first check that was denied although the bucket must have had enough tokens.
 pub(super) fn without_cause(policy: &Policy, bucket: &Bucket<'_>, history: &History) -> Option<String> {
     let lacking = policy.may_lack(history)?;
     // A check of several buckets may hold tokens of each for a while, whatever its answer. G11 judges that they come

@@ -54,7 +54,8 @@ impl Identified {
     fn admissions_of(&self, cost: u64) -> Vec<Admission> {
         let checks = || self.checks.iter().filter(move |check| check.cost == cost);
         let mut admissions = Vec::new();
-        // Since when the id may be free again, and since when it certainly was.
+        // `free_us` is the time from which the id may have been free again, and `since_us` the time from which it
+        // certainly was.
         let (mut free_us, mut since_us): (u64, Option<u64>) = (0, None);
         loop {
             let began = |check: &&Asked| since_us.is_none_or(|since_us| check.invoked_us > since_us);
@@ -71,12 +72,12 @@ impl Identified {
         admissions
     }
 
-    /// The most that may have been given back. A repeated refund gives tokens back only once, unless the id may have
-    /// taken tokens again in between.
+    /// Returns the most that refunds may have given back. A retried refund gives tokens back only once, unless the id
+    /// may have taken tokens again in between.
     pub(super) fn gifts(&mut self) -> Vec<Gift> {
         self.refunds.sort_unstable_by_key(|refund| refund.invoked_us);
         let mut gifts: Vec<Gift> = Vec::new();
-        // The latest time at which any refund of the last gift may have taken effect.
+        // The latest time at which any refund of the last top-up may have taken effect.
         let mut latest_us = 0;
         for refund in &self.refunds {
             let until_us = refund.until_us();

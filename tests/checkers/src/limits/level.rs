@@ -1,5 +1,6 @@
-//! Buckets that refill less than one token during the whole history. Their level is a whole number, and every answer
-//! contains it. So their calls must be linearizable, and a cost that is taken or given back twice shows at once.
+//! An exact check for buckets that refill less than one token during the whole history. Their level is a whole number
+//! that every response reports. So their calls must be linearizable, and a cost that is taken or refunded twice shows
+//! at once.
 
 use std::{collections::BTreeMap, marker::PhantomData};
 
@@ -67,7 +68,7 @@ struct Admitted {
     refunded: Option<u64>,
 }
 
-/// The answer of the bucket.
+/// The reply that the model gives to a call.
 #[derive(PartialEq)]
 enum Answer {
     Checked { allowed: bool, remaining: u64 },

@@ -1,8 +1,9 @@
-//! What a node answers by itself while a shard is unavailable (`on_unavailable: local`).
+//! Checks the decisions that a node makes locally while a shard is unavailable (`on_unavailable: local`).
 //!
 //! Each process has one bucket for each policy and key, with the node's share of the limit. It admits no more than that
-//! share, however often the shard comes and goes. A refusal names a short wait. No check that fits is refused, but a
-//! key that its shard has found empty gets only what refills after that. Earlier releases promise only the share.
+//! share, however often the shard becomes unavailable. A denial must report a short retry delay. No check that fits is
+//! denied, except that a key that its shard has found empty gets only what refills after that. Earlier releases
+//! guarantee only the share.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +19,10 @@ use crate::{
     verdict::Verdict,
 };
 
-/// What the verdict of G1 calls the local buckets that admitted checks and refused others.
+/// The label under which the verdict of G1 counts local buckets that admitted some checks and denied others.
 pub const SHARES_USED_UP: &str = "local shares that were used up";
 
-/// What a check asked of one bucket.
+/// One check's use of one local bucket.
 struct Use<'a> {
     operation: &'a Operation,
     cost: u64,
@@ -35,7 +36,7 @@ struct Use<'a> {
     may_empty: bool,
 }
 
-/// A time in which a node had one process, and the cluster had one number of members.
+/// A period in which a node ran one process, and the number of cluster members did not change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Epoch {
     started_us: u64,
@@ -132,7 +133,8 @@ fn share(terms: &Terms, members: u16) -> Terms {
     }
 }
 
-/// Returns the most that a share can lack, if these costs were taken at least this long ago. The youngest comes first.
+/// Returns the most tokens that a share can be missing, given costs that were taken at least this long ago. The most
+/// recent cost comes first.
 fn missing_max(share: &Terms, costs_by_age_us: &[(u64, u64)]) -> u64 {
     let (mut taken, mut missing) = (0_u64, 0);
     for &(age_us, cost) in costs_by_age_us {
@@ -161,7 +163,7 @@ impl Use<'_> {
         self.is_admission.then_some(Admission { from_us, until_us, cost: self.cost })
     }
 
-    /// Says what is wrong with the wait of a refusal.
+    /// Describes the violation if a denial has no retry delay, or one that is too long.
     fn long_wait(&self) -> Option<String> {
         let wait = match self.degraded?.retry_after_ms {
             Some(..=DEGRADED_WAIT_MS_MAX) => return None,
@@ -171,7 +173,8 @@ impl Use<'_> {
         Some(format!("the refusal at {} names {wait}", seconds(self.operation.returned_us)))
     }
 
-    /// If the cost certainly fits into the share, this returns the most that the other uses may have left missing.
+    /// If the cost certainly fits into the share, returns the most tokens that the other checks may have left the share
+    /// short of.
     fn fits_beside(&self, uses: &[Use<'_>], share: &Terms, epoch: Epoch) -> Option<u64> {
         let mut costs_by_age_us = Vec::new();
         for other in uses.iter().filter(|other| (other.may_take || other.may_empty) && !std::ptr::eq(*other, self)) {

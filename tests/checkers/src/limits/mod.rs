@@ -5,8 +5,8 @@
 //! be known exactly must also be linearizable. Shadow checks are not judged, and answers marked `degraded` are judged
 //! by the share of their node.
 //!
-//! Limits must not lock anybody out either: a bucket denies nobody while less was taken from it than it always had,
-//! less what crashes may cost it. The exception are [`bans`].
+//! Limits must not deny without cause either. A bucket must admit a check while the total taken from it stays within
+//! its smallest capacity, less what leader crashes may cost it. The exception is [`bans`].
 
 mod bans;
 mod denied;
@@ -40,13 +40,13 @@ type BucketName<'a> = (&'a str, &'a str);
 struct Bucket<'a> {
     admissions: Vec<Admission>,
     gifts: Vec<Gift>,
-    /// By request_id.
+    /// The checks and refunds that carried a request_id, by that id.
     identified: HashMap<&'a str, Identified>,
-    /// All calls on the bucket but `bans`.
+    /// All calls on the bucket except those in `bans`.
     operations: Vec<&'a Operation>,
-    /// The calls with which a person may have banned it.
+    /// The API calls that may have banned the key.
     bans: Vec<&'a Operation>,
-    /// The checks of several buckets that it took part in: when each began, and its cost here.
+    /// The multi-bucket checks that included this bucket, each as its start time and its cost here.
     in_company: Vec<(u64, u64)>,
 }
 
@@ -170,7 +170,7 @@ impl<'a> Bucket<'a> {
         }
     }
 
-    /// This may be the call that others with its id repeat.
+    /// Records a check that may have been admitted, because later checks with its request_id may be retries of it.
     fn may_be_admitted(&mut self, operation: &Operation, cost: u64, request_id: Option<&'a str>) {
         if let Some(id) = request_id {
             self.identified.entry(id).or_default().asked(operation.invoked_us, None, cost);

@@ -1,8 +1,9 @@
 //! Finds the interval that admitted the most above its limit, over all intervals at once.
 //!
 //! An interval [a, b] certainly contains the checks that were sent and answered within it. The search moves b over the
-//! times of answers. For every relevant a, a tree stores the admitted cost in [a, b] minus the least that the interval
-//! may admit. Each answer and each gift changes a prefix of the a's, so a history with n answers takes n log n steps.
+//! response times. For every relevant a, a segment tree stores the cost admitted in [a, b] minus what the interval is
+//! allowed to admit. Each response and each top-up changes a prefix of the a's, so a history with n responses takes n
+//! log n steps.
 
 use std::fmt;
 
@@ -17,7 +18,7 @@ pub(super) struct Admission {
     pub(super) cost: u64,
 }
 
-/// Tokens that may have come back to the bucket at some moment between these times.
+/// Tokens that a refund, a reset or a policy change may have added to the bucket at some moment between these times.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Gift {
     pub(super) from_us: u64,
@@ -88,16 +89,16 @@ pub(super) fn excess(policy: &Policy, mut admissions: Vec<Admission>, mut gifts:
     Some(Excess { from_us, until_us, admitted, allowed: i128::from(admitted) * TOKEN - over })
 }
 
-/// A row of numbers. It can add an amount to all numbers before a place, and find the greatest one between two places.
+/// A segment tree that supports adding an amount to a prefix, and finding the maximum of a range.
 struct Tree {
-    /// For each inner node and leaf, the greatest number below it and its place, without the amounts that were added
-    /// above.
+    /// For each inner node and leaf, the maximum of its subtree and that value's index, without the amounts that were
+    /// added at its ancestors.
     most: Vec<(i128, usize)>,
     added: Vec<i128>,
     leaves: usize,
 }
 
-/// Less than any sum, and far from an overflow.
+/// A sentinel that is less than any sum, and far from overflowing.
 const LEAST: i128 = i128::MIN / 4;
 
 impl Tree {
@@ -111,7 +112,7 @@ impl Tree {
         Tree { most, added: vec![0; 2 * leaves], leaves }
     }
 
-    /// Adds to all places before `end`.
+    /// Adds `amount` to all values before the index `end`.
     fn add(&mut self, end: usize, amount: i128) {
         self.add_below(1, 0, self.leaves, end, amount);
     }
@@ -132,7 +133,7 @@ impl Tree {
         self.most[node] = (most + self.added[node], at);
     }
 
-    /// The greatest number from `first` up to, but not including, `end`, and its place.
+    /// Returns the maximum in `first..end`, and its index.
     fn most(&self, first: usize, end: usize) -> Option<(i128, usize)> {
         self.most_below(1, 0, self.leaves, first, end)
     }

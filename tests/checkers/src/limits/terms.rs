@@ -1,5 +1,5 @@
-//! What a policy may have allowed at any time: the terms that may have been in force, and the tokens that a change may
-//! have given.
+//! The timeline of each policy: which limits may have been in force at any time, and how many tokens each change may
+//! have added to a bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ struct Change {
     /// `None` if the policy was deleted.
     terms: Option<Terms>,
     from_us: u64,
-    /// When the change was in effect on every shard. It is open if that is not known.
+    /// The time by which the change was in effect on every shard. `u64::MAX` if that is not known.
     effective_us: u64,
     /// When the system shard had stored it. A change after that has a greater revision.
     stored_us: u64,
@@ -27,7 +27,7 @@ struct Change {
 /// The history of a policy.
 pub(super) struct Policy {
     changes: Vec<Change>,
-    /// The pieces are sorted, and the first begins at 0. Each lasts until the next one begins.
+    /// The segments of the timeline, in time order. The first begins at 0, and each lasts until the next one begins.
     pieces: Vec<Piece>,
     gifts: Vec<Gift>,
 }
@@ -35,13 +35,13 @@ pub(super) struct Policy {
 struct Piece {
     from_us: u64,
     capacity: u64,
-    /// The rate of the fastest terms that are possible, including the drift, in millionths of a token per 10^6 µs.
+    /// The fastest refill rate that may be in force, including clock drift, in millionths of a token per second.
     rate: i128,
     /// What was refilled from 0 to `from_us`.
     refilled: i128,
 }
 
-/// By the policy's name, and by the key for each key that ever had an override.
+/// Policy timelines by policy name, with a separate one for each key that ever had an override.
 type ByName<'a> = BTreeMap<(&'a str, Option<String>), Policy>;
 
 /// All policies of a history.
@@ -101,7 +101,7 @@ fn stored(operations: &[Operation]) -> ByName<'_> {
 }
 
 impl Policy {
-    /// Returns a policy that has always had these terms.
+    /// Returns a policy that has always had this limit.
     pub(super) fn constant(terms: Terms) -> Policy {
         let (from_us, effective_us, stored_us) = (0, 0, 0);
         Policy::new(vec![Change { terms: Some(terms), from_us, effective_us, stored_us, superseded_us: u64::MAX }])
@@ -186,33 +186,34 @@ impl Policy {
         self.pieces.len() as i128 + 2
     }
 
-    /// The window of a sliding window: the shortest one of all terms. `None` for a token bucket.
+    /// Returns the shortest window that a sliding-window policy ever had. `None` for a token bucket.
     pub(super) fn window_us(&self) -> Option<u64> {
         self.terms().filter(|terms| terms.algorithm == Algorithm::SlidingWindow).map(|terms| terms.window_us).min()
     }
 
-    /// Whether the algorithm never changes. No single number describes what a bucket promises when it does, and no
-    /// workload does that.
+    /// Returns whether the algorithm never changes. No single number describes a bucket's guarantee across such a
+    /// change, and no workload makes one.
     pub(super) fn has_one_algorithm(&self) -> bool {
         let mut terms = self.terms();
         terms.next().is_some_and(|first| terms.all(|other| other.algorithm == first.algorithm))
     }
 
-    /// The most that one of its buckets can lack although nobody took it. `None`: no bound is promised.
+    /// Returns the most tokens that one of the policy's buckets can lose without any client taking them. `None` if no
+    /// bound is guaranteed.
     pub(super) fn may_lack(&self, history: &History) -> Option<u64> {
-        // Under other terms, what a crash has cost may refill more slowly.
+        // If the limit changes, the tokens that a crash has cost may refill more slowly.
         if self.terms().any(|terms| terms.escrow) { may_lack(self.only_terms()?, history) } else { Some(0) }
     }
 
-    /// The terms, if every change had the same ones. They are in force from the first change on.
+    /// Returns the policy's limit if every change set the same one. It is in force from the first change on.
     pub(super) fn only_terms(&self) -> Option<&Terms> {
         let first = self.changes.first()?.terms.as_ref()?;
         self.changes.iter().all(|change| change.terms.as_ref() == Some(first)).then_some(first)
     }
 
-    /// The least and the greatest terms of a policy that was always `local`. A node that is cut off may still have any
-    /// of them. `None` if it was changed in another way than in the limit of its window, because that may refill a
-    /// bucket.
+    /// Returns the smallest and the largest limit of a policy that was always `on_unavailable: local`. A node that is
+    /// cut off may still use any of them. Returns `None` if anything but the limit of a sliding window was changed,
+    /// because that may refill a bucket.
     pub(super) fn local_terms(&self) -> Option<(&Terms, &Terms)> {
         let least = self.terms().min_by_key(|terms| terms.burst)?;
         let keeps_counts = |terms: &Terms| terms.algorithm == Algorithm::SlidingWindow && terms.is_alike(least);
@@ -225,13 +226,14 @@ impl Policy {
         self.changes.iter().filter_map(|change| change.terms.as_ref())
     }
 
-    /// What changes of the policy may have given to a bucket.
+    /// Returns the tokens that changes of the policy may have added to a bucket.
     pub(super) fn gifts(&self) -> impl Iterator<Item = Gift> {
         self.gifts.iter().copied()
     }
 
-    /// A full bucket is also full under the new terms, and so is one whose policy was deleted and created again. A
-    /// sliding window keeps its counts while its length stays the same, so only the limit in force matters.
+    /// Returns the tokens that a change may have added to a bucket. A full bucket is also full under the new limit, and
+    /// so is one whose policy was deleted and created again. A sliding window keeps its counts while its length stays
+    /// the same, so only the limit in force matters.
     fn gift(&self, change: &Change) -> Option<Gift> {
         let terms = change.terms.as_ref()?;
         if terms.algorithm == Algorithm::SlidingWindow {
@@ -257,7 +259,8 @@ impl Terms {
         }
     }
 
-    /// Millionths of a token per 10^6 µs, by the fastest clock. A sliding window refills only by its window.
+    /// Returns the refill rate on the fastest possible clock, in millionths of a token per second. It is 0 for a
+    /// sliding window, which refills only as its window moves.
     fn rate(&self) -> i128 {
         match self.algorithm {
             Algorithm::SlidingWindow => 0,
@@ -268,7 +271,7 @@ impl Terms {
         }
     }
 
-    /// Whether the costs that a bucket counted under one set of terms also count under the other.
+    /// Returns whether the costs that a bucket counted under this limit also count under `other`.
     fn is_alike(&self, other: &Terms) -> bool {
         self.algorithm == other.algorithm
             && (self.algorithm == Algorithm::TokenBucket || self.window_us == other.window_us)

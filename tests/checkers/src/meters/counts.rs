@@ -26,7 +26,7 @@ pub(super) fn judge(counters: &[Counter<'_>], verdict: &mut Verdict) {
 }
 
 impl Counter<'_> {
-    /// Returns the most that time gives back between two moments, or `None` if that may be everything.
+    /// Returns the most that can refill between two times, or `None` if the whole limit may have refilled.
     fn refill(&self, from_us: u64, until_us: u64) -> Option<u64> {
         let us = until_us.saturating_sub(from_us) + STEP_US;
         match self.meter.kind {
@@ -81,7 +81,7 @@ impl Counter<'_> {
             self.requests.iter().map(|request| request.least(&known)).sum::<u64>().saturating_sub(self.crashes_cost);
         let least = self.refill(self.first_us(), reading.until_us()).map_or(0, |refill| least.saturating_sub(refill));
         let most: u64 = self.requests.iter().map(|request| request.most(reading)).sum();
-        // A quota shows holds as reserved, until a lease that is held has lapsed.
+        // A quota shows holds as reserved, until a held lease has expired.
         let lasting = self
             .requests
             .iter()
@@ -124,7 +124,8 @@ impl Request<'_> {
             + settled.map_or(0, |settlement| settlement.cost.saturating_sub(self.charge.cost))
     }
 
-    /// Returns the most that it adds. From another period, only the cost beyond the estimate may come along as a debt.
+    /// Returns the most that this request adds to a reading. If it was admitted in another period, only its cost beyond
+    /// the estimate may carry over, as a debt.
     fn most(&self, reading: &Reading<'_>) -> u64 {
         if self.takes_max == 0 && !self.may_be_held || self.asked_us > reading.until_us() {
             return 0;

@@ -16,8 +16,8 @@ struct Gathered<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holds {
     EndAsDecided,
-    /// The cluster has an older format. There a hold may lapse, which counts as spent and is not remembered under its
-    /// request_id.
+    /// The cluster has an older format, in which a hold may expire. It then counts as spent, and is not stored under
+    /// its request_id.
     MayLapse,
 }
 
@@ -117,7 +117,8 @@ impl<'a> Counter<'a> {
         self.requests.iter_mut().find(|request| request.id == Some(id))
     }
 
-    /// A check that `spans` keys holds its costs first.
+    /// Records one item of a check. `spans` is set if the check spans several keys, and so holds its costs before it
+    /// takes them.
     fn spend(
         &mut self,
         (operation, place): (&'a Operation, usize),

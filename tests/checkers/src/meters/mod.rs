@@ -32,7 +32,7 @@ struct Counter<'a> {
     meter: &'a Meter,
     requests: Vec<Request<'a>>,
     readings: Vec<Reading<'a>>,
-    /// A rate that is answered from memory may be off by this much after crashes.
+    /// The most tokens by which a rate that is answered from memory may be off after leader crashes.
     crashes_cost: u64,
     assignments: Vec<(&'a Operation, Option<&'a str>)>,
     /// The reads of its periods.
@@ -51,9 +51,10 @@ struct Request<'a> {
     asked_us: u64,
     /// How often its cost may have been taken.
     takes_max: u64,
-    /// It began at an older format, where a hold may count without being remembered.
+    /// Whether the check began at an older format, where an expired hold may count as spent without being stored under
+    /// its request_id.
     may_have_lapsed: bool,
-    /// It spans shards, so others may see its hold even if it takes nothing in the end.
+    /// Whether the check spans shards, so that other calls may see its hold even if it takes nothing in the end.
     may_be_held: bool,
     /// The first answer that admitted it.
     admitted: Option<Reading<'a>>,
@@ -68,15 +69,16 @@ struct Settlement<'a> {
     cost: u64,
     /// `None` unless it was accepted.
     count: Option<&'a Count>,
-    /// The call had no other item, so an error is about this one.
+    /// Whether the call had no other item, so that an error must be about this one.
     is_alone: bool,
 }
 
-/// An answer that is not degraded. It was true at some time between `from_us` and its arrival.
+/// A usage that a response reported without being degraded. It was true at some time between `from_us` and the
+/// response's arrival.
 #[derive(Clone, Copy)]
 struct Reading<'a> {
     operation: &'a Operation,
-    /// A repeated call may get the answer to the first one, so this is when the first one began.
+    /// When the first try of the call began, because a retry may get the response to that try.
     from_us: u64,
     count: &'a Count,
     /// `None` unless this is the answer to a check.
@@ -118,7 +120,7 @@ impl<'a> Request<'a> {
         self.settlements.iter().find(|settlement| settlement.count.is_some())
     }
 
-    /// Returns what the request may count for at any time until `until_us`, if it was admitted.
+    /// Returns the costs that the request may count as at any time until `until_us`, if it was admitted.
     fn costs(&self, until_us: u64) -> impl Iterator<Item = u64> {
         let settled = self.settled().map(|settlement| settlement.cost);
         let begun = self.settlements.iter().filter(move |settlement| settlement.operation.invoked_us <= until_us);

@@ -1,5 +1,5 @@
 //! G17: over all periods, a key's counts add up to what it was charged, and each credit is spent once. A final period
-//! never changes, and is told once.
+//! never changes, and is announced by exactly one event.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -44,7 +44,7 @@ fn sum(periods: &[KeyPeriod], part: fn(&KeyPeriod) -> u64) -> u64 {
 }
 
 impl Request<'_> {
-    /// Returns the least and the most that it has been charged when this read takes effect.
+    /// Returns the least and the most that this request has been charged when `read` takes effect.
     fn charged(&self, read: &Operation) -> (u64, u64) {
         let precedes = |operation: &Operation| operation.returned_us < read.invoked_us;
         if self.asked_us > read.returned_us || self.takes_max == 0 && !self.may_be_held {
@@ -117,7 +117,8 @@ impl Counter<'_> {
     }
 }
 
-/// Nobody waits for the messages of periods that only the final reads have found.
+/// Returns a violation for each key with a final period that no event announced. Periods that only the final reads
+/// found are skipped, because the run doesn't wait for their events.
 fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     let untold = |counter: &Counter<'_>| {
         let told: Vec<_> =
@@ -129,7 +130,8 @@ fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     counters.iter().filter_map(untold).collect()
 }
 
-/// A message may be delivered again. What a restore has lost may be told again, in another message.
+/// Checks that each closed period is announced by only one message, with the stored count. That message may be
+/// redelivered, and one that a restore has lost may be published again with another id.
 fn told_once(history: &History, counters: &[Counter<'_>], verdict: &mut Verdict) {
     let may_be_lost = |us: u64| history.restores.iter().any(|it| (it.backup_from_us..=it.at_us).contains(&us));
     let mut first_told = HashMap::new();

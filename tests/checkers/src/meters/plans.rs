@@ -68,7 +68,8 @@ impl Counter<'_> {
             Some(named) => vec![Some(named)],
             None => self.assigned(reading),
         };
-        // Without an assignment, the usage tells the plan that was named last. A settlement always does.
+        // Without an assignment, a usage read reports the plan that a check named last. A settlement always reports
+        // that plan.
         let is_open = match reading.operation.call {
             Call::Settle { .. } => true,
             Call::GetUsage { .. } => possible.contains(&None),

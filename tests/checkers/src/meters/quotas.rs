@@ -1,6 +1,6 @@
 //! G13: in each period a key is admitted at most its quota, and a crash changes no count. A period begins only when a
-//! majority of wall clocks says so, and never goes back. Each threshold is told once for each key and period, and again
-//! only under a higher limit.
+//! majority of wall clocks says so, and never goes back. Each threshold is notified once for each key and period, and
+//! again only under a higher limit.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -54,8 +54,8 @@ fn quotas(history: &History) -> Vec<Counter<'_>> {
     counters(history).into_iter().filter(|counter| counter.meter.kind == MeterKind::Month).collect()
 }
 
-/// Compares a period with the furthest that two clocks have ever been ahead. Every majority has two nodes, except in a
-/// restored cluster, which begins with one.
+/// Reports a period that began before two nodes' wall clocks can have reached its start. Every majority has at least
+/// two nodes, except in a restored cluster, which begins with one.
 fn too_early(history: &History, reading: &Reading<'_>) -> Option<String> {
     let until_us = reading.until_us();
     let mut reached_ms: BTreeMap<u16, u64> = BTreeMap::new();
@@ -76,7 +76,8 @@ impl Counter<'_> {
         self.readings.iter().filter_map(|reading| reading.count.period_ms).collect()
     }
 
-    /// Only an admission binds later answers, because a read leaves no date in the log.
+    /// Reports a reading whose period is older than that of an earlier admission. Only an admission binds later
+    /// responses, because a read leaves no date in the log.
     fn goes_back(&self, reading: &Reading<'_>) -> Option<String> {
         let mut admissions = self.requests.iter().filter_map(|request| request.admitted);
         let earlier =
@@ -90,7 +91,7 @@ fn name(told: &Threshold) -> (&str, &str, u64, u64, Option<u64>) {
 }
 
 fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
-    // Each threshold has the highest limit under which it was told.
+    // For each threshold, the highest limit under which it was notified.
     let mut known = BTreeMap::new();
     for (policy, key, period_ms, percent, limit) in history.thresholds.iter().map(name) {
         let highest = known.entry((policy, key, period_ms, percent)).or_insert(0);
@@ -98,7 +99,7 @@ fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     }
     let mut untold = Vec::new();
     for counter in counters {
-        // An older format tells a threshold under one limit alone.
+        // An older format notifies a threshold only once, even if the limit is raised.
         let is_old = counter.requests.iter().any(|request| history.is_of_older_format(request.first));
         for admission in counter.requests.iter().filter_map(|request| request.admitted) {
             let (count, at) = (admission.count, seconds(admission.until_us()));
@@ -116,7 +117,8 @@ fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     untold
 }
 
-/// A message may be delivered again. What a restore has lost may be told again, in another message.
+/// Checks that each threshold is notified by only one message. That message may be redelivered, and one that a restore
+/// has lost may be published again with another id.
 fn told_once(history: &History, verdict: &mut Verdict) {
     let may_be_lost = |us: u64| history.restores.iter().any(|it| (it.backup_from_us..=it.at_us).contains(&us));
     let (mut by_name, mut by_id) = (HashMap::new(), HashMap::new());

@@ -49,7 +49,7 @@ impl Request<'_> {
 }
 
 impl Counter<'_> {
-    /// Counts the slots that were certainly held from one moment to the other.
+    /// Counts the slots that were certainly held during the whole interval.
     fn held(&self, from_us: u64, until_us: u64) -> u64 {
         let lasts =
             |it: &&Request<'_>| it.certainly_held().is_some_and(|held| held.start <= from_us && until_us < held.end);

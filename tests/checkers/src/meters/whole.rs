@@ -42,7 +42,8 @@ pub(crate) fn judge_wholeness(history: &History, verdict: &mut Verdict) {
     verdict.judged("checks of several quotas", checks.len());
 }
 
-/// A backup reads one shard after the other, so it may have a part of a check that ran meanwhile.
+/// Returns whether the check may have overlapped with a backup. A backup reads one shard after the other, so it may
+/// contain only a part of such a check.
 fn meets_backup(history: &History, check: &Operation) -> bool {
     history
         .restores
@@ -51,7 +52,7 @@ fn meets_backup(history: &History, check: &Operation) -> bool {
 }
 
 impl Counter<'_> {
-    /// Returns a later reading that shows nothing, in a period that had begun before the check.
+    /// Returns a reading after `taken` that shows no usage, in a period that had begun before the check.
     fn untaken_after(&self, taken: &Reading<'_>) -> Option<&Reading<'_>> {
         let before = self.readings.iter().rfind(|it| it.until_us() < self.requests[0].asked_us)?;
         self.readings.iter().find(|it| {

@@ -20,7 +20,7 @@ enum Fate {
     Refused,
     /// It was applied, but the answer was lost.
     Lost,
-    /// It was not applied, but nobody knows that.
+    /// The call was not applied, but the client doesn't know that.
     Vanished,
     /// It was applied long after the client gave up.
     Late,
@@ -39,7 +39,7 @@ struct Step {
     wish: Wish,
 }
 
-/// A call without the values that only the run knows: tokens, and names that are used once.
+/// A template for a call, without the values that only the run knows: fencing tokens, and names that are used once.
 #[derive(Debug, Clone)]
 enum Wish {
     Call(Call),
@@ -179,12 +179,12 @@ fn setting_up() -> impl Iterator<Item = Step> {
     })
 }
 
-/// A run of the reference: what is done to it in the order of time, and what clients see.
+/// A run against the reference model, and the history that its clients see.
 struct Play {
     reference: Reference,
     history: History,
     made: Vec<Call>,
-    /// A copy that is still on its way.
+    /// A delayed duplicate of a call that has not been applied yet.
     copy: Option<Call>,
     now_us: u64,
 }
@@ -210,7 +210,7 @@ impl Play {
         if matches!(fate, Fate::Late) {
             (invoked_us, returned_us) = (invoked_us.saturating_sub(300_000), self.now_us - before_us);
         }
-        // Nodes repeat several kinds of calls, but only this one has no identity apart from its record.
+        // Nodes resend several kinds of calls, but only `begin` has no identity apart from its record.
         if matches!((fate, &call), (Fate::Copied, Call::Begin { .. })) {
             self.copy = Some(call.clone());
             returned_us = returned_us.max(invoked_us + 20_000);

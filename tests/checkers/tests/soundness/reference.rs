@@ -1,4 +1,5 @@
-//! The reference keeps every promise in the simplest way: one call after the other, on a clock with its own speed.
+//! A reference model that meets every guarantee in the simplest way: it applies one call after the other, on a clock
+//! with its own speed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -76,7 +77,8 @@ struct Published {
     digest: String,
 }
 
-/// The terms that the policies of the test get. The terms of the last policy never change, and refill nothing.
+/// Returns one of the limits that a policy of the test can get. The last policy's limit never changes, and refills
+/// nothing.
 pub fn terms(policy: usize, choice: usize) -> Terms {
     let (algorithm, amount, window_us, burst) = match (policy, choice) {
         (0, 0) => (Algorithm::TokenBucket, 10, 1_000_000, 5),
@@ -212,7 +214,7 @@ impl Reference {
         }
     }
 
-    /// Remembers how to read what a call may leave.
+    /// Records the final reads that will find what a call may have written.
     fn note(&mut self, call: &Call) {
         let reads = match call.clone() {
             Call::PutPolicy { policy, .. } => vec![Call::GetPolicy { policy }],
@@ -232,7 +234,7 @@ impl Reference {
     }
 
     fn put_policy(&mut self, name: &str, terms: &Terms) -> Reply {
-        // Writing the same terms again keeps the revision.
+        // Writing the same limit again keeps the revision.
         if let Some(policy) = self.policies.get(name).filter(|policy| policy.terms == *terms) {
             return Reply::Policy { terms: terms.clone(), revision: policy.revision, pending: false };
         }
@@ -361,7 +363,7 @@ impl Reference {
         Reply::Reset
     }
 
-    /// Forgets the record if its time is over.
+    /// Returns the record of a key, after removing it if it has expired.
     fn look(&mut self, key: &str) -> Option<&mut Record> {
         let gone = self.records.get(key).is_some_and(|record| match &record.state {
             State::Held { hold: true, .. } => false,

@@ -1,5 +1,5 @@
-//! The two builds of a mixed cluster: the old one, which founds it, and this one. This module knows which node runs
-//! which, changes that while a node is down, and compares the states of replicas between the builds.
+//! The two builds of a mixed-version cluster: the old one, which bootstraps it, and the current one. This module tracks
+//! which node runs which, switches builds while a node is down, and compares the states of replicas between the builds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{ASK_EVERY, Arena, FAULT_VARIABLE, READY_MAX};
 
 const MAX_FORMAT_VARIABLE: &str = "ONCEWARD_NODE__MAX_FORMAT";
-/// The release of this format names no formats in its answers.
+/// The format of the release whose responses don't report any format.
 const UNNAMED_FORMAT: u64 = 2;
 /// A node waits for its peers before it answers, and some of them may be cut off.
 const STATUS_MAX: Duration = Duration::from_secs(3);
@@ -42,7 +42,7 @@ pub enum Build {
 pub(super) struct Builds {
     old: Old,
     new: PathBuf,
-    /// Only upgraded nodes make this mistake.
+    /// The seeded fault, which only upgraded nodes have.
     fault: Option<String>,
     upgraded: Mutex<BTreeSet<u16>>,
     comparison: Mutex<Comparison>,
@@ -98,7 +98,7 @@ impl Builds {
         matches!(self.old, Old::Program(_)) && self.of(node) == Build::Old
     }
 
-    /// No node may have changed its build since it was asked for these hashes.
+    /// Adds state hashes to the comparison. No node may have changed its build since it reported them.
     pub(super) fn compare(&self, hashes: &[StateHash]) {
         for told in hashes {
             self.comparison.lock().add(self.of(told.node), told);
@@ -106,7 +106,7 @@ impl Builds {
     }
 }
 
-/// What a node says about formats.
+/// The formats that a node reports.
 pub(crate) struct Formats {
     /// The newest format that the node supports.
     pub supported: u64,

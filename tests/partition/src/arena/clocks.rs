@@ -11,7 +11,7 @@ use super::{ActiveFaults, Arena};
 use crate::month_end;
 
 impl Arena {
-    /// Like [`Arena::take_links`], for wall clocks. Take this before processes.
+    /// Like [`TestCluster::lock_links`], for wall clocks. Take this lock before the one for processes.
     pub(crate) async fn take_wall_clocks(&self) -> OwnedMutexGuard<()> {
         self.inner.wall_clocks.clone().lock_owned().await
     }
@@ -24,7 +24,7 @@ impl Arena {
         self.nodes().into_iter().for_each(|node| self.write_failpoints(&cluster, &faults, node));
     }
 
-    /// Tells a node what is wrong with its clocks and its disk.
+    /// Writes a node's clock and disk faults to its failpoints, and records its wall clock in the history.
     pub(super) fn write_failpoints(&self, cluster: &Cluster, faults: &ActiveFaults, node: u16) {
         let own = faults.failpoints.get(&node).copied().unwrap_or_default();
         let wall_offset_ms = faults.date_offset_ms + own.wall_offset_ms;

@@ -34,7 +34,7 @@ struct Replica {
 
 #[derive(Debug, Default)]
 pub(super) struct Layouts {
-    /// These nodes answered when they were last asked.
+    /// The view of each node that responded to the last poll.
     views: BTreeMap<u16, View>,
     /// The serial of the replica that each node has of each shard, according to that node.
     serials: BTreeMap<(u16, u16), Option<u16>>,
@@ -43,7 +43,7 @@ pub(super) struct Layouts {
 }
 
 impl Layouts {
-    /// Takes what the nodes said at about the same time. Returns node, shard and serial of the replicas that changed.
+    /// Updates the views from one round of polling. Returns the node, shard and serial of each replica that changed.
     pub(super) fn take(&mut self, views: impl Iterator<Item = View>) -> Vec<(u16, u16, Option<u16>)> {
         self.views = views.map(|view| (view.node_id, view)).collect();
         let mut changed = Vec::new();

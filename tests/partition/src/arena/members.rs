@@ -1,5 +1,5 @@
-//! Nodes are drained and join again, as an operator would order it. Every node has a process all the time. One that is
-//! no member stands by with an empty data directory.
+//! Drains nodes and lets them join again, through the API that an operator uses. Every node has a process all the time.
+//! A node that is not a member stands by with an empty data directory.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::{ANSWER_MAX, ASK_EVERY, Arena, READY_MAX};
 
 /// The shards have this many replicas between two nemeses.
 pub const REPLICAS: u8 = 3;
-/// Other nemeses may hold up a change for a whole bout.
+/// How long a membership change may take. Other nemeses may block it for as long as they act.
 pub(super) const CHANGE_MAX: Duration = Duration::from_secs(120);
 pub(super) const ORDER_EVERY: Duration = Duration::from_millis(200);
 
@@ -34,7 +34,8 @@ impl Arena {
         self.nodes().into_iter().filter(|node| !self.is_member(*node)).collect()
     }
 
-    /// Like [`Arena::take_links`], for the members and their directories. Take this before links and processes.
+    /// Like [`TestCluster::lock_links`], for the members and their directories. Take this lock before those for links
+    /// and processes.
     pub(crate) async fn take_layout(&self) -> OwnedMutexGuard<()> {
         self.inner.layout.clone().lock_owned().await
     }
@@ -43,7 +44,7 @@ impl Arena {
     pub(crate) async fn drain(&self, nodes: &[u16]) -> Result<()> {
         self.record_members(None);
         let drain = async |node: &u16| -> Result<()> {
-            // A node may show an old layout, but the answer to an order comes from the newest one.
+            // A node may show an old layout, but the response to a drain request comes from the newest one.
             let path = format!("/v1/cluster/nodes/{node}/drain");
             self.order("POST", &path, json!({}), |answer| answer.status == 404).await?;
             self.inner.members.lock().remove(node);
@@ -56,7 +57,7 @@ impl Arena {
         futures::future::try_join_all(nodes.iter().map(drain)).await.map(drop)
     }
 
-    /// Makes the nodes that stand by members. Replicas move to them afterwards.
+    /// Adds the standby nodes to the cluster. Replicas move to them afterwards.
     pub(crate) async fn admit_outsiders(&self) -> Result<()> {
         self.record_members(None);
         let admit = async |node: u16| -> Result<()> {
@@ -100,8 +101,8 @@ impl Arena {
         }
     }
 
-    /// Repeats an order through one member after the other, until `is_done` accepts the answer. It waits for the answer
-    /// of a frozen node, too, which might otherwise obey after the opposite order.
+    /// Retries an admin request on one member after the other, until `is_done` accepts the response. It also waits for
+    /// the response of a frozen node, which might otherwise apply the request after a later, opposite one.
     pub(super) async fn order(
         &self,
         method: &str,
@@ -132,7 +133,8 @@ impl Arena {
         anyhow!("{how} after {CHANGE_MAX:?}: {}", self.observed(|observed| observed.layouts.describe()))
     }
 
-    /// Starts nodes and waits until they answer. Before that, a SIGTERM of another nemesis would end them in disorder.
+    /// Starts nodes and waits until they respond. Before that, a SIGTERM from another nemesis would not shut them down
+    /// gracefully.
     pub(super) async fn start_answering(&self, cluster: &mut Cluster, nodes: &[u16]) {
         nodes.iter().for_each(|node| self.launch(cluster, *node));
         let wait = async {
@@ -143,7 +145,7 @@ impl Arena {
                 }
             }
         };
-        // If a node never answers, what waits for it next reports that.
+        // If a node never responds, the next step that waits for it reports that.
         let _ = timeout(READY_MAX, wait).await;
     }
 }

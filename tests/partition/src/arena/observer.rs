@@ -1,5 +1,5 @@
-//! Watches a cluster from outside as long as the arena exists: who leads which shard, where its replicas are, which
-//! wall clock is wrong, and which process ended unexpectedly.
+//! Polls a cluster from outside for as long as it exists: which node leads each shard, where the replicas are, which
+//! wall clocks are off, and which processes exited unexpectedly.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use super::{ANSWER_MAX, Arena, Inner, layouts::Layouts};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// What is known about the cluster.
+/// What the observer has learned about the cluster.
 #[derive(Debug, Default)]
 pub struct Observed {
     /// The newest term of each shard, and its leader.
@@ -32,9 +32,9 @@ pub struct Observed {
     pub killed_with_unapplied: u64,
     /// How far each node's wall clock is off, according to the last other node that was asked.
     pub wall_clock_offsets_ms: BTreeMap<u16, i64>,
-    /// See [`Arena::wrong`].
+    /// See [`TestCluster::failures`].
     pub wrong: Vec<String>,
-    /// See [`Arena::give_up`].
+    /// Whether [`TestCluster::abort_run`] was called.
     pub is_given_up: bool,
     pub(super) layouts: Layouts,
 }
@@ -90,7 +90,7 @@ impl Observed {
     }
 }
 
-/// Runs until it is aborted, or until the arena is gone.
+/// Starts the observer task, which runs until it is aborted or the cluster is dropped.
 pub fn start(arena: &Arena) -> JoinHandle<()> {
     let inner = Arc::downgrade(&arena.inner);
     tokio::spawn(async move {

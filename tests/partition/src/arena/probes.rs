@@ -29,27 +29,28 @@ use crate::{
 };
 
 pub const PROBE_POLICY: &str = "nemesis-probes";
-/// This refills so slowly that the time until it is full again shows the shard's clock.
+/// A policy that refills so slowly that a bucket's time until it is full measures the shard's clock.
 pub const SLOW_POLICY: &str = "nemesis-clock";
-/// This is so short that a request that is stuck on a dead leader cannot hide that the shard serves again.
+/// The deadline of one probe. It is short, so that a request stuck on a dead leader cannot hide that the shard serves
+/// again.
 const TRY_MS: &str = "300";
 const PROBE_PAUSE: Duration = Duration::from_millis(20);
-/// The longest wait for a healed cluster to serve. It is far longer than promised, so that the real time is measured.
+/// The longest wait for a healed cluster to serve. It is far longer than guaranteed, so that the real time is measured.
 const HEALED_MAX: Duration = Duration::from_micros(NEVER_HEALED_US);
-/// To hash a state, a node reads all of it.
+/// The timeout of a request for state hashes. A node reads all of its state to compute them.
 const HASH_MAX: Duration = Duration::from_secs(10);
 const HASH_ROUNDS: u32 = 3;
 const HASH_PAUSE: Duration = Duration::from_millis(300);
 /// If a replica has nothing else to do, it applies what it missed within this time.
 const LEVEL_MAX: Duration = Duration::from_secs(20);
 
-/// The answers to probes.
+/// Counts of probe results.
 #[derive(Debug, Default)]
 pub struct Tally {
     served: AtomicU64,
-    /// 503, or no answer within the time of a try.
+    /// Probes that got a 503, or no response in time.
     refused: AtomicU64,
-    /// Answers of either kind that took at least the given time.
+    /// Probes of either kind that took at least the given time.
     slow: AtomicU64,
 }
 
@@ -70,7 +71,7 @@ impl Tally {
 impl Arena {
     pub(super) async fn create_policies(&self) -> anyhow::Result<()> {
         for (policy, rate) in [(PROBE_POLICY, "1000000/s"), (SLOW_POLICY, "1/s")] {
-            // Without `escrow`, an answer says that the shard commits.
+            // With `escrow` off, a successful check proves that the shard commits entries.
             let terms = json!({
                 "rate": rate,
                 "burst": 1_000_000_000,
@@ -87,7 +88,7 @@ impl Arena {
         self.put(&format!("/v1/policies/{policy}"), terms).await
     }
 
-    /// Puts gates before an API. All requests need idempotency keys, and none is made a second time.
+    /// Creates a gate in front of `upstream`. All requests need idempotency keys, and none is forwarded twice.
     pub async fn create_gate(&self, upstream: &str) -> anyhow::Result<()> {
         let route = json!({"path": "/**", "idempotency": {"required": true, "on_lease_expiry": "hold"}});
         let gate = json!({"upstream": upstream, "account": "{header.x-api-key|hash}", "routes": [route]});
@@ -112,7 +113,7 @@ impl Arena {
         }
     }
 
-    /// A check on a data shard, or a read from the system shard.
+    /// Sends one probe: a check on a data shard, or a read from the system shard.
     async fn probe(&self, api: &Api, shard: u16) -> Result<Answer, NoAnswer> {
         let headers = [("content-type", "application/json"), ("onceward-timeout-ms", TRY_MS)];
         let asked = async {
@@ -190,7 +191,8 @@ impl Arena {
         }
     }
 
-    /// How long it takes until a bucket is full again, in ms of its shard's clock. With a cost, that is taken first.
+    /// Takes `cost` from a bucket, and returns how long the bucket needs to be full again, in milliseconds of its
+    /// shard's clock. A cost of 0 only peeks.
     pub(crate) async fn reset_after_ms(&self, policy: &str, key: &str, cost: u64) -> Option<u64> {
         let mode = if cost == 0 { "peek" } else { "enforce" };
         let check = json!({ "checks": [{ "policy": policy, "key": key, "cost": cost }], "mode": mode });
@@ -205,7 +207,7 @@ impl Arena {
         None
     }
 
-    /// Counts since the node's process has started. It is 0 while the node doesn't answer.
+    /// Returns how many snapshots the node has installed since its process started, or 0 if it doesn't respond.
     pub(crate) async fn snapshots_installed(&self, node: u16) -> u64 {
         match timeout(ANSWER_MAX, self.observer_of(node).try_get("/metrics")).await {
             Ok(Ok(answer)) => metric(&answer.body, "onceward_snapshots_installed_total") as u64,
@@ -234,8 +236,8 @@ impl Arena {
         }
     }
 
-    /// Asks until all replicas of each shard have applied the same entries, while nobody writes. Returns a sentence for
-    /// each shard whose replicas never do.
+    /// Polls until all replicas of each shard have applied the same entries. No client may write meanwhile. Returns a
+    /// sentence for each shard whose replicas never catch up.
     pub(crate) async fn wait_level(&self) -> Vec<String> {
         let deadline = Instant::now() + LEVEL_MAX;
         loop {
@@ -275,7 +277,7 @@ impl Arena {
     }
 }
 
-/// How far the replicas of a shard have applied, if they differ.
+/// Describes the applied indexes of a shard's replicas, if they differ or a voter has reported none.
 fn apart(shard: u16, voters: &[u16], hashes: &[StateHash]) -> Option<String> {
     let applied: BTreeMap<u16, u64> =
         hashes.iter().filter(|hash| hash.shard == shard).map(|hash| (hash.node, hash.applied_index)).collect();

@@ -1,4 +1,4 @@
-//! Nemeses of clocks, made with failpoints: a wall clock that jumps or jumps to and fro, the end of a month, and
+//! Clock nemeses, made with failpoints: a wall clock that jumps once or back and forth, the end of a month, and
 //! monotonic clocks with different rates.
 
 use std::time::Duration;
@@ -11,18 +11,18 @@ use crate::{arena::SLOW_POLICY, month_end::AHEAD_MS};
 const HOUR_MS: i64 = 3_600_000;
 /// The month ends this long after the clocks have jumped.
 const MONTH_LEFT: Duration = Duration::from_secs(4);
-/// A replica stores its clocks with an entry, but at most once a second.
+/// How long to wait for a replica to store its clock readings. It stores them with a log entry, at most once a second.
 const CLOCK_PAIR_AFTER: Duration = Duration::from_secs(2);
-/// The assumed drift of monotonic clocks is 1 %, which is 10 000 millionths. The probe that measures it needs a part of
-/// the rest.
+/// The range of injected clock drift, in parts per million. It stays below the assumed maximum of 1 % (10 000 ppm),
+/// because the probe that measures it needs a part of the rest.
 const RATE_PPM: (u64, u64) = (5_000, 9_000);
 /// How often the other nodes are asked how far the clock is off.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// What the probe of the rate takes from its bucket, which needs hours to refill it.
+/// The cost that the clock-rate probe takes from its bucket, which then needs hours to refill.
 const SPENT: u64 = 10_000;
-/// The fastest of several answers has the most precise time.
+/// How many readings are taken. The one with the shortest round trip has the most precise time.
 const ASKED_TIMES: usize = 5;
-/// Both answers are rounded to whole milliseconds.
+/// The error from rounding two readings to whole milliseconds.
 const ROUNDED_MS: u64 = 2;
 
 /// One node's wall clock is an hour off in either direction. The node may be a leader.
@@ -58,7 +58,8 @@ pub async fn month_end(turn: &mut Turn) -> Bite {
     Turn::bite(format!("node {node} is a month ahead"), [("seen_by_others", seen)])
 }
 
-/// Sets a wall clock right after this time, and returns how often other nodes saw it off until then.
+/// Leaves a node's wall clock wrong for the duration `lasts`, and then corrects it. Returns how often other nodes saw
+/// the offset.
 async fn stay_off(turn: &Turn, node: u16, offset_ms: i64, lasts: Duration) -> u64 {
     let (until, mut seen) = (Instant::now() + lasts, 0);
     while Instant::now() < until {
@@ -118,8 +119,8 @@ pub async fn clock_rate(turn: &mut Turn) -> Bite {
     Turn::bite(told.join(", "), [("shard_clock_off_ms", off_ms)])
 }
 
-/// How long a bucket takes to be full, on the clock of its shard. This was true at some time between the question and
-/// its answer.
+/// A reading of a shard's clock: how long a bucket needs to be full. It was true at some time between the request and
+/// its response.
 struct Reading {
     full_after_ms: u64,
     asked: Instant,

@@ -15,10 +15,10 @@ use super::{
 /// fails.
 const EXIT_MAX: Duration = Duration::from_secs(10);
 const SLOW_MS: (u64, u64) = (60, 200);
-/// With the first delay, calls are slow. With the second, they fail.
+/// The fsync delays for a single slow disk. With the first, calls are slow. With the second, they fail.
 const ONE_SLOW_MS: [u64; 2] = [300, 4_000];
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// This is for a small state on a busy machine.
+/// How long installing a snapshot may take, for a small state on a busy machine.
 const INSTALLED_MAX: Duration = Duration::from_secs(10);
 
 /// A leader's disk has no free space. The leader refuses writes that need space, and says why.
@@ -54,7 +54,8 @@ pub async fn slow_fsync(turn: &mut Turn) -> Bite {
     Turn::bite(format!("nodes {slow:?} by {delay:?}"), [("slow_answers", answers)])
 }
 
-/// Every fsync of one leader takes far longer than on the other nodes. It says so, and hands its shards over.
+/// Makes every fsync of one leader far slower than on the other nodes. The node must report that, and hand its shards
+/// over.
 pub async fn slow_disk(turn: &mut Turn) -> Bite {
     let (node, delay_ms) = (turn.draw_leader().await, *turn.draw.pick(&ONE_SLOW_MS));
     let before = turn.before().await;
@@ -70,7 +71,8 @@ pub async fn slow_disk(turn: &mut Turn) -> Bite {
     Turn::bite(format!("node {node} by {delay_ms} ms"), moved.into_iter().chain([("told_by_metrics", told)]))
 }
 
-/// The process must end, because nobody knows what is on its disk. Then it is started again, as an operator would do.
+/// Makes an fsync of a leader fail. The process must exit, because the state of its disk is unknown. Then it is
+/// restarted, as an operator would do.
 pub async fn fsync_error(turn: &mut Turn) -> Bite {
     let _processes = turn.arena.take_processes().await;
     let node = turn.draw_leader().await;

@@ -48,7 +48,7 @@ pub enum Kind {
 enum Group {
     /// Which nodes reach each other.
     Cut,
-    /// Which links fail by halves.
+    /// Which links fail partially.
     Links,
     /// Which processes run.
     Processes,
@@ -141,8 +141,8 @@ impl Kind {
         }
     }
 
-    /// A bridge needs two nodes on each side, a lone link must not make a majority, and three nodes must stay when
-    /// others are drained.
+    /// Returns the smallest cluster that the nemesis needs. `Bridge` needs two nodes on each side, the one link of
+    /// `LoneLink` must not make a majority, and three nodes must stay when others are drained.
     pub fn nodes_min(self) -> u16 {
         if matches!(self, Bridge | LoneLink | Drain | Join) { 5 } else { 3 }
     }
@@ -158,7 +158,7 @@ impl Kind {
             LeaderIsolated | KillLeader | PauseLeader => seconds(12, 15),
             // Each of these makes many moves, one after the other.
             Drain | Join => seconds(12, 15),
-            // A sound majority must serve from the tenth second on.
+            // A healthy majority must serve from the tenth second on.
             CutLink | WrongMtu | Firewall | DistantNode | LoneLink => seconds(13, 14),
             _ => seconds(8, 12),
         }

@@ -11,12 +11,12 @@ use crate::arena::{Arena, REPLICAS};
 
 /// The other number of replicas that a shard can have.
 const REPLICAS_MAX: u8 = 5;
-/// How many of a hundred times the node that is drained or joins dies.
+/// The probability, in percent, that a node is killed while it is drained or joins.
 const DIES_PERCENT: u64 = 25;
-/// After this time, the cluster has turned a move to a dead node around.
+/// How long a killed joining node stays down. After this time, the cluster has reversed a replica move to it.
 const DEAD: Duration = Duration::from_secs(12);
 
-/// The drained nodes stand by afterwards, so the next nemeses meet a smaller cluster.
+/// Drains random nodes. They stand by afterwards, so the next nemeses act on a smaller cluster.
 pub async fn drain(turn: &mut Turn) -> Result<Bite> {
     let _layout = turn.arena.take_layout().await;
     let before = turn.before().await;
@@ -43,8 +43,8 @@ pub async fn drain(turn: &mut Turn) -> Result<Bite> {
     Ok(Turn::bite(format!("nodes {drained:?}"), effects))
 }
 
-/// If no node stands by, some are drained first. Once all are members, the shards get five replicas and then three
-/// again.
+/// Lets the standby nodes join, after draining some if there are none. Once all are members, the shards get five
+/// replicas and then three again.
 pub async fn join(turn: &mut Turn) -> Result<Bite> {
     let _layout = turn.arena.take_layout().await;
     let before = turn.before().await;

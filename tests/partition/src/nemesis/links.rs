@@ -1,4 +1,4 @@
-//! Nemeses of links that fail by halves. A leader's heartbeats still arrive somewhere, so no election helps by itself.
+//! Nemeses of partial link failures. A leader's heartbeats still reach some nodes, so an election alone doesn't help.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ pub async fn firewall(turn: &mut Turn) -> Bite {
     last(turn, &flows, condition, format!("node {leader}")).await
 }
 
-/// The round trips of a leader take longer than its heartbeats are apart.
+/// Makes a leader's round trips longer than its heartbeat interval.
 pub async fn distant_node(turn: &mut Turn) -> Bite {
     let (leader, others) = leader_and_others(turn).await;
     let condition = Condition { delay: Duration::from_millis(150), ..Condition::default() };

@@ -32,7 +32,8 @@ pub async fn damaged_table(turn: &mut Turn) -> Bite {
     replace(turn, Some(Damage::TableBitsFlipped)).await
 }
 
-/// This acts only while all nodes are up and serve, so that the others have everything that was on the disk.
+/// Wipes or damages a node's disk, and replaces the node. It acts only while all nodes are up and serve, so that the
+/// others have everything that was on the disk.
 async fn replace(turn: &mut Turn, damage: Option<Damage>) -> Bite {
     let _layout = turn.arena.take_layout().await;
     let node = turn.draw_node();
@@ -63,12 +64,13 @@ async fn replace(turn: &mut Turn, damage: Option<Damage>) -> Bite {
     let asked = ask(turn, node, &others).await;
     turn.arena.start_node(node).await;
     let ready = turn.arena.wait_ready(node).await;
-    // How long it takes until then depends on how much must be sent.
+    // The time until the node is ready depends on how much state must be sent.
     turn.undone().await;
     Turn::bite(format!("node {node}"), [("nodes_replaced", u64::from(asked && ready))])
 }
 
-/// Only starts the node again whenever it exits. Meanwhile, any node may be killed.
+/// Wipes or damages a node's disk, and lets the node heal itself. The only help is a restart whenever it exits.
+/// Meanwhile, any node may be killed.
 async fn heal(turn: &mut Turn, node: u16, damage: Option<Damage>) -> Bite {
     let arena = turn.arena.clone();
     if let Some(damage) = damage {
@@ -86,7 +88,7 @@ async fn heal(turn: &mut Turn, node: u16, damage: Option<Damage>) -> Bite {
         }
     };
     for _ in 0..KILLS {
-        // If the node has healed by then, the kill tests what it has become.
+        // If the node has healed by then, the kill tests its new state.
         let _ = timeout(turn.draw_ms(300, 5_000), supervise()).await;
         let killed = turn.draw_node();
         arena.kill(&[killed]).await;
@@ -104,7 +106,7 @@ async fn heal(turn: &mut Turn, node: u16, damage: Option<Damage>) -> Bite {
     Turn::bite(format!("node {node}"), [("nodes_healed", u64::from(is_healed))])
 }
 
-/// Stops the node, with the files that the damage is meant for.
+/// Stops the node, after making sure that it has the files that the damage applies to.
 async fn stop_for(turn: &Turn, node: u16, damage: Damage) {
     if damage == Damage::TableBitsFlipped {
         // A start makes table files from the logs.

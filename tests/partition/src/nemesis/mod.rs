@@ -1,6 +1,7 @@
-//! What networks, kernels and operators do to a cluster. Each family of nemeses has a file. A nemesis is a function
-//! that begins, acts for a while, undoes what it did, and proves that it had an effect. The plan decides when nemeses
-//! act and makes their random choices, so both depend on the seed. Who leads is found out when they act.
+//! The nemeses, which inject the faults that networks, kernels and operators cause. Each family of nemeses has a file.
+//! A nemesis is a function that injects a fault, keeps it for a while, undoes it, and reports evidence that it had an
+//! effect. The plan decides when nemeses act and makes their random choices, so both depend on the seed. Only the
+//! current leaders are looked up when a nemesis acts.
 
 mod clock;
 mod disk;
@@ -27,9 +28,9 @@ pub use self::turn::KILLED_WITH_UNAPPLIED;
 use self::turn::{Bite, Turn};
 use crate::{arena::Arena, load::Pause, recorder::Recorder};
 
-/// Runs a plan, and leaves the cluster healed and with all its nodes. `progress` gets what begins. The plan ends early
-/// if two builds have diverged or a change never ends: the run has failed then, and further nemeses would only wait for
-/// their timeouts.
+/// Runs a plan, and leaves the cluster healed and with all its nodes. `progress` is called with a description of each
+/// step that begins. The plan ends early if two builds have diverged or a change never finishes: the run has failed
+/// then, and further nemeses would only wait for their timeouts.
 pub async fn play(arena: &mut Arena, plan: &Plan, recorder: &Recorder, pause: &Pause, progress: &dyn Fn(&str)) {
     for bout in &plan.bouts {
         let alone = bout.steps.len() == 1;

@@ -10,14 +10,14 @@ use super::turn::{Bite, Turn};
 
 /// How long a leader stays isolated. Its lease ends, and another leader is elected and serves.
 const ISOLATED_MS: (u64, u64) = (4_000, 6_000);
-/// The time between two leaders, so that shards serve again before the next one is lost.
+/// The pause between isolating two leaders, so that shards serve again before the next one is lost.
 const APART: Duration = Duration::from_secs(2);
 /// Each corruption costs a connection, and the links must still carry something.
 const CORRUPT_PER_1000: u32 = 5;
 /// The counters of held data, for both kinds of network.
 const HELD: [&str; 3] = ["bytes_held", "connections_held", "packets_dropped"];
 
-/// The leader alone is the minority. Requests go to both sides.
+/// Isolates one leader after the other from all other nodes. Requests go to both sides.
 pub async fn leader_isolated(turn: &mut Turn) -> Bite {
     let _cut = turn.arena.take_links().await;
     let before = turn.before().await;
@@ -72,7 +72,7 @@ pub async fn random_halves(turn: &mut Turn) -> Bite {
     Turn::bite(format!("{minority:?} from {majority:?}"), effects)
 }
 
-/// What a node sends to one or all others is lost, or what it should receive. The other direction continues.
+/// Cuts one direction between a leader and one or all other nodes. The other direction keeps working.
 pub async fn one_way(turn: &mut Turn) -> Bite {
     let node = turn.draw_leader().await;
     let others = turn.nodes_but(node);
@@ -182,7 +182,7 @@ pub async fn client_links(turn: &mut Turn) -> Bite {
     Turn::bite(target, [("requests_lost", lost)])
 }
 
-/// The cut is silent or resets connections, because peers notice these in different ways.
+/// Picks a silent cut or one that resets connections, because peers notice these in different ways.
 fn drawn_cut(turn: &mut Turn) -> Condition {
     match turn.draw.below(3) {
         0 => Condition::reset(),

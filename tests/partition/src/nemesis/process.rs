@@ -8,9 +8,9 @@ use super::turn::{Bite, KILLED_WITH_UNAPPLIED, Turn};
 
 /// How long a killed leader stays dead. Other leaders are elected and serve.
 const DEAD_MS: (u64, u64) = (3_000, 5_000);
-/// Much longer than the lease of a leader and the time until another one is elected.
+/// How long a leader stays frozen: much longer than its lease and the election of a successor.
 const PAUSED_MS: (u64, u64) = (3_500, 6_000);
-/// The time between two leaders, so that shards serve again before the next one is lost.
+/// The pause between faults on two leaders, so that shards serve again before the next one is lost.
 const APART: Duration = Duration::from_secs(2);
 
 pub async fn kill_one(turn: &mut Turn) -> Bite {
@@ -26,7 +26,7 @@ pub async fn kill_leader(turn: &mut Turn) -> Bite {
     let mut killed = Vec::new();
     while turn.left() > APART {
         let (leader, time) = (turn.draw_leader().await, turn.draw_ms(DEAD_MS.0, DEAD_MS.1));
-        // This is when a leader has most to lose.
+        // Kill the leader while it has answered checks that it has not applied, because then it has the most to lose.
         let leader = turn.arena.wait_unapplied(leader).await;
         dead_for(turn, leader, time).await;
         killed.push(leader.to_string());

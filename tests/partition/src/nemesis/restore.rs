@@ -9,15 +9,18 @@ use tokio::time::sleep;
 use super::turn::{Bite, Turn};
 use crate::arena::REPLICAS;
 
-/// The holds of checks that ended before the nemesis are given back within this time, so the backup has none of them.
+/// The wait before the backup. The holds of earlier checks are released within this time, so the backup has none of
+/// them.
 const BEFORE: Duration = Duration::from_secs(1);
-/// The cluster goes on for this long after the backup, and gives out the tokens and numbers that must not be given
-/// again.
+/// How long the cluster keeps running after the backup. Meanwhile it issues fencing tokens and sequence numbers that
+/// the restored cluster must not issue again.
 const LOST_MS: (u64, u64) = (1_500, 3_000);
-/// Clients give up their calls within this time, so none of them builds on an answer of the old cluster.
+/// How long the cluster stays down. Clients give up their calls within this time, so none of them acts on a response of
+/// the old cluster.
 const DEAD: Duration = Duration::from_secs(2);
 
-/// Other nemeses may kill nodes during the backup, and while the restored shards spread to the other nodes.
+/// Backs the cluster up, destroys it and restores it. Other nemeses may kill nodes during the backup, and while the
+/// restored shards spread to the other nodes.
 pub async fn backup_restore(turn: &mut Turn) -> Result<Bite> {
     let (node, lost) = (*turn.draw.pick(&turn.arena.nodes()), turn.draw_ms(LOST_MS.0, LOST_MS.1));
     let Turn { arena, recorder, .. } = &*turn;

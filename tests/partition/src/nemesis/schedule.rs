@@ -1,8 +1,8 @@
 //! Decides which nemesis acts when. It is a pure function of kinds, order, duration and seed, so that a run can be
 //! repeated.
 //!
-//! A plan consists of bouts with calm between them. In turn, a bout is one nemesis. Combined, it is many nemeses that
-//! overlap.
+//! A plan consists of rounds with fault-free pauses between them. With `Order::InTurn`, a round is one nemesis. With
+//! `Order::Combined`, it is many nemeses that overlap.
 
 use std::{fmt, time::Duration};
 
@@ -10,22 +10,23 @@ use onceward_tests::draw::Draw;
 
 use super::Kind;
 
-/// The calm is for comparing state hashes, and lets limits and leases run without faults.
+/// The length of the fault-free pause after a round. It is for comparing state hashes, and lets limits and leases run
+/// without faults.
 const CALM_MS: (u64, u64) = (2_500, 4_500);
-/// How long undoing, healing and hashing take in addition, on average.
+/// The average extra time that a round takes for undoing, healing and hashing.
 const BETWEEN: Duration = Duration::from_millis(2_500);
-/// If a round does not fit, it is shortened, but not below this part of its length, because nemeses need time to have
-/// an effect.
+/// If the first pass over all kinds does not fit, its steps are shortened, but not below this fraction of their length,
+/// because nemeses need time to have an effect.
 const SHORTENED_MIN: f64 = 0.5;
-/// How long nemeses overlap until everything is healed.
+/// The length of a round of overlapping nemeses.
 const BOUT_MS: (u64, u64) = (35_000, 55_000);
-/// The time between the starts of two nemeses of a bout.
+/// The time between the starts of two nemeses of a round.
 const APART_MS: (u64, u64) = (500, 4_000);
-/// How much longer than planned a nemesis may keep its group to undo itself.
+/// How much longer than planned a nemesis may occupy its group while it undoes its fault.
 const SLACK: Duration = Duration::from_secs(3);
-/// With more nemeses at once, there is nothing left to observe.
+/// The most nemeses that act at once. With more, there is nothing left to observe.
 const AT_ONCE_MAX: usize = 4;
-/// How many times longer a run is tried that is too short for its nemeses.
+/// The greatest multiple of the duration that [`too_short`] tries when it looks for one that is long enough.
 const LONGER_MAX: u32 = 60;
 /// The last sixth of a mixed run comes after the upgrade is finished.
 const FINISHED_PARTS: u32 = 6;
@@ -45,18 +46,18 @@ pub struct Plan {
     pub bouts: Vec<Bout>,
 }
 
-/// What happens between two times of calm.
+/// The nemeses that act between two fault-free pauses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bout {
-    /// In the order in which they start.
+    /// The steps, in the order in which they start.
     pub steps: Vec<Step>,
     pub calm: Duration,
 }
 
-/// A nemesis at its time.
+/// One scheduled nemesis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// The time since the start of the bout.
+    /// The time since the start of the round.
     pub after: Duration,
     pub lasts: Duration,
     pub kind: Kind,
@@ -64,8 +65,9 @@ pub struct Step {
     pub seed: u64,
 }
 
-/// In turn, every kind acts at least once, even if that takes longer than the duration. The first round has the given
-/// order, and each further round has another one. Combined, all kinds act equally often, as far as they go together.
+/// Plans the nemeses of a run. With `Order::InTurn`, every kind acts at least once, even if that takes longer than the
+/// duration. The first pass has the given order, and each further pass is shuffled. With `Order::Combined`, all kinds
+/// act equally often, as far as they can overlap.
 pub fn plan(kinds: &[Kind], order: Order, duration: Duration, seed: u64) -> Plan {
     let mut draw = Draw::new(seed, "nemeses");
     let bouts = match order {
@@ -75,8 +77,8 @@ pub fn plan(kinds: &[Kind], order: Order, duration: Duration, seed: u64) -> Plan
     Plan { seed, bouts }
 }
 
-/// The plan of a mixed run. A change of builds comes first, and is one of the nemeses until the upgrade is finished.
-/// After that the other nemeses go on, if there is time for a whole bout.
+/// Plans a mixed-version run. A change of builds comes first, and is one of the nemeses until the upgrade is finished.
+/// After that the other nemeses go on, if there is time for a whole round.
 pub fn mixed_plan(kinds: &[Kind], order: Order, duration: Duration, seed: u64) -> Plan {
     let mut draw = Draw::new(seed, "nemeses");
     let rest = duration / FINISHED_PARTS;
@@ -150,13 +152,13 @@ fn shorten(steps: &mut [Step], duration: Duration) {
     }
 }
 
-/// The kinds in `waiting` act first.
+/// Plans rounds of overlapping nemeses. The kinds in `waiting` act first.
 fn combined(kinds: &[Kind], duration: Duration, mut waiting: Vec<Kind>, draw: &mut Draw) -> Vec<Bout> {
     let (mut bouts, mut elapsed): (Vec<Bout>, _) = (Vec::new(), Duration::ZERO);
     while elapsed < duration || bouts.is_empty() {
         let left = duration.saturating_sub(elapsed);
         let length = between(BOUT_MS, draw);
-        // It is better to make the last bout longer than to add a short one in which little overlaps.
+        // It is better to make the last round longer than to add a short one in which little overlaps.
         let length = if left < length + Duration::from_millis(BOUT_MS.0) { left } else { length };
         let bout = Bout { steps: overlapping(kinds, length, &mut waiting, draw), calm: between(CALM_MS, draw) };
         elapsed += bout.length();
@@ -165,7 +167,7 @@ fn combined(kinds: &[Kind], duration: Duration, mut waiting: Vec<Kind>, draw: &m
     bouts
 }
 
-/// `waiting` are the kinds that have not acted since the others did.
+/// Plans the steps of one round. `waiting` holds the kinds that have not acted yet in the current pass.
 fn overlapping(kinds: &[Kind], length: Duration, waiting: &mut Vec<Kind>, draw: &mut Draw) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut after = Duration::ZERO;
@@ -205,7 +207,7 @@ fn to_millis(duration: Duration) -> Duration {
 }
 
 impl Bout {
-    /// About how long it takes.
+    /// Returns the estimated length of the round, including its pause.
     pub fn length(&self) -> Duration {
         let acting = self.steps.iter().map(|step| step.after + step.lasts).max().unwrap_or_default();
         acting + BETWEEN + self.calm

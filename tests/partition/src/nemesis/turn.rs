@@ -1,5 +1,5 @@
-//! A nemesis at work: its part of the seed, how long it has, what it may act on, and what it counts to prove that it
-//! had an effect.
+//! The context of a running nemesis: its random numbers, its deadline, the cluster that it acts on, and the counters
+//! that prove that it had an effect.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -29,15 +29,15 @@ pub struct Turn {
     pub recorder: Recorder,
     pub step: Step,
     pub draw: Draw,
-    /// The number of its layer in the network.
+    /// The id of the layer that holds this nemesis's network conditions.
     pub layer: u64,
-    /// Nothing else disturbs the cluster, so the time of recovery is due to this nemesis alone.
+    /// Whether no other nemesis is acting, so that recovery times are due to this one alone.
     alone: bool,
     pause: Pause,
     ends: Instant,
 }
 
-/// What the nemesis acted on, for people to read, and what shows its effect.
+/// The result of a nemesis: what it acted on, for people to read, and the counts that show its effect.
 pub struct Bite {
     pub target: String,
     pub effects: Vec<Effect>,
@@ -48,7 +48,7 @@ pub struct Before {
     counted: BTreeMap<&'static str, u64>,
 }
 
-/// Leaders were lost. How long it takes until their shards serve again is being measured.
+/// A running measurement of how long shards take to serve again after losing their leader.
 pub struct Loss {
     began: Instant,
     shards: Vec<JoinHandle<Duration>>,
@@ -65,18 +65,19 @@ impl Turn {
         Bite { target: target.into(), effects }
     }
 
-    /// The rest of its time.
+    /// Returns the time that the nemesis has left.
     pub fn left(&self) -> Duration {
         self.ends.saturating_duration_since(Instant::now())
     }
 
-    /// Waits until its time is over.
+    /// Waits until the nemesis's time is over.
     pub async fn last(&self) {
         sleep_until(self.ends).await;
     }
 
-    /// Waits until its time is over, and records whether shards serve without these links. That may take longer. Beside
-    /// other nemeses or old nodes, there is nothing to judge.
+    /// Probes whether shards serve without these links, records the results, and waits until the nemesis's time is
+    /// over. The probes may take longer than that. They are skipped if other nemeses are acting or the cluster mixes
+    /// versions.
     pub async fn last_probing(&self, links: Vec<(u16, u16)>) {
         let Turn { arena, recorder, .. } = self;
         if self.alone && !arena.is_mixed() {
@@ -90,7 +91,7 @@ impl Turn {
         self.last().await;
     }
 
-    /// Waits for this long, or until its time is over.
+    /// Waits for `at_most`, or until the nemesis's time is over.
     pub async fn last_for(&self, at_most: Duration) {
         sleep(at_most.min(self.left())).await;
     }
@@ -100,7 +101,7 @@ impl Turn {
         self.last_asking_slow(at_most, through, shards, Duration::MAX).await
     }
 
-    /// Like [`Turn::last_asking`], but answers that take at least this long count as slow.
+    /// Like [`NemesisContext::wait_probing`], but responses that take at least `slow` are counted as slow.
     pub async fn last_asking_slow(
         &self,
         at_most: Duration,
@@ -151,7 +152,8 @@ impl Turn {
         Before { counted: self.counters().await }
     }
 
-    /// What was counted since then for these names: the first one in any case, and the others if they aren't zero.
+    /// Returns how much the named counters have grown since `before`. The first name is always included, and the others
+    /// only if they have grown.
     pub async fn since<const N: usize>(&self, before: &Before, names: [&'static str; N]) -> Vec<(&'static str, u64)> {
         let now = self.counters().await;
         let of = |counters: &BTreeMap<&'static str, u64>, name| counters.get(name).copied().unwrap_or(0);
@@ -172,8 +174,8 @@ impl Turn {
         Loss { began, shards: shards.iter().map(serving).collect() }
     }
 
-    /// Call this before the nemesis is undone. It records how long each shard took. If one doesn't serve yet, that is
-    /// at least the time until now.
+    /// Ends a measurement, and records how long each shard took to serve again. For a shard that doesn't serve yet, it
+    /// records the time until now. Call this before the fault is undone.
     pub async fn found_again(&self, loss: Loss) {
         for serving in loss.shards {
             // This changes nothing if the task is finished.
@@ -185,8 +187,8 @@ impl Turn {
         }
     }
 
-    /// Call this as soon as the nemesis is undone. It waits until every shard serves through every node, and records
-    /// how long that took. If other nemeses are acting, there is nothing to measure.
+    /// Waits until every shard serves through every node, and records how long that took. Call this as soon as the
+    /// fault is undone. It does nothing if other nemeses are acting.
     pub async fn undone(&self) {
         if self.alone {
             let began = Instant::now();
@@ -195,8 +197,8 @@ impl Turn {
         }
     }
 
-    /// Compares the replicas of a mixed cluster while the clients pause. If other nemeses are acting, they need the
-    /// load, and the comparison is left to the next calm.
+    /// Compares the replicas of a mixed-version cluster while the clients pause. If other nemeses are acting, they need
+    /// the load, and the comparison is left to the next fault-free pause.
     pub async fn compare_builds(&self) {
         if self.alone && self.arena.is_mixed() {
             self.pause.during(self.arena.compare_builds()).await;

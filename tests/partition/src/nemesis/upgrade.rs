@@ -1,5 +1,5 @@
-//! Nemeses of a mixed cluster: nodes are upgraded and stepped back one at a time, and in the end the upgrade is
-//! finished. A node keeps its data directory, whether it was stopped in order or killed.
+//! Nemeses of a mixed-version cluster: nodes are upgraded and rolled back one at a time, and in the end the upgrade is
+//! finished. A node keeps its data directory, whether it was stopped gracefully or killed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,13 +18,14 @@ pub const SYSTEM_STATES_COMPARED: &str = "system_states_compared";
 pub const DATA_STATES_COMPARED: &str = "data_states_compared";
 
 const FINISH_PATH: &str = "/v1/cluster/upgrade/finish";
-/// How long a healthy cluster on a busy machine may take to accept the finish, and then to rise.
+/// How long a healthy cluster on a busy machine may take to accept the request to finish the upgrade, and then to
+/// upgrade its format.
 const FINISH_MAX: Duration = Duration::from_secs(60);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
 /// The changes of builds that one nemesis has made.
 struct Changes {
-    /// Nodes are killed and stopped in order by turns.
+    /// Whether the next node is killed. Kills alternate with graceful stops.
     kills_next: bool,
     told: Vec<String>,
     effects: BTreeMap<&'static str, u64>,
@@ -35,7 +36,7 @@ impl Changes {
         Changes { kills_next: turn.draw.below(2) == 0, told: Vec::new(), effects: BTreeMap::new() }
     }
 
-    /// Restarts a random node that runs the other build with this one.
+    /// Picks a random node that runs the other build, and restarts it with `build`.
     async fn make(&mut self, turn: &mut Turn, build: Build) {
         let (other, effect, verb) = match build {
             Build::New => (Build::Old, UPGRADES, "upgraded"),
@@ -67,7 +68,8 @@ impl Changes {
         turn.compare_builds().await;
     }
 
-    /// The effects include the states that were compared in the calm periods since the last change of builds.
+    /// Returns the nemesis's report. Its effects include the states that were compared in the fault-free pauses since
+    /// the last change of builds.
     fn bite(mut self, turn: &Turn) -> Bite {
         let data_states = (1..=turn.arena.data_shards()).map(|shard| turn.arena.take_compared(shard)).sum();
         self.effects.insert(DATA_STATES_COMPARED, data_states);
@@ -76,7 +78,7 @@ impl Changes {
     }
 }
 
-/// Upgrades a node and steps one back. Then random nodes change their builds, at least one, until the builds are mixed.
+/// Upgrades a node and rolls one back. Then random nodes change their builds, at least one, until the builds are mixed.
 /// So the cluster is mixed whenever other nemeses stop its processes.
 pub async fn change_builds(turn: &mut Turn) -> Bite {
     let _processes = turn.arena.take_processes().await;
@@ -95,7 +97,7 @@ pub async fn change_builds(turn: &mut Turn) -> Bite {
     changes.bite(turn)
 }
 
-/// Upgrades the remaining nodes, and raises the cluster's format while the clients go on.
+/// Upgrades the remaining nodes, and then the cluster's format, while the clients keep running.
 pub async fn finish_upgrade(turn: &mut Turn) -> Bite {
     let _processes = turn.arena.take_processes().await;
     let mut changes = Changes::new(turn);

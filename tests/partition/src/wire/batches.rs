@@ -1,4 +1,5 @@
-//! Turns checks, or begins and completions, into one batch, and gives each of them the outcome that its line means.
+//! Encodes checks, or begins and completions, as one batch request, and maps each line of the response to the outcome
+//! of its call.
 
 use onceward_checkers::history::{Call, Outcome};
 use serde_json::{Value, json};
@@ -6,13 +7,13 @@ use serde_json::{Value, json};
 use super::{Targets, outcome, request};
 use crate::recorder::Recorder;
 
-/// What has arrived of the answer to a batch.
+/// The response to a batch, as far as it has arrived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Received {
     pub status: u16,
     /// The chunks of the body, each with the time of its arrival on the clock of the history.
     pub chunks: Vec<(u64, Vec<u8>)>,
-    /// Whether the body has ended in order.
+    /// Whether the body ended normally, instead of breaking off.
     pub is_complete: bool,
 }
 
@@ -51,8 +52,8 @@ impl Received {
         vec![(ended_us, of_all); calls.len()]
     }
 
-    /// A call has no outcome if the answer broke off before its line. The error says how the answer breaks the
-    /// contract.
+    /// Returns the outcome of each call, or `None` if the response broke off before its line. The error says how the
+    /// response violates the contract.
     fn outcomes_of_lines(&self, calls: &[Call]) -> Result<Vec<Option<(u64, Outcome)>>, String> {
         let (mut outcomes, mut rest) = (vec![None; calls.len()], Vec::new());
         for (at_us, chunk) in &self.chunks {
@@ -83,7 +84,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The calls are either all checks, or all begins and completions.
+    /// Builds a batch. The calls must be either all checks, or all begins and completions.
     pub fn of(targets: &Targets, calls: &[Call]) -> Batch {
         let item = |call| match (call, request(targets, call).2) {
             (Call::Begin { .. }, body) => json!({ "begin": body }),

@@ -1,9 +1,9 @@
-//! The webhooks that gates receive, as HTTP. They are signed as GitHub does, without a time, so wrong clocks refuse
-//! none.
+//! The inbound webhooks that tests send to gates, as HTTP requests. They are signed as GitHub does, without a
+//! timestamp, so a wrong clock can't get one rejected.
 //!
 //! An event has three subscribers. The first keeps its secret, and the third differs from it only in the secret. The
-//! second differs in the query. Its secret is rotated, and the provider signs with all that it ever has, so a node with
-//! an older gate refuses none either.
+//! second differs in the query string, and its secret is rotated. The provider signs with every secret that this
+//! subscriber ever has, so a node with an older version of the gate rejects no event either.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +20,13 @@ const HOST: &str = "hooks.example";
 const MESSAGE_ID: &str = "onceward-message-id";
 const KEPT: &str = "the secret of the first subscriber";
 const OF_THIRD: &str = "the secret of the third subscriber";
-/// The last three take turns. From format 6 on, the route keeps the first and names its successor. So the subscriber
-/// stays the same even if a restore makes the route skip a rotation.
+/// The secrets of the second subscriber. The last three are used in rotation. From format 6 on, the route keeps the
+/// first and names its successor. So the subscriber stays the same even if a restore makes the route skip a rotation.
 const OF_SECOND: [&str; 4] = ["the oldest secret", "a secret", "the next secret", "the one after that"];
-/// The history names the events of these subscribers by the provider's id with this suffix.
+/// The suffixes that the history appends to the provider's event id for the second and the third subscriber.
 pub const SECOND: &str = "?to=second";
 pub const THIRD: &str = "+third";
-/// It has that suffix for the upstream. The gate doesn't read it.
+/// The header that carries the subscriber's suffix to the upstream. The gate doesn't read it.
 const SUBSCRIBER: &str = "x-subscriber";
 
 /// How many edits the route has had. They add a secret, remove the one before it, and change the path, in turn.
@@ -66,7 +66,7 @@ fn secrets_of(event_id: &str) -> &'static [&'static str] {
     }
 }
 
-/// Without `edits`, the route has only the first subscriber.
+/// Returns the gate's definition. Without `edits`, the route has only the first subscriber.
 pub fn gate(upstream: &str, edits: Option<Edits>, has_successors: bool) -> Value {
     let rotated =
         edits.into_iter().flat_map(|edits| [edits, Edits(edits.0.saturating_sub(1))].map(Edits::newest_secret));
@@ -84,8 +84,8 @@ pub fn gate(upstream: &str, edits: Option<Edits>, has_successors: bool) -> Value
         let older = secrets.iter().filter(|secret| **secret != successor);
         receive["successors"] = older.map(|secret| json!({ "secret": secret, "successor": successor })).collect();
     }
-    // The route has this one from its start. A secret that is added later counts as the replacement of any that was
-    // removed without a successor.
+    // The route has the third subscriber's secret from the start, because a secret that is added later counts as the
+    // replacement of any that was removed without a successor.
     secrets.extend(edits.map(|_| OF_THIRD));
     receive["secrets"] = secrets.into_iter().chain([KEPT]).collect();
     let route = json!({ "path": edits.unwrap_or_default().path("{event}"), "receive": receive });
@@ -118,7 +118,8 @@ pub(super) fn decided(answer: &Answer) -> Option<Outcome> {
     Some(Outcome::Answered { reply })
 }
 
-/// The upstream. It serves only the route's present path, and has only the newest secret of each subscriber.
+/// The mock upstream of the receiving gate. It serves only the route's current path, and has only the newest secret of
+/// each subscriber.
 #[derive(Default)]
 pub struct App {
     pub edits: Edits,

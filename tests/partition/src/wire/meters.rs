@@ -109,8 +109,8 @@ fn instant_ms(text: &Value) -> Option<u64> {
     text.as_str()?.parse::<Timestamp>().ok()?.as_millisecond().try_into().ok()
 }
 
-/// Reads the body of a message about a quota. What it lacks stays empty, so the checker misses that threshold or that
-/// period.
+/// Parses a quota notification into a history record. Missing fields get default values, so the checker reports that
+/// threshold or period as not notified.
 pub fn notice(at_us: u64, message_id: &str, body: &[u8]) -> Record {
     let body: Value = serde_json::from_slice(body).unwrap_or(Value::Null);
     let (data, message_id) = (&body["data"], message_id.to_owned());

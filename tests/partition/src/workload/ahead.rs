@@ -1,6 +1,6 @@
-//! Checks that a leader answers from memory before they are logged. The buckets have few tokens and are asked until
-//! none is left, so a single token too many is noticed. Some checks span shards and are held in memory. Some have a
-//! request id: these wait for their log entries, beside the others. One policy and its overrides change all the time.
+//! A workload of checks that a leader answers from memory before they are logged. The buckets have few tokens and are
+//! checked until none is left, so a single token too many is noticed. Some checks span shards and are held in memory.
+//! Some have a request id, and so wait for their log entries. One policy and its overrides change all the time.
 
 use std::sync::{
     Arc,
@@ -15,22 +15,24 @@ use crate::load::{Client, Load, Rotation};
 
 const CLIENTS: u32 = 12;
 const TOKENS: u64 = 8;
-/// Each bucket is asked for more tokens than it has.
+/// How many checks each bucket gets, which is more than it has tokens.
 const USES: u64 = 16;
 /// A leader may answer a token ahead only if the rate brings it back within this time.
 const REFILL_US: u64 = 15_000_000;
-/// This has the lowest rate that allows an advance, so each token is seen.
+/// A policy with the lowest rate that allows an advance, so that a single token too many is noticed.
 const SLOW: &str = "ahead-slow";
-/// This is like it, with an advance of two tokens.
+/// Like `SLOW`, with an advance of two tokens.
 const WIDE: &str = "ahead-wide";
-/// This is too slow for an advance. Its leader only denies from memory.
+/// A policy that refills too slowly for an advance. Its leader only denies from memory.
 const HOURLY: &str = "ahead-hourly";
-/// Its few buckets are nearly always empty, so checks that include one give back what they held.
+/// A policy whose few buckets are nearly always empty, so that multi-bucket checks with one of them must release their
+/// holds.
 const STEADY: &str = "ahead-steady";
-/// Many tokens may be answered ahead, and they refill within a lease.
+/// A policy with a large advance, which refills within a leader's lease.
 const FAST: &str = "ahead-fast";
 const WINDOW: &str = "ahead-window";
-/// After this many changes, another policy is changed. Each change of unknown outcome leaves less to judge.
+/// How many changes a policy gets before the workload moves on to another one. Each change with an unknown outcome
+/// leaves less to check.
 const CHANGES: u64 = 10;
 const CHANGES_PER_SECOND: f64 = 1.0;
 
@@ -97,7 +99,7 @@ async fn ask(mut client: Client, shared: Arc<Shared>) {
         let (counted, lasting) = (item(policy, keys.name(number)), lasting(&mut client));
         // Buckets are placed by their keys, so different keys are usually on different shards.
         let (items, is_use) = match client.draw.below(10) {
-            // Only if a bucket is always checked alone, it shows that a crash has cost it nothing.
+            // Only a bucket that is always checked alone can show that a crash has cost it nothing.
             share if share < 5 || policy == HOURLY => (vec![counted], true),
             5..8 => (vec![counted, lasting], client.draw.chance(50)),
             _ => (vec![lasting], false),
@@ -105,7 +107,8 @@ async fn ask(mut client: Client, shared: Arc<Shared>) {
         let mode = if client.draw.chance(5) { Mode::Peek } else { Mode::Enforce };
         let request_id = (mode == Mode::Enforce && client.draw.chance(15)).then(|| client.unique("r"));
         let outcome = client.call(Call::Check { items, mode, request_id }).await;
-        // While a shard has no leader, its buckets stay in use: what a former leader left shows in them.
+        // Refused checks don't count as uses. So a bucket stays in use while its shard has no leader, and later shows
+        // what the previous leader left.
         if is_use && outcome != Outcome::Refused {
             keys.spend(number, 1);
         }

@@ -11,14 +11,15 @@ use super::{meters, set_up, spawn};
 use crate::load::{Client, Load, Rotation};
 
 const CLIENTS: u32 = 4;
-/// A turn makes about five checks, which cost the cluster less than as many calls.
+/// The weight of one step in the call rate. A step makes about five checks, which cost the cluster less than as many
+/// calls.
 const CALLS_PER_TURN: f64 = 3.0;
 const HOUR_US: u64 = 3_600_000_000;
-/// Its checks wait for the log, and its buckets are judged exactly.
+/// A policy whose checks wait for the log, so that its buckets are checked exactly.
 const EXACT: &str = "batch-exact";
-/// This has the lowest rate that allows an advance, so a single token too many is noticed.
+/// A policy with the lowest rate that allows an advance, so that a single token too many is noticed.
 const AHEAD: &str = "batch-ahead";
-/// These two are checked together. The second is soon empty, so the first must get back what was held.
+/// Two policies that are checked together. The second is soon empty, so the holds on the first must be released.
 const HELD: &str = "batch-held";
 const DRY: &str = "batch-dry";
 const RATE: &str = "=10/min";
@@ -35,7 +36,8 @@ struct Keys {
     quotas: Rotation,
 }
 
-/// Without `has_format_3`, no check has a quota or brings a rate, which the release of format 2 doesn't know.
+/// Starts the workload. Without `has_format_3`, no check has a quota or an inline rate, which the release of format 2
+/// doesn't support.
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
     let mut first = load.client("batches", 10.0);
     for (policy, terms) in [
@@ -77,7 +79,7 @@ async fn ask(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
     }
 }
 
-/// Draws a new check, or one of the `identified` ones again.
+/// Returns a new random check, or repeats one of the earlier checks with a request id in `identified`.
 fn draw(client: &mut Client, keys: &Keys, identified: &mut VecDeque<Call>) -> Call {
     if !identified.is_empty() && client.draw.chance(12) {
         return client.draw.pick(identified.make_contiguous()).clone();

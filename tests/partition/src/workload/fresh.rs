@@ -13,7 +13,8 @@ use crate::load::{Client, Load};
 const CLIENTS: u32 = 8;
 /// About this many calls use a key up, and each key takes two turns.
 const CALLS_PER_TURN: f64 = 2.0;
-/// This is longer than it takes to elect a leader and to be sure that the former one is silent.
+/// The longest pause between the first use of a key and the next. It is longer than it takes to elect a leader and to
+/// be sure that the previous one has stopped answering.
 const PAUSE_MS_MAX: u64 = 6_000;
 /// After a call without an answer, the key waits this long.
 const RETRY: Duration = Duration::from_millis(300);
@@ -37,7 +38,7 @@ fn policies() -> [Policy; 4] {
         policy("fresh-small", Terms::bucket(1, 15_000_000, 5), 1, PAUSE_MS_MAX),
         policy("fresh-large", Terms::bucket(2, 15_000_000, 16), 2, PAUSE_MS_MAX),
         policy("fresh-window", Terms::window(16, 15_000_000), 1, PAUSE_MS_MAX),
-        // This soon refills what a crash has cost. A former leader that still answers then admits too much.
+        // This policy soon refills what a crash has cost. A previous leader that still answers then admits too much.
         policy("fresh-brisk", Terms::bucket(2, 1_000_000, 8), 1, 0),
     ]
 }

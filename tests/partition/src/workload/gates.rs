@@ -1,5 +1,5 @@
-//! Payments through gates: several clients send the same request with the same idempotency key, as retries do. The API
-//! behind the gates counts its calls for each key.
+//! Payments through gates: several clients send the same request with the same idempotency key, as retries do. The
+//! upstream counts its calls for each key.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ const CLIENTS: u32 = 8;
 /// How many keys the clients send at a time.
 const KEYS: u64 = 3;
 const KEY_USES: u64 = 12;
-/// How often a request is sent that has no answer.
+/// How often a request is tried while it gets no definite response.
 const TRIES: u64 = 3;
 
 pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {

@@ -1,5 +1,5 @@
-//! Owners check only their own buckets. Others check the same buckets again and again, together with a used-up one of
-//! their own.
+//! A workload for tenant isolation. Owners check only their own buckets. Hostile clients keep checking the same buckets
+//! together with a used-up one of their own, so that their checks are denied.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ const USED_UP: &str = "used-up";
 struct Policy {
     name: &'static str,
     terms: Terms,
-    /// What the others try to take from an owner's bucket.
+    /// The cost that hostile clients try to take from an owner's bucket.
     cost: u64,
     buckets: Rotation,
 }

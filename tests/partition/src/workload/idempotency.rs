@@ -1,6 +1,7 @@
-//! Keys that several clients want at once, with short leases. Clients complete, abandon, extend, die, repeat a call
-//! after a lost answer, and wake up late as zombies with a token that may have been overtaken. Now and then a key is
-//! deleted, as by an operator who settles it by hand. Other clients compete for the same keys in batches.
+//! A workload of idempotency keys that several clients compete for, with short leases. Clients complete, abandon,
+//! extend, die, retry after a lost response, and wake up late as zombies with a fencing token that may be stale. Now
+//! and then a key is deleted, as by an operator who settles it by hand. Other clients compete for the same keys in
+//! batches.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ const COMPLETED_USES: u64 = 10;
 /// How many keys the clients compete for at a time.
 const KEYS: u64 = 5;
 const ACCOUNTS: u64 = 8;
-/// How often a call is tried that takes effect only once.
+/// How often an idempotent call is tried.
 const TRIES: u64 = 3;
 /// How long completions are kept: longer than the run, or so short that a key is used several times.
 pub(super) const TTL_MS: u64 = 86_400_000;
@@ -40,7 +41,8 @@ pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_batches
     }
 }
 
-/// Each batch begins some keys, completes those that the one before has begun, and repeats its undecided calls once.
+/// Runs a client that sends batches. Each batch begins some keys, completes those that the previous batch has begun,
+/// and retries that batch's refused or unknown calls once.
 async fn use_keys_in_batches(mut client: Client, keys: Arc<Rotation>) {
     let mut due: Vec<(Attempt, Call, bool)> = Vec::new();
     while client.turn().await {
@@ -126,7 +128,8 @@ impl Attempt {
         seen
     }
 
-    /// Dies, sleeps too long, gives up or completes.
+    /// Simulates the work under a lease. At random, the client dies, sleeps past its lease, abandons the key, extends
+    /// the lease, or completes in time.
     async fn work(&self, client: &mut Client, token: u64) -> Seen {
         let (abandon, extend) = (self.abandon(token), self.extend(token));
         let (least_ms, most_ms) = match client.draw.below(100) {

@@ -22,8 +22,8 @@ const CLIENTS: u32 = 12;
 const EXACT_USES: u64 = 40;
 /// How many uses a new request id counts for on such a bucket, because it is used again later.
 const ID_USES: u64 = 4;
-/// After this many changes, another policy is changed. If the outcome of a change is unknown, its terms may be in force
-/// from then on. The more such changes there are, the fewer answers are certainly wrong.
+/// How many changes a policy gets before the workload moves on to another one. If the outcome of a change is unknown,
+/// its limit may be in force from then on. The more such changes there are, the fewer responses are certainly wrong.
 const CHANGES: usize = 10;
 const HOUR_US: u64 = 3_600_000_000;
 
@@ -43,8 +43,8 @@ fn policies() -> Vec<(&'static str, Terms)> {
     ]
 }
 
-/// The terms that a policy gets, one after the other. All admit far less than is requested. Only empty buckets show
-/// whether a change fills them, or leaves the old terms in force.
+/// Returns the limits that a changing policy gets, one after the other. All admit far less than is requested, because
+/// only empty buckets show whether a change fills them, or leaves the old limit in force.
 fn changes() -> [Terms; 4] {
     [
         Terms::bucket(2, HOUR_US, 6),
@@ -167,7 +167,8 @@ async fn hourly(client: &mut Client, shared: &Shared) {
     }
 }
 
-/// Checks buckets on several shards. The dry one denies, so the others must give back what they held.
+/// Checks buckets on several shards at once. The empty `dry` bucket denies, so the holds on the others must be
+/// released.
 async fn several(client: &mut Client, shared: &Shared) {
     let held = shared.held.take(&mut client.draw, 1);
     let mut items = vec![item("hourly", &held, 1)];
@@ -228,7 +229,7 @@ async fn with_id(client: &mut Client, shared: &Shared) {
     client.call(call).await;
 }
 
-/// Changes the terms of policies during the run, and reads the policies through other nodes.
+/// Changes the limits of policies during the run, and reads the policies through other nodes.
 async fn change(mut client: Client, shared: Arc<Shared>) {
     let both = changes().into_iter().cycle().zip(window_changes().into_iter().cycle());
     for (count, (terms, window)) in both.enumerate() {

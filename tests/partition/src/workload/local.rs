@@ -1,6 +1,7 @@
-//! Checks of rates and policies with the default settings, which each node answers by itself while a shard is
-//! unavailable. A client that gets such an answer stays with the node, and asks until the node's share is used up. Half
-//! of the keys are new. The others last for the whole run, so they show whether a later outage gives a share anew.
+//! Checks of rates and policies with the default settings, which each node decides locally while a shard is
+//! unavailable. A client that gets such a degraded response stays with the node, and checks until the node's share is
+//! used up. Half of the keys are new. The others last for the whole run, so they show whether a later outage wrongly
+//! refills a share.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::load::{Client, Load};
 const CLIENTS: u32 = 12;
 const HOUR_US: u64 = 3_600_000_000;
 const RATES: [&str; 2] = ["=1000/h", "=100/s"];
-/// A sliding window whose limit is raised and lowered all the time, which must give no share anew.
+/// A sliding window whose limit is raised and lowered all the time, which must not refill a node's share.
 const CHANGING: &str = "local-changing";
 const CHANGING_LIMITS: [u64; 2] = [60, 30];
 const CHANGES_PER_SECOND: f64 = 0.25;
@@ -30,7 +31,8 @@ fn policies() -> [(&'static str, Terms); 4] {
     ]
 }
 
-/// Without `has_format_3`, no check brings a rate, which the release of format 2 doesn't know.
+/// Starts the workload. Without `has_format_3`, no check has an inline rate, which the release of format 2 doesn't
+/// support.
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
     let mut first = load.client("local", 10.0);
     for (policy, terms) in policies() {
@@ -56,7 +58,7 @@ async fn ask(mut client: Client, policies: Vec<&str>) {
     }
 }
 
-/// Returns what is said to remain, if the node has admitted the check by itself.
+/// Returns the reported remaining tokens, if the node admitted the check locally.
 fn left_of_share(outcome: &Outcome) -> Option<u64> {
     let Outcome::Answered { reply: Reply::Checked { allowed: true, results } } = outcome else { return None };
     results.first().filter(|result| result.degraded).map(|result| result.remaining)

@@ -10,10 +10,10 @@ use crate::load::{Client, Load, Rotation};
 
 /// The plan that every policy has besides its default.
 pub(super) const PRO: &str = "pro";
-/// How often a call is tried that takes effect only once.
+/// How often an idempotent call is tried.
 pub(super) const TRIES: u64 = 3;
 const WINDOW: MeterKind = MeterKind::Window { window_us: 600_000_000 };
-/// Some leases expire before they are settled. All end long before the final reads give up.
+/// The lease durations. Some expire before they are settled, and all expire long before the final reads give up.
 const LEASES_MS: [u64; 4] = [100, 300, 1_000, 3_000];
 
 pub(super) fn meter(policy: &str) -> Meter {
@@ -90,7 +90,7 @@ pub(super) async fn read_usage(client: &mut Client, Charge { policy, key, .. }: 
     client.call(Call::GetUsage { policy, key }).await;
 }
 
-/// The client of leases. It mostly makes calls under them, and sometimes changes a plan or reads a usage.
+/// Runs a client that mostly makes calls under leases, and sometimes changes a plan or reads a usage.
 pub(super) async fn lease(mut client: Client, checks: &[&[&str]], keys: Arc<Rotation>) {
     while client.turn().await {
         let mut items = charges(&mut client, checks, &keys);

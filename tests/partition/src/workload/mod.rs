@@ -111,7 +111,7 @@ impl Workload {
         }
     }
 
-    /// Whether a cluster of this format takes its calls.
+    /// Returns whether a cluster of this format supports the workload's calls.
     pub const fn runs_at(self, format: u64) -> bool {
         match self {
             Workload::Bans => format >= 7,
@@ -121,7 +121,7 @@ impl Workload {
         }
     }
 
-    /// Its part of the rate, relative to the others.
+    /// Returns the workload's weight in the total call rate.
     const fn share(self) -> f64 {
         match self {
             Workload::Limits => 4.0,
@@ -213,7 +213,7 @@ fn spawn<F>(
 
 /// Repeats a call of the set-up until it is answered.
 async fn set_up(client: &mut Client, call: Call) -> Reply {
-    /// No nemesis has begun yet, so if it takes longer, something is broken.
+    /// The number of tries. No nemesis has begun yet, so if the set-up needs more, something is broken.
     const TRIES: u64 = 100;
     client.insist(call.clone(), TRIES).await.unwrap_or_else(|| panic!("the set-up is not answered: {call:?}"))
 }

@@ -1,6 +1,5 @@
-//! Messages to endpoints that want them one after the other. Their receivers stop now and then, and leaders die
-//! meanwhile. An exhausted message blocks its queue, so one client looks for such messages and resends them, as an
-//! operator would.
+//! Messages to ordered (FIFO) endpoints. Their receivers stop now and then, and leaders die meanwhile. An exhausted
+//! message blocks its queue, so one client looks for such messages and resends them, as an operator would.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Keys use up monthly quotas, alone and together with a rate. A receiver is told of their thresholds.
+//! Keys use up monthly quotas, alone and together with a rate. A receiver is notified of their thresholds.
 
 use std::sync::Arc;
 

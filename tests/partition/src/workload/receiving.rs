@@ -51,7 +51,7 @@ async fn send(mut client: Client, events: Arc<Rotation>, receivers: Receivers, f
     }
 }
 
-/// Edits the route, and lets the app follow each edit that is stored.
+/// Edits the route repeatedly, and applies each stored edit to the mock upstream as well.
 pub async fn edit_route(load: Arc<Load>, nodes: Vec<Api>, receivers: Receivers, format: u64) {
     let mut editor = load.client("editor of the route", EDITS_PER_S);
     loop {
@@ -72,8 +72,8 @@ pub async fn edit_route(load: Arc<Load>, nodes: Vec<Api>, receivers: Receivers, 
             continue;
         }
         receivers.app_state.lock().edits = next;
-        // A restore may have undone the edits before this one. A rotation is finished, because waiting events keep the
-        // old secret for as long as the route has it.
+        // Always end with a new edit, because a restore may have undone the earlier ones. Also finish a rotation,
+        // because waiting events keep the old secret for as long as the route has it.
         if is_last && !next.is_rotating() {
             return;
         }

@@ -13,9 +13,9 @@ use crate::{
 
 const CLIENTS: u32 = 4;
 const ENDPOINT: &str = "late";
-/// The messages of a job.
+/// How many messages each replay job sends.
 const MESSAGES: u64 = 20;
-/// How often a call is tried. All of them may be made twice.
+/// How often a call is tried. All calls of this workload are safe to retry.
 const TRIES: u64 = 6;
 
 pub fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
@@ -29,7 +29,8 @@ async fn replay(mut client: Client) {
     }
 }
 
-/// `None`: a call was not answered.
+/// Disables a new endpoint, publishes to it, enables it and starts a replay job. Returns `None` if a call got no
+/// response.
 async fn replay_once(client: &mut Client) -> Option<Reply> {
     let app = client.unique("replay");
     let put = |client: &mut Client, disabled| Call::PutEndpoint {

@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use super::{meters, spawn};
 use crate::load::{Load, Rotation};
 
-/// These are more than there are slots.
+/// The number of clients, which is greater than the number of slots.
 const CLIENTS: u32 = 16;
 const CALLS_PER_TURN: f64 = 2.0;
 const CHECKS: &[&[&str]] = &[&["slots"], &["slots"], &["slots-lenient"], &["slots", "tier", "monthly", "budget"]];

@@ -18,7 +18,8 @@ const APPS: u64 = 3;
 const ENDPOINTS: u64 = 2;
 /// The only endpoint of this application is disabled and enabled.
 const TOGGLED: (&str, &str) = ("hook-toggled", "e-0");
-/// An application with one endpoint, whose receiver answers all requests with 500. Its messages must end visibly.
+/// The name of an application and its only endpoint, whose receiver responds to all requests with 500. The API must
+/// show its messages as exhausted.
 pub const GRAVE: &str = "grave";
 /// How often a publish is tried. It takes effect only once.
 const TRIES: u64 = 5;

@@ -30,15 +30,16 @@ const SEED: u64 = 1;
 /// One or two of each family, as many as there is time for.
 const NEMESES: &str =
     "one-way,corrupt,client-links,kill-all,pause-leader,wall-clock-strobe,disk-full,snapshots,replace-node";
-/// These write limits, keys, messages and policies, and take little time to set up.
+/// The workloads of mixed-version runs. They write limits, keys, messages and policies, and take little time to set up.
 const MIXED_WORKLOADS: &str = "ahead,publishing,registers,batches";
-/// These have tokens, sequence numbers, the ids of received events, and checks that are answered from memory.
+/// The workloads of runs with a restore. They cover fencing tokens, sequence numbers, the ids of inbound events, and
+/// checks that are answered from memory.
 const RESTORED_WORKLOADS: &str = "ahead,publishing,receiving";
 const QUOTA_WORKLOADS: &str = "quotas,reservations";
 const NODES: u16 = 3;
 /// On a busy machine, a nemesis may come too late to have an effect. Then the run proves too little, and is repeated.
 const ATTEMPTS: usize = 2;
-/// These are caught within seconds.
+/// The seeded faults that are caught within seconds.
 const FAULTS: [&str; 5] = ["forget-token", "abort-twice", "call-before-begin", "store-duplicate", "row-before-rise"];
 
 fn out() -> &'static Path {
@@ -89,7 +90,7 @@ async fn kept_and_shown(options: &Options) {
     kept_and_shown_without(options, |_| Vec::new()).await;
 }
 
-/// `lacks` returns further reasons why a run shows too little.
+/// Asserts that a run violates no guarantee and has full coverage. `extra_gaps` returns further gaps in its coverage.
 async fn kept_and_shown_without(options: &Options, lacks: fn(&History) -> Vec<String>) {
     let mut shortcomings = Vec::new();
     for _ in 0..ATTEMPTS {
@@ -97,7 +98,8 @@ async fn kept_and_shown_without(options: &Options, lacks: fn(&History) -> Vec<St
         println!("{}", summary(&finished));
         assert!(finished.is_clean(), "again: {}", options.again());
         shortcomings = [lacks(&finished.history), finished.shortcomings].concat();
-        // Only times of G10 are left here. These runs load the machine, so `the_times_of_g10_hold` judges them.
+        // Only the deadlines of G10 are left here. These runs load the machine, so
+        // `recovery_stays_within_the_times_of_g10` checks them.
         for late in finished.verdicts.iter().flat_map(|verdict| verdict.violations.iter().chain(&verdict.inconclusive))
         {
             note(&format!("G10 is not judged: {late}"));
@@ -160,7 +162,8 @@ async fn in_network_namespaces_every_promise_is_kept_too() {
     kept_and_shown(&options).await;
 }
 
-/// The run is inconclusive unless nodes go both ways, the builds are compared, and the upgrade is finished.
+/// The run is inconclusive unless nodes are both upgraded and rolled back, the builds are compared, and the upgrade is
+/// finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_nodes_of_the_last_release_are_upgraded_and_stepped_back_every_promise_is_kept() {
     kept_and_shown(&mixed(LAST_RELEASED_FORMAT, "all")).await;
@@ -215,8 +218,8 @@ async fn when_a_month_ends_while_one_clock_is_a_month_ahead_every_promise_is_kep
     kept_and_shown(&options).await;
 }
 
-/// Judges a run of this workload and command, in which a node was cut off and no call was made. `wrong` is what was
-/// wrong with its cluster.
+/// Checks the history of a run with this workload and command, in which a node was cut off and no call was made.
+/// `wrong` lists the failures of its cluster.
 fn judge_nothing(workload: &str, command: &str, wrong: &str) -> (Option<i32>, String) {
     let dir = out().join(format!("nothing-{workload}{command}"));
     fs::create_dir_all(&dir).unwrap();

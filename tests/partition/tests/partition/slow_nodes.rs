@@ -1,4 +1,5 @@
-//! A node with a slow disk or bad links gives its leaderships away, and gets its share back only when it is well.
+//! A node with a slow disk or bad links hands its leaderships over, and gets its share back only when it is healthy
+//! again.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use onceward_tests::{
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-/// This is longer than a call may take, so a call that waits for such a disk fails.
+/// The fsync delay of a slow disk. It is longer than a call may take, so a call that waits for such a disk fails.
 const SYNC: Duration = Duration::from_secs(4);
-/// A node comes to its verdict twice within this time.
+/// How long a test watches for changes. A node evaluates its health twice within this time.
 const A_WHILE: Duration = Duration::from_secs(7);
 const WAIT_MAX: Duration = Duration::from_secs(90);
 

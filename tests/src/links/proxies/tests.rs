@@ -10,8 +10,7 @@ use super::{Proxies, Route};
 use crate::links::{Condition, Flow, Party};
 
 const THERE: Flow = Flow { from: Party::Node(1), to: Party::Node(2) };
-/// This is long enough for a few bytes over loopback on a loaded machine. It is not waited for when they arrive
-/// earlier.
+/// The longest wait for data that must arrive. It is enough for a few bytes over loopback on a loaded machine.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long to wait for data that must not arrive.
 const SILENCE: Duration = Duration::from_millis(300);

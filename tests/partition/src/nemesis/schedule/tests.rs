@@ -4,7 +4,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// If somebody noted down a seed, it must give the same plan in the future.
+/// A seed that somebody has saved must give the same plan in later versions.
 #[test]
 fn a_seed_means_the_same_plan_for_ever() {
     let in_turn = plan(&[Kind::KillLeader, Kind::SlowLinks], Order::InTurn, seconds(60), 7).to_string();
