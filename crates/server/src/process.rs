@@ -7,7 +7,7 @@ use futures::{FutureExt, future::join_all};
 use onceward_dispatch::{Sender, SystemResolver};
 use onceward_gateway::{
     envoy::{RateLimiter, domains::Domains},
-    proxy::{Gatekeeper, receiving::hand_on::GateUpstreams},
+    proxy::{Proxy, receiving::hand_on::GateUpstreams},
 };
 use onceward_http::tls::KeyPair;
 use onceward_http::{Frontend, Listener};
@@ -134,10 +134,10 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     let address = listener.address().map_err(at_start)?;
     let stop = CancellationToken::new();
     let mut serving = vec![doors.edge().serve(listener, stop.clone())];
-    let gatekeeper = Gatekeeper::new(doors.gateway.clone());
+    let proxy = Proxy::new(doors.gateway.clone());
     if let Some(listener) = gate_listener {
         let gates = listener.address().map_err(at_start)?;
-        serving.push(gatekeeper.clone().serve(listener, stop.clone()));
+        serving.push(proxy.clone().serve(listener, stop.clone()));
         info!(%gates, "requests to APIs may pass");
     }
     if let Some(listener) = envoy_listener {
@@ -164,7 +164,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     };
     drop(keys);
     let ending = async {
-        end(&doors.frontend, &node, &deliveries, &gatekeeper, stop, serving).await;
+        end(&doors.frontend, &node, &deliveries, &proxy, stop, serving).await;
         traces.stop().await;
     };
     tokio::select! {
@@ -180,7 +180,7 @@ async fn end(
     frontend: &Frontend,
     node: &Node,
     deliveries: &Deliveries,
-    gatekeeper: &Gatekeeper,
+    proxy: &Proxy,
     stop: CancellationToken,
     serving: Vec<JoinHandle<()>>,
 ) {
@@ -194,7 +194,7 @@ async fn end(
             error!(%error, "a listener ended badly");
         }
     }
-    gatekeeper.finish_calls().await;
+    proxy.finish_calls().await;
     deliveries.stop().await;
     node.stop().await;
 }

@@ -132,7 +132,7 @@ use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
 /// The reverse proxy that handles all requests on the listener for gates.
 #[derive(Clone)]
-pub struct Gatekeeper(Arc<Passage>);
+pub struct Proxy(Arc<Passage>);
 
 struct Passage {
     gateway: Arc<Gateway>,
@@ -165,14 +165,14 @@ struct Added {
     route: Option<RouteId>,
 }
 
-impl Gatekeeper {
-    pub fn new(gateway: Arc<Gateway>) -> Gatekeeper {
+impl Proxy {
+    pub fn new(gateway: Arc<Gateway>) -> Proxy {
         let scheme = if gateway.settings.tls.is_empty() { "http" } else { "https" };
         let open_calls = Arc::new(Semaphore::new(gateway.settings.max_open_calls as usize));
         let calls = TaskTracker::new();
         let leases = Leases::new(calls.clone(), gateway.settings.max_open_calls as usize);
         let responses = keyed::ResponseBudget::new(gateway.settings.buffered_bytes());
-        Gatekeeper(Arc::new(Passage { gateway, scheme, open_calls, responses, calls, leases }))
+        Proxy(Arc::new(Passage { gateway, scheme, open_calls, responses, calls, leases }))
     }
 
     /// Waits at shutdown for the upstream calls that hold idempotency keys or leases, because no other node could
@@ -225,7 +225,7 @@ impl Gatekeeper {
     }
 }
 
-impl Front for Gatekeeper {
+impl Front for Proxy {
     fn answer(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(self.answer(peer, request.map(Body::new)))
     }

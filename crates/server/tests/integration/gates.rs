@@ -7,7 +7,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use onceward_core::idempotency::{AbandonReply, Body as StoredBody, HeaderValues, Replay, Response as Stored};
-use onceward_gateway::proxy::Gatekeeper;
+use onceward_gateway::proxy::Proxy;
 use onceward_http::Listener;
 use onceward_settings::{Override, Settings, Sources, load};
 use onceward_shard::{BeginAnswer, ServiceError};
@@ -141,7 +141,7 @@ impl Gate {
         api.fake.asked();
         let listener = Listener::bind_gates(settings).await.unwrap().unwrap();
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
-        Gatekeeper::new(api.doors.gateway.clone()).serve(listener, stop.clone());
+        Proxy::new(api.doors.gateway.clone()).serve(listener, stop.clone());
         Gate { api, address, behind, stop }
     }
 
