@@ -26,7 +26,7 @@ use onceward_tests::{
     cluster::Cluster,
     damage::Damage,
     failpoints::Failpoints,
-    links::{Condition, Flow, Namespaces, Network, NetworkKind, Passage},
+    links::{Condition, Flow, FlowMode, Namespaces, Network, NetworkKind},
     node,
 };
 use parking_lot::Mutex;
@@ -426,15 +426,15 @@ impl ActiveFaults {
     /// The condition of a flow with all layers together.
     fn condition(&self, flow: Flow) -> Condition {
         let strictness = |passage| match passage {
-            Passage::Open => 0,
-            Passage::SmallOnly => 1,
-            Passage::AnswersOnly => 2,
-            Passage::Reset => 3,
-            Passage::Hold => 4,
+            FlowMode::Open => 0,
+            FlowMode::SmallOnly => 1,
+            FlowMode::AnswersOnly => 2,
+            FlowMode::Reset => 3,
+            FlowMode::Hold => 4,
         };
         let layers = self.layers.values().filter_map(|layer| layer.get(&flow));
         layers.fold(Condition::default(), |sum, next| Condition {
-            passage: std::cmp::max_by_key(sum.passage, next.passage, |passage| strictness(*passage)),
+            mode: std::cmp::max_by_key(sum.mode, next.mode, |passage| strictness(*passage)),
             delay: sum.delay + next.delay,
             jitter: sum.jitter + next.jitter,
             bytes_per_s: [sum.bytes_per_s, next.bytes_per_s].into_iter().flatten().min(),
@@ -621,7 +621,7 @@ mod tests {
         faults.layers.insert(0, BTreeMap::from([(flow, slow(10, Some(500)))]));
         faults.layers.insert(1, BTreeMap::from([(flow, Condition::hold())]));
         faults.layers.insert(2, BTreeMap::from([(flow, slow(5, Some(200))), (flow.back(), Condition::reset())]));
-        assert_eq!(faults.condition(flow), Condition { passage: Passage::Hold, ..slow(15, Some(200)) });
+        assert_eq!(faults.condition(flow), Condition { mode: FlowMode::Hold, ..slow(15, Some(200)) });
         faults.layers.remove(&1);
         assert_eq!(faults.condition(flow), slow(15, Some(200)));
         faults.layers.clear();

@@ -31,7 +31,7 @@ pub struct Flow {
 /// What happens to the data of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Condition {
-    pub passage: Passage,
+    pub mode: FlowMode,
     /// Each packet waits for `delay`, and for up to `jitter` in addition.
     pub delay: Duration,
     pub jitter: Duration,
@@ -45,7 +45,7 @@ pub struct Condition {
 pub const SMALL_BYTES_MAX: usize = 1400;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Passage {
+pub enum FlowMode {
     #[default]
     Open,
     /// Large packets vanish, as with a wrong MTU. A connection hangs from its first one on.
@@ -60,11 +60,11 @@ pub enum Passage {
 
 impl Condition {
     pub fn hold() -> Condition {
-        Condition { passage: Passage::Hold, ..Condition::default() }
+        Condition { mode: FlowMode::Hold, ..Condition::default() }
     }
 
     pub fn reset() -> Condition {
-        Condition { passage: Passage::Reset, ..Condition::default() }
+        Condition { mode: FlowMode::Reset, ..Condition::default() }
     }
 }
 

@@ -16,7 +16,7 @@ use std::{
 
 use tokio::{task::block_in_place, time::sleep};
 
-use super::{Condition, Flow, Party, Passage, SMALL_BYTES_MAX};
+use super::{Condition, Flow, FlowMode, Party, SMALL_BYTES_MAX};
 
 /// The ports of the nodes. They can be the same, because each namespace has its own.
 pub const HTTP_PORT: u16 = 4001;
@@ -173,16 +173,16 @@ impl Namespaces {
                     _ => continue,
                 };
                 let packets = format!("ip {field} {}", self.address_of(other));
-                match condition.passage {
-                    Passage::Open if condition.corrupt_per_1000 > 0 => {
+                match condition.mode {
+                    FlowMode::Open if condition.corrupt_per_1000 > 0 => {
                         let lost = condition.corrupt_per_1000;
                         writeln!(rules, "{packets} numgen random mod 1000 < {lost} counter drop")
                     }
-                    Passage::Open => continue,
-                    Passage::SmallOnly => writeln!(rules, "{packets} meta length > {SMALL_BYTES_MAX} counter drop"),
-                    Passage::AnswersOnly => writeln!(rules, "{packets} tcp dport {PEER_PORT} counter drop"),
-                    Passage::Hold => writeln!(rules, "{packets} counter drop"),
-                    Passage::Reset => writeln!(rules, "{packets} meta l4proto tcp counter reject with tcp reset"),
+                    FlowMode::Open => continue,
+                    FlowMode::SmallOnly => writeln!(rules, "{packets} meta length > {SMALL_BYTES_MAX} counter drop"),
+                    FlowMode::AnswersOnly => writeln!(rules, "{packets} tcp dport {PEER_PORT} counter drop"),
+                    FlowMode::Hold => writeln!(rules, "{packets} counter drop"),
+                    FlowMode::Reset => writeln!(rules, "{packets} meta l4proto tcp counter reject with tcp reset"),
                 }
                 .expect("strings take all");
             }

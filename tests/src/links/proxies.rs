@@ -27,7 +27,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Condition, Flow, Party, Passage, SMALL_BYTES_MAX};
+use super::{Condition, Flow, FlowMode, Party, SMALL_BYTES_MAX};
 use crate::{draw::Draw, ports::free_port};
 
 const CHUNK_BYTES: usize = 16 << 10;
@@ -81,11 +81,11 @@ struct State {
 
 impl State {
     fn passes(&self, sender: Sender, bytes: usize) -> bool {
-        match self.condition.passage {
-            Passage::Open => true,
-            Passage::SmallOnly => bytes <= SMALL_BYTES_MAX,
-            Passage::AnswersOnly => sender == Sender::Acceptor,
-            Passage::Hold | Passage::Reset => false,
+        match self.condition.mode {
+            FlowMode::Open => true,
+            FlowMode::SmallOnly => bytes <= SMALL_BYTES_MAX,
+            FlowMode::AnswersOnly => sender == Sender::Acceptor,
+            FlowMode::Hold | FlowMode::Reset => false,
         }
     }
 }
@@ -302,7 +302,7 @@ async fn wait_for_reset(there: &Way, back: &Way) {
     let one = async |way: &Way| {
         let mut state = way.state.subscribe();
         let resets = state.borrow().resets;
-        let _ = state.wait_for(|state| state.resets != resets || state.condition.passage == Passage::Reset).await;
+        let _ = state.wait_for(|state| state.resets != resets || state.condition.mode == FlowMode::Reset).await;
     };
     tokio::select! {
         () = one(there) => {}
@@ -436,7 +436,7 @@ async fn write_paced(to: &mut WriteHalf<'_>, bytes: &[u8], way: &Way) -> io::Res
 impl Way {
     fn count_read(&self, condition: &Condition, sender: Sender, bytes: usize) {
         count(&self.counters.bytes, bytes);
-        if condition.passage != Passage::Reset && !self.state.borrow().passes(sender, bytes) {
+        if condition.mode != FlowMode::Reset && !self.state.borrow().passes(sender, bytes) {
             count(&self.counters.bytes_held, bytes);
         }
         if condition.bytes_per_s.is_some() || !condition.delay.is_zero() {

@@ -132,9 +132,9 @@ use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
 /// The reverse proxy that handles all requests on the listener for gates.
 #[derive(Clone)]
-pub struct Proxy(Arc<Passage>);
+pub struct Proxy(Arc<ProxyState>);
 
-struct Passage {
+struct ProxyState {
     gateway: Arc<Gateway>,
     /// The scheme of the listener, `http` or `https`.
     scheme: &'static str,
@@ -172,7 +172,7 @@ impl Proxy {
         let calls = TaskTracker::new();
         let leases = Leases::new(calls.clone(), gateway.settings.max_open_calls as usize);
         let responses = keyed::ResponseBudget::new(gateway.settings.buffered_bytes());
-        Proxy(Arc::new(Passage { gateway, scheme, open_calls, responses, calls, leases }))
+        Proxy(Arc::new(ProxyState { gateway, scheme, open_calls, responses, calls, leases }))
     }
 
     /// Waits at shutdown for the upstream calls that hold idempotency keys or leases, because no other node could
@@ -257,7 +257,7 @@ impl Gateway {
     }
 }
 
-impl Passage {
+impl ProxyState {
     async fn pass(
         &self,
         peer: IpAddr,

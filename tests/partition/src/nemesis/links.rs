@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use onceward_tests::links::{Condition, Flow, Party, Passage};
+use onceward_tests::links::{Condition, Flow, FlowMode, Party};
 
 use super::{
     network::across,
@@ -21,7 +21,7 @@ pub async fn wrong_mtu(turn: &mut Turn) -> Bite {
     let (direction, outwards) = *turn.draw.pick(&[("from", Some(true)), ("to", Some(false)), ("from and to", None)]);
     let mut flows = across(&[leader], &others);
     flows.retain(|flow| outwards.is_none_or(|outwards| outwards == (flow.from == Party::Node(leader))));
-    let condition = Condition { passage: Passage::SmallOnly, ..Condition::default() };
+    let condition = Condition { mode: FlowMode::SmallOnly, ..Condition::default() };
     last(turn, &flows, condition, format!("{direction} node {leader}")).await
 }
 
@@ -29,7 +29,7 @@ pub async fn wrong_mtu(turn: &mut Turn) -> Bite {
 pub async fn firewall(turn: &mut Turn) -> Bite {
     let (leader, others) = leader_and_others(turn).await;
     let flows: Vec<Flow> = others.iter().map(|other| Flow::between_nodes(*other, leader)).collect();
-    let condition = Condition { passage: Passage::AnswersOnly, ..Condition::default() };
+    let condition = Condition { mode: FlowMode::AnswersOnly, ..Condition::default() };
     last(turn, &flows, condition, format!("node {leader}")).await
 }
 

@@ -8,7 +8,7 @@ use onceward_tests::{
     client::{Answer, Api, metric, slow_syncs},
     cluster::{Builder, Cluster},
     failpoints::Failpoints,
-    links::{Condition, Flow, NetworkKind, Passage},
+    links::{Condition, Flow, FlowMode, NetworkKind},
     node::Node,
 };
 use serde_json::json;
@@ -183,14 +183,14 @@ async fn a_dead_node_and_a_disk_that_is_slower_than_an_election_leave_every_shar
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_links_fail_by_halves_shards_serve_and_the_status_names_the_links() {
-    let with = |passage| Condition { passage, ..Condition::default() };
+    let with = |passage| Condition { mode: passage, ..Condition::default() };
     let slow = Condition { delay: Duration::from_millis(300), ..Condition::default() };
     for (links, condition, through, (code, named)) in [
         (&[(1, 2), (1, 3)][..], slow, &[2, 3][..], (0, "The links of node 1 are slow")),
         (&[(1, 2), (1, 3)], Condition { delay: 2 * slow.delay, ..slow }, &[2, 3], (0, "The links of node 1 are slow")),
         (&[(1, 3)], slow, &[1, 2, 3], (0, "The link between node 1 and node 3 is slow")),
-        (&[(1, 2), (1, 3)], with(Passage::SmallOnly), &[2, 3], (1, "Node 1 reaches node 3 only with small")),
-        (&[(2, 1), (3, 1)], with(Passage::AnswersOnly), &[2, 3], (1, "Node 2 can't reach node 1")),
+        (&[(1, 2), (1, 3)], with(FlowMode::SmallOnly), &[2, 3], (1, "Node 1 reaches node 3 only with small")),
+        (&[(2, 1), (3, 1)], with(FlowMode::AnswersOnly), &[2, 3], (1, "Node 2 can't reach node 1")),
         (&[(1, 3), (3, 1)], Condition::hold(), &[1, 2, 3], (1, "Node 1 can't reach node 3")),
     ] {
         let mut scene = Scene::start(Cluster::builder().network(NetworkKind::Proxies)).await;
