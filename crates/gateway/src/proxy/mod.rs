@@ -92,7 +92,7 @@ use futures::{
 };
 use head::Sender;
 use keyed::{ApiRequest, Fingerprints, KeyedRequest};
-use leases::{Leases, Tab, Taken};
+use leases::{LeaseGuard, Leases, Taken};
 use long_bodies::LateFields;
 use onceward_core::{
     gates::{Found, HostHeader, RefusalTemplate, RouteSpec},
@@ -152,7 +152,7 @@ struct Admitted<'a> {
     body: Body,
     /// A copy of the body, if it was buffered to find the keys of limits.
     read: Option<Bytes>,
-    tab: Option<Tab>,
+    lease_guard: Option<LeaseGuard>,
 }
 
 /// The data that is collected while a request is handled, and applied to its response or error.
@@ -292,7 +292,8 @@ impl ProxyState {
             return match Box::pin(Reception { context: &context, found: &found, spec }.answer(headers, body)).await {
                 Received::Answered(response) => Ok(response),
                 Received::ForUpstream(body) => {
-                    let admitted = Admitted { request_id, account: None, body: body.into(), read: None, tab: None };
+                    let admitted =
+                        Admitted { request_id, account: None, body: body.into(), read: None, lease_guard: None };
                     Box::pin(self.forward(&context, &found, admitted)).await
                 }
             };
@@ -319,8 +320,8 @@ impl ProxyState {
             taken = Box::pin(self.leases.admit(&context, &found, &plan, &mut added.limits)).await;
         }
         let Taken { leased, quotas } = taken?;
-        let (tab, settlement) = leased.unzip();
-        let admitted = Admitted { request_id, account: plan.account.clone(), body, read, tab };
+        let (lease_guard, settlement) = leased.unzip();
+        let admitted = Admitted { request_id, account: plan.account.clone(), body, read, lease_guard };
         let answer = match late {
             Some(late) => {
                 let refusal = Box::pin(late.refusal(&context, &mut plan, &mut added.limits).map(Err));
@@ -390,8 +391,10 @@ impl ProxyState {
         found: &Found<'_, '_>,
         admitted: Admitted<'_>,
     ) -> Result<Response, Problem> {
-        let (&RequestContext { gate, head, sender, .. }, Admitted { request_id, account, mut body, read, mut tab }) =
-            (context, admitted);
+        let (
+            &RequestContext { gate, head, sender, .. },
+            Admitted { request_id, account, mut body, read, mut lease_guard },
+        ) = (context, admitted);
         let (frontend, body_bytes_max) = (&self.gateway.api.frontend, self.gateway.settings.max_body_bytes as usize);
         let target = self.gateway.target(gate, found.route)?;
         let key_header = gate.spec.options.key_header.as_deref().map(str::to_ascii_lowercase);
@@ -401,12 +404,12 @@ impl ProxyState {
         if gate.spec.options.host_header == HostHeader::Upstream {
             headers.remove(header::HOST);
         }
-        if tab.as_ref().is_some_and(Tab::reads_body) {
+        if lease_guard.as_ref().is_some_and(LeaseGuard::reads_body) {
             headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
         }
         headers.extend(account.as_ref().and_then(headers::account_header));
-        if let Some(tab) = tab.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
-            tab.usage_asked = Some(UsageAsked::default());
+        if let Some(lease_guard) = lease_guard.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
+            lease_guard.usage_asked = Some(UsageAsked::default());
         }
         let blame = |problem: Problem| {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);
@@ -435,9 +438,9 @@ impl ProxyState {
                 idle_timeout: Duration::from_millis(found.route.timeouts.idle_ms.unwrap_or(spec.timeout_ms)),
                 request,
             };
-            return Box::pin(self.run_keyed(request, tab)).await.map_err(blame);
+            return Box::pin(self.run_keyed(request, lease_guard)).await.map_err(blame);
         }
-        if let Some(asked) = tab.as_ref().and_then(|tab| tab.usage_asked.clone()) {
+        if let Some(asked) = lease_guard.as_ref().and_then(|lease_guard| lease_guard.usage_asked.clone()) {
             body = match body.size_hint().exact().is_some_and(|length| length <= body_bytes_max as u64) {
                 true => asked.in_whole(read_whole(body, body_bytes_max, frontend).await?).into(),
                 false => {
@@ -447,11 +450,11 @@ impl ProxyState {
             };
         }
         headers::frame(&mut headers, &head.method, &body);
-        self.pass_on(target, found.route, request_to(&head.method, &head.uri, headers, body), tab).await
+        self.pass_on(target, found.route, request_to(&head.method, &head.uri, headers, body), lease_guard).await
     }
 
     /// Runs a request with an idempotency key in its own task, which continues if the client disconnects.
-    async fn run_keyed(&self, request: KeyedRequest, tab: Option<Tab>) -> Result<Response, Problem> {
+    async fn run_keyed(&self, request: KeyedRequest, lease_guard: Option<LeaseGuard>) -> Result<Response, Problem> {
         let Ok(place) = self.open_calls.clone().try_acquire_owned() else {
             return Err(Problem::unavailable(
                 "not applied: too many requests with idempotency keys are open on this node",
@@ -467,7 +470,7 @@ impl ProxyState {
         let span = Span::part("attempt", SpanKind::Internal);
         self.calls.spawn(
             async move {
-                span.around(request.run(tab, client)).await;
+                span.around(request.run(lease_guard, client)).await;
                 drop(place);
             }
             .in_current_span(),
@@ -483,13 +486,14 @@ impl ProxyState {
         target: Target,
         route: &RouteSpec,
         request: Request<Body>,
-        tab: Option<Tab>,
+        lease_guard: Option<LeaseGuard>,
     ) -> Result<Response, Problem> {
         let idle_timeout = route.timeouts.idle_ms.map(Duration::from_millis);
-        let mut response = match tab {
-            Some(tab) => {
+        let mut response = match lease_guard {
+            Some(lease_guard) => {
                 let upstreams = self.gateway.upstreams.clone();
-                Box::pin(tab.watch(async move { call(&upstreams, &target, request, idle_timeout).await })).await?
+                Box::pin(lease_guard.watch(async move { call(&upstreams, &target, request, idle_timeout).await }))
+                    .await?
             }
             None => call(&self.gateway.upstreams, &target, request, idle_timeout).await?,
         };

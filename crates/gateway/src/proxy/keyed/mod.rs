@@ -37,7 +37,7 @@ use tracing::warn;
 
 use super::{
     headers,
-    leases::Tab,
+    leases::LeaseGuard,
     silence::Idling,
     upstreams::{CallError, Target, request_to},
 };
@@ -115,7 +115,7 @@ pub fn check_kind(request: &HeaderMap) -> Result<(), Problem> {
 impl KeyedRequest {
     /// Claims the key, and then calls the upstream or replays the stored response. The result goes to `client`. It runs
     /// to the end even after the client has its response or has disconnected.
-    pub async fn run(mut self, tab: Option<Tab>, client: Client) {
+    pub async fn run(mut self, lease_guard: Option<LeaseGuard>, client: Client) {
         if faults::active(Fault::CallBeforeBegin) {
             let _ = self.call(0, None).await;
         }
@@ -126,9 +126,9 @@ impl KeyedRequest {
         }
         // If the upstream won't be called, drop the lease guard now, so that the leases are settled at no cost before
         // the client gets its response.
-        let tab = tab.filter(|_| matches!(begun, Ok(BeginAnswer::Started { .. })));
+        let lease_guard = lease_guard.filter(|_| matches!(begun, Ok(BeginAnswer::Started { .. })));
         let answer = match begun {
-            Ok(BeginAnswer::Started { token, .. }) => return self.work(token, tab, client).await,
+            Ok(BeginAnswer::Started { token, .. }) => return self.work(token, lease_guard, client).await,
             Ok(BeginAnswer::Completed(done)) => replay(done.response, &self.request.headers),
             // `Retired` can't be meant for this call, because an attempt is retired only after its last `begin`.
             Ok(BeginAnswer::InProgress { .. } | BeginAnswer::Retired) => Err(outstanding()),
@@ -199,8 +199,8 @@ impl KeyedRequest {
         }
     }
 
-    async fn work(&self, token: u64, tab: Option<Tab>, client: Client) {
-        let result = match self.holding(token, self.call(token, tab)).await {
+    async fn work(&self, token: u64, lease_guard: Option<LeaseGuard>, client: Client) {
+        let result = match self.holding(token, self.call(token, lease_guard)).await {
             Ok(answer) if self.spec.is_freed_by(answer.status.as_u16()) => {
                 self.free(token).await;
                 Ok(answer.into())
@@ -243,11 +243,13 @@ impl KeyedRequest {
         self.holding(token, self.complete(command, tell)).await;
     }
 
-    async fn call(&self, token: u64, tab: Option<Tab>) -> Result<ApiAnswer, CallError> {
+    async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<ApiAnswer, CallError> {
         let ApiRequest { method, uri, headers, body } = &self.request;
         let mut headers = headers.clone();
-        let body =
-            tab.as_ref().and_then(|tab| tab.usage_asked.as_ref()).map_or(body.clone(), |it| it.in_whole(body.clone()));
+        let body = lease_guard
+            .as_ref()
+            .and_then(|lease_guard| lease_guard.usage_asked.as_ref())
+            .map_or(body.clone(), |it| it.in_whole(body.clone()));
         headers.insert(TOKEN, HeaderValue::from(token));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
         // A retry may come from a client that doesn't accept compressed responses.
@@ -259,8 +261,8 @@ impl KeyedRequest {
             let response = upstreams.call(&target, request).await?;
             Ok(response.map(|body| Idling::limit(Body::new(body), idle_timeout)))
         };
-        let response = match tab {
-            Some(tab) => tab.watch(call).await,
+        let response = match lease_guard {
+            Some(lease_guard) => lease_guard.watch(call).await,
             None => call.await,
         };
         ApiAnswer::read(response?, self.target.timeout).await

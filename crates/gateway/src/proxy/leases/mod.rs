@@ -9,16 +9,17 @@
 //!   disconnected
 //! - [`quotas`]: refunds of quota units that were taken without a lease
 
+mod guard;
 mod quotas;
 mod read_on;
 mod report;
-mod tab;
 mod task;
 
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
+pub use guard::{LeaseGuard, Settlement};
 use onceward_core::{
     format::Capability,
     gates::{Found, LimitSpec, Plan},
@@ -30,7 +31,6 @@ use onceward_trace::{Span, SpanKind};
 pub use quotas::TakenQuotas;
 use read_on::ReadOn;
 use report::Report;
-pub use tab::{Settlement, Tab};
 use task::Task;
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -63,7 +63,7 @@ pub struct Leases {
 /// The leases and quota units that an admitted request has taken.
 #[derive(Default)]
 pub struct Taken {
-    pub leased: Option<(Tab, Settlement)>,
+    pub leased: Option<(LeaseGuard, Settlement)>,
     pub quotas: TakenQuotas,
 }
 
@@ -153,7 +153,7 @@ impl Leases {
         }
         let report = Arc::new(Report::new(&items, limits));
         let ended = self.stopping.child_token();
-        let mut tab = Tab::new(report.clone(), ended.clone(), read_on);
+        let mut lease_guard = LeaseGuard::new(report.clone(), ended.clone(), read_on);
         let ((tell, told), (settling, settled)) = (oneshot::channel(), oneshot::channel());
         // Use a fresh id rather than the client's request id, which a client could reuse.
         let (request_id, asked) = (secret_id(), items.clone());
@@ -166,7 +166,7 @@ impl Leases {
             && decision.allowed
         {
             for ((item, result), degraded) in checks.iter().zip(&decision.results).zip(&answer.degraded) {
-                tab.has_slot |= is_slot(result);
+                lease_guard.has_slot |= is_slot(result);
                 if degraded.is_none() && !result.exempt {
                     self.learn(&item.policy, is_slot(result));
                 }
@@ -174,7 +174,7 @@ impl Leases {
         }
         let quotas =
             checked.as_ref().map(|answer| TakenQuotas::of(&items, answer, Some(request_id))).unwrap_or_default();
-        (checked, Taken { leased: Some((tab, Settlement::new(ended, settled))), quotas })
+        (checked, Taken { leased: Some((lease_guard, Settlement::new(ended, settled))), quotas })
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
 type Polled = Option<Result<Frame<Bytes>, axum::Error>>;
 
 /// A guard for the leases of an upstream call. It records the call's progress, and dropping it settles the leases.
-pub struct Tab {
+pub struct LeaseGuard {
     report: Arc<Report>,
     pub(super) has_slot: bool,
     /// The settings for reading on after a disconnect, or `None` once the client has disconnected.
@@ -40,9 +40,9 @@ pub struct Tab {
 
 type Called = Result<Response, CallError>;
 
-impl Tab {
-    pub(super) fn new(report: Arc<Report>, ended: CancellationToken, read_on: ReadOn) -> Tab {
-        Tab { report, has_slot: false, read_on: Some(read_on), usage_asked: None, _ends: ended.drop_guard() }
+impl LeaseGuard {
+    pub(super) fn new(report: Arc<Report>, ended: CancellationToken, read_on: ReadOn) -> LeaseGuard {
+        LeaseGuard { report, has_slot: false, read_on: Some(read_on), usage_asked: None, _ends: ended.drop_guard() }
     }
 
     /// Returns whether the call's cost has to be read from the response body.
@@ -55,8 +55,8 @@ impl Tab {
         self.report.seen().is_sent = true;
         let mut waiting = Waiting(Some((self, call.boxed())));
         let answer = waiting.0.as_mut().expect("it was just made").1.as_mut().await;
-        let (mut tab, _) = waiting.0.take().expect("only its drop takes it");
-        match (tab.usage_asked.take(), tab.follow(answer)?) {
+        let (mut guard, _) = waiting.0.take().expect("only its drop takes it");
+        match (guard.usage_asked.take(), guard.follow(answer)?) {
             (Some(asked), answer) => asked.answer(answer),
             (None, answer) => Ok(answer),
         }
@@ -72,7 +72,7 @@ impl Tab {
             // The listener keeps the extensions until the tunnel closes.
             answer.extensions_mut().insert(Arc::new(self));
         } else if !is_whole && (reads_body || self.has_slot) {
-            answer = answer.map(|body| Body::new(Watched { body, tab: Some(self), reads_body }));
+            answer = answer.map(|body| Body::new(Watched { body, guard: Some(self), reads_body }));
         }
         Ok(answer)
     }
@@ -80,14 +80,14 @@ impl Tab {
 
 /// An upstream call that has no response yet. If it is dropped because the client disconnected, the call continues in
 /// the background.
-struct Waiting(Option<(Tab, BoxFuture<'static, Called>)>);
+struct Waiting(Option<(LeaseGuard, BoxFuture<'static, Called>)>);
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        if let Some((mut tab, call)) = self.0.take()
-            && let Some(read_on) = tab.read_on.take()
+        if let Some((mut guard, call)) = self.0.take()
+            && let Some(read_on) = guard.read_on.take()
         {
-            read_on.spawn(tab.report.clone(), async move { Some(tab.follow(call.await).ok()?.into_body()) });
+            read_on.spawn(guard.report.clone(), async move { Some(guard.follow(call.await).ok()?.into_body()) });
         }
     }
 }
@@ -96,16 +96,17 @@ impl Drop for Waiting {
 /// last frame.
 struct Watched {
     body: Body,
-    tab: Option<Tab>,
+    guard: Option<LeaseGuard>,
     reads_body: bool,
 }
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        if let Some((read_on, report)) = self.tab.as_mut().and_then(|it| Some((it.read_on.take()?, it.report.clone())))
+        if let Some((read_on, report)) =
+            self.guard.as_mut().and_then(|it| Some((it.read_on.take()?, it.report.clone())))
         {
             let rest =
-                Watched { body: std::mem::take(&mut self.body), tab: self.tab.take(), reads_body: self.reads_body };
+                Watched { body: std::mem::take(&mut self.body), guard: self.guard.take(), reads_body: self.reads_body };
             read_on.spawn(report, async { Some(Body::new(rest)) });
         }
     }
@@ -116,10 +117,10 @@ impl HttpBody for Watched {
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Polled> {
-        let Watched { body, tab, reads_body } = &mut *self;
+        let Watched { body, guard, reads_body } = &mut *self;
         let polled = ready!(Pin::new(&mut *body).poll_frame(context));
-        tab.take_if(|tab| {
-            let mut seen = tab.report.seen();
+        guard.take_if(|guard| {
+            let mut seen = guard.report.seen();
             seen.is_whole = match polled.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
                 Some(Err(_)) => return true,
                 // Some clients hang up at the last event of a stream, and don't wait for the end of the body.
