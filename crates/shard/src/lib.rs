@@ -47,7 +47,7 @@ pub use actor::{
     shard_port::{Recorded, ShardPort},
     touches::Touched,
 };
-pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, Served, Service, WebhookCalls};
+pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, ResponseFuture, Service, WebhookCalls};
 pub use cluster::common_settings::CommonSettings;
 pub use cluster::healing::setting_aside::await_order;
 pub use cluster::membership::founding::{FoundError, found};

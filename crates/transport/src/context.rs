@@ -46,7 +46,7 @@ pub(crate) struct LinkContext {
     pub doorkeeper: Arc<dyn Doorkeeper>,
     pub handler: Arc<dyn Handler>,
     pub notices: Notices,
-    pub served: ServedConnections,
+    pub inbound: InboundConnections,
     pub stopped: CancellationToken,
     pub tasks: TaskTracker,
 }
@@ -67,11 +67,11 @@ impl LinkContext {
 
 /// The inbound connections: the newest one for each peer and traffic class.
 #[derive(Default)]
-pub(crate) struct ServedConnections {
+pub(crate) struct InboundConnections {
     connections: Mutex<HashMap<(NodeId, Lane), CancellationToken>>,
 }
 
-impl ServedConnections {
+impl InboundConnections {
     /// Registers a connection, and closes the previous one of the same peer and traffic class. The peer has abandoned
     /// that one, even if this side hasn't noticed yet.
     pub fn enter(&self, node: NodeId, lane: Lane, token: CancellationToken) {

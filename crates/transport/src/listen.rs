@@ -105,7 +105,7 @@ async fn serve(
     half: WriteHalf,
 ) -> String {
     let token = shared.stopped.child_token();
-    shared.served.enter(peer.hello.node, lane, token.clone());
+    shared.inbound.enter(peer.hello.node, lane, token.clone());
     if !shared.still_holds(own, &peer.hello) {
         token.cancel();
     }

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::context::{LinkContext, ServedConnections, Timing};
+use crate::context::{InboundConnections, LinkContext, Timing};
 use crate::dial::{self, PeerLinks};
 use crate::error::TransportError;
 use crate::links::{CallError, Doorkeeper, Handler, Hello, Lane, Links, Network, NodeLinks, OnPart, Request};
@@ -59,7 +59,7 @@ impl TcpLinks {
             doorkeeper,
             handler,
             notices: Notices::default(),
-            served: ServedConnections::default(),
+            inbound: InboundConnections::default(),
             stopped: CancellationToken::new(),
             tasks: TaskTracker::new(),
         });
@@ -157,7 +157,7 @@ impl NodeLinks for TcpLinks {
     }
 
     fn drop_connections_of(&self, node: NodeId) {
-        self.shared.served.close(node);
+        self.shared.inbound.close(node);
         if let Some(peer) = self.peer(node) {
             peer.close("dropped by this node");
         }

@@ -157,7 +157,7 @@ impl Cluster {
 
     /// Retries a check until the bucket's shard responds, as a client does after a 503. Returns how long that took, and
     /// how many calls failed.
-    pub async fn wait_served(&self, policy: &str, key: &str) -> Result<(Duration, u32)> {
+    pub async fn wait_until_available(&self, policy: &str, key: &str) -> Result<(Duration, u32)> {
         let began = Instant::now();
         let mut refused = 0;
         while began.elapsed() < Duration::from_secs(15) {

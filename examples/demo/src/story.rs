@@ -63,15 +63,15 @@ struct Before {
 async fn after_the_kill(cluster: &mut Arc<Cluster>, shop: &Shop, before: Before, shard: u16, run: u128) -> Result<()> {
     let Before { caller, account, remembered, mut watch } = before;
     let (caller, account) = (caller.as_str(), account.as_str());
-    let (waited, refused) = cluster.wait_served(limits::API, caller).await?;
+    let (waited, refused) = cluster.wait_until_available(limits::API, caller).await?;
     println!("  requests are served again after {:.1} s and {refused} × 503", waited.as_secs_f64());
     let (address, endpoint) = (limits::address_of(caller), limits::endpoint_of(caller));
-    cluster.wait_served(limits::BY_ENDPOINT, &endpoint).await?;
-    cluster.wait_served(limits::BY_ADDRESS, &address).await?;
+    cluster.wait_until_available(limits::BY_ENDPOINT, &endpoint).await?;
+    cluster.wait_until_available(limits::BY_ADDRESS, &address).await?;
     let spent = cluster.peek(0, limits::BY_ENDPOINT, &endpoint).await?;
     ensure!(spent.result("remaining") == 0, "the limit for the endpoint should still be used up: {}", spent.body);
     println!("  the limit for the endpoint is still used up, so nothing was forgotten");
-    cluster.wait_served(payments::POLICY, account).await?;
+    cluster.wait_until_available(payments::POLICY, account).await?;
     payments::still_remembered(shop, account, &remembered).await?;
     watch.mend(shop).await?;
 
@@ -82,7 +82,7 @@ async fn after_the_kill(cluster: &mut Arc<Cluster>, shop: &Shop, before: Before,
     let account = account_on(cluster, shard, &format!("store-{run:x}"));
     println!("\nNow all steps are repeated, with {another} and {account} on the same shard.");
     for (policy, key) in [(limits::BY_KEY, another.as_str()), (payments::POLICY, account.as_str())] {
-        cluster.wait_served(policy, key).await?;
+        cluster.wait_until_available(policy, key).await?;
     }
     limits::everything(cluster, &another).await?;
     payments::everything(shop, &account).await?;

@@ -72,12 +72,12 @@ pub struct SafeToRepeat;
 struct Document;
 
 /// The OpenAPI document as JSON, generated on the first request for it.
-type Served = Arc<OnceLock<LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + Send>>>>;
+type CachedDocument = Arc<OnceLock<LazyLock<Bytes, Box<dyn FnOnce() -> Bytes + Send>>>>;
 
 /// Adds `/openapi.json`, which describes the routes and itself.
 pub(crate) fn with_document(routes: Routes) -> Routes {
-    let served = Served::default();
-    let routes = routes.merge(routes! { served; openapi => Access::AnyToken, Audited::Unaudited; });
+    let cached = CachedDocument::default();
+    let routes = routes.merge(routes! { cached; openapi => Access::AnyToken, Audited::Unaudited; });
     let descriptions: Vec<_> = routes.routes.iter().map(|route| route.description).collect();
     let (operations, modifiers): (Vec<_>, _) = (routes.operations().collect(), routes.modifiers.clone());
     let make = move || {
@@ -91,7 +91,7 @@ pub(crate) fn with_document(routes: Routes) -> Routes {
         examples::add(&mut document);
         document.to_string().into()
     };
-    served.get_or_init(|| LazyLock::new(Box::new(make)));
+    cached.get_or_init(|| LazyLock::new(Box::new(make)));
     routes
 }
 
@@ -113,8 +113,8 @@ fn operations(document: &mut Value) -> impl Iterator<Item = &mut Value> {
     get, path = "/openapi.json", tag = "node",
     responses((status = 200, description = "OpenAPI 3.1", body = Object, content_type = "application/json"))
 )]
-async fn openapi(State(served): State<Served>) -> impl IntoResponse {
-    let document = Bytes::clone(served.get().expect("it is set before any request is routed"));
+async fn openapi(State(cached): State<CachedDocument>) -> impl IntoResponse {
+    let document = Bytes::clone(cached.get().expect("it is set before any request is routed"));
     ([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], document)
 }
 

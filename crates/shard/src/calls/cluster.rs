@@ -16,7 +16,7 @@ use onceward_core::{
 use onceward_transport::{Build, Lane, Request};
 use tokio::time::Instant;
 
-use super::Served;
+use super::ResponseFuture;
 use crate::{
     cluster::{
         healing,
@@ -44,28 +44,28 @@ pub trait ClusterCalls {
     fn cluster(&self, state_hash: bool) -> BoxFuture<'_, ClusterStatus>;
     /// Allows `node` to rejoin with an empty data directory, after it has lost its disk. The inner error names the
     /// shards that need the node for their majority.
-    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, Result<NodeReply, String>>;
+    fn replace(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>>;
     /// Cancels the replacement of `node`, unless it has already rejoined with an empty data directory.
-    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply>;
+    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply>;
     /// Changes the nodes or replicas that the cluster should have, and returns the layout. The moves follow later.
-    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>>;
+    fn order(&self, order: Order, deadline: Instant) -> ResponseFuture<'_, Result<Layout, OrderRefusal>>;
     /// Sends one command to the leader of a shard.
-    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply>;
+    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply>;
     /// Sends a query to the leader of a shard.
-    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer>;
+    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> ResponseFuture<'_, Answer>;
     /// Returns the cluster's format, as far as this node knows. Features of a newer format must not be used yet.
     fn format(&self) -> Format;
     /// Upgrades the cluster to the newest format that all its nodes support. After that, no node can roll back to an
     /// older build.
-    fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade>;
+    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, Upgrade>;
     /// Returns the cluster's id and shards, which a backup needs, and the last successful backup.
-    fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus>;
+    fn backup_status(&self, deadline: Instant) -> ResponseFuture<'_, BackupStatus>;
     /// Records why a scheduled backup has failed on this node. The status shows the reason until the cluster's next
     /// successful backup.
     fn note_failed_backup(&self, why: String);
     /// Starts reading a shard for a backup, or returns `None` if there is no such shard. The deadline applies only to
     /// finding the shard's leader.
-    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>>;
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<Export>>;
     /// Returns the status of each shard from this node's own knowledge, without calling other nodes.
     fn shards(&self) -> Vec<ShardStatus>;
     /// Sends a request to all nodes, including this one, and returns the responses that arrive within a short timeout.
@@ -86,7 +86,7 @@ impl ClusterCalls for Node {
         })
     }
 
-    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, Result<NodeReply, String>> {
+    fn replace(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>> {
         Box::pin(async move {
             let serving = self.serving()?;
             let reply = replacing::begin(&serving.router, node, deadline).await?;
@@ -99,19 +99,19 @@ impl ClusterCalls for Node {
         })
     }
 
-    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply> {
         Box::pin(async move { replacing::cancel(&self.serving()?.router, node, deadline).await })
     }
 
-    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>> {
+    fn order(&self, order: Order, deadline: Instant) -> ResponseFuture<'_, Result<Layout, OrderRefusal>> {
         Box::pin(async move { orders::give(&self.local, &self.serving()?.router, &order, deadline).await })
     }
 
-    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> Served<'_, Reply> {
+    fn submit(&self, shard: ShardId, command: Command, deadline: Instant) -> ResponseFuture<'_, Reply> {
         Box::pin(async move { self.serving()?.router.submit_any(shard, &command, deadline).await.into_result() })
     }
 
-    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> Served<'_, Answer> {
+    fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> ResponseFuture<'_, Answer> {
         Box::pin(async move { self.serving()?.router.ask(shard, query, deadline).await.into_result() })
     }
 
@@ -119,11 +119,11 @@ impl ClusterCalls for Node {
         self.serving().map(|serving| serving.router.cluster_format()).unwrap_or_default()
     }
 
-    fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade> {
+    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, Upgrade> {
         Box::pin(async move { formats::finish(&self.local, &self.serving()?.router, deadline).await })
     }
 
-    fn backup_status(&self, deadline: Instant) -> Served<'_, BackupStatus> {
+    fn backup_status(&self, deadline: Instant) -> ResponseFuture<'_, BackupStatus> {
         Box::pin(async move { export::status(&self.serving()?.router, deadline).await })
     }
 
@@ -132,7 +132,7 @@ impl ClusterCalls for Node {
         *self.local.stats.failed_backup.lock() = Some(FailedBackup { why, last_good_ms });
     }
 
-    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> Served<'_, Option<Export>> {
+    fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<Export>> {
         Box::pin(async move {
             let serving = self.serving()?;
             export::begin(serving.router.clone(), serving.exports.clone(), shard, bytes_per_s, deadline).await

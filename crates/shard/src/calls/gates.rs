@@ -9,7 +9,7 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use super::Served;
+use super::ResponseFuture;
 use crate::{
     node::Node,
     services::gates::{self, DomainWrite, GateWrite, Gates},
@@ -17,48 +17,48 @@ use crate::{
 
 pub trait GateCalls {
     /// Creates or replaces a gate.
-    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> Served<'_, GateWrite>;
+    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> ResponseFuture<'_, GateWrite>;
     /// Deletes a gate. Returns the nodes that may briefly go on serving it, or `None` if there was no such gate.
-    fn delete_gate(&self, name: GateName, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>>;
+    fn delete_gate(&self, name: GateName, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>>;
     /// Returns all gates, sorted by name.
-    fn gates(&self, deadline: Instant) -> Served<'_, Vec<Gate>>;
+    fn gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>>;
     /// Creates or replaces the limits of one of Envoy's domains.
-    fn put_domain(&self, name: String, text: String, deadline: Instant) -> Served<'_, DomainWrite>;
+    fn put_domain(&self, name: String, text: String, deadline: Instant) -> ResponseFuture<'_, DomainWrite>;
     /// Deletes one of Envoy's domains. Returns the nodes that may briefly go on using it, or `None` if there was no
     /// such domain.
-    fn delete_domain(&self, name: String, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>>;
+    fn delete_domain(&self, name: String, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>>;
     /// Returns this node's copy of the gates and domains, which it applies to incoming requests. Returns `None` if the
     /// node isn't a member of a cluster yet, or has a new disk and hasn't received them yet.
     fn gates_here(&self) -> Option<Arc<Gates>>;
 }
 
 impl GateCalls for Node {
-    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> Served<'_, GateWrite> {
+    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> ResponseFuture<'_, GateWrite> {
         Box::pin(async move {
             let serving = self.serving()?;
             serving.gates.put(&serving.router, name, spec, deadline).await
         })
     }
 
-    fn delete_gate(&self, name: GateName, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>> {
+    fn delete_gate(&self, name: GateName, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>> {
         Box::pin(async move {
             let serving = self.serving()?;
             serving.gates.delete(&serving.router, SystemCommand::DeleteGate { name }, deadline).await
         })
     }
 
-    fn gates(&self, deadline: Instant) -> Served<'_, Vec<Gate>> {
+    fn gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>> {
         Box::pin(async move { gates::list(&self.serving()?.router, deadline).await })
     }
 
-    fn put_domain(&self, name: String, text: String, deadline: Instant) -> Served<'_, DomainWrite> {
+    fn put_domain(&self, name: String, text: String, deadline: Instant) -> ResponseFuture<'_, DomainWrite> {
         Box::pin(async move {
             let serving = self.serving()?;
             serving.gates.put_domain(&serving.router, name, text, deadline).await
         })
     }
 
-    fn delete_domain(&self, name: String, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>> {
+    fn delete_domain(&self, name: String, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>> {
         Box::pin(async move {
             let serving = self.serving()?;
             serving.gates.delete(&serving.router, SystemCommand::DeleteDomain { name }, deadline).await

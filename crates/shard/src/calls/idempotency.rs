@@ -7,7 +7,7 @@ use onceward_core::idempotency::{
 };
 use tokio::time::Instant;
 
-use super::Served;
+use super::ResponseFuture;
 use crate::{
     node::Node,
     services::idempotency::{BeginAnswer, BeginRequest},
@@ -15,12 +15,12 @@ use crate::{
 
 pub trait IdempotencyCalls {
     /// Starts an attempt on a key, or returns why it can't start: another one runs, or the key is completed.
-    fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer>;
+    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginAnswer>;
     /// Stores the outcome of a key's work.
-    fn complete(&self, command: CompleteCommand, deadline: Instant) -> Served<'_, CompleteReply>;
-    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> Served<'_, AbandonReply>;
-    fn extend(&self, command: ExtendCommand, deadline: Instant) -> Served<'_, ExtendReply>;
-    fn record(&self, account: Account, key: Key, deadline: Instant) -> Served<'_, Option<RecordView>>;
+    fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply>;
+    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply>;
+    fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply>;
+    fn record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>>;
     /// Returns a page of an account's idempotency records, starting after the key `after`.
     fn records(
         &self,
@@ -29,32 +29,32 @@ pub trait IdempotencyCalls {
         after: Option<Key>,
         limit: u32,
         deadline: Instant,
-    ) -> Served<'_, RecordPage>;
+    ) -> ResponseFuture<'_, RecordPage>;
     /// Returns the indeterminate records of all accounts, at most `limit` per shard.
-    fn unsettled(&self, limit: u32, deadline: Instant) -> Served<'_, Vec<Unsettled>>;
-    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> Served<'_, DeleteRecordReply>;
+    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<Unsettled>>;
+    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> ResponseFuture<'_, DeleteRecordReply>;
     /// Completes an indeterminate record, after a person found out that the work was done.
-    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> Served<'_, SettleRecordReply>;
+    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> ResponseFuture<'_, SettleRecordReply>;
 }
 
 impl IdempotencyCalls for Node {
-    fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {
+    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginAnswer> {
         Box::pin(async move { self.serving()?.idempotency.begin(request).await })
     }
 
-    fn complete(&self, command: CompleteCommand, deadline: Instant) -> Served<'_, CompleteReply> {
+    fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply> {
         Box::pin(async move { self.serving()?.idempotency.complete(command, deadline).await })
     }
 
-    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> Served<'_, AbandonReply> {
+    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {
         Box::pin(async move { self.serving()?.idempotency.abandon(command, deadline).await })
     }
 
-    fn extend(&self, command: ExtendCommand, deadline: Instant) -> Served<'_, ExtendReply> {
+    fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply> {
         Box::pin(async move { self.serving()?.idempotency.extend(command, deadline).await })
     }
 
-    fn record(&self, account: Account, key: Key, deadline: Instant) -> Served<'_, Option<RecordView>> {
+    fn record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>> {
         Box::pin(async move { self.serving()?.idempotency.record(account, key, deadline).await })
     }
 
@@ -65,19 +65,19 @@ impl IdempotencyCalls for Node {
         after: Option<Key>,
         limit: u32,
         deadline: Instant,
-    ) -> Served<'_, RecordPage> {
+    ) -> ResponseFuture<'_, RecordPage> {
         Box::pin(async move { self.serving()?.idempotency.records(account, state, after, limit, deadline).await })
     }
 
-    fn unsettled(&self, limit: u32, deadline: Instant) -> Served<'_, Vec<Unsettled>> {
+    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<Unsettled>> {
         Box::pin(async move { self.serving()?.idempotency.unsettled(limit, deadline).await })
     }
 
-    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> Served<'_, DeleteRecordReply> {
+    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> ResponseFuture<'_, DeleteRecordReply> {
         Box::pin(async move { self.serving()?.idempotency.delete(command, deadline).await })
     }
 
-    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> Served<'_, SettleRecordReply> {
+    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> ResponseFuture<'_, SettleRecordReply> {
         Box::pin(async move { self.serving()?.idempotency.settle(command, deadline).await })
     }
 }

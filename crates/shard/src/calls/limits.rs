@@ -14,7 +14,7 @@ use onceward_core::{
 };
 use tokio::time::Instant;
 
-use super::Served;
+use super::ResponseFuture;
 use crate::{
     node::Node,
     protocol::outcome::ServiceError,
@@ -29,42 +29,57 @@ pub trait LimitCalls {
     fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Checked>;
     /// Decides independent checks, and reports each as soon as it is decided.
     fn check_batch<'a>(&'a self, requests: &'a [CheckRequest<'a>], on_checked: OnChecked<'a>) -> BoxFuture<'a, ()>;
-    fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply>;
+    fn refund(&self, command: RefundCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply>;
     /// Returns tokens to a key without referring to the check that took them.
-    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply>;
-    fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply>;
-    fn ban(&self, command: BanCommand, deadline: Instant) -> Served<'_, BanReply>;
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply>;
+    fn reset(&self, command: ResetCommand, deadline: Instant) -> ResponseFuture<'_, ResetReply>;
+    fn ban(&self, command: BanCommand, deadline: Instant) -> ResponseFuture<'_, BanReply>;
     /// Extends or settles leases, and returns an outcome for each item.
-    fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>>;
+    fn lease(&self, command: LeaseCommand, deadline: Instant) -> ResponseFuture<'_, Vec<LeaseOutcome>>;
     /// Changes which plans are assigned to keys on one shard. Returns the reason if the command is rejected.
-    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>>;
+    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> ResponseFuture<'_, Option<Refusal>>;
     /// Adds prepaid units to a key on this shard.
-    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply>;
-    fn revoke_credits(&self, shard: ShardId, command: RevokeCredits, deadline: Instant) -> Served<'_, CreditsReply>;
+    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> ResponseFuture<'_, CreditsReply>;
+    fn revoke_credits(
+        &self,
+        shard: ShardId,
+        command: RevokeCredits,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, CreditsReply>;
     fn put_policy(
         &self,
         name: PolicyName,
         spec: PolicySpec,
         condition: Option<Condition>,
         deadline: Instant,
-    ) -> Served<'_, PolicyWrite>;
+    ) -> ResponseFuture<'_, PolicyWrite>;
     /// Deletes a policy. Returns the shards that may briefly go on using it, or `None` if there was no such policy.
-    fn delete_policy(&self, name: PolicyName, removal: Removal, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>>;
+    fn delete_policy(
+        &self,
+        name: PolicyName,
+        removal: Removal,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<Vec<ShardId>>>;
     /// Restores the deleted policy that was created at `revision`. Returns `None` if there is no such policy.
-    fn restore_policy(&self, name: PolicyName, revision: u64, deadline: Instant) -> Served<'_, Option<PolicyWrite>>;
+    fn restore_policy(
+        &self,
+        name: PolicyName,
+        revision: u64,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<PolicyWrite>>;
     /// Returns whether any key has stored state under a policy, such as an assignment or credits, and which of its
     /// plans are in use.
-    fn holdings(&self, name: PolicyName, deadline: Instant) -> Served<'_, Holdings>;
+    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Holdings>;
     /// Returns this node's cached copy of a policy, which may be slightly stale.
     fn policy_here(&self, name: &str) -> Option<Arc<Policy>>;
     /// Returns whether the named policy is in shadow mode. It is cheap enough to call for every check.
     fn is_shadow(&self, name: &str) -> bool;
-    fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>>;
+    fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>>;
     /// Returns all policies, sorted by name.
-    fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>>;
+    fn policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>>;
     /// Sets the date of quotas to the time of the nodes' wall clocks, provided that they agree with the day whose noon
     /// is `confirmed_noon_ms`. Both `Ok` and `Err` carry the wall clocks' time.
-    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>>;
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>>;
 }
 
 impl LimitCalls for Node {
@@ -86,11 +101,11 @@ impl LimitCalls for Node {
         })
     }
 
-    fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply> {
+    fn refund(&self, command: RefundCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
         Box::pin(async move { self.serving()?.limits.refund(&command, deadline).await })
     }
 
-    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply> {
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
         Box::pin(async move {
             self.serving()?
                 .limits
@@ -99,7 +114,7 @@ impl LimitCalls for Node {
         })
     }
 
-    fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply> {
+    fn reset(&self, command: ResetCommand, deadline: Instant) -> ResponseFuture<'_, ResetReply> {
         Box::pin(async move {
             self.serving()?
                 .limits
@@ -108,27 +123,32 @@ impl LimitCalls for Node {
         })
     }
 
-    fn ban(&self, command: BanCommand, deadline: Instant) -> Served<'_, BanReply> {
+    fn ban(&self, command: BanCommand, deadline: Instant) -> ResponseFuture<'_, BanReply> {
         Box::pin(async move { self.serving()?.limits.ban(&command, deadline).await })
     }
 
-    fn lease(&self, command: LeaseCommand, deadline: Instant) -> Served<'_, Vec<LeaseOutcome>> {
+    fn lease(&self, command: LeaseCommand, deadline: Instant) -> ResponseFuture<'_, Vec<LeaseOutcome>> {
         Box::pin(async move { self.serving()?.limits.lease(&command, deadline).await })
     }
 
-    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> Served<'_, Option<Refusal>> {
+    fn assign(&self, shard: ShardId, command: AssignCommand, deadline: Instant) -> ResponseFuture<'_, Option<Refusal>> {
         Box::pin(
             async move { self.serving()?.limits.submit_with_date(shard, &command, Option::as_ref, deadline).await },
         )
     }
 
-    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> Served<'_, CreditsReply> {
+    fn add_credits(&self, shard: ShardId, command: AddCredits, deadline: Instant) -> ResponseFuture<'_, CreditsReply> {
         Box::pin(async move {
             self.serving()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
         })
     }
 
-    fn revoke_credits(&self, shard: ShardId, command: RevokeCredits, deadline: Instant) -> Served<'_, CreditsReply> {
+    fn revoke_credits(
+        &self,
+        shard: ShardId,
+        command: RevokeCredits,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, CreditsReply> {
         Box::pin(async move {
             self.serving()?.limits.submit_with_date(shard, &command, CreditsReply::refusal, deadline).await
         })
@@ -140,7 +160,7 @@ impl LimitCalls for Node {
         spec: PolicySpec,
         condition: Option<Condition>,
         deadline: Instant,
-    ) -> Served<'_, PolicyWrite> {
+    ) -> ResponseFuture<'_, PolicyWrite> {
         Box::pin(async move {
             let command = match condition {
                 Some(condition) => SystemCommand::PutPolicyIf { name, spec, condition },
@@ -150,21 +170,31 @@ impl LimitCalls for Node {
         })
     }
 
-    fn delete_policy(&self, name: PolicyName, removal: Removal, deadline: Instant) -> Served<'_, Option<Vec<ShardId>>> {
+    fn delete_policy(
+        &self,
+        name: PolicyName,
+        removal: Removal,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<Vec<ShardId>>> {
         Box::pin(async move {
             let serving = self.serving()?;
             policies::delete(&serving.router, name, removal, deadline).await
         })
     }
 
-    fn restore_policy(&self, name: PolicyName, revision: u64, deadline: Instant) -> Served<'_, Option<PolicyWrite>> {
+    fn restore_policy(
+        &self,
+        name: PolicyName,
+        revision: u64,
+        deadline: Instant,
+    ) -> ResponseFuture<'_, Option<PolicyWrite>> {
         Box::pin(async move {
             let undo = Deletion::Undo { name, created_revision: revision, wall_ms: self.local.config.clock.wall_ms() };
             policies::store(&self.serving()?.router, SystemCommand::Deletion(undo), deadline).await
         })
     }
 
-    fn holdings(&self, name: PolicyName, deadline: Instant) -> Served<'_, Holdings> {
+    fn holdings(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Holdings> {
         Box::pin(async move { Ok(policies::holdings(&self.serving()?.router, &name, deadline).await) })
     }
 
@@ -176,15 +206,15 @@ impl LimitCalls for Node {
         self.local.serving.load().as_ref().is_some_and(|serving| serving.limits.policies.is_shadow(name))
     }
 
-    fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>> {
+    fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>> {
         Box::pin(async move { policies::get(&self.serving()?.router, name.as_str(), deadline).await })
     }
 
-    fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>> {
+    fn policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>> {
         Box::pin(async move { policies::list(&self.serving()?.router, deadline).await })
     }
 
-    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
         Box::pin(async move { crate::services::limits::date::order(&self.serving()?.router, said_ms, deadline).await })
     }
 }

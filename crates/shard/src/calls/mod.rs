@@ -15,7 +15,7 @@ pub use self::{
 use crate::protocol::outcome::ServiceError;
 
 /// The future of a call on a node. It fails if the call was refused, or if its outcome is unknown.
-pub type Served<'a, T> = BoxFuture<'a, Result<T, ServiceError>>;
+pub type ResponseFuture<'a, T> = BoxFuture<'a, Result<T, ServiceError>>;
 
 /// The complete interface of a node, which combines the traits of all features.
 pub trait Service:

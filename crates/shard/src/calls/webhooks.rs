@@ -7,7 +7,7 @@ use onceward_core::{
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::Served;
+use super::ResponseFuture;
 use crate::{
     node::Node,
     services::{
@@ -18,29 +18,34 @@ use crate::{
 
 pub trait WebhookCalls {
     /// Applies a change of applications, endpoints, event types or messages.
-    fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply>;
-    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer>;
+    fn webhook(&self, call: WebhookCall, deadline: Instant) -> ResponseFuture<'_, WebhookReply>;
+    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer>;
     /// Returns the messages of a polled endpoint. If there are none, it waits for some until `until` (long polling).
-    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> Served<'_, WebhookAnswer>;
+    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer>;
     /// Returns the event types whose messages must match a schema, from this node's replica. Returns `None` if nothing
     /// has changed since the revision `known`, or if the replica can't be read.
     fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes>;
     /// Returns a page of all applications, ordered by creation time.
-    fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>>;
+    fn apps(&self, page: PageIn, deadline: Instant) -> ResponseFuture<'_, Page<AppView>>;
     /// Re-encrypts the secret values of the next page of endpoints with `encrypt`, starting at the cursor `from`.
-    fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted>;
+    fn reencrypt<'a>(
+        &'a self,
+        from: Cursor,
+        encrypt: Encrypt<'a>,
+        deadline: Instant,
+    ) -> ResponseFuture<'a, Reencrypted>;
 }
 
 impl WebhookCalls for Node {
-    fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply> {
+    fn webhook(&self, call: WebhookCall, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
         Box::pin(async move { self.serving()?.webhooks.call(call, deadline).await })
     }
 
-    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer> {
+    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
         Box::pin(async move { self.serving()?.webhooks.query(query, deadline).await })
     }
 
-    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> Served<'_, WebhookAnswer> {
+    fn poll(&self, query: WebhookQuery, until: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
         Box::pin(async move { self.serving()?.webhooks.poll(query, until, deadline).await })
     }
 
@@ -53,11 +58,16 @@ impl WebhookCalls for Node {
         })
     }
 
-    fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>> {
+    fn apps(&self, page: PageIn, deadline: Instant) -> ResponseFuture<'_, Page<AppView>> {
         Box::pin(async move { self.serving()?.webhooks.apps(page, deadline).await })
     }
 
-    fn reencrypt<'a>(&'a self, from: Cursor, encrypt: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
+    fn reencrypt<'a>(
+        &'a self,
+        from: Cursor,
+        encrypt: Encrypt<'a>,
+        deadline: Instant,
+    ) -> ResponseFuture<'a, Reencrypted> {
         Box::pin(async move { reencrypt::page(&self.serving()?.router, from, encrypt, deadline).await })
     }
 }

@@ -257,7 +257,7 @@ impl Router {
                     return Outcome::Unknown;
                 }
                 (Outcome::Applied(reply), route) => {
-                    self.note_served(shard);
+                    self.record_success(shard);
                     if let Route::There(node) = route {
                         self.note_leader(shard, node);
                     }
@@ -323,7 +323,7 @@ impl Router {
                 Route::Nowhere => Outcome::NotApplied(NotApplied::NoQuorum),
             };
             let Outcome::NotApplied(why) = outcome else {
-                self.note_served(shard);
+                self.record_success(shard);
                 if let Route::There(node) = route {
                     self.note_leader(shard, node);
                 }
@@ -422,13 +422,13 @@ impl Router {
     /// Updates what is known of the shard's leader, from the outcome of a command that the caller has sent by itself.
     pub(crate) fn note_outcome<R>(&self, asked: PendingCall, outcome: &Outcome<R>) {
         match (outcome, asked.leader) {
-            (Outcome::Applied(_), _) => self.note_served(asked.shard),
+            (Outcome::Applied(_), _) => self.record_success(asked.shard),
             (Outcome::Unknown, Some(node)) => self.suspect(asked.shard, node),
             _ => {}
         }
     }
 
-    fn note_served(&self, shard: ShardId) {
+    fn record_success(&self, shard: ShardId) {
         if let Some(view) = self.remote.get(&shard) {
             view.liveness.note_answer();
             let mut leaderless = view.leaderless.lock();

@@ -41,8 +41,8 @@ use onceward_settings::{List, Right, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
     BeginAnswer, BeginRequest, Build, CheckAnswer, CheckError, CheckRequest, ClusterCalls, ClusterStatus, Cursor,
     DomainWrite, Encrypt, GateCalls, GateWrite, Gates, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus,
-    PolicyWrite, Readiness, Reencrypted, Served, ServiceError, ShardStatus, StateHashStatus, Upgrade, WebhookCall,
-    WebhookCalls,
+    PolicyWrite, Readiness, Reencrypted, ResponseFuture, ServiceError, ShardStatus, StateHashStatus, Upgrade,
+    WebhookCall, WebhookCalls,
 };
 use serde_json::Value;
 use shards::Shards;
@@ -124,7 +124,7 @@ impl Fake {
         what: String,
         deadline: Instant,
         answer: impl FnOnce(&mut Shards) -> T,
-    ) -> Served<'_, T> {
+    ) -> ResponseFuture<'_, T> {
         let mut script = self.0.lock().unwrap();
         script.asked.push(what);
         script.time_left_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
@@ -175,16 +175,16 @@ impl LimitCalls for Fake {
         })
     }
 
-    fn refund(&self, command: RefundCommand, deadline: Instant) -> Served<'_, RefundReply> {
+    fn refund(&self, command: RefundCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
         self.call(format!("{command:?}"), deadline, |script| script.refund.clone())
     }
 
-    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> Served<'_, RefundReply> {
+    fn give_back(&self, command: GiveBackCommand, deadline: Instant) -> ResponseFuture<'_, RefundReply> {
         let reply = self.0.lock().unwrap().shards.give_back(command);
         self.call("credit".to_owned(), deadline, |_| Ok(reply))
     }
 
-    fn reset(&self, command: ResetCommand, deadline: Instant) -> Served<'_, ResetReply> {
+    fn reset(&self, command: ResetCommand, deadline: Instant) -> ResponseFuture<'_, ResetReply> {
         self.call(format!("{command:?}"), deadline, |script| script.reset.clone())
     }
 
@@ -192,7 +192,7 @@ impl LimitCalls for Fake {
         &self,
         command: onceward_core::limits::LeaseCommand,
         deadline: Instant,
-    ) -> Served<'_, Vec<onceward_core::limits::LeaseOutcome>> {
+    ) -> ResponseFuture<'_, Vec<onceward_core::limits::LeaseOutcome>> {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
@@ -201,7 +201,7 @@ impl LimitCalls for Fake {
         _: onceward_core::cluster::ShardId,
         command: onceward_core::limits::AssignCommand,
         deadline: Instant,
-    ) -> Served<'_, Option<onceward_core::limits::Refusal>> {
+    ) -> ResponseFuture<'_, Option<onceward_core::limits::Refusal>> {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
@@ -210,7 +210,7 @@ impl LimitCalls for Fake {
         _: onceward_core::cluster::ShardId,
         command: onceward_core::limits::AddCredits,
         deadline: Instant,
-    ) -> Served<'_, onceward_core::limits::CreditsReply> {
+    ) -> ResponseFuture<'_, onceward_core::limits::CreditsReply> {
         self.call(format!("{command:?}"), deadline, |_| Err(ServiceError::Unknown))
     }
 
@@ -220,7 +220,7 @@ impl LimitCalls for Fake {
         spec: PolicySpec,
         _: Option<onceward_core::system::Condition>,
         deadline: Instant,
-    ) -> Served<'_, PolicyWrite> {
+    ) -> ResponseFuture<'_, PolicyWrite> {
         self.call(format!("put {name}"), deadline, |script| {
             script.policies.clone()?;
             Ok(match script.limit_reached {
@@ -239,15 +239,15 @@ impl LimitCalls for Fake {
         _: ShardId,
         _: RevokeCredits,
         _: Instant,
-    ) -> Served<'_, onceward_core::limits::CreditsReply> {
+    ) -> ResponseFuture<'_, onceward_core::limits::CreditsReply> {
         Box::pin(std::future::ready(Err(ServiceError::Unknown)))
     }
 
-    fn restore_policy(&self, _: PolicyName, _: u64, _: Instant) -> Served<'_, Option<PolicyWrite>> {
+    fn restore_policy(&self, _: PolicyName, _: u64, _: Instant) -> ResponseFuture<'_, Option<PolicyWrite>> {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    fn holdings(&self, _: PolicyName, _: Instant) -> Served<'_, Holdings> {
+    fn holdings(&self, _: PolicyName, _: Instant) -> ResponseFuture<'_, Holdings> {
         Box::pin(std::future::ready(Ok(Holdings::default())))
     }
 
@@ -255,7 +255,7 @@ impl LimitCalls for Fake {
         false
     }
 
-    fn ban(&self, command: BanCommand, deadline: Instant) -> Served<'_, BanReply> {
+    fn ban(&self, command: BanCommand, deadline: Instant) -> ResponseFuture<'_, BanReply> {
         self.call(format!("{command:?}"), deadline, |_| Ok(BanReply::Banned { left_us: 1_000_000 }))
     }
 
@@ -268,28 +268,28 @@ impl LimitCalls for Fake {
         name: PolicyName,
         _: onceward_shard::Removal,
         deadline: Instant,
-    ) -> Served<'_, Option<Vec<ShardId>>> {
+    ) -> ResponseFuture<'_, Option<Vec<ShardId>>> {
         self.call(format!("delete {name}"), deadline, |script| {
             script.policies.clone()?;
             Ok(script.exists.then(|| script.pending_shards.clone()))
         })
     }
 
-    fn policy(&self, name: PolicyName, deadline: Instant) -> Served<'_, Option<Policy>> {
+    fn policy(&self, name: PolicyName, deadline: Instant) -> ResponseFuture<'_, Option<Policy>> {
         self.call(format!("get {name}"), deadline, |script| {
             script.policies.clone()?;
             Ok(script.exists.then(|| policy(name.as_str())))
         })
     }
 
-    fn policies(&self, deadline: Instant) -> Served<'_, Vec<Policy>> {
+    fn policies(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Policy>> {
         self.call("list".to_owned(), deadline, |script| {
             script.policies.clone()?;
             Ok(vec![policy("a"), policy("b")])
         })
     }
 
-    fn set_date(&self, said_ms: u64, deadline: Instant) -> Served<'_, Result<u64, u64>> {
+    fn set_date(&self, said_ms: u64, deadline: Instant) -> ResponseFuture<'_, Result<u64, u64>> {
         self.call(format!("set date {said_ms}"), deadline, move |script| {
             script.policies.clone()?;
             Ok(Ok(said_ms))
@@ -298,7 +298,7 @@ impl LimitCalls for Fake {
 }
 
 impl IdempotencyCalls for Fake {
-    fn begin(&self, request: BeginRequest) -> Served<'_, BeginAnswer> {
+    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginAnswer> {
         let (deadline, wait_ms) = (request.deadline, request.wait_ms);
         let what = format!(
             "begin {:?} {:?} {:?} ttl {} lease {} {:?} {:?} wait {wait_ms}",
@@ -320,27 +320,27 @@ impl IdempotencyCalls for Fake {
         })
     }
 
-    fn complete(&self, command: CompleteCommand, deadline: Instant) -> Served<'_, CompleteReply> {
+    fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply> {
         let CompleteCommand { account, key, token, .. } = &command;
         let what = format!("complete {:?} {:?} {token}", account.as_str(), key.as_str());
         self.0.lock().unwrap().completed = Some(command);
         self.call(what, deadline, |script| script.complete.clone())
     }
 
-    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> Served<'_, AbandonReply> {
+    fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply> {
         let AbandonCommand { account, key, token, retires } = command;
         let retires = if retires { " and retire" } else { "" };
         let what = format!("abandon {:?} {:?} {token}{retires}", account.as_str(), key.as_str());
         self.call(what, deadline, |script| script.abandon.clone())
     }
 
-    fn extend(&self, command: ExtendCommand, deadline: Instant) -> Served<'_, ExtendReply> {
+    fn extend(&self, command: ExtendCommand, deadline: Instant) -> ResponseFuture<'_, ExtendReply> {
         let ExtendCommand { account, key, token, lease_us, .. } = command;
         let what = format!("extend {:?} {:?} {token} {}", account.as_str(), key.as_str(), lease_us / 1_000);
         self.call(what, deadline, |script| script.extend.clone())
     }
 
-    fn record(&self, account: Account, key: Key, deadline: Instant) -> Served<'_, Option<RecordView>> {
+    fn record(&self, account: Account, key: Key, deadline: Instant) -> ResponseFuture<'_, Option<RecordView>> {
         let what = format!("read {:?} {:?}", account.as_str(), key.as_str());
         self.call(what, deadline, |script| script.record.clone())
     }
@@ -352,23 +352,23 @@ impl IdempotencyCalls for Fake {
         after: Option<Key>,
         limit: u32,
         deadline: Instant,
-    ) -> Served<'_, RecordPage> {
+    ) -> ResponseFuture<'_, RecordPage> {
         let after = after.as_ref().map(Key::as_str);
         let what = format!("list {:?} {state:?} {after:?} {limit}", account.as_str());
         self.call(what, deadline, |script| script.records.clone())
     }
 
-    fn unsettled(&self, limit: u32, deadline: Instant) -> Served<'_, Vec<Unsettled>> {
+    fn unsettled(&self, limit: u32, deadline: Instant) -> ResponseFuture<'_, Vec<Unsettled>> {
         self.call(format!("unsettled {limit}"), deadline, |_| Ok(Vec::new()))
     }
 
-    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> Served<'_, DeleteRecordReply> {
+    fn delete_record(&self, command: DeleteRecordCommand, deadline: Instant) -> ResponseFuture<'_, DeleteRecordReply> {
         let DeleteRecordCommand { account, key } = command;
         let what = format!("delete {:?} {:?}", account.as_str(), key.as_str());
         self.call(what, deadline, |script| script.delete_record.clone())
     }
 
-    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> Served<'_, SettleRecordReply> {
+    fn settle_record(&self, command: SettleRecordCommand, deadline: Instant) -> ResponseFuture<'_, SettleRecordReply> {
         let SettleRecordCommand { account, key, response, .. } = command;
         let what = format!("settle {:?} {:?} {}", account.as_str(), key.as_str(), response.status);
         self.call(what, deadline, |script| script.settle_record.clone())
@@ -376,7 +376,7 @@ impl IdempotencyCalls for Fake {
 }
 
 impl GateCalls for Fake {
-    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> Served<'_, GateWrite> {
+    fn put_gate(&self, name: GateName, spec: GateSpec, deadline: Instant) -> ResponseFuture<'_, GateWrite> {
         let what = format!("put gate {name}");
         let (gate, created) = {
             let mut script = self.0.lock().unwrap();
@@ -392,7 +392,7 @@ impl GateCalls for Fake {
         })
     }
 
-    fn delete_gate(&self, name: GateName, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>> {
+    fn delete_gate(&self, name: GateName, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>> {
         let exists = {
             let mut script = self.0.lock().unwrap();
             let before = script.gates.len();
@@ -402,11 +402,11 @@ impl GateCalls for Fake {
         self.call(format!("delete gate {name}"), deadline, |_| Ok(exists.then(Vec::new)))
     }
 
-    fn gates(&self, deadline: Instant) -> Served<'_, Vec<Gate>> {
+    fn gates(&self, deadline: Instant) -> ResponseFuture<'_, Vec<Gate>> {
         self.call("list gates".to_owned(), deadline, |script| Ok(script.gates.clone()))
     }
 
-    fn put_domain(&self, name: String, text: String, deadline: Instant) -> Served<'_, DomainWrite> {
+    fn put_domain(&self, name: String, text: String, deadline: Instant) -> ResponseFuture<'_, DomainWrite> {
         let created = {
             let domains = &mut self.0.lock().unwrap().domains;
             let (before, revision) = (domains.len(), domains.iter().map(|domain| domain.revision).max());
@@ -418,7 +418,7 @@ impl GateCalls for Fake {
         self.call(format!("put domain {name}"), deadline, |_| Ok(stored))
     }
 
-    fn delete_domain(&self, name: String, deadline: Instant) -> Served<'_, Option<Vec<NodeId>>> {
+    fn delete_domain(&self, name: String, deadline: Instant) -> ResponseFuture<'_, Option<Vec<NodeId>>> {
         let exists = {
             let domains = &mut self.0.lock().unwrap().domains;
             let before = domains.len();
@@ -438,15 +438,15 @@ impl GateCalls for Fake {
 }
 
 impl WebhookCalls for Fake {
-    fn webhook(&self, call: WebhookCall, deadline: Instant) -> Served<'_, WebhookReply> {
+    fn webhook(&self, call: WebhookCall, deadline: Instant) -> ResponseFuture<'_, WebhookReply> {
         self.webhooks(format!("{:?}", call.action), deadline, |shards| shards.call(call))
     }
 
-    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> Served<'_, WebhookAnswer> {
+    fn webhook_query(&self, query: WebhookQuery, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
         self.webhooks(format!("{query:?}"), deadline, |shards| shards.query(query))
     }
 
-    fn poll(&self, query: WebhookQuery, _: Instant, deadline: Instant) -> Served<'_, WebhookAnswer> {
+    fn poll(&self, query: WebhookQuery, _: Instant, deadline: Instant) -> ResponseFuture<'_, WebhookAnswer> {
         self.webhook_query(query, deadline)
     }
 
@@ -454,11 +454,11 @@ impl WebhookCalls for Fake {
         self.0.lock().unwrap().shards.validated_types(known)
     }
 
-    fn apps(&self, page: PageIn, deadline: Instant) -> Served<'_, Page<AppView>> {
+    fn apps(&self, page: PageIn, deadline: Instant) -> ResponseFuture<'_, Page<AppView>> {
         self.webhooks(format!("apps {page:?}"), deadline, |shards| shards.apps(page))
     }
 
-    fn reencrypt<'a>(&'a self, from: Cursor, _: Encrypt<'a>, deadline: Instant) -> Served<'a, Reencrypted> {
+    fn reencrypt<'a>(&'a self, from: Cursor, _: Encrypt<'a>, deadline: Instant) -> ResponseFuture<'a, Reencrypted> {
         self.call(format!("reencrypt {from:?}"), deadline, |script| {
             script.policies.clone()?;
             Ok(Reencrypted { replaced: 0, next: None })
@@ -502,7 +502,7 @@ impl ClusterCalls for Fake {
         }))
     }
 
-    fn replace(&self, node: NodeId, deadline: Instant) -> Served<'_, Result<NodeReply, String>> {
+    fn replace(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, Result<NodeReply, String>> {
         self.call(format!("replace {node}"), deadline, |script| {
             script.policies.clone()?;
             let entry = NodeEntry {
@@ -517,13 +517,13 @@ impl ClusterCalls for Fake {
         })
     }
 
-    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> Served<'_, NodeReply> {
+    fn cancel_replacement(&self, node: NodeId, deadline: Instant) -> ResponseFuture<'_, NodeReply> {
         self.call(format!("cancel the replacement of {node}"), deadline, |script| {
             script.policies.clone().map(|_| NodeReply::NotFound)
         })
     }
 
-    fn order(&self, order: Order, deadline: Instant) -> Served<'_, Result<Layout, OrderRefusal>> {
+    fn order(&self, order: Order, deadline: Instant) -> ResponseFuture<'_, Result<Layout, OrderRefusal>> {
         self.call(format!("order {order:?}"), deadline, |script| {
             script.policies.clone()?;
             Ok(Err(OrderRefusal::NotRisen))
@@ -535,7 +535,7 @@ impl ClusterCalls for Fake {
         _: ShardId,
         _: onceward_core::command::Command,
         _: Instant,
-    ) -> Served<'_, onceward_core::command::Reply> {
+    ) -> ResponseFuture<'_, onceward_core::command::Reply> {
         Box::pin(std::future::ready(Err(ServiceError::Unknown)))
     }
 
@@ -544,7 +544,7 @@ impl ClusterCalls for Fake {
         _: ShardId,
         _: onceward_core::query::Query,
         _: Instant,
-    ) -> Served<'_, onceward_core::query::Answer> {
+    ) -> ResponseFuture<'_, onceward_core::query::Answer> {
         Box::pin(std::future::ready(Err(ServiceError::Unknown)))
     }
 
@@ -552,21 +552,21 @@ impl ClusterCalls for Fake {
         Format::NEWEST
     }
 
-    fn finish_upgrade(&self, deadline: Instant) -> Served<'_, Upgrade> {
+    fn finish_upgrade(&self, deadline: Instant) -> ResponseFuture<'_, Upgrade> {
         self.call("finish upgrade".to_owned(), deadline, |script| {
             script.policies.clone()?;
             Ok(Upgrade::Finished { from: Format::TWO, to: Format::THREE })
         })
     }
 
-    fn backup_status(&self, deadline: Instant) -> Served<'_, onceward_shard::BackupStatus> {
+    fn backup_status(&self, deadline: Instant) -> ResponseFuture<'_, onceward_shard::BackupStatus> {
         self.call("backup status".to_owned(), deadline, |script| {
             script.policies.clone()?;
             Ok(onceward_shard::BackupStatus { cluster_id: 7, data_shards: 8, last: None })
         })
     }
 
-    fn export(&self, shard: ShardId, _: u64, deadline: Instant) -> Served<'_, Option<onceward_shard::Export>> {
+    fn export(&self, shard: ShardId, _: u64, deadline: Instant) -> ResponseFuture<'_, Option<onceward_shard::Export>> {
         self.call(format!("export {shard}"), deadline, |script| script.policies.clone().map(|_| None))
     }
 
