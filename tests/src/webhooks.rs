@@ -128,7 +128,7 @@ impl Api {
 
 /// Publishes a message with an event id through one node after the other, until it is certainly accepted. The event id
 /// makes sure that there is only one message. Also returns how often the call was repeated.
-pub async fn publish_until_known(
+pub async fn publish_until_accepted(
     apis: &[Api],
     turn: usize,
     app: &str,

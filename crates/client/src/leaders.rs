@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use reqwest::header::HeaderMap;
 
 /// The most cached routing keys. When the cache is full, it is cleared.
-const KNOWN_MAX: usize = 10_000;
+const CACHED_KEYS_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(crate) struct Leaders {
@@ -35,7 +35,7 @@ impl Leaders {
         if about.is_empty() {
             return;
         }
-        if self.known.len() >= KNOWN_MAX {
+        if self.known.len() >= CACHED_KEYS_MAX {
             self.known.clear();
         }
         self.known.insert(about.to_owned(), number("onceward-leader").unwrap_or(own));

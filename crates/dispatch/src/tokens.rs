@@ -81,13 +81,13 @@ impl Cooldown {
     }
 }
 
-struct Known {
+struct CachedToken {
     grant: Grant,
     fetch: Fetch,
     cooldown: Option<Cooldown>,
 }
 
-impl Known {
+impl CachedToken {
     /// Returns whether the token is still being fetched, or is not yet due for renewal.
     fn serves(&self) -> bool {
         self.fetch.peek().is_none_or(|ended| ended.as_ref().is_ok_and(|token| Instant::now() < token.renew_at))
@@ -99,7 +99,7 @@ impl Known {
 }
 
 #[derive(Default)]
-pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, Known>>);
+pub(crate) struct Tokens(Mutex<BTreeMap<EndpointKey, CachedToken>>);
 
 impl Tokens {
     /// Returns the endpoint's token, fetching one if none is cached or it is due for renewal. `refused` is a token that
@@ -121,24 +121,24 @@ impl Tokens {
         let mut replaced = None;
         let fetch = {
             let mut all = self.0.lock();
-            if all.get(&endpoint).is_none_or(|known| known.grant != *grant) {
+            if all.get(&endpoint).is_none_or(|cached| cached.grant != *grant) {
                 make_room(&mut all);
-                all.insert(endpoint, Known { grant: grant.clone(), fetch: start_fetch(None), cooldown: None });
+                all.insert(endpoint, CachedToken { grant: grant.clone(), fetch: start_fetch(None), cooldown: None });
             }
-            let known = all.get_mut(&endpoint).expect("it was just inserted");
+            let cached = all.get_mut(&endpoint).expect("it was just inserted");
             let may_renew = |&(token, status, occasion): &(&Arc<Token>, u16, Occasion)| {
-                known.has(token) && known.cooldown.as_ref().is_none_or(|it| !it.holds_for(status, occasion))
+                cached.has(token) && cached.cooldown.as_ref().is_none_or(|it| !it.holds_for(status, occasion))
             };
             if let Some((token, status, occasion)) = refused.filter(may_renew) {
-                known.cooldown =
+                cached.cooldown =
                     Some(Cooldown { since: Instant::now(), status, edited_wall_ms: occasion.edited_wall_ms });
                 replaced = Some(token);
                 // A 403 may concern only one message, so keep the old token in case the renewal fails.
-                known.fetch = start_fetch((status == FORBIDDEN).then(|| token.clone()));
-            } else if !known.serves() {
-                known.fetch = start_fetch(None);
+                cached.fetch = start_fetch((status == FORBIDDEN).then(|| token.clone()));
+            } else if !cached.serves() {
+                cached.fetch = start_fetch(None);
             }
-            known.fetch.clone()
+            cached.fetch.clone()
         };
         let token = fetch.await?;
         // The renewal failed, so no token was issued and no cooldown is needed.
@@ -150,15 +150,15 @@ impl Tokens {
 
     /// Ends the endpoint's cooldown, so that the next rejection renews its token.
     pub(crate) fn end_cooldown(&self, endpoint: EndpointKey) {
-        if let Some(known) = self.0.lock().get_mut(&endpoint) {
-            known.cooldown = None;
+        if let Some(cached) = self.0.lock().get_mut(&endpoint) {
+            cached.cooldown = None;
         }
     }
 }
 
-fn make_room(all: &mut BTreeMap<EndpointKey, Known>) {
+fn make_room(all: &mut BTreeMap<EndpointKey, CachedToken>) {
     if all.len() >= TOKENS_MAX {
-        all.retain(|_, known| known.serves());
+        all.retain(|_, cached| cached.serves());
         // Evict down to three quarters, so that the next insertions don't repeat this scan.
         while all.len() > TOKENS_MAX / 4 * 3 {
             all.pop_first();

@@ -50,11 +50,11 @@ const BUFFER_MAX: usize = 4_096;
 #[derive(Debug)]
 pub struct Traffic {
     pending: ThreadLocal<Mutex<Pending>>,
-    known: Mutex<Known>,
+    aggregates: Mutex<Aggregates>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct Aggregates {
     busiest: Busiest,
     seconds: Counts,
     policies: HashMap<String, OfPolicy>,
@@ -112,8 +112,8 @@ pub struct Hour {
 impl Default for Traffic {
     fn default() -> Traffic {
         let (busiest, policies, refusals, spares) = Default::default();
-        let known = Known { busiest, seconds: Counts::new(SECONDS, 1_000), policies, refusals, spares };
-        Traffic { pending: ThreadLocal::new(), known: Mutex::new(known) }
+        let aggregates = Aggregates { busiest, seconds: Counts::new(SECONDS, 1_000), policies, refusals, spares };
+        Traffic { pending: ThreadLocal::new(), aggregates: Mutex::new(aggregates) }
     }
 }
 
@@ -144,8 +144,10 @@ impl Traffic {
         if is_old || pending.len() >= BUFFER_FULL {
             let must_wait = pending.len() >= BUFFER_MAX || (is_old && pending.len() < BUFFER_FULL);
             drop(pending);
-            if let Some(mut known) = if must_wait { Some(self.known.lock()) } else { self.known.try_lock() } {
-                known.count(&self.pending);
+            if let Some(mut aggregates) =
+                if must_wait { Some(self.aggregates.lock()) } else { self.aggregates.try_lock() }
+            {
+                aggregates.count(&self.pending);
             }
             pending = own.lock();
         }
@@ -153,20 +155,20 @@ impl Traffic {
     }
 
     /// Drains all buffers, and returns the locked statistics, which then include every recorded check.
-    fn known(&self) -> MutexGuard<'_, Known> {
-        let mut known = self.known.lock();
-        known.count(&self.pending);
-        known
+    fn aggregates(&self) -> MutexGuard<'_, Aggregates> {
+        let mut aggregates = self.aggregates.lock();
+        aggregates.count(&self.pending);
+        aggregates
     }
 
     pub fn refusals(&self, search: &Search, now_ms: u64) -> RefusalList {
-        self.known().refusals.list(search, now_ms)
+        self.aggregates().refusals.list(search, now_ms)
     }
 
     pub fn now(&self, now_ms: u64) -> Now {
-        let known = self.known();
-        let (busiest, refused) = known.busiest.rates(now_ms);
-        Now { seconds: known.seconds.until(now_ms), busiest, refused }
+        let aggregates = self.aggregates();
+        let (busiest, refused) = aggregates.busiest.rates(now_ms);
+        Now { seconds: aggregates.seconds.until(now_ms), busiest, refused }
     }
 
     /// Returns the allowed and denied checks of each policy in the last hour, by policy name.
@@ -174,20 +176,20 @@ impl Traffic {
         let total = |(name, of_policy): (&String, &OfPolicy)| {
             (name.clone(), of_policy.minutes.until(now_ms).into_iter().sum::<Tally>())
         };
-        self.known().policies.iter().map(total).collect()
+        self.aggregates().policies.iter().map(total).collect()
     }
 
     /// Returns the report of a policy's last hour. It is empty if the policy was not checked.
     pub fn hour(&self, policy: &str, now_ms: u64) -> Hour {
-        let known = self.known();
-        known.policies.get(policy).map_or_else(Hour::default, |of_policy| Hour {
+        let aggregates = self.aggregates();
+        aggregates.policies.get(policy).map_or_else(Hour::default, |of_policy| Hour {
             minutes: of_policy.minutes.until(now_ms),
             sample: of_policy.sample.clone(),
         })
     }
 }
 
-impl Known {
+impl Aggregates {
     /// Drains the buffers of all threads into the statistics. Each is locked only while it is swapped for an empty one.
     fn count(&mut self, buffers: &ThreadLocal<Mutex<Pending>>) {
         let mut taken = std::mem::take(&mut self.spares);
@@ -222,7 +224,8 @@ impl Known {
     }
 
     fn begin(&mut self, policy: &str) -> &mut OfPolicy {
-        let oldest = self.policies.iter().min_by_key(|(_, known)| known.checked_at_ms).map(|(name, _)| name.clone());
+        let oldest =
+            self.policies.iter().min_by_key(|(_, aggregates)| aggregates.checked_at_ms).map(|(name, _)| name.clone());
         if let Some(oldest) = oldest.filter(|_| self.policies.len() >= POLICIES_MAX) {
             self.policies.remove(&oldest);
         }
@@ -276,7 +279,7 @@ mod tests {
                 }
             });
         };
-        let reader = traffic.known.lock();
+        let reader = traffic.aggregates.lock();
         // A new thread may inherit the buffer of one that has exited.
         note(BUFFER_MAX / 4);
         drop(reader);
@@ -327,7 +330,10 @@ mod tests {
     fn the_policies_that_were_checked_last_are_known() {
         let traffic = Traffic::default();
         (0..=POLICIES_MAX as u64).for_each(|n| traffic.note([checked(&n.to_string(), "k", CheckOutcome::Allowed)], n));
-        let known = traffic.policies(300);
-        assert_eq!((known.len(), known.contains_key("0"), known.contains_key("1")), (POLICIES_MAX, false, true));
+        let aggregates = traffic.policies(300);
+        assert_eq!(
+            (aggregates.len(), aggregates.contains_key("0"), aggregates.contains_key("1")),
+            (POLICIES_MAX, false, true)
+        );
     }
 }

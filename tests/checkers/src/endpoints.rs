@@ -8,7 +8,7 @@ use crate::history::{Call, History, Operation, Reply};
 pub(crate) type EndpointName<'a> = (&'a str, &'a str);
 
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Known {
+pub(crate) struct EndpointHistory {
     /// When the first call that may have created the endpoint began.
     pub first_us: u64,
     /// The time by which the endpoint certainly existed.
@@ -23,8 +23,8 @@ pub(crate) struct Known {
     recovered_us: Option<u64>,
 }
 
-pub(crate) fn endpoints(history: &History) -> BTreeMap<EndpointName<'_>, Known> {
-    let mut endpoints: BTreeMap<EndpointName<'_>, Known> = BTreeMap::new();
+pub(crate) fn endpoints(history: &History) -> BTreeMap<EndpointName<'_>, EndpointHistory> {
+    let mut endpoints: BTreeMap<EndpointName<'_>, EndpointHistory> = BTreeMap::new();
     for operation in history.operations.iter().filter(|operation| operation.may_have_applied()) {
         let name = match &operation.call {
             Call::PutEndpoint { app, endpoint, .. }
@@ -32,7 +32,7 @@ pub(crate) fn endpoints(history: &History) -> BTreeMap<EndpointName<'_>, Known> 
             | Call::Recover { app, endpoint } => (app.as_str(), endpoint.as_str()),
             _ => continue,
         };
-        let new = Known {
+        let new = EndpointHistory {
             first_us: u64::MAX,
             created_us: u64::MAX,
             may_be_deleted: false,
@@ -45,7 +45,7 @@ pub(crate) fn endpoints(history: &History) -> BTreeMap<EndpointName<'_>, Known> 
     endpoints
 }
 
-impl Known {
+impl EndpointHistory {
     fn take(&mut self, operation: &Operation) {
         match (&operation.call, operation.reply()) {
             (Call::PutEndpoint { disabled, .. }, None | Some(Reply::Endpoint { .. })) => {

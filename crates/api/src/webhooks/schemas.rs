@@ -26,10 +26,10 @@ const REASON_CHARS_MAX: usize = 200;
 
 /// This node's cache of event type schemas. Each is compiled when the first message needs it.
 #[derive(Default)]
-pub struct Schemas(ArcSwap<Known>);
+pub struct Schemas(ArcSwap<SchemaSnapshot>);
 
 #[derive(Default)]
-struct Known {
+struct SchemaSnapshot {
     /// The revision of the event types in this snapshot, or `None` if they were never read.
     revision: Option<u64>,
     types: HashMap<Name, Schema>,
@@ -44,8 +44,8 @@ struct Schema {
 impl Schemas {
     /// Validates a message's payload. The error text continues a sentence that begins with "the payload".
     pub fn check(&self, service: &dyn Service, message: &NewMessage) -> Result<(), String> {
-        let known = self.now(service);
-        let Some(schema) = known.types.get(&message.event_type) else { return Ok(()) };
+        let snapshot = self.now(service);
+        let Some(schema) = snapshot.types.get(&message.event_type) else { return Ok(()) };
         let newest = || Compiled::new(&versions(&schema.versions).into_iter().next()?.1).ok();
         let Some(compiled) = schema.compiled.get_or_init(newest) else { return Ok(()) };
         let payload: Value = serde_json::from_slice(&message.payload).map_err(|error| error.to_string())?;
@@ -53,12 +53,12 @@ impl Schemas {
         compiled.check(&payload).map_err(|why| format!("does not match the schema of {event_type}: {why}"))
     }
 
-    fn now(&self, service: &dyn Service) -> Arc<Known> {
-        let known = self.0.load_full();
-        let Some(newer) = service.validated_types(known.revision) else { return known };
+    fn now(&self, service: &dyn Service) -> Arc<SchemaSnapshot> {
+        let snapshot = self.0.load_full();
+        let Some(newer) = service.validated_types(snapshot.revision) else { return snapshot };
         let schema = |versions| Schema { versions, compiled: OnceLock::new() };
         let types = newer.types.into_iter().map(|(name, versions)| (name, schema(versions))).collect();
-        let newer = Arc::new(Known { revision: Some(newer.revision), types });
+        let newer = Arc::new(SchemaSnapshot { revision: Some(newer.revision), types });
         self.0.store(newer.clone());
         newer
     }

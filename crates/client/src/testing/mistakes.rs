@@ -2,16 +2,16 @@
 
 use serde_json::{Value, json};
 
-use super::{Known, list, number, policies::rate, text};
+use super::{FakeState, list, number, policies::rate, text};
 
 const FIELDS: &str = "algorithm ban_ms burst default escrow exempt keep_periods limit name notify_at notify_below \
                       on_unavailable overage overrides pending_shards plans rate revision shadow time_zone timeout_ms \
                       warnings";
 
 /// Returns the first rule that a call breaks.
-pub(super) fn find(known: &Known, method: &str, path: &[&str], body: &Value) -> Option<&'static str> {
+pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value) -> Option<&'static str> {
     let of_item = |policy: &str, item: &Value| {
-        let spec = known.policies.specs.get(policy);
+        let spec = state.policies.specs.get(policy);
         let has_plan = |plan| spec.is_some_and(|spec| spec["plans"].get(plan).is_some());
         first([
             (
@@ -22,7 +22,7 @@ pub(super) fn find(known: &Known, method: &str, path: &[&str], body: &Value) -> 
             ((1..=512).contains(&text(&item["key"]).len()), "a key has 1 to 512 bytes"),
         ])
     };
-    let algorithm = |item| known.policies.bucket(item).algorithm;
+    let algorithm = |item| state.policies.bucket(item).algorithm;
     match (method, path) {
         ("POST", ["v1", "limits", "check"]) => {
             let (items, has_lease, is_peek) =
@@ -33,7 +33,7 @@ pub(super) fn find(known: &Known, method: &str, path: &[&str], body: &Value) -> 
                     items.iter().all(|it| is_within(&it["cost"], u64::from(!is_peek), 1_000_000_000_000)),
                     "a cost is 1 to 10^12",
                 ),
-                (items.iter().all(|it| !known.policies.bucket(it).is_refused), "a cost is at most the limit"),
+                (items.iter().all(|it| !state.policies.bucket(it).is_refused), "a cost is at most the limit"),
                 (is_text(&body["request_id"], 64), "a request_id has 1 to 64 bytes"),
                 (is_within(&body["lease_ms"], 100, 86_400_000), "a lease is 100 ms to a day"),
                 (!has_lease || body["request_id"].is_string(), "a lease needs a request_id"),
@@ -86,7 +86,7 @@ pub(super) fn find(known: &Known, method: &str, path: &[&str], body: &Value) -> 
             ]))
         }
         ("POST", ["api", "v1", "app", app, "msg"]) => {
-            of_message(body).or(first([(known.apps.contains(*app), "the application must be created first")]))
+            of_message(body).or(first([(state.apps.contains(*app), "the application must be created first")]))
         }
         _ => None,
     }

@@ -31,12 +31,12 @@ use crate::{calls::RAW, lock};
 pub struct FakeCluster {
     /// The URL to pass to [`crate::Onceward::new`].
     pub url: String,
-    known: Arc<Mutex<Known>>,
+    state: Arc<Mutex<FakeState>>,
     serving: AbortHandle,
 }
 
 #[derive(Default)]
-struct Known {
+struct FakeState {
     policies: Policies,
     apps: HashSet<String>,
     limits: Limits,
@@ -49,30 +49,30 @@ type Reply = (u16, Value);
 
 impl FakeCluster {
     pub async fn start() -> std::io::Result<FakeCluster> {
-        let known = Arc::<Mutex<Known>>::default();
-        let routes = Router::new().fallback(answer).layer(DefaultBodyLimit::disable()).with_state(known.clone());
+        let state = Arc::<Mutex<FakeState>>::default();
+        let routes = Router::new().fallback(answer).layer(DefaultBodyLimit::disable()).with_state(state.clone());
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let url = format!("http://{}", listener.local_addr()?);
         let serving = tokio::spawn(async move { axum::serve(listener, routes).await }).abort_handle();
-        Ok(FakeCluster { url, known, serving })
+        Ok(FakeCluster { url, state, serving })
     }
 
     /// Gives each key of the policy this many tokens. A policy without a limit admits everything.
     pub fn limit(&self, policy: &str, tokens: u64) {
-        lock(&self.known).policies.specs.entry(policy.to_owned()).or_default()["burst"] = tokens.into();
+        lock(&self.state).policies.specs.entry(policy.to_owned()).or_default()["burst"] = tokens.into();
     }
 
     /// Fills all buckets, and forgets leases, assignments, idempotency keys and messages. The limits, policies and
     /// applications stay.
     pub fn reset(&self) {
-        let mut known = lock(&self.known);
-        *known = Known { policies: take(&mut known.policies), apps: take(&mut known.apps), ..Known::default() };
-        known.policies.assignments.clear();
+        let mut state = lock(&self.state);
+        *state = FakeState { policies: take(&mut state.policies), apps: take(&mut state.apps), ..FakeState::default() };
+        state.policies.assignments.clear();
     }
 
     /// The messages that were published, each with its application.
     pub fn messages(&self) -> Vec<(String, Value)> {
-        lock(&self.known).messages.clone()
+        lock(&self.state).messages.clone()
     }
 }
 
@@ -83,7 +83,7 @@ impl Drop for FakeCluster {
 }
 
 async fn answer(
-    State(known): State<Arc<Mutex<Known>>>,
+    State(state): State<Arc<Mutex<FakeState>>>,
     Query(query): Query<HashMap<String, String>>,
     method: Method,
     uri: Uri,
@@ -97,9 +97,9 @@ async fn answer(
         uri.path().split('/').skip(1).map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
     let path: Vec<&str> = decoded.iter().map(AsRef::as_ref).collect();
     let body = serde_json::from_slice(&body).ok().filter(Value::is_object).unwrap_or_else(|| json!(query));
-    let mut known = lock(&known);
-    let mistake = mistakes::find(&known, method.as_str(), &path, &body);
-    let (status, body) = known.answer(method.as_str(), &path, &body);
+    let mut state = lock(&state);
+    let mistake = mistakes::find(&state, method.as_str(), &path, &body);
+    let (status, body) = state.answer(method.as_str(), &path, &body);
     let mut headers = vec![(crate::FAKE, 1)];
     if let Some(mistake) = mistake {
         eprintln!("onceward: a real node would refuse {method} {uri}: {mistake}");
@@ -116,9 +116,9 @@ async fn answer(
         .into_response()
 }
 
-impl Known {
+impl FakeState {
     fn answer(&mut self, method: &str, path: &[&str], body: &Value) -> Reply {
-        let Known { policies, limits, keys, .. } = self;
+        let FakeState { policies, limits, keys, .. } = self;
         let bucket = |policy, key| policies.bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
         match (method, path) {
             ("POST", ["v1", "limits", "check"]) => limits.ask(policies, body, None),
@@ -153,7 +153,7 @@ impl Known {
 
     fn publish(&mut self, app: &str, message: &Value) -> Reply {
         let id = &message["eventId"];
-        let found = self.messages.iter().position(|(of, known)| of == app && !id.is_null() && known["eventId"] == *id);
+        let found = self.messages.iter().position(|(of, state)| of == app && !id.is_null() && state["eventId"] == *id);
         let index = found.unwrap_or_else(|| {
             self.messages.push((app.to_owned(), message.clone()));
             self.messages.len() - 1

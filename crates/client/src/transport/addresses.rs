@@ -22,11 +22,11 @@ const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(250);
 
 pub(super) struct Addresses {
     host: String,
-    known: Mutex<Known>,
+    known: Mutex<DnsCacheState>,
 }
 
 #[derive(Default)]
-struct Known {
+struct DnsCacheState {
     /// The cached addresses. Calls go to the first one that accepts a connection.
     addresses: Vec<IpAddr>,
     turns: usize,

@@ -191,9 +191,9 @@ impl WebhookCommand {
         }
         let Some(request) = &self.request else { return self.act(tx) };
         let row = keys::request(&self.scope(tx, request)?, request.key.as_str());
-        if let Some(known) = read::<RequestRow>(tx.rows, &row)?.filter(|known| tx.now < known.expires_at) {
-            return Ok(if known.fingerprint == request.fingerprint {
-                known.reply
+        if let Some(stored) = read::<RequestRow>(tx.rows, &row)?.filter(|stored| tx.now < stored.expires_at) {
+            return Ok(if stored.fingerprint == request.fingerprint {
+                stored.reply
             } else {
                 WebhookReply::Refused(Refusal::RequestMismatch)
             });

@@ -12,16 +12,16 @@ use super::connections::Server;
 use crate::bounds::{SERVER_AVOIDED_FOR, SERVER_LOGGED_EVERY};
 
 /// An upstream server that the settings allow, with its recent failures.
-pub struct KnownServer {
+pub struct UpstreamServer {
     pub server: Server,
     unreachable_at: Mutex<Option<Instant>>,
     /// The cause and the time of the last failure that was logged as a warning.
     logged: Mutex<Option<(String, Instant)>>,
 }
 
-impl KnownServer {
-    pub fn new(server: Server) -> KnownServer {
-        KnownServer { server, unreachable_at: Mutex::default(), logged: Mutex::default() }
+impl UpstreamServer {
+    pub fn new(server: Server) -> UpstreamServer {
+        UpstreamServer { server, unreachable_at: Mutex::default(), logged: Mutex::default() }
     }
 
     pub fn note_unreachable(&self, error: &(dyn Error + 'static)) {
@@ -55,7 +55,7 @@ pub struct Turns(Mutex<BTreeMap<GateName, usize>>);
 
 impl Turns {
     /// Puts the servers into the order in which the gate's next request tries them.
-    pub fn take(&self, gate: &GateName, servers: &mut [Arc<KnownServer>]) {
+    pub fn take(&self, gate: &GateName, servers: &mut [Arc<UpstreamServer>]) {
         if servers.len() < 2 {
             return;
         }

@@ -38,7 +38,7 @@ use url::Url;
 
 use super::{
     connections::{Connection, Server, UpstreamResponse},
-    servers::KnownServer,
+    servers::UpstreamServer,
     silence::Moved,
 };
 use crate::bounds::{API_IDLE_TIMEOUT, API_KEEPALIVE};
@@ -47,7 +47,7 @@ use crate::bounds::{API_IDLE_TIMEOUT, API_KEEPALIVE};
 pub struct Upstreams {
     upstreams: Vec<Upstream>,
     /// A cache of the servers that have passed the allow list in the settings, which keeps it small.
-    allowed: RwLock<HashMap<String, Arc<KnownServer>>>,
+    allowed: RwLock<HashMap<String, Arc<UpstreamServer>>>,
     own_ports: BTreeSet<u16>,
     tls: Arc<ClientConfig>,
     pool: Arc<Pool<Connection>>,
@@ -57,7 +57,7 @@ pub struct Upstreams {
 #[derive(Clone)]
 pub(super) struct Target {
     /// The servers, in the order in which they are tried.
-    pub servers: Vec<Arc<KnownServer>>,
+    pub servers: Vec<Arc<UpstreamServer>>,
     /// The connect timeout for each server, including the TLS handshake.
     pub connect_timeout: Duration,
     /// How long a server may be idle before its response head arrives.
@@ -125,7 +125,7 @@ impl Upstreams {
 
     /// Returns the shared state of the server at the URL `upstream`, which is checked with [`Self::check_url`] on first
     /// use.
-    pub(super) fn server(&self, upstream: &str) -> Result<Arc<KnownServer>, String> {
+    pub(super) fn server(&self, upstream: &str) -> Result<Arc<UpstreamServer>, String> {
         let allowed = self.allowed.read().get(upstream).cloned();
         if let Some(server) = allowed {
             return Ok(server);
@@ -135,7 +135,7 @@ impl Upstreams {
         let parts = uri.into_parts();
         let server = parts.scheme.zip(parts.authority).ok_or("the URL of a server")?;
         let mut allowed = self.allowed.write();
-        Ok(allowed.entry(upstream.to_owned()).or_insert_with(|| Arc::new(KnownServer::new(server))).clone())
+        Ok(allowed.entry(upstream.to_owned()).or_insert_with(|| Arc::new(UpstreamServer::new(server))).clone())
     }
 
     /// Sends a request, reusing an idle connection if there is one. A request without `Host` gets the name of each

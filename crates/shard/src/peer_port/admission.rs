@@ -49,7 +49,7 @@ impl Doorkeeper for PeerPort {
             return Err(known_layout::was_drained(node.config.node));
         }
         if !node.config.tuning.accepts_old_copy {
-            node.starts.expect_known(peer).inspect_err(|why| (node.config.on_fatal)(why.clone()))?;
+            node.starts.check_not_stale_copy(peer).inspect_err(|why| (node.config.on_fatal)(why.clone()))?;
         }
         match node.serving.load().as_ref() {
             Some(serving) => admit_to_cluster(&serving.router, peer),

@@ -190,9 +190,9 @@ impl Policies {
 
 /// An immutable snapshot of this node's cached policies.
 #[derive(Clone)]
-pub(crate) struct Known(Arc<BTreeMap<String, Arc<Policy>>>);
+pub(crate) struct PolicySnapshot(Arc<BTreeMap<String, Arc<Policy>>>);
 
-impl Known {
+impl PolicySnapshot {
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Policy>> {
         self.0.get(name).cloned().or_else(|| Policy::of_rate(name).map(Arc::new))
     }
@@ -210,8 +210,8 @@ impl Known {
 pub(crate) struct PolicyView(ArcSwap<BTreeMap<String, Arc<Policy>>>);
 
 impl PolicyView {
-    pub(crate) fn load(&self) -> Known {
-        Known(self.0.load_full())
+    pub(crate) fn load(&self) -> PolicySnapshot {
+        PolicySnapshot(self.0.load_full())
     }
 
     pub(crate) fn is_shadow(&self, name: &str) -> bool {

@@ -14,7 +14,7 @@ use onceward_tests::{
     ports::free_port,
     process_stats::resident_bytes,
     receiver::{Behaviour, Delivery, Receiver},
-    webhooks::{Accepted, judge, publish_until_known},
+    webhooks::{Accepted, judge, publish_until_accepted},
 };
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -48,7 +48,7 @@ async fn publish_steadily(
             let began = Instant::now();
             let id = format!("{event_type}-{run}-{turn}");
             let payload = json!({ "turn": turn });
-            let (message, _) = publish_until_known(&apis, turn, "shop", event_type, &id, &payload).await;
+            let (message, _) = publish_until_accepted(&apis, turn, "shop", event_type, &id, &payload).await;
             accepted.lock().unwrap().push((message, began));
         });
     }

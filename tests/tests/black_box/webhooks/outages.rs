@@ -15,7 +15,7 @@ use onceward_tests::{
     is_long,
     node::Node,
     receiver::{Behaviour, Delivery, Receiver},
-    webhooks::{Accepted, Endpoint, judge, publish_until_known},
+    webhooks::{Accepted, Endpoint, judge, publish_until_accepted},
 };
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -80,7 +80,7 @@ impl Publishers {
                     let (app, id) = (&apps[(worker + n) % apps.len()], format!("{worker}-{n}"));
                     let payload = json!({ "worker": worker, "n": n, "text": "Zoë  \u{1F980}" });
                     let (message, tries) =
-                        publish_until_known(&apis, worker + n, app, TYPES[n % 2], &id, &payload).await;
+                        publish_until_accepted(&apis, worker + n, app, TYPES[n % 2], &id, &payload).await;
                     retried.fetch_add(tries, Ordering::Relaxed);
                     accepted.push((app.clone(), message));
                     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -283,7 +283,7 @@ async fn a_message_stored_when_every_node_dies_is_sent_and_its_publish_repeated_
     let mut accepted = Vec::new();
     for n in 0..MESSAGES {
         let (id, payload) = (format!("e{n}"), json!({ "n": n }));
-        accepted.push(publish_until_known(&apis, n, "shop", "t", &id, &payload).await.0);
+        accepted.push(publish_until_accepted(&apis, n, "shop", "t", &id, &payload).await.0);
     }
     for (n, id) in &before {
         assert_eq!(accepted[*n].id, *id, "message {n} was acknowledged before");

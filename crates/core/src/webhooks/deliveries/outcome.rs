@@ -152,8 +152,8 @@ impl RecordOutcomes {
         let is_the_asked_one = delivery.asked_from.is_some() && !is_overtaken;
         // A previous leader may have made the same attempt concurrently. A success always counts, but a failure has
         // already been recorded.
-        let is_known = delivery.tries != outcome.tries_before && !is_the_asked_one;
-        if is_known && (is_overtaken || outcome.verdict != Verdict::Succeeded) {
+        let is_duplicate = delivery.tries != outcome.tries_before && !is_the_asked_one;
+        if is_duplicate && (is_overtaken || outcome.verdict != Verdict::Succeeded) {
             return Ok(false);
         }
         // An extra attempt outside the retry schedule neither advances nor ends that schedule.

@@ -67,22 +67,22 @@ impl WebhookTx<'_> {
             return Ok(true);
         }
         let counted = Before::of(before.as_ref(), row);
-        let mut known = before.unwrap_or_else(|| {
+        let mut delivery = before.unwrap_or_else(|| {
             state.sequence = state.sequence.saturating_add(1);
             DeliveryRow::new(state.sequence, DeliveryStatus::Withheld)
         });
-        let (due, place) = match known.place {
+        let (due, place) = match delivery.place {
             // The message is already queued behind others, and will be sent when it reaches the head.
-            Some(place) if known.due.is_none() && !place.blocks => return Ok(true),
-            None if known.due.is_none() => {
+            Some(place) if delivery.due.is_none() && !place.blocks => return Ok(true),
+            None if delivery.due.is_none() => {
                 let queue = row.queue(spec.ordering);
                 self.line_up(endpoint, state, message, queue, payload_bytes, wall_ms)?
             }
             place => {
-                if let Some(due) = known.due {
+                if let Some(due) = delivery.due {
                     self.delete(keys::delivery_due(endpoint, DueItem { at: due.at, message }));
-                    if known.asked_from.is_none() && !format2::counts_resends_as_retries(self)? {
-                        known.resends.scheduled.get_or_insert(due);
+                    if delivery.asked_from.is_none() && !format2::counts_resends_as_retries(self)? {
+                        delivery.resends.scheduled.get_or_insert(due);
                     }
                 }
                 let now = Due { at: self.now, wall_ms };
@@ -90,8 +90,8 @@ impl WebhookTx<'_> {
                 (Some(now), place)
             }
         };
-        let (asked_from, asked) = (known.asked_from.or(Some(known.status)), known.asked.saturating_add(1));
-        let again = DeliveryRow { status: DeliveryStatus::Pending, due, place, asked_from, asked, ..known };
+        let (asked_from, asked) = (delivery.asked_from.or(Some(delivery.status)), delivery.asked.saturating_add(1));
+        let again = DeliveryRow { status: DeliveryStatus::Pending, due, place, asked_from, asked, ..delivery };
         self.put_delivery((endpoint, message), counted, &again)?;
         Ok(true)
     }

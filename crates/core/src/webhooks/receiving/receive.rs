@@ -48,7 +48,7 @@ pub struct Receive {
 }
 
 /// The result of checking whether an inbox already has an incoming event.
-enum Known {
+enum DuplicateCheck {
     Duplicate(Box<(MessageId, MessageRow)>),
     /// The event is new. It gets `event_id`, unless `is_taken` says that another subscriber's copy has that id.
     New {
@@ -66,8 +66,8 @@ impl Receive {
         let (app, first) =
             (endpoint.app, Arrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
         let (id, mut row) = match self.look_up(tx, app)? {
-            Known::Duplicate(stored) => *stored,
-            Known::New { mut event_id, is_taken } => {
+            DuplicateCheck::Duplicate(stored) => *stored,
+            DuplicateCheck::New { mut event_id, is_taken } => {
                 let key = self.message.ordering_key.as_deref();
                 let filing = self.subscriber.as_ref().map(|it| it.filing(tx, endpoint, key)).transpose()?;
                 if let Some(mark) = filing.as_ref().and_then(|it| it.marks.first()).filter(|_| is_taken) {
@@ -92,25 +92,25 @@ impl Receive {
         Ok(WebhookReply::Published { message: row.view(id), repeated })
     }
 
-    fn look_up(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<Known, RowsError> {
+    fn look_up(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<DuplicateCheck, RowsError> {
         if faults::active(Fault::StoreDuplicate) && tx.now.0.is_multiple_of(4) {
-            return Ok(Known::New { event_id: self.message.event_id.clone(), is_taken: false });
+            return Ok(DuplicateCheck::New { event_id: self.message.event_id.clone(), is_taken: false });
         }
         if let Some(subscriber) = &self.subscriber
             && let Some(id) = subscriber.find(tx, app)?
             && let Some(row) = read(tx.rows, &keys::message(app, id))?
         {
-            return Ok(Known::Duplicate(Box::new((id, row))));
+            return Ok(DuplicateCheck::Duplicate(Box::new((id, row))));
         }
         // Also look under the format 5 id, which a node uses if it has not yet learned of the upgrade to format 6.
         let event_id = format5::event_id(tx, app, self)?;
         let stored = event_id.clone().map(|id| find_message(tx.rows, app, &MessageRef::EventId(id))).transpose()?;
         Ok(match (stored.flatten(), &self.subscriber) {
-            (None, _) => Known::New { event_id, is_taken: false },
+            (None, _) => DuplicateCheck::New { event_id, is_taken: false },
             (Some(stored), Some(subscriber)) if !format5::has_stored(tx, app, &stored, subscriber)? => {
-                Known::New { event_id, is_taken: true }
+                DuplicateCheck::New { event_id, is_taken: true }
             }
-            (Some(stored), _) => Known::Duplicate(Box::new(stored)),
+            (Some(stored), _) => DuplicateCheck::Duplicate(Box::new(stored)),
         })
     }
 

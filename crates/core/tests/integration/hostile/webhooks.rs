@@ -27,21 +27,21 @@ use crate::kit::{
 };
 
 /// The ids of the objects in [`shard`].
-struct Known {
+struct FixtureIds {
     apps: Vec<AppId>,
     endpoints: Vec<EndpointId>,
     messages: Vec<MessageId>,
     attempts: Vec<DeliveryAttemptId>,
 }
 
-static KNOWN: LazyLock<Known> = LazyLock::new(|| known().1);
+static FIXTURE_IDS: LazyLock<FixtureIds> = LazyLock::new(|| shard_and_ids().1);
 
 /// Returns a shard with at least one of every kind of webhook object.
 pub fn shard() -> Shard {
-    known().0
+    shard_and_ids().0
 }
 
-fn known() -> (Shard, Known) {
+fn shard_and_ids() -> (Shard, FixtureIds) {
     let mut shard = Shard::data();
     let mut apps = vec![shard.app("a").id, shard.app("acme").id, shard.create_app(None).id];
     let operational_id = operational_ids(1)[0];
@@ -59,7 +59,7 @@ fn known() -> (Shard, Known) {
     let attempts = shard.attempts_of(messages[0]).iter().map(|attempt| attempt.id).collect();
     apps.push(AppId::OPERATIONAL);
     let endpoints = vec![endpoint.endpoint, disabled.endpoint, operational_id, gone.endpoint];
-    (shard, Known { apps, endpoints, messages, attempts })
+    (shard, FixtureIds { apps, endpoints, messages, attempts })
 }
 
 fn any_name() -> impl Strategy<Value = Name> {
@@ -69,7 +69,7 @@ fn any_name() -> impl Strategy<Value = Name> {
 fn any_app() -> impl Strategy<Value = AppRef> {
     prop_oneof![
         4 => any_name().prop_map(AppRef::Uid),
-        2 => select(KNOWN.apps.clone()).prop_map(AppRef::Id),
+        2 => select(FIXTURE_IDS.apps.clone()).prop_map(AppRef::Id),
         1 => Just(AppRef::Operational),
     ]
 }
@@ -77,12 +77,12 @@ fn any_app() -> impl Strategy<Value = AppRef> {
 fn any_endpoint() -> impl Strategy<Value = EndpointRef> {
     prop_oneof![
         2 => any_name().prop_map(EndpointRef::Uid),
-        4 => select(KNOWN.endpoints.clone()).prop_map(EndpointRef::Id),
+        4 => select(FIXTURE_IDS.endpoints.clone()).prop_map(EndpointRef::Id),
     ]
 }
 
 fn any_message() -> impl Strategy<Value = MessageRef> {
-    prop_oneof![any_name().prop_map(MessageRef::EventId), select(KNOWN.messages.clone()).prop_map(MessageRef::Id)]
+    prop_oneof![any_name().prop_map(MessageRef::EventId), select(FIXTURE_IDS.messages.clone()).prop_map(MessageRef::Id)]
 }
 
 fn any_app_spec() -> impl Strategy<Value = AppSpec> {
@@ -191,7 +191,8 @@ fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
         Just(Verdict::Gone),
         Just(Verdict::Probed),
     ];
-    let ids = (select(KNOWN.apps.clone()), select(KNOWN.endpoints.clone()), select(KNOWN.messages.clone()));
+    let ids =
+        (select(FIXTURE_IDS.apps.clone()), select(FIXTURE_IDS.endpoints.clone()), select(FIXTURE_IDS.messages.clone()));
     let tries = prop_oneof![4 => 0_u16..4, 1 => Just(u16::MAX), 1 => any::<u16>()];
     (ids, tries, verdict, any::<u16>(), number()).prop_map(
         |((app, endpoint, message), tries_before, verdict, status_code, started_wall_ms)| {
@@ -235,9 +236,10 @@ pub fn command() -> impl Strategy<Value = Command> {
             fingerprint: [fill; 32],
         }),
     );
-    let copied = (select(KNOWN.endpoints.clone()), any_endpoint_spec(), number()).prop_map(|(id, spec, left_us)| {
-        OperationalEndpoint { spec, former: vec![(secret(3), left_us)], ..operational(id) }
-    });
+    let copied =
+        (select(FIXTURE_IDS.endpoints.clone()), any_endpoint_spec(), number()).prop_map(|(id, spec, left_us)| {
+            OperationalEndpoint { spec, former: vec![(secret(3), left_us)], ..operational(id) }
+        });
     prop_oneof![
         8 => (action(), request, any::<Nonce>(), number()).prop_map(|(action, request, nonce, wall_ms)| {
             Command::Webhook(Box::new(WebhookCommand { action, request, nonce, wall_ms, trace: None }))
@@ -254,7 +256,7 @@ pub fn command() -> impl Strategy<Value = Command> {
 
 pub fn query() -> impl Strategy<Value = WebhookQuery> {
     let page = || {
-        let cursor = prop::option::of(select(KNOWN.messages.clone()).prop_map(|id| id.0));
+        let cursor = prop::option::of(select(FIXTURE_IDS.messages.clone()).prop_map(|id| id.0));
         (cursor, any::<bool>(), any::<bool>(), prop_oneof![0_u32..3, any::<u32>()])
             .prop_map(|(cursor, backwards, descending, limit)| PageIn { cursor, backwards, descending, limit })
     };
@@ -308,7 +310,7 @@ pub fn query() -> impl Strategy<Value = WebhookQuery> {
             filter,
             page
         }),
-        (of(), select(KNOWN.attempts.clone())).prop_map(|((app, message), attempt)| WebhookQuery::Attempt {
+        (of(), select(FIXTURE_IDS.attempts.clone())).prop_map(|((app, message), attempt)| WebhookQuery::Attempt {
             app,
             message,
             attempt
@@ -471,7 +473,7 @@ fn longest_completion() -> CompleteCommand {
 }
 
 fn longest_outcome() -> DeliveryOutcome {
-    let longest = KNOWN.endpoints[0];
+    let longest = FIXTURE_IDS.endpoints[0];
     let answer = ReceiverAnswer {
         status_code: u16::MAX,
         body: "b".repeat(ANSWER_BYTES_MAX),
@@ -480,9 +482,9 @@ fn longest_outcome() -> DeliveryOutcome {
         started_wall_ms: u64::MAX,
         url: "u".repeat(URL_BYTES_MAX),
     };
-    let key = EndpointKey { app: KNOWN.apps[0], endpoint: longest };
+    let key = EndpointKey { app: FIXTURE_IDS.apps[0], endpoint: longest };
     let verdict = Verdict::Retry { after_us: u64::MAX };
-    DeliveryOutcome { answer, nonce: [255; 6], ..outcome(key, KNOWN.messages[0], u16::MAX, verdict) }
+    DeliveryOutcome { answer, nonce: [255; 6], ..outcome(key, FIXTURE_IDS.messages[0], u16::MAX, verdict) }
 }
 
 #[test]
@@ -537,7 +539,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
         spec: spec.clone(),
         headers: headers.clone(),
         former: vec![(secret(255), u64::MAX); FORMER_SECRETS_MAX],
-        ..operational(KNOWN.endpoints[0])
+        ..operational(FIXTURE_IDS.endpoints[0])
     };
     let endpoints = vec![copied; OPERATIONAL_ENDPOINTS_MAX as usize];
     let create = Action::CreateEndpoint(CreateEndpoint {
@@ -551,7 +553,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
     for command in [
         publish(longest_uid.clone(), PAYLOAD_BYTES_MAX, Some(request.clone())),
         publish(longest_uid, 0, None),
-        publish(AppRef::Id(KNOWN.apps[0]), 1, Some(request.clone())),
+        publish(AppRef::Id(FIXTURE_IDS.apps[0]), 1, Some(request.clone())),
         outcomes(1),
         outcomes(20),
         Command::RecordOutcomes(many_small),

@@ -47,7 +47,7 @@ struct Directory {
 }
 
 struct Memory {
-    known: Cache<Known>,
+    known: Cache<CachedIdentity>,
     /// The credentials that the upstream rejected, each with the time of the call.
     unknown: Cache<Instant>,
     /// The credentials that the upstream couldn't parse, each with the time of the call.
@@ -57,7 +57,7 @@ struct Memory {
 }
 
 #[derive(Clone)]
-struct Known {
+struct CachedIdentity {
     identity: Identity,
     asked_at: Instant,
     /// When the latest refresh failed, if none has succeeded since.
@@ -115,7 +115,8 @@ impl Identities {
             u128::from_str_radix(&context.secret().hash(&credential), 16).expect("a hash has 32 hexadecimal digits");
         let (answer, last) = {
             let mut memory = directory.memory();
-            let is_due = |it: &&mut Known| it.doubted_at.is_none_or(|at| at.elapsed() >= IDENTIFY_AFTER_REFUSAL_EVERY);
+            let is_due =
+                |it: &&mut CachedIdentity| it.doubted_at.is_none_or(|at| at.elapsed() >= IDENTIFY_AFTER_REFUSAL_EVERY);
             let mut doubts = is_refused && memory.asking.contains_key(&digest);
             if is_refused && let Some(known) = memory.known.get(digest).filter(is_due) {
                 (doubts, known.doubted_at) = (true, Some(Instant::now()));
@@ -138,8 +139,8 @@ impl Identities {
         };
         match last {
             // Once a refresh has failed, serve the stale identity without waiting for the next one.
-            Some(Known { identity, failed_at: Some(_), .. }) => Ok(Some(identity)),
-            Some(Known { identity, .. }) => answer.await.or(Ok(Some(identity))),
+            Some(CachedIdentity { identity, failed_at: Some(_), .. }) => Ok(Some(identity)),
+            Some(CachedIdentity { identity, .. }) => answer.await.or(Ok(Some(identity))),
             None => answer.await,
         }
     }
@@ -160,7 +161,7 @@ impl Directory {
         match outcome.clone() {
             Ok(Some(identity)) => {
                 let doubted_at = memory.known.get(digest).and_then(|known| known.doubted_at);
-                memory.known.insert(digest, Known { identity, asked_at, failed_at: None, doubted_at });
+                memory.known.insert(digest, CachedIdentity { identity, asked_at, failed_at: None, doubted_at });
             }
             Ok(None) => {
                 memory.known.remove(digest);

@@ -129,7 +129,7 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
 
 /// Sends the manifest and the layout to each standby node whose data directory is the one that the layout names, which
 /// makes it a member. Every member does this.
-pub(crate) async fn adopt_known(context: &MemberContext, layout: &Layout, format: Format) {
+pub(crate) async fn adopt_admitted_nodes(context: &MemberContext, layout: &Layout, format: Format) {
     let nodes = layout.nodes.values().map(|node| node.entry.clone()).collect();
     let manifest = Manifest { nodes, format, ..context.manifest };
     for expected in manifest.nodes.iter().filter(|entry| entry.id != context.me.node) {

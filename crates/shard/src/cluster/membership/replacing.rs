@@ -168,7 +168,7 @@ pub(crate) async fn take_care(router: Arc<Router>) {
         let mut records = registry(&router);
         let layout = router.context.layout().with_registry(&records);
         records.retain(|record| layout.nodes.contains_key(&record.entry.id));
-        founding::adopt_known(&router.context, &layout, router.cluster_format()).await;
+        founding::adopt_admitted_nodes(&router.context, &layout, router.cluster_format()).await;
         let leads_system = router.local(ShardId::SYSTEM).is_some_and(|shard| shard.leads().is_ok());
         if leads_system && records.is_empty() {
             let manifest = router.context.manifest.clone();

@@ -73,7 +73,7 @@ impl Starts {
 
     /// Fails if the peer has seen a start of this node that the directory doesn't list, in which case the node must
     /// exit. The result is stored, because the next peer may know less.
-    pub(crate) fn expect_known(&self, peer: &Hello) -> Result<(), String> {
+    pub(crate) fn check_not_stale_copy(&self, peer: &Hello) -> Result<(), String> {
         let Some(seen) = peer.introduction.and_then(|introduction| introduction.start_seen) else { return Ok(()) };
         let is_listed = |own: &[u64]| own.len() >= OWN_MAX || own.contains(&seen.number);
         if seen.incarnation != self.current.incarnation || is_listed(&self.row.lock().own) {

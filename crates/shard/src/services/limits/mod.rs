@@ -66,7 +66,7 @@ use crate::{
     routing::{forward::Check, liveness::Wait, router::Router},
     services::{
         fallback::LocalBuckets,
-        policies::{Known, PolicyView},
+        policies::{PolicySnapshot, PolicyView},
     },
 };
 
@@ -263,7 +263,7 @@ impl Limits {
 
 /// Returns whether a check must read its buckets before it tries to take tokens, even on a single shard. That is so for
 /// a peek, which only reads, and under a policy with bans, where the read denies a banned key without a log entry.
-fn reads_first(request: CheckRequest<'_>, policies: &Known) -> bool {
+fn reads_first(request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
     let bans = |item: &CheckItem| policies.stored(&item.policy).is_some_and(|policy| policy.spec.begins_bans());
     request.mode == Mode::Peek || request.items.iter().any(bans)
 }
@@ -278,7 +278,7 @@ async fn pause_before(deadline: Instant) -> bool {
 }
 
 /// Returns how long a check waits for a shard's reply: the smallest `timeout_ms` among its policies.
-fn shard_timeout(policies: &Known, items: &[CheckItem]) -> Duration {
+fn shard_timeout(policies: &PolicySnapshot, items: &[CheckItem]) -> Duration {
     let timeout_ms = |item: &CheckItem| match policies.stored(&item.policy) {
         Some(policy) => Some(policy.spec.timeout_ms),
         None => Policy::rate_in_name(&item.policy).map(|_| TIMEOUT_MS_MAX),

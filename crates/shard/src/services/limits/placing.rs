@@ -14,13 +14,13 @@ use onceward_core::{
     system::deleted_policies,
 };
 
-use crate::{routing::router::Router, services::policies::Known};
+use crate::{routing::router::Router, services::policies::PolicySnapshot};
 
 /// Maps the buckets of one request to shards, and remembers where a shard's refusal has shown this node's policies to
 /// be stale.
 pub(super) struct Placing<'r> {
     router: &'r Router,
-    pub policies: Known,
+    pub policies: PolicySnapshot,
     /// The placement assumed for policies that this node doesn't know yet. It is computed on first use, and stays fixed
     /// for the request.
     of_unknown: Option<Placement>,
@@ -40,7 +40,7 @@ pub(super) struct Part {
 }
 
 impl Placing<'_> {
-    pub(super) fn new(router: &Router, policies: Known) -> Placing<'_> {
+    pub(super) fn new(router: &Router, policies: PolicySnapshot) -> Placing<'_> {
         Placing { router, policies, of_unknown: None, corrected: Vec::new(), is_reversed: false }
     }
 

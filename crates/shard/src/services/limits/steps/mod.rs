@@ -44,7 +44,7 @@ use super::{
 use crate::{
     protocol::outcome::{NotApplied, ServiceError},
     routing::{forward::Check, liveness::Wait},
-    services::policies::Known,
+    services::policies::PolicySnapshot,
 };
 
 /// The first backoff of a check that waits for other checks' reservations, about as long as most checks take. It
@@ -76,7 +76,7 @@ impl Limits {
 
     /// Returns whether the leaders can probably reserve the check's cost in memory, as far as this node's copies of the
     /// policies tell. If not, asking them would waste a round trip.
-    fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &Known) -> bool {
+    fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
         let has_advance = |item: &CheckItem| {
             policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
                 Allowance::Limit(terms) => {
