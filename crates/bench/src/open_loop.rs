@@ -53,7 +53,7 @@ impl Schedule {
 }
 
 /// Hands out requests to idle connections at their scheduled times.
-struct Pace {
+struct RequestScheduler {
     schedule: Schedule,
     next: Cell<u32>,
     kept_up: Cell<bool>,
@@ -68,9 +68,9 @@ struct Due {
     second: Option<u32>,
 }
 
-impl Pace {
-    fn new(schedule: Schedule) -> Pace {
-        Pace { schedule, next: Cell::new(0), kept_up: Cell::new(true), due: Arc::new(Semaphore::new(0)) }
+impl RequestScheduler {
+    fn new(schedule: Schedule) -> RequestScheduler {
+        RequestScheduler { schedule, next: Cell::new(0), kept_up: Cell::new(true), due: Arc::new(Semaphore::new(0)) }
     }
 
     /// Starts a thread that adds a permit whenever a request is due. Tokio's timers can be a millisecond late, which is
@@ -145,17 +145,18 @@ pub async fn connect<R: Requests>(addresses: &[String], requests: Vec<R>) -> io:
 pub async fn send<R: Requests>(connections: Vec<(Connection, R)>, schedule: Schedule) -> io::Result<Series> {
     let seconds = (schedule.total - schedule.warm_up).div_ceil(schedule.rate_per_s.max(1));
     let seconds = Rc::new(RefCell::new((0..seconds).map(|_| Measured::new()).collect::<Vec<_>>()));
-    let pace = Rc::new(Pace::new(schedule));
-    pace.keep_time(connections.len());
+    let scheduler = Rc::new(RequestScheduler::new(schedule));
+    scheduler.keep_time(connections.len());
     let local = LocalSet::new();
     local
         .run_until(async {
-            let spawn = |(connection, requests)| spawn_local(run(connection, requests, pace.clone(), seconds.clone()));
+            let spawn =
+                |(connection, requests)| spawn_local(run(connection, requests, scheduler.clone(), seconds.clone()));
             let running: Vec<_> = connections.into_iter().map(spawn).collect();
             for connection in running {
                 connection.await.expect("connections do not panic")?;
             }
-            Ok(Series { seconds: seconds.take(), kept_up: pace.kept_up.get() })
+            Ok(Series { seconds: seconds.take(), kept_up: scheduler.kept_up.get() })
         })
         .await
 }
@@ -163,10 +164,10 @@ pub async fn send<R: Requests>(connections: Vec<(Connection, R)>, schedule: Sche
 async fn run(
     mut connection: Connection,
     mut requests: impl Requests,
-    pace: Rc<Pace>,
+    scheduler: Rc<RequestScheduler>,
     seconds: Rc<RefCell<Vec<Measured>>>,
 ) -> io::Result<()> {
-    while let Some(due) = pace.next().await {
+    while let Some(due) = scheduler.next().await {
         let status = connection.call(requests.next()).await?;
         requests.answered(status, connection.answer());
         if let Some(second) = due.second {
@@ -184,36 +185,36 @@ mod tests {
     #[test]
     fn requests_are_due_evenly_however_late_they_are_taken() {
         let began = Instant::now();
-        let pace = Pace::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(2)));
+        let scheduler = RequestScheduler::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(2)));
         let late = began + Duration::from_millis(500);
-        let due: Vec<Due> = std::iter::from_fn(|| pace.take(late)).collect();
+        let due: Vec<Due> = std::iter::from_fn(|| scheduler.take(late)).collect();
         assert_eq!(due.len(), 300);
         for (number, due) in due.iter().enumerate() {
             assert_eq!(due.at, began + Duration::from_millis(10) * number as u32);
             assert_eq!(due.second, (number as u32 / 100).checked_sub(1), "what is due in the first second warms up");
         }
-        assert!(pace.kept_up.get());
+        assert!(scheduler.kept_up.get());
     }
 
     #[test]
     fn a_server_that_falls_behind_ends_the_schedule() {
         let began = Instant::now();
-        let pace = Pace::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(1)));
-        assert!(pace.take(began + LATE_MAX).is_some());
-        assert_eq!(pace.take(began + LATE_MAX + Duration::from_millis(11)), None);
-        assert!(!pace.kept_up.get());
-        assert!(pace.due.is_closed(), "for all connections");
+        let scheduler = RequestScheduler::new(Schedule::new(began, 100, WARM_UP, Duration::from_secs(1)));
+        assert!(scheduler.take(began + LATE_MAX).is_some());
+        assert_eq!(scheduler.take(began + LATE_MAX + Duration::from_millis(11)), None);
+        assert!(!scheduler.kept_up.get());
+        assert!(scheduler.due.is_closed(), "for all connections");
     }
 
     #[tokio::test]
     async fn no_request_is_handed_out_before_it_is_due_and_all_are() {
-        let pace = Pace::new(Schedule::new(Instant::now(), 2_000, WARM_UP, Duration::ZERO));
-        pace.keep_time(1);
+        let scheduler = RequestScheduler::new(Schedule::new(Instant::now(), 2_000, WARM_UP, Duration::ZERO));
+        scheduler.keep_time(1);
         let mut taken = 0;
-        while let Some(due) = pace.next().await {
+        while let Some(due) = scheduler.next().await {
             assert!(Instant::now() >= due.at);
             taken += 1;
         }
-        assert_eq!(taken, pace.schedule.total);
+        assert_eq!(taken, scheduler.schedule.total);
     }
 }

@@ -25,7 +25,7 @@ impl Outgoing {
         Outgoing { move_bytes_per_s: move_bytes_per_s.into(), sent_bytes: Mutex::default() }
     }
 
-    pub(crate) fn set_pace(&self, move_bytes_per_s: u64) {
+    pub(crate) fn set_rate_limit(&self, move_bytes_per_s: u64) {
         self.move_bytes_per_s.store(move_bytes_per_s, Ordering::Relaxed);
     }
 

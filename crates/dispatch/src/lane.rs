@@ -10,11 +10,11 @@ use onceward_core::{
 use tokio::time::Instant;
 
 use crate::{
+    adaptive_concurrency::AdaptiveConcurrency,
     ahead::Ahead,
     bounds::{
         FAILING_STREAK, LANE_FAILING_MAX, LANE_HEALTHY_MAX, LANE_IDLE, LANE_NEW_MAX, LANE_UNRECORDED_MAX, READ_AHEAD,
     },
-    pacing::Pacing,
     permits::{EndpointHealth, InFlight},
     probes::Probes,
     throttle::Throttle,
@@ -51,7 +51,7 @@ pub(crate) struct Lane {
     /// The current concurrency limit, which successes raise and failures lower.
     window: usize,
     /// An additional concurrency limit, which applies while a redelivery job runs.
-    pacing: Pacing,
+    job_concurrency: AdaptiveConcurrency,
     pub has_jobs: bool,
     /// The position in the index of due deliveries from which reads start. Everything before it is recorded, and
     /// nothing new can appear there, because a command never schedules a delivery before its own timestamp. Without it,
@@ -89,7 +89,7 @@ impl Lane {
             closed: false,
             streak: 0,
             window: LANE_NEW_MAX,
-            pacing: Pacing::new(concurrency),
+            job_concurrency: AdaptiveConcurrency::new(concurrency),
             has_jobs: false,
             floor: None,
             url: Arc::default(),
@@ -146,7 +146,7 @@ impl Lane {
         let has_some = self.unread || !self.ahead.is_empty();
         let window = match self.inbox {
             Some(_) => self.concurrency,
-            None if self.has_jobs => self.window.min(self.pacing.window()),
+            None if self.has_jobs => self.window.min(self.job_concurrency.window()),
             None => self.window,
         };
         let has_room = self.running.attempts < window.min(self.concurrency)
@@ -222,7 +222,7 @@ impl Lane {
 
     /// Records the end of an attempt. The delivery stays marked as started until its outcome is recorded.
     pub(crate) fn end(&mut self, payload_bytes: usize, began: Instant, now: Instant) {
-        self.pacing.learn(now.saturating_duration_since(began), self.running.attempts);
+        self.job_concurrency.learn(now.saturating_duration_since(began), self.running.attempts);
         self.running.attempts = self.running.attempts.saturating_sub(1);
         self.running.payload_bytes = self.running.payload_bytes.saturating_sub(payload_bytes);
         self.held_back = false;

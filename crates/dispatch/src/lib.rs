@@ -17,6 +17,7 @@
 //! - [`upstreams`]: forwarding inbox events, which gates sign and send; [`probes`] and [`backlogs`]: retrying and
 //!   counting the events that wait
 
+mod adaptive_concurrency;
 mod ahead;
 mod attempt;
 mod backlogs;
@@ -32,7 +33,6 @@ mod feed;
 mod guard;
 mod lane;
 mod lanes;
-mod pacing;
 mod permits;
 mod probes;
 mod recording;

@@ -78,7 +78,7 @@ pub fn config(settings: &Settings, security: Security, store: RocksStore, on_fat
             accepts_old_copy: settings.node.accept_old_copy,
             zone: settings.node.zone.clone().unwrap_or_default(),
             replicas: settings.cluster.replicas as u8,
-            restore_bytes_per_s: settings.cluster.restore_pace(),
+            restore_bytes_per_s: settings.cluster.restore_rate(),
             heals_every: settings.cluster.heals_every(),
             common: common_settings(settings),
             ..tuning(&settings.raft, settings.cluster.move_bytes_per_s)

@@ -192,8 +192,8 @@ impl ClusterSettings {
     /// Returns the restore rate in bytes per second, if the operator has chosen one: `restore_bytes_per_s`, or else a
     /// changed `move_bytes_per_s`. The default of the latter doesn't count, because the packaged configuration file
     /// spells out every default.
-    pub fn restore_pace(&self) -> Option<u64> {
-        let of_moves = Some(self.move_bytes_per_s).filter(|pace| *pace != Self::default().move_bytes_per_s);
+    pub fn restore_rate(&self) -> Option<u64> {
+        let of_moves = Some(self.move_bytes_per_s).filter(|rate| *rate != Self::default().move_bytes_per_s);
         self.restore_bytes_per_s.or(of_moves)
     }
 }

@@ -37,8 +37,8 @@ const MILLION: u64 = 1_000_000;
 
 impl Hand {
     fn at(self, true_us: u64) -> u64 {
-        let pace = MILLION.saturating_add_signed(self.rate_ppm);
-        let passed = u128::from(true_us.saturating_sub(self.true_us)) * u128::from(pace) / u128::from(MILLION);
+        let rate = MILLION.saturating_add_signed(self.rate_ppm);
+        let passed = u128::from(true_us.saturating_sub(self.true_us)) * u128::from(rate) / u128::from(MILLION);
         self.shown_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
     }
 }

@@ -35,7 +35,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 /// what kernels buffer.
 const QUEUED_CHUNKS_MAX: usize = 64;
 /// A throttled flow is written in chunks that take this long, so that it soon notices when it is healed.
-const PACE: Duration = Duration::from_millis(50);
+const THROTTLE_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a connection that must wait checks whether its dialler is still there.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How long to wait for a previous listener to release its port. An aborted task closes its socket as soon as it is
@@ -424,10 +424,10 @@ async fn write_paced(to: &mut WriteHalf<'_>, bytes: &[u8], way: &Way) -> io::Res
         let Some(bytes_per_s) = bytes_per_s else {
             return to.write_all(rest).await;
         };
-        let piece_max = (f64::from(bytes_per_s) * PACE.as_secs_f64()).max(1.0);
+        let piece_max = (f64::from(bytes_per_s) * THROTTLE_INTERVAL.as_secs_f64()).max(1.0);
         let (piece, after) = rest.split_at(rest.len().min(piece_max as usize));
         to.write_all(piece).await?;
-        sleep(PACE.mul_f64(piece.len() as f64 / piece_max)).await;
+        sleep(THROTTLE_INTERVAL.mul_f64(piece.len() as f64 / piece_max)).await;
         rest = after;
     }
     Ok(())

@@ -97,7 +97,7 @@ impl Health {
     }
 
     /// Returns the timeout of the next probe, and the delay after it.
-    fn pace(&self) -> (Duration, Duration) {
+    fn probe_timing(&self) -> (Duration, Duration) {
         match &self.failure {
             _ if self.is_down() => (self.silence.max(PROBE_TIMEOUT), PAUSE_WHILE_DOWN),
             Some((Failure { cause: Cause::Unreachable, .. }, _)) => (PROBE_TIMEOUT, PAUSE_AFTER_REFUSAL),
@@ -157,7 +157,7 @@ impl Node {
                 };
                 continue;
             }
-            let (timeout, pause) = self.health().pace();
+            let (timeout, pause) = self.health().probe_timing();
             if probes.len() < PROBES_OPEN_MAX {
                 probes.push_back(tokio::spawn(self.clone().probe(timeout)));
             }

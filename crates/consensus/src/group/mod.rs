@@ -699,8 +699,8 @@ impl Group {
     /// Limits the bandwidth of the snapshots for replicas that are moving to a node, including those being sent now.
     /// Snapshots for a voter or for its replacement on the same node are not limited, because the majority may need
     /// them.
-    pub fn set_move_pace(&self, bytes_per_s: u64) {
-        self.inner.outgoing.set_pace(bytes_per_s);
+    pub fn set_move_rate_limit(&self, bytes_per_s: u64) {
+        self.inner.outgoing.set_rate_limit(bytes_per_s);
     }
 
     /// Asks for old log entries to be purged now, to free disk space. If the disk is nearly full, very few are kept.

@@ -34,7 +34,7 @@ pub(crate) fn commands(up_to: ShardTime, rows: u32) -> Vec<Command> {
     firsts.map(|first| Command::Expire { up_to, limit: (rows - first).min(COMMAND_ROWS_MAX) }).collect()
 }
 
-pub(crate) struct Pace {
+pub(crate) struct ExpiryThrottle {
     rows_max: u32,
     under_way: Option<Step>,
     paused_until: Instant,
@@ -51,9 +51,9 @@ struct Step {
     spent_before: Duration,
 }
 
-impl Pace {
-    pub(crate) fn new(now: Instant) -> Pace {
-        Pace { rows_max: COMMAND_ROWS_MAX, under_way: None, paused_until: now }
+impl ExpiryThrottle {
+    pub(crate) fn new(now: Instant) -> ExpiryThrottle {
+        ExpiryThrottle { rows_max: COMMAND_ROWS_MAX, under_way: None, paused_until: now }
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
@@ -98,18 +98,19 @@ mod tests {
     /// the time, and its longest step.
     fn run(mut due: f64, entry: Duration, row: Duration) -> (Duration, f64, Duration) {
         let start = Instant::now();
-        let (mut pace, mut now, mut spent, mut longest) = (Pace::new(start), start, Duration::ZERO, Duration::ZERO);
+        let (mut throttle, mut now, mut spent, mut longest) =
+            (ExpiryThrottle::new(start), start, Duration::ZERO, Duration::ZERO);
         let mut late = Duration::ZERO;
         while now - start < Duration::from_secs(600) {
             // Requests get half of the time, so a new row expires every `2 * row`. That converts the backlog into a
             // lateness.
             late = row.mul_f64(2.0 * due);
-            let rows = due.min(pace.begin(late, now, spent).into());
+            let rows = due.min(throttle.begin(late, now, spent).into());
             let own = row.mul_f64(rows);
             // A step first waits for the log entry in flight, and is then applied together with another one.
             (now, spent, longest) =
                 (now + 2 * entry + own, spent + own, if spent.is_zero() { longest } else { longest.max(own) });
-            let delay = pace.end(now, spent);
+            let delay = throttle.end(now, spent);
             (now, due) = (now + delay, due - rows + (2 * entry + delay).div_duration_f64(row));
         }
         (late, spent.div_duration_f64(now - start), longest)
@@ -135,9 +136,9 @@ mod tests {
     fn expiry_that_is_on_time_takes_a_fifth_of_the_time_at_most() {
         let now = Instant::now();
         for (own_ms, rest_ms) in [(3, 97), (70, 280)] {
-            let (mut pace, own) = (Pace::new(now), Duration::from_millis(own_ms));
-            assert_eq!(pace.begin(Duration::ZERO, now, Duration::ZERO), 24);
-            assert_eq!((pace.end(now + own, own).as_secs_f64() * 1e3).round() as u64, rest_ms);
+            let (mut throttle, own) = (ExpiryThrottle::new(now), Duration::from_millis(own_ms));
+            assert_eq!(throttle.begin(Duration::ZERO, now, Duration::ZERO), 24);
+            assert_eq!((throttle.end(now + own, own).as_secs_f64() * 1e3).round() as u64, rest_ms);
         }
     }
 }

@@ -6,19 +6,19 @@ use std::time::Duration;
 use onceward_core::webhooks::PIECE_SENT_MAX;
 use tokio::time::Instant;
 
-pub(crate) struct Pace {
+pub(crate) struct JobThrottle {
     /// The shortest time between the starts of two batches of background work.
     every: Duration,
     under_way_since: Option<Instant>,
     paused_until: Instant,
 }
 
-impl Pace {
+impl JobThrottle {
     /// Creates a throttle under which all background jobs of the shard together redeliver up to `job_rate` messages a
     /// second.
-    pub(crate) fn new(now: Instant, job_rate: u32) -> Pace {
+    pub(crate) fn new(now: Instant, job_rate: u32) -> JobThrottle {
         let every = Duration::from_secs(PIECE_SENT_MAX as u64) / job_rate.max(1);
-        Pace { every, under_way_since: None, paused_until: now }
+        JobThrottle { every, under_way_since: None, paused_until: now }
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
@@ -50,10 +50,10 @@ mod tests {
     #[test]
     fn pieces_keep_their_rate_but_rest_as_long_as_they_take() {
         let now = Instant::now();
-        let mut pace = Pace::new(now, 100 * PIECE_SENT_MAX as u32);
+        let mut throttle = JobThrottle::new(now, 100 * PIECE_SENT_MAX as u32);
         let rests_ms = [0, 3, 70].map(|took_ms| {
-            pace.begin(now);
-            pace.end(now + Duration::from_millis(took_ms)).as_millis()
+            throttle.begin(now);
+            throttle.end(now + Duration::from_millis(took_ms)).as_millis()
         });
         assert_eq!(rests_ms, [10, 7, 70]);
     }

@@ -381,8 +381,8 @@ pub(crate) struct ShardActorState {
     entry_due: Alarm,
     /// Set while a task is querying the other replicas for the shard's time.
     recovering_clock: bool,
-    expiry: expiry::Pace,
-    pieces: pieces::Pace,
+    expiry: expiry::ExpiryThrottle,
+    pieces: pieces::JobThrottle,
     next_scan: Alarm,
     leadership_watch: AbortHandle,
 }
@@ -409,13 +409,13 @@ impl Actor for ShardActor {
                 }
             }
         });
-        let pieces = pieces::Pace::new(Instant::now(), shard.context.tuning.job_rate);
+        let pieces = pieces::JobThrottle::new(Instant::now(), shard.context.tuning.job_rate);
         Ok(ShardActorState {
             shard,
             stamped_term: None,
             entry_due: Alarm::new(Message::EntryDue),
             recovering_clock: false,
-            expiry: expiry::Pace::new(Instant::now()),
+            expiry: expiry::ExpiryThrottle::new(Instant::now()),
             pieces,
             next_scan: Alarm::new(Message::Scan),
             leadership_watch: watch.abort_handle(),

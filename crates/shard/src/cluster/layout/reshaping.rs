@@ -67,7 +67,7 @@ async fn step(router: &Router, shard: &Shard) -> Result<(), Box<dyn Error + Send
     let mut layout = read(router, Instant::now() + STEP_TIMEOUT).await?;
     group.read_index().await?;
     let tuning = &router.context.tuning;
-    group.set_move_pace(match layout.is_forming {
+    group.set_move_rate_limit(match layout.is_forming {
         true => tuning.restore_bytes_per_s.unwrap_or(u64::MAX),
         false => tuning.timing.move_bytes_per_s,
     });

@@ -10,7 +10,7 @@ const WAITING: RangeInclusive<f64> = 2.0..=4.0;
 const ATTEMPTS: u32 = 4_000;
 
 #[derive(Debug)]
-pub(crate) struct Pacing {
+pub(crate) struct AdaptiveConcurrency {
     /// The lowest latency since the last reset, or `None` before the first attempt.
     quickest: Option<Duration>,
     window: usize,
@@ -18,9 +18,9 @@ pub(crate) struct Pacing {
     attempts: u32,
 }
 
-impl Pacing {
-    pub(crate) fn new(window_max: usize) -> Pacing {
-        Pacing { quickest: None, window: 1, window_max, attempts: 0 }
+impl AdaptiveConcurrency {
+    pub(crate) fn new(window_max: usize) -> AdaptiveConcurrency {
+        AdaptiveConcurrency { quickest: None, window: 1, window_max, attempts: 0 }
     }
 
     pub(crate) fn window(&self) -> usize {
@@ -31,7 +31,7 @@ impl Pacing {
     pub(crate) fn learn(&mut self, took: Duration, running: usize) {
         self.attempts += 1;
         if self.attempts >= ATTEMPTS {
-            *self = Pacing::new(self.window_max);
+            *self = AdaptiveConcurrency::new(self.window_max);
         }
         let quickest = self.quickest.map_or(took, |quickest| quickest.min(took));
         self.quickest = Some(quickest);
@@ -51,19 +51,19 @@ mod tests {
 
     /// Simulates many attempts, and returns the resulting limit. The receiver takes `own_ms` for each, and handles
     /// `at_once` in parallel.
-    fn settled(pacing: &mut Pacing, own_ms: u64, at_once: usize) -> usize {
+    fn settled(limiter: &mut AdaptiveConcurrency, own_ms: u64, at_once: usize) -> usize {
         for _ in 0..2 * ATTEMPTS - 100 {
-            let running = pacing.window();
+            let running = limiter.window();
             let rounds = (running as f64 / at_once as f64).max(1.0);
-            pacing.learn(Duration::from_millis(own_ms).mul_f64(rounds), running);
+            limiter.learn(Duration::from_millis(own_ms).mul_f64(rounds), running);
         }
-        pacing.window()
+        limiter.window()
     }
 
     #[test]
     fn a_slow_receiver_gets_many_at_once_and_one_that_is_busy_gets_few() {
-        assert_eq!(settled(&mut Pacing::new(LANE_HEALTHY_MAX), 100, 1_000), LANE_HEALTHY_MAX);
-        let mut busy = Pacing::new(LANE_HEALTHY_MAX);
+        assert_eq!(settled(&mut AdaptiveConcurrency::new(LANE_HEALTHY_MAX), 100, 1_000), LANE_HEALTHY_MAX);
+        let mut busy = AdaptiveConcurrency::new(LANE_HEALTHY_MAX);
         assert!((2..=8).contains(&settled(&mut busy, 1, 2)), "{busy:?}");
         assert_eq!(settled(&mut busy, 100, 1_000), LANE_HEALTHY_MAX, "it is slower now, and not busy any more");
     }
