@@ -7,16 +7,16 @@ use bytes::{Bytes, BytesMut};
 use libfuzzer_sys::fuzz_target;
 use onceward_fuzz::{assert_bounded, dispatch, memory_bytes_max};
 use onceward_transport::{
-    Lane,
+    TrafficClass,
     frame::{Frame, FrameDecoder, FrameError, body_bytes_max},
     fuzzing as transport,
     limits::HEAD_BYTES_MAX,
 };
 
 const READERS: &[fn(&[u8])] = &[
-    |stream| lane(Lane::Data, stream),
-    |stream| lane(Lane::Control, stream),
-    |stream| lane(Lane::Snapshot, stream),
+    |stream| traffic_class(TrafficClass::Data, stream),
+    |stream| traffic_class(TrafficClass::Control, stream),
+    |stream| traffic_class(TrafficClass::Snapshot, stream),
     frame,
     |said| bounded(said, transport::stranger_dials),
     |said| bounded(said, transport::stranger_answers),
@@ -32,21 +32,25 @@ fn bounded(bytes: &[u8], read: fn(&[u8])) {
 }
 
 /// Decodes a stream of frames that arrives in chunks. The first byte of the input gives the chunk size.
-fn lane(lane: Lane, input: &[u8]) {
+fn traffic_class(traffic_class: TrafficClass, input: &[u8]) {
     let Some((&piece_bytes, stream)) = input.split_first() else { return };
     // The decoder may reserve memory for a frame's declared length, in addition to the bytes that have arrived.
-    let received_bytes_max = body_bytes_max(lane) + HEAD_BYTES_MAX + memory_bytes_max(stream);
+    let received_bytes_max = body_bytes_max(traffic_class) + HEAD_BYTES_MAX + memory_bytes_max(stream);
     assert_bounded(received_bytes_max, || {
-        let whole = frames(lane, stream, stream.len());
-        assert_eq!(frames(lane, stream, usize::from(piece_bytes)), whole, "where a stream is cut makes no difference");
+        let whole = frames(traffic_class, stream, stream.len());
+        assert_eq!(
+            frames(traffic_class, stream, usize::from(piece_bytes)),
+            whole,
+            "where a stream is cut makes no difference"
+        );
         for frame in whole.0 {
-            assert_survives(lane, &frame);
+            assert_survives(traffic_class, &frame);
         }
     });
 }
 
 /// Returns the frames of a stream, and whether decoding ended with an error.
-fn frames(lane: Lane, stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, bool) {
+fn frames(lane: TrafficClass, stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, bool) {
     let (decoder, mut received) = (FrameDecoder::new(lane), BytesMut::new());
     let mut frames = Vec::new();
     for piece in stream.chunks(piece_bytes.max(1)) {
@@ -65,11 +69,11 @@ fn frames(lane: Lane, stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, bool) {
 fn frame(bytes: &[u8]) {
     if let Ok(frame) = Frame::decode(Bytes::copy_from_slice(bytes)) {
         assert!(frame.body().len() <= bytes.len());
-        assert_survives(Lane::Data, &frame);
+        assert_survives(TrafficClass::Data, &frame);
     }
 }
 
-fn assert_survives(lane: Lane, frame: &Frame) {
+fn assert_survives(lane: TrafficClass, frame: &Frame) {
     let mut written = BytesMut::new();
     frame.encode_head(&mut written);
     written.extend_from_slice(frame.body());

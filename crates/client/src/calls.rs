@@ -16,7 +16,7 @@ use crate::{
     Answer, Error, Onceward,
     leaders::Leaders,
     lock,
-    transport::{BEGIN, CHECK, COMPLETE, Failed, Failure, Kind, Lane, Request, Route, Terms, Tried},
+    transport::{BEGIN, CHECK, COMPLETE, Failed, Failure, Kind, Request, Route, Terms, TrafficClass, Tried},
 };
 
 /// The content type of a completion that has JSON in its first line, followed by the raw response body.
@@ -99,13 +99,13 @@ impl<'a> Call<'a> {
         }
     }
 
-    fn lane(&self) -> Lane {
+    fn traffic_class(&self) -> TrafficClass {
         match self.path {
-            BEGIN if self.wait.is_zero() => Lane::Begin,
-            BEGIN => Lane::WaitingBegin,
-            "/v1/limits/extend" | "/v1/limits/settle" => Lane::Lease,
-            "/v1/idempotency/extend" | COMPLETE | "/v1/idempotency/abandon" => Lane::Lease,
-            _ => Lane::Other,
+            BEGIN if self.wait.is_zero() => TrafficClass::Begin,
+            BEGIN => TrafficClass::WaitingBegin,
+            "/v1/limits/extend" | "/v1/limits/settle" => TrafficClass::Lease,
+            "/v1/idempotency/extend" | COMPLETE | "/v1/idempotency/abandon" => TrafficClass::Lease,
+            _ => TrafficClass::Other,
         }
     }
 
@@ -195,7 +195,7 @@ impl Onceward {
         if let Some(body) = call.body.clone() {
             request = request.header(CONTENT_TYPE, call.content_type).body(body);
         }
-        (node, self.transport.call(node, request, timeout + call.wait, call.lane()).await)
+        (node, self.transport.call(node, request, timeout + call.wait, call.traffic_class()).await)
     }
 
     fn terms(&self, timeout: Duration) -> Terms {

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt, Stream, future::BoxFuture, stream::BoxStream};
 use onceward_core::cluster::{MemberId, ShardId};
-use onceward_transport::{CallError, Lane, Links, RefusalCode, Request};
+use onceward_transport::{CallError, Links, RefusalCode, Request, TrafficClass};
 use openraft::{
     OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
@@ -118,8 +118,14 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    async fn call(&self, lane: Lane, method: Method, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
-        let request = Request { lane, method: method as u8, shard: self.network.shard, body, timeout };
+    async fn call(
+        &self,
+        class: TrafficClass,
+        method: Method,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let request = Request { class, method: method as u8, shard: self.network.shard, body, timeout };
         self.network.links.call(self.target.node, request).await
     }
 
@@ -139,14 +145,14 @@ impl Member {
     }
 
     async fn append(&self, appends: Appends, rpc: &AppendRequest) -> Result<AppendResponse, RPCError<Types>> {
-        let (lane, timeout) = match appends {
-            Appends::Entries => (Lane::Log, self.network.timing.append),
+        let (class, timeout) = match appends {
+            Appends::Entries => (TrafficClass::Log, self.network.timing.append),
             // The next heartbeat waits for this one, and must arrive before the member starts an election.
-            Appends::Heartbeats => (Lane::Control, self.network.timing.election_min),
+            Appends::Heartbeats => (TrafficClass::Control, self.network.timing.election_min),
         };
         let body = frames::append_request(self.target, rpc);
         let sent_us = self.network.lease.now_us();
-        let answer = self.call(lane, Method::Append, body, timeout).await;
+        let answer = self.call(class, Method::Append, body, timeout).await;
         let answer = answer.map_err(|error| self.failed(RPCTypes::AppendEntries, timeout, error))?;
         let answer = frames::read_append_response(answer).map_err(unreadable)?;
         if !matches!(answer, AppendResponse::HigherVote(_)) {
@@ -157,7 +163,7 @@ impl Member {
 
     async fn vote_by(&self, method: Method, rpc: VoteRequest) -> Result<VoteResponse, RPCError<Types>> {
         let body = frames::vote_request(self.target, &Candidacy::of(&rpc));
-        let answer = self.call(Lane::Control, method, body, VOTE_MAX).await;
+        let answer = self.call(TrafficClass::Control, method, body, VOTE_MAX).await;
         let answer = answer.map_err(|error| self.failed(RPCTypes::Vote, VOTE_MAX, error))?;
         frames::read_vote_response(answer).map_err(unreadable)
     }
@@ -175,7 +181,7 @@ impl Member {
         let transfer =
             Transfer { vote, number: TRANSFERS.fetch_add(1, Ordering::Relaxed), bytes: state.bytes_on_disk() };
         let offer = frames::snapshot_offer(self.target, &transfer.bytes);
-        let refusal = self.call(Lane::Snapshot, Method::SnapshotOffer, offer, timeout).await.map_err(failed)?;
+        let refusal = self.call(TrafficClass::Snapshot, Method::SnapshotOffer, offer, timeout).await.map_err(failed)?;
         if !refusal.is_empty() {
             return Err(self.postponed(&String::from_utf8_lossy(&refusal)).await);
         }
@@ -211,7 +217,8 @@ impl Member {
     async fn insist(&self, method: Method, body: Bytes) -> Result<Bytes, CallError> {
         let since = Instant::now();
         loop {
-            let answer = self.call(Lane::Snapshot, method, body.clone(), self.network.timing.snapshot_piece).await;
+            let answer =
+                self.call(TrafficClass::Snapshot, method, body.clone(), self.network.timing.snapshot_piece).await;
             match answer {
                 Err(
                     CallError::NotSent(_)
@@ -331,7 +338,7 @@ impl RaftNetworkV2<Types> for Member {
     ) -> Result<TransferResponse, RPCError<Types>> {
         let timeout = option.hard_ttl();
         let body = frames::transfer_request(self.target, &rpc);
-        let answer = self.call(Lane::Control, Method::Transfer, body, timeout).await;
+        let answer = self.call(TrafficClass::Control, Method::Transfer, body, timeout).await;
         let answer = answer.map_err(|error| self.failed(RPCTypes::TransferLeader, timeout, error))?;
         frames::read_transfer_response(answer).map_err(unreadable)
     }

@@ -47,7 +47,7 @@ impl AdaptiveConcurrency {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bounds::LANE_HEALTHY_MAX;
+    use crate::bounds::HEALTHY_CONCURRENCY_MAX;
 
     /// Simulates many attempts, and returns the resulting limit. The receiver takes `own_ms` for each, and handles
     /// `at_once` in parallel.
@@ -62,9 +62,12 @@ mod tests {
 
     #[test]
     fn a_slow_receiver_gets_many_at_once_and_one_that_is_busy_gets_few() {
-        assert_eq!(settled(&mut AdaptiveConcurrency::new(LANE_HEALTHY_MAX), 100, 1_000), LANE_HEALTHY_MAX);
-        let mut busy = AdaptiveConcurrency::new(LANE_HEALTHY_MAX);
+        assert_eq!(
+            settled(&mut AdaptiveConcurrency::new(HEALTHY_CONCURRENCY_MAX), 100, 1_000),
+            HEALTHY_CONCURRENCY_MAX
+        );
+        let mut busy = AdaptiveConcurrency::new(HEALTHY_CONCURRENCY_MAX);
         assert!((2..=8).contains(&settled(&mut busy, 1, 2)), "{busy:?}");
-        assert_eq!(settled(&mut busy, 100, 1_000), LANE_HEALTHY_MAX, "it is slower now, and not busy any more");
+        assert_eq!(settled(&mut busy, 100, 1_000), HEALTHY_CONCURRENCY_MAX, "it is slower now, and not busy any more");
     }
 }

@@ -29,29 +29,29 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 pub const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The default limit on concurrent attempts to a healthy endpoint.
-pub const LANE_HEALTHY_MAX: usize = 32;
+pub const HEALTHY_CONCURRENCY_MAX: usize = 32;
 /// The limit on concurrent attempts to an endpoint of unknown health. It grows by one with every success.
-pub const LANE_NEW_MAX: usize = 4;
+pub const UNTESTED_CONCURRENCY_MAX: usize = 4;
 /// The limit on concurrent attempts to a failing endpoint, which is enough to notice its recovery.
-pub const LANE_FAILING_MAX: usize = 2;
+pub const FAILING_CONCURRENCY_MAX: usize = 2;
 /// After this many consecutive failures, a healthy endpoint counts as failing. A single failure must not slow down a
 /// busy endpoint.
 pub const FAILING_STREAK: u32 = 3;
 /// One endpoint may use a quarter of the node's free permits. An application may exceed its own share by as much for
 /// endpoints that have nothing in flight, so that its slow endpoints can't starve its other ones.
-pub const LANE_SHARE: usize = 4;
+pub const ENDPOINT_SHARE_DIVISOR: usize = 4;
 /// How many new deliveries are buffered per endpoint, and separately how many retries and redeliveries.
 pub const READ_AHEAD: usize = 64;
 /// After this many new messages in a row, one retry or redelivery is sent, so that those don't starve on an endpoint
 /// that is always busy.
 pub const OVERTAKING_MAX: usize = 8;
 /// How many finished attempts to one endpoint may wait to be recorded, on top of a full set of attempts in flight.
-pub const LANE_UNRECORDED_MAX: usize = 256;
+pub const ENDPOINT_UNRECORDED_MAX: usize = 256;
 /// How long the dispatcher keeps the state of an idle endpoint. It is longer than the window of the endpoint's rate
 /// limit, and long enough that most endpoints still have their state when the next message arrives.
-pub const LANE_IDLE: Duration = Duration::from_secs(60);
+pub const ENDPOINT_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long an endpoint pauses after an attempt that ended without an outcome.
-pub const LANE_PAUSE: Duration = Duration::from_secs(1);
+pub const CRASHED_ATTEMPT_BACKOFF: Duration = Duration::from_secs(1);
 /// The interval at which an inbox retries a waiting event early (a probe), and how many times the backoff for one event
 /// may double, which takes it to about an hour.
 pub const PROBE_EVERY: Duration = Duration::from_secs(15);

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{bounds::LANE_HEALTHY_MAX, guard::Guard, transport::Transport, upstreams::Upstreams, vault::Vault};
+use crate::{bounds::HEALTHY_CONCURRENCY_MAX, guard::Guard, transport::Transport, upstreams::Upstreams, vault::Vault};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -52,7 +52,7 @@ impl Default for DispatchConfig {
             disable_after: 5 * DAY,
             retention: 90 * DAY,
             in_flight_max: 1_024,
-            endpoint_in_flight_max: LANE_HEALTHY_MAX,
+            endpoint_in_flight_max: HEALTHY_CONCURRENCY_MAX,
             guard: Guard::default(),
             header_prefixes: ["webhook", "svix"].map(str::to_owned).into(),
             transport: Transport::default(),

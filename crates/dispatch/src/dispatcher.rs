@@ -35,12 +35,14 @@ use tracing::{debug, info};
 
 use crate::{
     attempt::{Delivery, Ended, Node, Urgency},
-    bounds::{AGAIN, CATCH_UP_TIMEOUT, LANE_IDLE, LANE_PAUSE, LEAD_PAUSE, LOAD_PAGE, RECALL_PAUSE},
+    bounds::{
+        AGAIN, CATCH_UP_TIMEOUT, CRASHED_ATTEMPT_BACKOFF, ENDPOINT_IDLE_TIMEOUT, LEAD_PAUSE, LOAD_PAGE, RECALL_PAUSE,
+    },
+    endpoint_queue::{EndpointQueue, Rates},
     feed::{Feed, Touched, read},
-    lane::{Lane, Rates},
-    lanes::Lanes,
     permits::{EndpointHealth, Permit, Weight},
     recording::Recording,
+    scheduler::EndpointScheduler,
     throttle::{Throttle, take_all},
     unrecorded::Unrecorded,
 };
@@ -100,7 +102,7 @@ pub(crate) struct Dispatcher {
     leads_since: Instant,
     /// The end of a pause in starting attempts, which began when this leader lost contact with its majority.
     paused_until: Option<Instant>,
-    lanes: Lanes,
+    scheduler: EndpointScheduler,
     apps: HashMap<AppId, AppThrottle>,
     unrecorded: Unrecorded,
     running: usize,
@@ -146,7 +148,7 @@ impl Actor for DispatcherActor {
             tokio::spawn(vital(watch_touched(feed.clone(), touched_received.clone(), myself))).abort_handle(),
         ];
         Ok(Dispatcher {
-            lanes: Lanes::new(node.clone()),
+            scheduler: EndpointScheduler::new(node.clone()),
             node,
             feed,
             phase: Phase::Following,
@@ -235,7 +237,7 @@ impl Dispatcher {
         for delivery in self.unrecorded.forget() {
             self.give_up(delivery, Duration::ZERO);
         }
-        self.lanes.stand_down();
+        self.scheduler.stand_down();
         self.apps.clear();
     }
 
@@ -290,13 +292,13 @@ impl Dispatcher {
             let _ = myself.cast(Signal::Load { term, after });
         }
         for (endpoint, due) in page {
-            let lane = self.lanes.get_or_open(endpoint);
+            let queue = self.scheduler.get_or_open(endpoint);
             if due <= now || read(&*self.feed, |rows| webhooks::is_of_inbox(rows, endpoint))? {
-                lane.touch()
+                queue.touch()
             } else {
-                lane.note_due(instant(due, now))
+                queue.note_due(instant(due, now))
             }
-            self.lanes.settle(endpoint);
+            self.scheduler.settle(endpoint);
         }
         Ok(())
     }
@@ -308,20 +310,20 @@ impl Dispatcher {
             Touched::Endpoints(endpoints) => endpoints.into_iter().collect(),
             Touched::All => {
                 let _ = myself.cast(Signal::Load { term, after: None });
-                self.lanes.endpoints()
+                self.scheduler.endpoints()
             }
         };
         for endpoint in endpoints {
-            self.lanes.get_or_open(endpoint).touch();
-            self.lanes.settle(endpoint);
+            self.scheduler.get_or_open(endpoint).touch();
+            self.scheduler.settle(endpoint);
         }
     }
 
     fn pass_time(&mut self) {
         let now = Instant::now();
         self.paused_until = self.paused_until.filter(|until| now < *until);
-        for endpoint in self.lanes.pass_time(now) {
-            let idle = |app: &AppThrottle| now.saturating_duration_since(app.used) >= LANE_IDLE;
+        for endpoint in self.scheduler.pass_time(now) {
+            let idle = |app: &AppThrottle| now.saturating_duration_since(app.used) >= ENDPOINT_IDLE_TIMEOUT;
             if self.apps.get(&endpoint.app).is_some_and(idle) {
                 self.apps.remove(&endpoint.app);
             }
@@ -333,13 +335,13 @@ impl Dispatcher {
     fn start_attempts(&mut self, myself: &ActorRef<Signal>) -> Result<(), RowsError> {
         let may_start = self.leads() && !self.stopping && self.has_majority();
         for health in EndpointHealth::ALL {
-            while may_start && self.lanes.is_anyone_waiting(health) {
+            while may_start && self.scheduler.is_anyone_waiting(health) {
                 let Some(permit) = self.permit(health, myself) else { break };
-                let Some(endpoint) = self.lanes.next_turn(health) else { break };
+                let Some(endpoint) = self.scheduler.next_turn(health) else { break };
                 if let Some(delivery) = self.take_turn(endpoint)? {
                     self.start(delivery, permit, myself);
                 }
-                self.lanes.settle(endpoint);
+                self.scheduler.settle(endpoint);
             }
             // Release a permit that was granted but not used, so that other shards can have it.
             self.permit_requests[health as usize].granted = None;
@@ -351,7 +353,7 @@ impl Dispatcher {
     /// while an endpoint waits for its turn. Without a majority, it pauses all endpoints for a while. Otherwise each
     /// would keep reading its rows and starting an attempt, only to find the same.
     fn has_majority(&mut self) -> bool {
-        let is_anyone_waiting = EndpointHealth::ALL.into_iter().any(|health| self.lanes.is_anyone_waiting(health));
+        let is_anyone_waiting = EndpointHealth::ALL.into_iter().any(|health| self.scheduler.is_anyone_waiting(health));
         if self.paused_until.is_none() && is_anyone_waiting && !self.feed.leads() {
             self.paused_until = Some(Instant::now() + LEAD_PAUSE);
         }
@@ -381,45 +383,45 @@ impl Dispatcher {
         self.follow_route(endpoint);
         self.probe(endpoint)?;
         let now = Instant::now();
-        if !self.lanes.get(endpoint).is_some_and(|lane| lane.may_start() && lane.next().is_some()) {
+        if !self.scheduler.get(endpoint).is_some_and(|queue| queue.may_start() && queue.next().is_some()) {
             return Ok(None);
         }
-        if !self.lanes.has_share(endpoint) || !self.unrecorded.has_share(endpoint.app) {
-            self.lanes.hold_back(endpoint);
+        if !self.scheduler.has_share(endpoint) || !self.unrecorded.has_share(endpoint.app) {
+            self.scheduler.hold_back(endpoint);
             return Ok(None);
         }
-        let Some(lane) = self.lanes.get(endpoint) else { return Ok(None) };
-        let url = lane.url.clone();
-        let throttles = || throttle(&mut self.apps, lane, endpoint.app, self.leads_since, now);
+        let Some(queue) = self.scheduler.get(endpoint) else { return Ok(None) };
+        let url = queue.url.clone();
+        let throttles = || throttle(&mut self.apps, queue, endpoint.app, self.leads_since, now);
         if let Err(wait) = self.node.backoffs.take_turn((endpoint, &url), now, throttles) {
-            lane.pause(now + wait);
+            queue.pause(now + wait);
             return Ok(None);
         }
-        Ok(self.lanes.start(endpoint, now))
+        Ok(self.scheduler.start(endpoint, now))
     }
 
     /// If the endpoint forwards webhooks that a gate has received, updates its rate and concurrency from the gate's
     /// route. This runs before every attempt, because editing a gate changes no row of this shard, and so causes no
     /// notification.
     fn follow_route(&mut self, endpoint: EndpointKey) {
-        if let (Some(lane), Some(upstreams)) = (self.lanes.get(endpoint), &self.node.config.upstreams)
-            && let Some(limits) = lane.inbox.as_ref().and_then(|inbox| upstreams.limits(inbox))
+        if let (Some(queue), Some(upstreams)) = (self.scheduler.get(endpoint), &self.node.config.upstreams)
+            && let Some(limits) = queue.inbox.as_ref().and_then(|inbox| upstreams.limits(inbox))
         {
-            (lane.rates.endpoint, lane.concurrency) = (limits.rate, limits.concurrency as usize);
-            lane.probes.follow_gate(limits.gate_revision);
+            (queue.rates.endpoint, queue.concurrency) = (limits.rate, limits.concurrency as usize);
+            queue.probes.follow_gate(limits.gate_revision);
         }
     }
 
     /// Rereads the endpoint's settings if they may have changed, and reads more of its due deliveries if none are left
     /// in memory.
     fn refresh(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
-        let Some(lane) = self.lanes.get(endpoint) else { return Ok(()) };
-        let wanted = lane.wants_rows();
-        if wanted.is_none() && !lane.changed {
+        let Some(queue) = self.scheduler.get(endpoint) else { return Ok(()) };
+        let wanted = queue.wants_rows();
+        if wanted.is_none() && !queue.changed {
             return Ok(());
         }
         let Some(now) = self.feed.now() else {
-            lane.pause(Instant::now() + AGAIN);
+            queue.pause(Instant::now() + AGAIN);
             return Ok(());
         };
         let shard = self.feed.shard();
@@ -432,18 +434,18 @@ impl Dispatcher {
             Ok((target, webhooks::has_jobs(rows, endpoint)?, wanted.map(due).transpose()?))
         })?;
         let Some(Target { url, rate_limit, app_rate_limit, .. }) = target.filter(|target| !target.disabled) else {
-            lane.close();
+            queue.close();
             return Ok(());
         };
-        (lane.changed, lane.has_jobs, lane.inbox) = (false, has_jobs, Inbox::of_url(&url));
-        lane.url = url.into();
-        lane.rates = Rates { endpoint: rate_limit, app: app_rate_limit };
+        (queue.changed, queue.has_jobs, queue.inbox) = (false, has_jobs, Inbox::of_url(&url));
+        queue.url = url.into();
+        queue.rates = Rates { endpoint: rate_limit, app: app_rate_limit };
         if let Some(((mut due, next), limit, clock)) = found {
             if faults::active(Fault::DropDueOnLeaderChange) {
                 let led_us = self.leads_since.elapsed().as_micros() as u64;
                 due.retain(|due| now.since_us(due.item.at) <= led_us);
             }
-            lane.take_rows(due, limit, next.map(|due| instant(due, now)), clock);
+            queue.take_rows(due, limit, next.map(|due| instant(due, now)), clock);
         }
         Ok(())
     }
@@ -451,12 +453,12 @@ impl Dispatcher {
     /// If the endpoint forwards received webhooks to an upstream that was failing, this occasionally picks one waiting
     /// event for an early retry, to notice soon that the upstream is back.
     fn probe(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
-        if let Some(lane) = self.lanes.get(endpoint)
-            && lane.wants_probe()
+        if let Some(queue) = self.scheduler.get(endpoint)
+            && queue.wants_probe()
             && let Some(now) = self.feed.now()
-            && let Some(waiting) = read(&*self.feed, |rows| lane.probes.choose(rows, endpoint, now))?
+            && let Some(waiting) = read(&*self.feed, |rows| queue.probes.choose(rows, endpoint, now))?
         {
-            lane.probe(waiting);
+            queue.probe(waiting);
         }
         Ok(())
     }
@@ -477,22 +479,22 @@ impl Dispatcher {
 
     fn ended(&mut self, delivery: Delivery, ended: Ended) {
         self.running = self.running.saturating_sub(1);
-        self.lanes.end(delivery, Instant::now());
+        self.scheduler.end(delivery, Instant::now());
         match ended {
             Ended::Made(outcome, urgency) => self.queue_outcome(delivery, *outcome, urgency),
             Ended::Probed { was_sent, status } => {
-                if let Some(lane) = self.lanes.get(delivery.endpoint).filter(|_| was_sent) {
-                    lane.probes.back_off(delivery.item.message, status, Instant::now());
+                if let Some(queue) = self.scheduler.get(delivery.endpoint).filter(|_| was_sent) {
+                    queue.probes.back_off(delivery.item.message, status, Instant::now());
                 }
                 self.give_up(delivery, Duration::ZERO);
             }
             Ended::NotLeading | Ended::NothingToDo => self.give_up(delivery, AGAIN),
             Ended::Crashed => {
                 self.node.stats.crashed.add(1);
-                self.give_up(delivery, LANE_PAUSE);
+                self.give_up(delivery, CRASHED_ATTEMPT_BACKOFF);
             }
         }
-        self.lanes.settle(delivery.endpoint);
+        self.scheduler.settle(delivery.endpoint);
     }
 
     fn queue_outcome(&mut self, delivery: Delivery, outcome: DeliveryOutcome, urgency: Urgency) {
@@ -501,14 +503,14 @@ impl Dispatcher {
             self.give_up(delivery, Duration::ZERO);
             return;
         }
-        if let Some(lane) = self.lanes.get(delivery.endpoint) {
+        if let Some(queue) = self.scheduler.get(delivery.endpoint) {
             match outcome.verdict {
-                Verdict::Probed => lane.probes.back_off(outcome.message, outcome.answer.status_code, Instant::now()),
+                Verdict::Probed => queue.probes.back_off(outcome.message, outcome.answer.status_code, Instant::now()),
                 Verdict::Succeeded => {
-                    lane.probes.note_success();
-                    lane.learn(true);
+                    queue.probes.note_success();
+                    queue.learn(true);
                 }
-                _ => lane.learn(false),
+                _ => queue.learn(false),
             }
         }
         self.unrecorded.push(delivery, outcome, urgency);
@@ -518,13 +520,13 @@ impl Dispatcher {
     /// If the delivery is still pending in the rows, this leader or the next one reads it again and retries it when it
     /// is due.
     fn give_up(&mut self, Delivery { endpoint, item, .. }: Delivery, pause: Duration) {
-        let Some(lane) = self.lanes.get(endpoint) else { return };
-        lane.give_up(item);
+        let Some(queue) = self.scheduler.get(endpoint) else { return };
+        queue.give_up(item);
         if self.phase == Phase::Following {
-            lane.stop();
-            self.lanes.forget_if_quiet(endpoint);
+            queue.stop();
+            self.scheduler.forget_if_quiet(endpoint);
         } else if !pause.is_zero() {
-            lane.pause(Instant::now() + pause);
+            queue.pause(Instant::now() + pause);
         }
     }
 
@@ -540,23 +542,23 @@ impl Dispatcher {
             let endpoint = reported.delivery.endpoint;
             if !applied {
                 self.give_up(reported.delivery, Duration::ZERO);
-            } else if let Some(lane) = self.lanes.get(endpoint) {
-                lane.record(reported.delivery.item);
+            } else if let Some(queue) = self.scheduler.get(endpoint) {
+                queue.record(reported.delivery.item);
                 if reported.again {
-                    lane.touch();
+                    queue.touch();
                 }
                 if self.phase == Phase::Following {
-                    lane.stop();
-                    self.lanes.forget_if_quiet(endpoint);
+                    queue.stop();
+                    self.scheduler.forget_if_quiet(endpoint);
                 }
             }
-            self.lanes.settle(endpoint);
-            self.lanes.release(endpoint.app);
+            self.scheduler.settle(endpoint);
+            self.scheduler.release(endpoint.app);
         }
     }
 
     fn set_timer(&mut self, myself: &ActorRef<Signal>) {
-        let times = [self.lanes.next_look(), self.paused_until, self.unrecorded.next_report_at()];
+        let times = [self.scheduler.next_look(), self.paused_until, self.unrecorded.next_report_at()];
         let Some(at) = times.into_iter().flatten().min() else { return };
         if self.timer.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
@@ -594,18 +596,18 @@ fn instant(due: ShardTime, now: ShardTime) -> Instant {
 /// and returns how long to wait.
 fn throttle(
     apps: &mut HashMap<AppId, AppThrottle>,
-    lane: &mut Lane,
+    queue: &mut EndpointQueue,
     app: AppId,
     since: Instant,
     now: Instant,
 ) -> Result<(), Duration> {
-    let Rates { endpoint: endpoint_rate, app: app_rate } = lane.rates;
+    let Rates { endpoint: endpoint_rate, app: app_rate } = queue.rates;
     let own = match endpoint_rate {
         None => {
-            lane.throttle = None;
+            queue.throttle = None;
             None
         }
-        Some(rate) => Some((lane.throttle.get_or_insert_with(|| Throttle::new(rate, since)), rate)),
+        Some(rate) => Some((queue.throttle.get_or_insert_with(|| Throttle::new(rate, since)), rate)),
     };
     let of_app = app_rate.map(|rate| {
         let app = apps.entry(app).or_insert_with(|| AppThrottle { throttle: Throttle::new(rate, since), used: now });

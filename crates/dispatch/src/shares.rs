@@ -13,7 +13,7 @@ use onceward_core::{
 };
 
 use crate::{
-    bounds::LANE_SHARE,
+    bounds::ENDPOINT_SHARE_DIVISOR,
     permits::{EndpointHealth, InFlight, Permits},
 };
 
@@ -92,7 +92,7 @@ impl AppShares {
 /// Returns whether an application and its endpoint stay within their fair shares if they take `more`, leaving `left`
 /// free on the node.
 fn is_within(of_app: usize, of_endpoint: usize, more: usize, left: usize) -> bool {
-    let part = left / LANE_SHARE;
+    let part = left / ENDPOINT_SHARE_DIVISOR;
     let to_app = if of_endpoint == 0 { left + part } else { left };
     is_fair(of_app, more, to_app) && is_fair(of_endpoint, more, part)
 }

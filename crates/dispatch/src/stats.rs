@@ -37,7 +37,7 @@ pub(crate) struct Stats {
     pub outcomes_recorded: Counter,
     pub crashed: Counter,
     pub in_flight: Counter,
-    pub lanes: Counter,
+    pub endpoint_queues: Counter,
     lag: [Counter; LAG_BOUNDS_MS.len() + 1],
     lag_sum_us: Counter,
     pub backlogs: Mutex<Vec<Backlog>>,
@@ -95,7 +95,7 @@ pub struct DispatchStats {
     /// The attempts in flight, and the endpoints that have a queue in memory because they have pending work or had some
     /// in the last minute.
     pub in_flight: u64,
-    pub lanes: u64,
+    pub endpoint_queues: u64,
     /// A histogram of the time from a message's publication to the start of its first attempt: the count for each
     /// bucket of [`LAG_BOUNDS_MS`], and the sum.
     pub lag_counts: [u64; LAG_BOUNDS_MS.len() + 1],
@@ -130,7 +130,7 @@ impl Stats {
             reports: self.reports.get(),
             outcomes_recorded: self.outcomes_recorded.get(),
             in_flight: self.in_flight.get(),
-            lanes: self.lanes.get(),
+            endpoint_queues: self.endpoint_queues.get(),
             lag_counts: std::array::from_fn(|range| self.lag[range].get()),
             lag_sum_us: self.lag_sum_us.get(),
             backlogs: self.backlogs.lock().clone(),

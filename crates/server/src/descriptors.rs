@@ -5,7 +5,7 @@ use onceward_dispatch::bounds::{CREATE_LOOKUPS_MAX, IDLE_MAX, LOOKUPS_MAX};
 use onceward_http::listener::spare_connections;
 use onceward_settings::Settings;
 use onceward_storage::limits::OPEN_FILES_MAX;
-use onceward_transport::{Lane, limits::UNAUTHENTICATED_MAX};
+use onceward_transport::{TrafficClass, limits::UNAUTHENTICATED_MAX};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tracing::warn;
 
@@ -96,7 +96,7 @@ impl Budget {
         // `gate_calls` calls with idempotency keys outlive their clients, and so do as many with leases.
         let upstreams = has_gates * u64::from(2 * (self.connections + self.gate_calls));
         let receivers = u64::from(self.attempts + self.idle_to_receivers) + (LOOKUPS_MAX + CREATE_LOOKUPS_MAX) as u64;
-        let peers = 2 * Lane::ALL.len() * (settings.nodes().len() - 1) + UNAUTHENTICATED_MAX;
+        let peers = 2 * TrafficClass::ALL.len() * (settings.nodes().len() - 1) + UNAUTHENTICATED_MAX;
         u64::from(self.table_files) + OTHER_FILES + peers as u64 + clients + upstreams + receivers
     }
 }

@@ -14,7 +14,7 @@ use onceward_core::format::Format;
 use onceward_core::layout::{Layout, Role};
 use onceward_core::restore::Restored;
 use onceward_core::system::ReplaceState;
-use onceward_transport::{Build, CallError, Lane, Request};
+use onceward_transport::{Build, CallError, Request, TrafficClass};
 use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
@@ -305,7 +305,7 @@ async fn ask<T: DeserializeOwned>(context: &MemberContext, node: NodeId, method:
     let round_trip = Duration::from_millis(context.mesh.map.load().most_ms(context.me.node, node).into());
     let time = PROBE_TIMEOUT + if round_trip < ROUND_TRIP_MAX { round_trip } else { Duration::ZERO };
     let request = Request {
-        lane: Lane::Control,
+        class: TrafficClass::Control,
         method: method.code(),
         shard: ShardId::SYSTEM,
         body: Bytes::new(),
@@ -381,7 +381,8 @@ fn held_back(router: &Router) -> Vec<&'static str> {
 
 async fn why_awaited(node: &LocalNode, id: NodeId) -> String {
     let (method, body) = (Method::Probe.code(), Bytes::new());
-    let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
+    let request =
+        Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
     let why = match node.links().call(id, request).await.map(|body| wire::decode::<Probed>(&body)) {
         Ok(Ok(Probed { cluster_id: None, .. })) => {
             node.expect_keys_of(id).await.err().unwrap_or_else(|| "it answers, and is about to be admitted".to_owned())

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::limits;
-use crate::links::{Doorkeeper, Handler, Hello, Lane};
+use crate::links::{Doorkeeper, Handler, Hello, TrafficClass};
 use crate::notices::Notices;
 use crate::security::Security;
 
@@ -68,23 +68,23 @@ impl LinkContext {
 /// The inbound connections: the newest one for each peer and traffic class.
 #[derive(Default)]
 pub(crate) struct InboundConnections {
-    connections: Mutex<HashMap<(NodeId, Lane), CancellationToken>>,
+    connections: Mutex<HashMap<(NodeId, TrafficClass), CancellationToken>>,
 }
 
 impl InboundConnections {
     /// Registers a connection, and closes the previous one of the same peer and traffic class. The peer has abandoned
     /// that one, even if this side hasn't noticed yet.
-    pub fn enter(&self, node: NodeId, lane: Lane, token: CancellationToken) {
+    pub fn enter(&self, node: NodeId, class: TrafficClass, token: CancellationToken) {
         let mut connections = self.connections.lock();
-        if let Some(before) = connections.insert((node, lane), token) {
+        if let Some(before) = connections.insert((node, class), token) {
             before.cancel();
         }
     }
 
     pub fn close(&self, node: NodeId) {
         let mut connections = self.connections.lock();
-        for lane in Lane::ALL {
-            if let Some(token) = connections.remove(&(node, lane)) {
+        for class in TrafficClass::ALL {
+            if let Some(token) = connections.remove(&(node, class)) {
                 token.cancel();
             }
         }

@@ -20,7 +20,7 @@ use crate::delay::Stamps;
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
 use crate::limits::CALL_TIMEOUT_MAX;
-use crate::links::{CallError, Hello, Lane, OnPart, Refusal, Request};
+use crate::links::{CallError, Hello, OnPart, Refusal, Request, TrafficClass};
 use crate::notices::{Subject, clean};
 use crate::outbox::Calls;
 use crate::security::{Security, certificate_name};
@@ -30,15 +30,15 @@ use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 pub(crate) struct PeerLinks {
     node: NodeId,
     address: Mutex<Arc<Address>>,
-    lanes: [LaneLink; 4],
+    links: [ClassLink; 4],
     /// The reason that the peer gave when it last refused this node. It is reset once the peer admits this node.
     refusal: Mutex<Option<String>>,
     /// Cancelled when the peer is removed, which stops its dialling tasks.
     pub forgotten: CancellationToken,
 }
 
-struct LaneLink {
-    lane: Lane,
+struct ClassLink {
+    lane: TrafficClass,
     state: watch::Sender<LinkState>,
     /// Notified by calls that find the snapshot connection down.
     wanted: Notify,
@@ -52,39 +52,43 @@ enum LinkState {
 
 impl PeerLinks {
     pub fn new(node: NodeId, address: String) -> PeerLinks {
-        let lanes = Lane::ALL.map(|lane| {
+        let links = TrafficClass::ALL.map(|lane| {
             let reason = format!("not yet connected to node {node}").into();
-            LaneLink { lane, state: watch::Sender::new(LinkState::Down { reason, failures: 0 }), wanted: Notify::new() }
+            ClassLink {
+                lane,
+                state: watch::Sender::new(LinkState::Down { reason, failures: 0 }),
+                wanted: Notify::new(),
+            }
         });
         PeerLinks {
             node,
             address: Mutex::new(Address::new(address)),
-            lanes,
+            links,
             refusal: Mutex::new(None),
             forgotten: CancellationToken::new(),
         }
     }
 
-    fn link(&self, lane: Lane) -> &LaneLink {
-        let [data, control, snapshot, log] = &self.lanes;
+    fn link(&self, lane: TrafficClass) -> &ClassLink {
+        let [data, control, snapshot, log] = &self.links;
         match lane {
-            Lane::Data => data,
-            Lane::Control => control,
-            Lane::Snapshot => snapshot,
-            Lane::Log => log,
+            TrafficClass::Data => data,
+            TrafficClass::Control => control,
+            TrafficClass::Snapshot => snapshot,
+            TrafficClass::Log => log,
         }
     }
 
-    pub fn is_up(&self, lane: Lane) -> bool {
+    pub fn is_up(&self, lane: TrafficClass) -> bool {
         self.link(lane).calls().is_ok_and(|calls| calls.is_open())
     }
 
-    pub fn work_done(&self, lane: Lane) -> u64 {
+    pub fn work_done(&self, lane: TrafficClass) -> u64 {
         self.link(lane).calls().map_or(0, |calls| calls.work_done())
     }
 
     pub fn hello(&self) -> Option<Hello> {
-        match &*self.link(Lane::Data).state.borrow() {
+        match &*self.link(TrafficClass::Data).state.borrow() {
             LinkState::Up { peer, .. } => Some(*peer),
             LinkState::Down { .. } => None,
         }
@@ -112,7 +116,7 @@ impl PeerLinks {
 
     /// Closes the open connections. They are dialled again.
     pub fn close(&self, reason: &str) {
-        for link in &self.lanes {
+        for link in &self.links {
             if let Ok(calls) = link.calls() {
                 calls.close(reason);
             }
@@ -121,22 +125,22 @@ impl PeerLinks {
 
     pub async fn call(self: Arc<Self>, request: Request, on_part: Option<OnPart>) -> Result<Bytes, CallError> {
         let deadline = Instant::now() + request.timeout.min(CALL_TIMEOUT_MAX);
-        let Request { lane, method, shard, body, .. } = request;
+        let Request { class: lane, method, shard, body, .. } = request;
         let max = body_bytes_max(lane);
         if body.len() > max {
             let text = format!("a body of {} bytes is over the {max} of the {lane} lane", body.len());
             return Err(CallError::NotSent(text));
         }
         let calls = match lane {
-            Lane::Data | Lane::Control | Lane::Log => self.link(lane).calls(),
-            Lane::Snapshot => self.link(lane).calls_on_demand(deadline).await,
+            TrafficClass::Data | TrafficClass::Control | TrafficClass::Log => self.link(lane).calls(),
+            TrafficClass::Snapshot => self.link(lane).calls_on_demand(deadline).await,
         };
         let calls = calls.map_err(|reason| CallError::NotSent(reason.to_string()))?;
         calls.call(method, shard, body, deadline, on_part).await
     }
 }
 
-impl LaneLink {
+impl ClassLink {
     fn calls(&self) -> Result<Arc<Calls>, Arc<str>> {
         match &*self.state.borrow() {
             LinkState::Up { calls, .. } => Ok(calls.clone()),
@@ -178,12 +182,12 @@ impl LaneLink {
 }
 
 /// Keeps the connection of one traffic class to a peer up, redialling it for as long as this future is polled.
-pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: Lane) {
+pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: TrafficClass) {
     let link = peer.link(lane);
     let timing = shared.timing;
     let mut backoff = timing.backoff_min;
     loop {
-        if lane == Lane::Snapshot {
+        if lane == TrafficClass::Snapshot {
             link.wanted.notified().await;
         }
         let began = Instant::now();
@@ -205,7 +209,7 @@ pub(crate) async fn keep(shared: Arc<LinkContext>, peer: Arc<PeerLinks>, lane: L
     }
 }
 
-fn failed(shared: &LinkContext, peer: &PeerLinks, link: &LaneLink, error: &HandshakeError) {
+fn failed(shared: &LinkContext, peer: &PeerLinks, link: &ClassLink, error: &HandshakeError) {
     let (node, address) = (peer.node, peer.address().text.clone());
     link.down(&format!("no connection to node {node}: {}", clean(&error.to_string())), true);
     match error {
@@ -226,7 +230,7 @@ fn failed(shared: &LinkContext, peer: &PeerLinks, link: &LaneLink, error: &Hands
 async fn connect(
     shared: &LinkContext,
     peer: &PeerLinks,
-    lane: Lane,
+    lane: TrafficClass,
 ) -> Result<(Hello, FrameReader, WriteHalf), HandshakeError> {
     let addresses = peer.address().resolve().await?;
     let attempt = async {
@@ -259,7 +263,7 @@ async fn connect(
 /// Carries calls until the connection ends. Returns why it ended.
 async fn run(
     shared: &LinkContext,
-    link: &LaneLink,
+    link: &ClassLink,
     own: &Hello,
     peer: Hello,
     dialled: Instant,
@@ -267,7 +271,7 @@ async fn run(
     half: WriteHalf,
 ) -> String {
     // Only the data class gets timestamps. Raft's messages are useful however late they are, and do no harm.
-    let calls = Arc::new(Calls::new((link.lane == Lane::Data).then(|| Stamps::new(dialled))));
+    let calls = Arc::new(Calls::new((link.lane == TrafficClass::Data).then(|| Stamps::new(dialled))));
     let timing = shared.timing;
     let writer =
         FrameWriter { half, outbox: calls.clone(), ping_every: Some(timing.ping_every), dead_after: timing.dead_after };
@@ -279,8 +283,8 @@ async fn run(
         calls.close("overtaken by a change of this node");
     }
     let idle = match link.lane {
-        Lane::Snapshot => Some(timing.snapshot_idle),
-        Lane::Data | Lane::Control | Lane::Log => None,
+        TrafficClass::Snapshot => Some(timing.snapshot_idle),
+        TrafficClass::Data | TrafficClass::Control | TrafficClass::Log => None,
     };
     let reason = tokio::select! {
         reason = read(reader, &calls) => reason,
@@ -299,7 +303,7 @@ async fn run(
 }
 
 struct Up<'a> {
-    link: &'a LaneLink,
+    link: &'a ClassLink,
     calls: &'a Calls,
 }
 

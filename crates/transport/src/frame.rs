@@ -17,7 +17,7 @@ use onceward_core::cluster::ShardId;
 use serde::Deserialize;
 
 use crate::limits::{BODY_BYTES_MAX, CONTROL_BODY_BYTES_MAX, HEAD_BYTES_MAX};
-use crate::links::{Lane, RefusalCode};
+use crate::links::{RefusalCode, TrafficClass};
 
 /// An error in decoding a frame. The connection is then closed, because nothing after these bytes can be trusted.
 #[derive(Debug, thiserror::Error)]
@@ -159,10 +159,10 @@ impl Frame {
 }
 
 /// Returns the largest body size in bytes that a traffic class allows.
-pub const fn body_bytes_max(lane: Lane) -> usize {
-    match lane {
-        Lane::Control => CONTROL_BODY_BYTES_MAX,
-        Lane::Data | Lane::Log | Lane::Snapshot => BODY_BYTES_MAX,
+pub const fn body_bytes_max(class: TrafficClass) -> usize {
+    match class {
+        TrafficClass::Control => CONTROL_BODY_BYTES_MAX,
+        TrafficClass::Data | TrafficClass::Log | TrafficClass::Snapshot => BODY_BYTES_MAX,
     }
 }
 
@@ -173,8 +173,8 @@ pub struct FrameDecoder {
 }
 
 impl FrameDecoder {
-    pub fn new(lane: Lane) -> FrameDecoder {
-        FrameDecoder { frame_bytes_max: CHECKSUM_BYTES + HEAD_BYTES_MAX + body_bytes_max(lane) }
+    pub fn new(class: TrafficClass) -> FrameDecoder {
+        FrameDecoder { frame_bytes_max: CHECKSUM_BYTES + HEAD_BYTES_MAX + body_bytes_max(class) }
     }
 
     /// Takes the next frame from `received`, or returns `None` until more bytes are appended. After an error the stream

@@ -32,7 +32,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::limits::{HANDSHAKE_FRAME_BYTES_MAX, REFUSAL_TEXT_BYTES_MAX};
-use crate::links::{Doorkeeper, Hello, Introduction, Lane, PROTOCOL_VERSION, Start};
+use crate::links::{Doorkeeper, Hello, Introduction, PROTOCOL_VERSION, Start, TrafficClass};
 use crate::notices::clean;
 use crate::security::{Security, certificate_is_of};
 
@@ -75,7 +75,7 @@ type Code = [u8; 32];
 struct Opening {
     hello: Hello,
     to: NodeId,
-    lane: Lane,
+    lane: TrafficClass,
     nonce: Nonce,
 }
 
@@ -163,7 +163,7 @@ pub(crate) async fn dial(
     proofs: &Proofs<'_>,
     doorkeeper: &dyn Doorkeeper,
     to: NodeId,
-    lane: Lane,
+    lane: TrafficClass,
 ) -> Result<Hello, HandshakeError> {
     let own = doorkeeper.hello();
     let opening = introduced(&Opening { hello: own, to, lane, nonce: nonce()? }, &own, doorkeeper.start_seen(to));
@@ -202,7 +202,7 @@ pub(crate) async fn accept(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     proofs: &Proofs<'_>,
     doorkeeper: &dyn Doorkeeper,
-) -> Result<(Hello, Lane), HandshakeError> {
+) -> Result<(Hello, TrafficClass), HandshakeError> {
     let opening_bytes = receive(stream).await?;
     let (mut opening, introduction) = decode_introduced::<Opening>(&opening_bytes)?;
     opening.hello.introduction = introduction;

@@ -76,8 +76,8 @@ pub use error::TransportError;
 #[cfg(any(test, fuzzing))]
 pub use handshake::fuzzing;
 pub use links::{
-    Build, CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Introduction, Lane, Links, Network, NodeLinks,
-    OnPart, PROTOCOL_VERSION, Peer, Refusal, RefusalCode, Request, Start,
+    Build, CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Introduction, Links, Network, NodeLinks, OnPart,
+    PROTOCOL_VERSION, Peer, Refusal, RefusalCode, Request, Start, TrafficClass,
 };
 pub use security::{Security, Tls};
 pub use tcp::{TcpConfig, TcpLinks};

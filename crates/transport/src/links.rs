@@ -103,7 +103,7 @@ pub struct Peer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
 #[repr(u8)]
-pub enum Lane {
+pub enum TrafficClass {
     /// Forwarded commands and reads. A request that provably arrives after its timeout is refused.
     Data = 1,
     /// Heartbeats and votes. They are small and never wait behind data. Bodies may have up to
@@ -116,31 +116,32 @@ pub enum Lane {
     Log = 4,
 }
 
-impl Lane {
-    pub const ALL: [Lane; 4] = [Lane::Data, Lane::Control, Lane::Snapshot, Lane::Log];
+impl TrafficClass {
+    pub const ALL: [TrafficClass; 4] =
+        [TrafficClass::Data, TrafficClass::Control, TrafficClass::Snapshot, TrafficClass::Log];
 }
 
-impl From<Lane> for u8 {
-    fn from(lane: Lane) -> u8 {
-        lane as u8
+impl From<TrafficClass> for u8 {
+    fn from(class: TrafficClass) -> u8 {
+        class as u8
     }
 }
 
-impl TryFrom<u8> for Lane {
+impl TryFrom<u8> for TrafficClass {
     type Error = &'static str;
 
-    fn try_from(number: u8) -> Result<Lane, Self::Error> {
-        Lane::ALL.into_iter().find(|lane| *lane as u8 == number).ok_or("no lane has this number")
+    fn try_from(number: u8) -> Result<TrafficClass, Self::Error> {
+        TrafficClass::ALL.into_iter().find(|class| *class as u8 == number).ok_or("no lane has this number")
     }
 }
 
-impl fmt::Display for Lane {
+impl fmt::Display for TrafficClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Lane::Data => "data",
-            Lane::Control => "control",
-            Lane::Snapshot => "snapshot",
-            Lane::Log => "log",
+            TrafficClass::Data => "data",
+            TrafficClass::Control => "control",
+            TrafficClass::Snapshot => "snapshot",
+            TrafficClass::Log => "log",
         })
     }
 }
@@ -148,7 +149,7 @@ impl fmt::Display for Lane {
 /// A call to another node.
 #[derive(Debug, Clone)]
 pub struct Request {
-    pub lane: Lane,
+    pub class: TrafficClass,
     /// The RPC method number, which is opaque to the transport.
     pub method: u8,
     pub shard: ShardId,
@@ -163,7 +164,7 @@ pub struct Request {
 #[derive(Clone)]
 pub struct Inbound {
     pub from: Peer,
-    pub lane: Lane,
+    pub class: TrafficClass,
     pub method: u8,
     pub shard: ShardId,
     pub body: Bytes,
@@ -284,7 +285,7 @@ pub trait NodeLinks: Links {
 
     /// Returns the bytes of the completed calls on the current connection of a traffic class, plus a fixed amount for
     /// each call. A connection on which this grows quickly is busy, not broken.
-    fn work_done(&self, _node: NodeId, _lane: Lane) -> u64 {
+    fn work_done(&self, _node: NodeId, _lane: TrafficClass) -> u64 {
         0
     }
 

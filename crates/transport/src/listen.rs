@@ -19,7 +19,7 @@ use crate::delay::Delays;
 use crate::frame::{Frame, body_bytes_max};
 use crate::handshake::{self, HandshakeError, Proofs};
 use crate::limits::{CALL_TIMEOUT_MAX, INBOUND_BYTES_MAX, INBOUND_REQUESTS_MAX, UNAUTHENTICATED_MAX};
-use crate::links::{Caller, Handler, Hello, Inbound, Lane, Peer, Refusal, RefusalCode};
+use crate::links::{Caller, Handler, Hello, Inbound, Peer, Refusal, RefusalCode, TrafficClass};
 use crate::notices::{Subject, clean};
 use crate::outbox::{Answers, Held};
 use crate::security::Security;
@@ -73,7 +73,7 @@ async fn welcome(shared: Arc<LinkContext>, stream: TcpStream, address: SocketAdd
 async fn enter(
     shared: &LinkContext,
     mut stream: TcpStream,
-) -> Result<(Hello, Lane, ReadHalf, WriteHalf), HandshakeError> {
+) -> Result<(Hello, TrafficClass, ReadHalf, WriteHalf), HandshakeError> {
     stream.set_nodelay(true)?;
     handshake::preamble_listening(&mut stream, &shared.security).await?;
     let doorkeeper = &*shared.doorkeeper;
@@ -100,7 +100,7 @@ async fn serve(
     shared: &LinkContext,
     own: &Hello,
     peer: Peer,
-    lane: Lane,
+    lane: TrafficClass,
     reader: FrameReader,
     half: WriteHalf,
 ) -> String {
@@ -138,7 +138,7 @@ async fn serve(
 
 struct Service {
     peer: Peer,
-    lane: Lane,
+    lane: TrafficClass,
     handler: Arc<dyn Handler>,
     answers: Arc<Answers>,
     requests: Arc<Semaphore>,
@@ -190,7 +190,7 @@ impl Service {
         let caller =
             Arc::new(RemoteCaller { id, lane: self.lane, answers: self.answers.clone(), held: Some(held).into() });
         let reply = Reply { caller: caller.clone(), said: false };
-        let inbound = Inbound { from: self.peer, lane: self.lane, method, shard, body, deadline, caller };
+        let inbound = Inbound { from: self.peer, class: self.lane, method, shard, body, deadline, caller };
         tokio::spawn(handle(self.handler.clone(), inbound, reply));
     }
 
@@ -218,7 +218,7 @@ async fn handle(handler: Arc<dyn Handler>, inbound: Inbound, reply: Reply) {
 /// The [`CallerHandle`] of a request that arrived over a TCP connection.
 struct RemoteCaller {
     id: u64,
-    lane: Lane,
+    lane: TrafficClass,
     answers: Arc<Answers>,
     /// The request's permits under the connection's limits. They are held until the writer takes the response.
     held: Mutex<Option<Held>>,

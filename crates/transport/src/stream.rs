@@ -14,7 +14,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at, sle
 
 use crate::frame::{Frame, FrameDecoder};
 use crate::limits::{COPIED_BODY_BYTES_MAX, LAST_WRITES_TIMEOUT, READ_BYTES, READ_BYTES_MIN};
-use crate::links::Lane;
+use crate::links::TrafficClass;
 use crate::outbox::Outbox;
 
 pub(crate) type ReadHalf = Box<dyn AsyncRead + Send + Unpin>;
@@ -33,11 +33,11 @@ pub(crate) struct FrameReader {
 }
 
 impl FrameReader {
-    pub fn new(half: ReadHalf, lane: Lane, dead_after: Duration) -> FrameReader {
+    pub fn new(half: ReadHalf, class: TrafficClass, dead_after: Duration) -> FrameReader {
         FrameReader {
             half,
             received: BytesMut::new(),
-            decoder: FrameDecoder::new(lane),
+            decoder: FrameDecoder::new(class),
             heard: Instant::now(),
             dead_after,
             watch: Box::pin(sleep(dead_after)),

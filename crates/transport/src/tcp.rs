@@ -17,7 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::context::{InboundConnections, LinkContext, Timing};
 use crate::dial::{self, PeerLinks};
 use crate::error::TransportError;
-use crate::links::{CallError, Doorkeeper, Handler, Hello, Lane, Links, Network, NodeLinks, OnPart, Request};
+use crate::links::{CallError, Doorkeeper, Handler, Hello, Links, Network, NodeLinks, OnPart, Request, TrafficClass};
 use crate::listen;
 use crate::notices::Notices;
 use crate::security::Security;
@@ -105,8 +105,9 @@ impl Links for TcpLinks {
     }
 
     fn connected(&self, to: NodeId) -> bool {
-        self.peer(to)
-            .is_some_and(|peer| [Lane::Data, Lane::Control, Lane::Log].into_iter().all(|lane| peer.is_up(lane)))
+        self.peer(to).is_some_and(|peer| {
+            [TrafficClass::Data, TrafficClass::Control, TrafficClass::Log].into_iter().all(|class| peer.is_up(class))
+        })
     }
 }
 
@@ -120,8 +121,8 @@ impl NodeLinks for TcpLinks {
         self.call_peer(to, request, Some(on_part))
     }
 
-    fn work_done(&self, node: NodeId, lane: Lane) -> u64 {
-        self.peer(node).map_or(0, |peer| peer.work_done(lane))
+    fn work_done(&self, node: NodeId, class: TrafficClass) -> u64 {
+        self.peer(node).map_or(0, |peer| peer.work_done(class))
     }
 
     fn peer_hello(&self, node: NodeId) -> Option<Hello> {
@@ -142,8 +143,8 @@ impl NodeLinks for TcpLinks {
             return;
         }
         let peer = Arc::new(PeerLinks::new(node, address));
-        for lane in Lane::ALL {
-            let keep = dial::keep(self.shared.clone(), peer.clone(), lane);
+        for class in TrafficClass::ALL {
+            let keep = dial::keep(self.shared.clone(), peer.clone(), class);
             self.shared.spawn(peer.forgotten.clone().run_until_cancelled_owned(keep).map(drop));
         }
         peers.insert(node, peer);

@@ -14,8 +14,8 @@ use futures::future::{BoxFuture, join_all};
 use onceward_core::cluster::{Generation, NodeId, ShardId};
 use onceward_transport::limits::INBOUND_REQUESTS_MAX;
 use onceward_transport::{
-    CallError, Doorkeeper, Handler, Hello, Inbound, Lane, Links, NodeLinks as _, OnPart, PROTOCOL_VERSION, Refusal,
-    RefusalCode, Request, Security, TcpConfig, TcpLinks, Timing, Tls, TransportError,
+    CallError, Doorkeeper, Handler, Hello, Inbound, Links, NodeLinks as _, OnPart, PROTOCOL_VERSION, Refusal,
+    RefusalCode, Request, Security, TcpConfig, TcpLinks, Timing, Tls, TrafficClass, TransportError,
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -171,8 +171,8 @@ async fn connected_pair() -> Pair {
 }
 
 impl Pair {
-    async fn call(&self, lane: Lane, method: u8, body: &'static [u8]) -> Result<Bytes, CallError> {
-        self.one.call(NodeId(2), request(lane, method, body, WAIT_MAX)).await
+    async fn call(&self, class: TrafficClass, method: u8, body: &'static [u8]) -> Result<Bytes, CallError> {
+        self.one.call(NodeId(2), request(class, method, body, WAIT_MAX)).await
     }
 
     async fn stop(self) {
@@ -181,8 +181,8 @@ impl Pair {
     }
 }
 
-fn request(lane: Lane, method: u8, body: &'static [u8], timeout: Duration) -> Request {
-    Request { lane, method, shard: ShardId(7), body: Bytes::from_static(body), timeout }
+fn request(class: TrafficClass, method: u8, body: &'static [u8], timeout: Duration) -> Request {
+    Request { class, method, shard: ShardId(7), body: Bytes::from_static(body), timeout }
 }
 
 async fn eventually(what: &str, condition: impl Fn() -> bool) {
@@ -197,15 +197,15 @@ async fn eventually(what: &str, condition: impl Fn() -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_is_answered_on_every_lane_and_the_handler_knows_who_called() {
     let pair = connected_pair().await;
-    for lane in Lane::ALL {
-        assert_eq!(pair.call(lane, ECHO, b"hi").await, Ok(Bytes::from_static(b"hi")));
+    for class in TrafficClass::ALL {
+        assert_eq!(pair.call(class, ECHO, b"hi").await, Ok(Bytes::from_static(b"hi")));
         let seen = pair.methods.seen.lock().unwrap().take().unwrap();
-        assert_eq!((seen.lane, seen.method, seen.shard), (lane, ECHO, ShardId(7)));
+        assert_eq!((seen.class, seen.method, seen.shard), (class, ECHO, ShardId(7)));
         assert_eq!((seen.from.hello.node, seen.from.hello.incarnation), (NodeId(1), 1));
     }
     assert_eq!(pair.one.peer_hello(NodeId(2)), Some(pair.door_two.hello));
     assert!(matches!(
-        pair.one.call(NodeId(5), request(Lane::Data, ECHO, b"", WAIT_MAX)).await,
+        pair.one.call(NodeId(5), request(TrafficClass::Data, ECHO, b"", WAIT_MAX)).await,
         Err(CallError::NotSent(_))
     ));
     pair.stop().await;
@@ -215,11 +215,11 @@ async fn a_call_is_answered_on_every_lane_and_the_handler_knows_who_called() {
 async fn bodies_up_to_the_bound_of_their_lane_pass_and_longer_ones_never_leave() {
     use onceward_transport::frame::body_bytes_max;
     let pair = connected_pair().await;
-    for lane in Lane::ALL {
-        let mut call = request(lane, ECHO, b"", WAIT_MAX);
-        call.body = vec![3; body_bytes_max(lane)].into();
+    for class in TrafficClass::ALL {
+        let mut call = request(class, ECHO, b"", WAIT_MAX);
+        call.body = vec![3; body_bytes_max(class)].into();
         assert_eq!(pair.one.call(NodeId(2), call.clone()).await, Ok(call.body));
-        call.body = vec![3; body_bytes_max(lane) + 1].into();
+        call.body = vec![3; body_bytes_max(class) + 1].into();
         assert!(matches!(pair.one.call(NodeId(2), call).await, Err(CallError::NotSent(_))));
     }
     pair.stop().await;
@@ -229,11 +229,11 @@ async fn bodies_up_to_the_bound_of_their_lane_pass_and_longer_ones_never_leave()
 async fn a_refusal_is_definite_and_a_dead_handler_is_unknown() {
     let pair = connected_pair().await;
     let refused = CallError::Refused { code: RefusalCode::WrongMember, message: "moved".to_owned() };
-    assert_eq!(pair.call(Lane::Data, REFUSE, b"").await, Err(refused));
-    assert!(matches!(pair.call(Lane::Data, PANIC, b"").await, Err(CallError::Lost(_))));
-    let short = request(Lane::Data, NEVER, b"", Duration::from_millis(200));
+    assert_eq!(pair.call(TrafficClass::Data, REFUSE, b"").await, Err(refused));
+    assert!(matches!(pair.call(TrafficClass::Data, PANIC, b"").await, Err(CallError::Lost(_))));
+    let short = request(TrafficClass::Data, NEVER, b"", Duration::from_millis(200));
     assert_eq!(pair.one.call(NodeId(2), short).await, Err(CallError::TimedOut));
-    assert_eq!(pair.call(Lane::Data, ECHO, b"on").await, Ok(Bytes::from_static(b"on")));
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"on").await, Ok(Bytes::from_static(b"on")));
     pair.stop().await;
 }
 
@@ -241,17 +241,17 @@ async fn a_refusal_is_definite_and_a_dead_handler_is_unknown() {
 async fn more_requests_than_are_handled_at_once_are_refused_as_overload() {
     let pair = connected_pair().await;
     let held: Vec<_> = (0..INBOUND_REQUESTS_MAX)
-        .map(|_| tokio::spawn(pair.one.call(NodeId(2), request(Lane::Data, HOLD, b"", WAIT_MAX))))
+        .map(|_| tokio::spawn(pair.one.call(NodeId(2), request(TrafficClass::Data, HOLD, b"", WAIT_MAX))))
         .collect();
     eventually("all held", || pair.methods.held.load(Ordering::SeqCst) == INBOUND_REQUESTS_MAX).await;
-    let refused = pair.call(Lane::Data, ECHO, b"").await;
+    let refused = pair.call(TrafficClass::Data, ECHO, b"").await;
     assert!(matches!(refused, Err(CallError::Refused { code: RefusalCode::Overloaded, .. })), "{refused:?}");
-    assert_eq!(pair.call(Lane::Control, ECHO, b"").await, Ok(Bytes::new()), "each lane has its own bound");
+    assert_eq!(pair.call(TrafficClass::Control, ECHO, b"").await, Ok(Bytes::new()), "each lane has its own bound");
     pair.methods.release.notify_waiters();
     for outcome in join_all(held).await {
         assert_eq!(outcome.unwrap(), Ok(Bytes::new()));
     }
-    assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()));
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
     pair.stop().await;
 }
 
@@ -266,12 +266,16 @@ async fn a_part_comes_before_the_rest_and_what_waits_without_a_place_refuses_nob
         calls.extend((calls.len()..CALLS).take(INBOUND_REQUESTS_MAX / 2).map(|_| {
             let parts = parts.clone();
             let on_part: OnPart = Arc::new(move |part| parts.lock().unwrap().push(part));
-            tokio::spawn(pair.one.call_in_parts(NodeId(2), request(Lane::Data, PARTS, b"ab", WAIT_MAX), on_part))
+            tokio::spawn(pair.one.call_in_parts(
+                NodeId(2),
+                request(TrafficClass::Data, PARTS, b"ab", WAIT_MAX),
+                on_part,
+            ))
         }));
         eventually("first parts", || parts.lock().unwrap().len() == calls.len()).await;
     }
     assert!(parts.lock().unwrap().iter().all(|part| part == "a"));
-    assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()));
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
     eventually("all held", || pair.methods.held.load(Ordering::SeqCst) == CALLS).await;
     pair.methods.release.notify_waiters();
     for outcome in join_all(calls).await {
@@ -287,7 +291,7 @@ async fn a_wrong_secret_keeps_a_node_out_and_it_is_told_so() {
     eventually("refused", || pair.one.last_refusal(NodeId(2)).is_some()).await;
     assert!(pair.one.last_refusal(NodeId(2)).unwrap().contains("secrets of the two nodes differ"));
     assert!(!pair.one.connected(NodeId(2)) && pair.one.peer_hello(NodeId(2)).is_none());
-    let not_sent = pair.call(Lane::Snapshot, ECHO, b"").await;
+    let not_sent = pair.call(TrafficClass::Snapshot, ECHO, b"").await;
     assert!(matches!(not_sent, Err(CallError::NotSent(text)) if text.contains("secrets")));
     pair.stop().await;
 }
@@ -314,16 +318,16 @@ async fn a_node_of_another_cluster_is_told_why_it_is_kept_out() {
 async fn a_doorkeeper_may_change_its_mind_in_both_directions() {
     let pair = connected_pair().await;
     // The listener consults its authorizer once more before it serves, and a response shows that it has.
-    assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()));
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
     *pair.door_two.also.lock().unwrap() = Err("replaced".to_owned());
-    assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()), "who is in stays in until dropped");
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()), "who is in stays in until dropped");
     pair.two.drop_connections_of(NodeId(1));
     eventually("kept out", || pair.one.last_refusal(NodeId(2)).as_deref() == Some("replaced")).await;
     eventually("all lanes down", || !pair.one.connected(NodeId(2))).await;
     *pair.door_two.also.lock().unwrap() = Ok(());
     eventually("back", || pair.one.connected(NodeId(2))).await;
     assert_eq!(pair.one.last_refusal(NodeId(2)), None);
-    assert_eq!(pair.call(Lane::Data, ECHO, b"").await, Ok(Bytes::new()));
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
     pair.stop().await;
 }
 
@@ -334,19 +338,19 @@ async fn calls_resume_when_a_peer_restarts_and_when_it_moves() {
     pair.two.stop().await;
     // Check the data connection, because `connected` is already false if only another one is down.
     eventually("gone", || pair.one.peer_hello(NodeId(2)).is_none()).await;
-    let gone = pair.call(Lane::Data, ECHO, b"").await;
+    let gone = pair.call(TrafficClass::Data, ECHO, b"").await;
     assert!(matches!(gone, Err(CallError::NotSent(_))), "{gone:?}");
 
     let again = start(&Door::new(2, 9, 22), &Arc::default(), secret(SECRET), address, &[]).await;
     eventually("back", || pair.one.connected(NodeId(2))).await;
     assert_eq!(pair.one.peer_hello(NodeId(2)).unwrap().incarnation, 22);
-    assert_eq!(pair.call(Lane::Data, ECHO, b"a").await, Ok(Bytes::from_static(b"a")));
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"a").await, Ok(Bytes::from_static(b"a")));
 
     let elsewhere = start(&Door::new(2, 9, 222), &Arc::default(), secret(SECRET), any_port(), &[]).await;
     pair.one.set_peer(NodeId(2), elsewhere.local_addr().to_string());
     let moved = || pair.one.peer_hello(NodeId(2)).is_some_and(|hello| hello.incarnation == 222);
     eventually("moved", || moved() && pair.one.connected(NodeId(2))).await;
-    assert_eq!(pair.call(Lane::Data, ECHO, b"b").await, Ok(Bytes::from_static(b"b")));
+    assert_eq!(pair.call(TrafficClass::Data, ECHO, b"b").await, Ok(Bytes::from_static(b"b")));
     again.stop().await;
     elsewhere.stop().await;
     pair.stop().await;
@@ -379,7 +383,7 @@ async fn certificates_of_one_authority_connect() {
     let (first, second) = (authority.node(1, &authority), authority.node(2, &authority));
     let pair = pair_of(Door::new(1, 9, 1), Door::new(2, 9, 2), first, second).await;
     eventually("connected", || pair.one.connected(NodeId(2))).await;
-    let mut call = request(Lane::Data, ECHO, b"", WAIT_MAX);
+    let mut call = request(TrafficClass::Data, ECHO, b"", WAIT_MAX);
     call.body = vec![3; 4 << 20].into();
     assert_eq!(pair.one.call(NodeId(2), call.clone()).await, Ok(call.body));
     pair.stop().await;
@@ -397,7 +401,7 @@ async fn a_certificate_of_another_authority_or_node_keeps_its_bearer_out() {
     ];
     for (case, one, two, reason) in cases {
         let pair = pair_of(Door::new(1, 9, 1), Door::new(2, 9, 2), one, two).await;
-        let outcome = pair.call(Lane::Snapshot, ECHO, b"").await;
+        let outcome = pair.call(TrafficClass::Snapshot, ECHO, b"").await;
         let Err(CallError::NotSent(text)) = outcome else { panic!("{case}: {outcome:?}") };
         assert!(text.contains(reason), "{case}: {text}");
         assert!(!pair.one.connected(NodeId(2)), "{case}");
@@ -424,7 +428,7 @@ async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
         let deadline = tokio::time::Instant::now() + WAIT_MAX;
         loop {
             assert!(tokio::time::Instant::now() < deadline, "it is taken for what it was, for ever");
-            let called = one.call(NodeId(2), request(Lane::Data, ECHO, b"", WAIT_MAX)).await;
+            let called = one.call(NodeId(2), request(TrafficClass::Data, ECHO, b"", WAIT_MAX)).await;
             let known = if dialler_changes {
                 called.ok().and(methods.seen.lock().unwrap().as_ref().map(|request| request.from.hello))
             } else {
@@ -472,18 +476,18 @@ async fn a_delay_counts_against_the_timeout_of_a_call_but_not_on_the_lanes_of_ra
     let unseen = began.elapsed();
 
     let held = hold.write().await;
-    for lane in [Lane::Data, Lane::Log] {
-        let late = || one.call(NodeId(2), request(lane, HOLD, b"", Duration::from_millis(100)));
+    for class in [TrafficClass::Data, TrafficClass::Log] {
+        let late = || one.call(NodeId(2), request(class, HOLD, b"", Duration::from_millis(100)));
         while late().await != Err(CallError::TimedOut) {}
     }
-    let mut timely = one.call(NodeId(2), request(Lane::Data, ECHO, b"timely", WAIT_MAX));
+    let mut timely = one.call(NodeId(2), request(TrafficClass::Data, ECHO, b"timely", WAIT_MAX));
     assert!(futures::poll!(&mut timely).is_pending());
     tokio::task::yield_now().await;
     tokio::time::sleep(unseen + Duration::from_millis(300)).await;
     drop(held);
 
     assert_eq!(timely.await, Ok("timely".into()));
-    assert_eq!(one.call(NodeId(2), request(Lane::Log, ECHO, b"", WAIT_MAX)).await, Ok(Bytes::new()));
+    assert_eq!(one.call(NodeId(2), request(TrafficClass::Log, ECHO, b"", WAIT_MAX)).await, Ok(Bytes::new()));
     assert_eq!(methods.held.load(Ordering::SeqCst), 1, "only the call on the log lane was handled");
     one.stop().await;
     two.stop().await;

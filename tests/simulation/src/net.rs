@@ -17,8 +17,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use onceward_core::cluster::NodeId;
 use onceward_transport::{
-    CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Lane, Links, Network, NodeLinks, OnPart, Peer, Refusal,
-    Request, TransportError,
+    CallError, Caller, Doorkeeper, Handler, Hello, Inbound, Links, Network, NodeLinks, OnPart, Peer, Refusal, Request,
+    TrafficClass, TransportError,
     limits::{BACKOFF_MAX, BACKOFF_MIN, CALL_TIMEOUT_MAX, DEAD_AFTER, HANDSHAKE_TIMEOUT},
 };
 use parking_lot::Mutex;
@@ -59,7 +59,7 @@ struct State {
     narrow: BTreeMap<Way, usize>,
     /// The connections, by traffic class, that are stuck behind a large packet, each with the time at which it is
     /// dialled again.
-    stuck: BTreeMap<(Way, Lane), u64>,
+    stuck: BTreeMap<(Way, TrafficClass), u64>,
     /// The connections that a firewall stops.
     firewalled: BTreeSet<Way>,
     /// Nodes that neither receive nor send, and have not closed any connection: they are frozen or without power.
@@ -117,7 +117,7 @@ enum Packet {
     },
     Part {
         connection: Way,
-        lane: Lane,
+        lane: TrafficClass,
         call: u64,
         body: Bytes,
     },
@@ -125,7 +125,7 @@ enum Packet {
     /// other here, unlike on a real connection.
     Answer {
         connection: Way,
-        lane: Lane,
+        lane: TrafficClass,
         call: u64,
         parts: Vec<Bytes>,
         answer: Answer,
@@ -134,9 +134,9 @@ enum Packet {
 
 impl Packet {
     /// Returns the connection and the traffic class that carry the packet, and the size of its body.
-    fn load(&self) -> ((Way, Lane), usize) {
+    fn load(&self) -> ((Way, TrafficClass), usize) {
         match self {
-            Packet::Call { connection, request, .. } => ((*connection, request.lane), request.body.len()),
+            Packet::Call { connection, request, .. } => ((*connection, request.class), request.body.len()),
             Packet::Part { connection, lane, body, .. } => ((*connection, *lane), body.len()),
             Packet::Answer { connection, lane, answer, .. } => {
                 ((*connection, *lane), answer.as_ref().map_or(0, Bytes::len))
@@ -395,10 +395,10 @@ impl Net {
         let (net, handler) = (self.clone(), port.handler.clone());
         port.runtime.spawn(async move {
             let deadline = Instant::now() + request.timeout.min(CALL_TIMEOUT_MAX);
-            let Request { lane, method, shard, body, .. } = request;
+            let Request { class: lane, method, shard, body, .. } = request;
             let from = Peer { hello, address: address(hello.node) };
             let caller = Arc::new(Remote { net: net.clone(), connection, lane, call, parts: Mutex::default() });
-            let inbound = Inbound { from, lane, method, shard, body, deadline, caller: caller.clone() };
+            let inbound = Inbound { from, class: lane, method, shard, body, deadline, caller: caller.clone() };
             let answer = match handler.answer_at_once(method, shard, &inbound.body) {
                 Some(body) => Ok(body),
                 None => match timeout_at(deadline, handler.handle(inbound)).await {
@@ -440,7 +440,7 @@ impl Net {
 struct Remote {
     net: Net,
     connection: Way,
-    lane: Lane,
+    lane: TrafficClass,
     call: u64,
     parts: Mutex<Vec<Bytes>>,
 }

@@ -24,8 +24,8 @@ use std::{
 pub(crate) use batch::{BEGIN, CHECK, COMPLETE, Kind};
 use failure::Cause;
 pub(crate) use failure::{Failed, Failure};
-pub(crate) use node::Lane;
 use node::Node;
+pub(crate) use node::TrafficClass;
 pub(crate) use queue::{Request, Route, Tried};
 use reqwest::{Method, RequestBuilder};
 use tokio::{
@@ -86,9 +86,9 @@ impl Transport {
         node: usize,
         request: RequestBuilder,
         timeout: Duration,
-        lane: Lane,
+        traffic_class: TrafficClass,
     ) -> Result<Answer, Failure> {
-        self.run(self.nodes[node].clone().call(request, timeout, lane)).await
+        self.run(self.nodes[node].clone().call(request, timeout, traffic_class)).await
     }
 
     /// Spawns the future on the client's thread, where it continues even if the caller's runtime shuts down.

@@ -34,13 +34,13 @@ pub(super) struct Node {
     pub name: String,
     pub health: Mutex<Health>,
     pub connections: Connections,
-    lanes: [Semaphore; 4],
+    class_permits: [Semaphore; 4],
 }
 
 /// The class of an unbatched call. Each class has its own concurrency limit, so that a flood of new work doesn't delay
 /// completions.
 #[derive(Clone, Copy)]
-pub(crate) enum Lane {
+pub(crate) enum TrafficClass {
     Begin,
     /// A `begin` that long-polls on its node for another attempt to finish.
     WaitingBegin,
@@ -70,8 +70,8 @@ impl Node {
     }
 
     fn new(url: &str, name: String, connections: Connections) -> Arc<Node> {
-        let lanes = std::array::from_fn(|_| Semaphore::new(CALLS_MAX));
-        Arc::new(Node { url: url.to_owned(), name, health: Mutex::default(), connections, lanes })
+        let class_permits = std::array::from_fn(|_| Semaphore::new(CALLS_MAX));
+        Arc::new(Node { url: url.to_owned(), name, health: Mutex::default(), connections, class_permits })
     }
 
     pub(super) fn request(&self, method: Method, path: &str, terms: &Terms) -> RequestBuilder {
@@ -94,10 +94,10 @@ impl Node {
         self: Arc<Self>,
         request: RequestBuilder,
         timeout: Duration,
-        lane: Lane,
+        traffic_class: TrafficClass,
     ) -> Result<Answer, Failure> {
         let silences = self.health().silences;
-        let _permit = self.lanes[lane as usize].acquire().await;
+        let _permit = self.class_permits[traffic_class as usize].acquire().await;
         if self.health().silences != silences {
             return Err(Failure::new(Cause::Own, "the calls before this one got no answer", false).at(&self.name));
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use onceward_core::cluster::MemberId;
 use onceward_storage::StorageError;
-use onceward_transport::Lane;
+use onceward_transport::TrafficClass;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 
@@ -21,7 +21,13 @@ use crate::{
 impl Group {
     /// Handles one encoded Raft request, and returns the encoded response. `from` is the sender as its connection has
     /// authenticated it.
-    pub fn handle(&self, from: MemberId, lane: Lane, method: u8, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
+    pub fn handle(
+        &self,
+        from: MemberId,
+        class: TrafficClass,
+        method: u8,
+        body: Bytes,
+    ) -> Operation<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let inner = &self.inner;
             self.expect_started().map_err(|error| error.to_string())?;
@@ -36,7 +42,8 @@ impl Group {
                     expect_sender(from, &rpc.vote)?;
                     // A heartbeat refers only to an entry that this replica has acknowledged. So a conflict with one
                     // means that the replica has lost durable data.
-                    let acknowledged = rpc.prev_log_id.filter(|_| lane == Lane::Control && !inner.config.accepts_loss);
+                    let acknowledged =
+                        rpc.prev_log_id.filter(|_| class == TrafficClass::Control && !inner.config.accepts_loss);
                     match (self.append(rpc).await?, acknowledged) {
                         (AppendResponse::Conflict, Some(entry)) => Err(self.report_loss(entry, from)),
                         (response, _) => Ok(frames::append_response(&response)),

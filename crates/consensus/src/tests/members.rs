@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use onceward_core::time::ShardTime;
 use onceward_storage::{LogWriter, MemoryStore, Store};
-use onceward_transport::Lane;
+use onceward_transport::TrafficClass;
 use tokio::time::{Instant, timeout};
 
 use super::{Cluster, RealClock, SlowDisk, Wire, config, has_policy, member, until, write};
@@ -116,7 +116,7 @@ impl Follower {
     }
 
     fn call(&self, leader: u16, method: Method, body: Bytes) -> Operation<'_, Result<Bytes, String>> {
-        self.group.handle(member(leader, 0), Lane::Log, method as u8, body)
+        self.group.handle(member(leader, 0), TrafficClass::Log, method as u8, body)
     }
 
     /// Sends an append from `leader`, whose term equals its node number.
@@ -408,11 +408,11 @@ async fn what_is_meant_for_another_generation_or_speaks_for_another_member_is_re
     };
     let append = Method::Append as u8;
     let old_generation = frames::append_request(member(1, 7), &rpc);
-    assert!(group.handle(usurper, Lane::Log, append, old_generation).await.unwrap_err().contains("1.7"));
+    assert!(group.handle(usurper, TrafficClass::Log, append, old_generation).await.unwrap_err().contains("1.7"));
     let for_another = frames::append_request(group.me(), &rpc);
-    assert!(group.handle(member(8, 0), Lane::Log, append, for_another).await.unwrap_err().contains("9.0"));
+    assert!(group.handle(member(8, 0), TrafficClass::Log, append, for_another).await.unwrap_err().contains("9.0"));
     for (method, body) in [(append, &b"garbage"[..]), (append, b""), (Method::Vote as u8, b"\x01"), (77, b"\x01")] {
-        assert!(group.handle(usurper, Lane::Log, method, Bytes::from_static(body)).await.is_err());
+        assert!(group.handle(usurper, TrafficClass::Log, method, Bytes::from_static(body)).await.is_err());
     }
     assert_eq!(group.status().term, before.term);
 }

@@ -27,7 +27,7 @@ use onceward_core::{
     system::{PolicyReply, SystemCommand, SystemReply},
 };
 use onceward_storage::{Family, LogWriter, MemoryStore, Op, StorageError, Store, StoreStats, StoreView, WriteSet};
-use onceward_transport::{CallError, Lane, Links, RefusalCode, Request};
+use onceward_transport::{CallError, Links, RefusalCode, Request, TrafficClass};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Group, GroupConfig, ProposeError, StateHash, Timing};
@@ -192,14 +192,15 @@ impl Links for Wire {
         let (me, wires) = (self.me, Arc::clone(&self.wires));
         Box::pin(async move {
             let group = wires.answers(me.node, to).ok_or_else(|| CallError::NotSent("the wire is cut".to_owned()))?;
-            if request.lane == Lane::Log {
+            if request.class == TrafficClass::Log {
                 wires.largest_append.fetch_max(request.body.len(), Ordering::Relaxed);
                 let slow = *wires.slow.lock().unwrap();
                 if let Some((_, delay)) = slow.filter(|(node, _)| *node == to) {
                     sleep(delay).await;
                 }
             }
-            let answered = timeout(request.timeout, group.handle(me, request.lane, request.method, request.body)).await;
+            let answered =
+                timeout(request.timeout, group.handle(me, request.class, request.method, request.body)).await;
             // The response is lost if the link was cut in the meantime.
             wires.answers(me.node, to).ok_or_else(|| CallError::Lost("the wire is cut".to_owned()))?;
             match answered {

@@ -275,7 +275,7 @@ async fn what_ends_after_leadership_was_lost_is_left_to_the_next_leader_and_star
     let before = receiver.received().len();
     sleep(Duration::from_millis(250)).await;
     assert_eq!((receiver.received().len(), shard.pending()), (before, 20));
-    assert_eq!(dispatch.stats().lanes, 0, "nothing of it is remembered");
+    assert_eq!(dispatch.stats().endpoint_queues, 0, "nothing of it is remembered");
     shard.term.send_replace(Some(5));
     until("all is delivered", || shard.pending() == 0).await;
     let ids: std::collections::BTreeSet<_> =

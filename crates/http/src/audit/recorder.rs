@@ -33,10 +33,10 @@ pub(super) type Storing = JoinHandle<Option<u64>>;
 pub(crate) struct Recorder {
     service: Arc<dyn Service>,
     /// One queue for each section, so that tenants' events don't delay those of operators.
-    lanes: [Arc<Lane>; Section::ALL.len()],
+    queues: [Arc<SectionQueue>; Section::ALL.len()],
 }
 
-struct Lane {
+struct SectionQueue {
     backlog: Arc<Semaphore>,
     in_flight: Semaphore,
     /// Whether an event has missed its wait and none has been stored since. While this is set, calls don't wait.
@@ -45,11 +45,15 @@ struct Lane {
 
 impl Recorder {
     pub(crate) fn new(service: Arc<dyn Service>) -> Recorder {
-        let lane = |_| {
+        let queue = |_| {
             let backlog = Arc::new(Semaphore::new(AUDIT_BACKLOG_MAX));
-            Arc::new(Lane { backlog, in_flight: Semaphore::new(AUDIT_IN_FLIGHT_MAX), is_late: AtomicBool::new(false) })
+            Arc::new(SectionQueue {
+                backlog,
+                in_flight: Semaphore::new(AUDIT_IN_FLIGHT_MAX),
+                is_late: AtomicBool::new(false),
+            })
         };
-        Recorder { service, lanes: Section::ALL.map(lane) }
+        Recorder { service, queues: Section::ALL.map(queue) }
     }
 
     /// Records an event. Returns when it is replicated or, after `wait` at the latest, written to this node's log. The
@@ -65,36 +69,36 @@ impl Recorder {
             log(section, &event, "not replicated: this node is no member of a cluster with format 3").await;
             return None;
         }
-        let lane = &self.lanes[section as usize];
-        let Ok(room) = lane.backlog.clone().try_acquire_owned() else {
+        let queue = &self.queues[section as usize];
+        let Ok(room) = queue.backlog.clone().try_acquire_owned() else {
             log(section, &event, "not replicated: too many events are waiting").await;
             return None;
         };
-        let wait = if lane.is_late.load(Ordering::Relaxed) { Duration::ZERO } else { wait };
+        let wait = if queue.is_late.load(Ordering::Relaxed) { Duration::ZERO } else { wait };
         let (tell, stored) = oneshot::channel();
         let mut command = AuditCommand { section, event: Box::new(event.clone()), replaces: None, is_resent: false };
-        let (service, its_lane, until) = (self.service.clone(), lane.clone(), Instant::now() + AUDIT_RETRY_FOR);
+        let (service, task_queue, until) = (self.service.clone(), queue.clone(), Instant::now() + AUDIT_RETRY_FOR);
         // The task keeps running after the caller has got its response or has disconnected.
         let storing = tokio::spawn(async move {
             let _room = room;
             if let Some(started) = started {
                 command.replaces = started.await.ok().flatten();
             }
-            let number = timeout_at(until, its_lane.store(service.as_ref(), &mut command, tell)).await.ok();
+            let number = timeout_at(until, task_queue.store(service.as_ref(), &mut command, tell)).await.ok();
             if number.is_none() {
                 log(section, &command.event, "not replicated: the system shard did not take it").await;
             }
             number
         });
         if !matches!(timeout(wait, stored).await, Ok(Ok(()))) {
-            lane.is_late.store(true, Ordering::Relaxed);
+            queue.is_late.store(true, Ordering::Relaxed);
             log(section, &event, "not replicated yet").await;
         }
         Some(storing)
     }
 }
 
-impl Lane {
+impl SectionQueue {
     /// Retries until the event is stored, and returns its number. `notify` is signalled only if the first try succeeds.
     async fn store(&self, service: &dyn Service, command: &mut AuditCommand, tell: oneshot::Sender<()>) -> u64 {
         let mut tell = Some(tell);

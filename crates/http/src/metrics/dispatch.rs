@@ -47,7 +47,7 @@ pub fn registry(stats: &DispatchStats) -> Registry {
     }
     let gauges = [
         ("attempts_in_flight", "Delivery attempts in flight", stats.in_flight),
-        ("busy_endpoints", "Endpoints that have a delivery due, or had one a moment ago", stats.lanes),
+        ("busy_endpoints", "Endpoints that have a delivery due, or had one a moment ago", stats.endpoint_queues),
     ];
     for (name, help, value) in gauges {
         registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));

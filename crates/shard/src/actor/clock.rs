@@ -13,7 +13,7 @@ use onceward_core::{
     cluster::{NodeId, ShardId},
     time::ShardTime,
 };
-use onceward_transport::{Lane, Request};
+use onceward_transport::{Request, TrafficClass};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -40,7 +40,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
         .filter(|node| **node != context.me.node)
         .map(|node| {
             let request = Request {
-                lane: Lane::Control,
+                class: TrafficClass::Control,
                 method: Method::Clock.code(),
                 shard,
                 body: wire::encode(&true),

@@ -13,7 +13,7 @@ use onceward_core::{
     query::{Answer, Query},
     system::NodeReply,
 };
-use onceward_transport::{Build, Lane, Request};
+use onceward_transport::{Build, Request, TrafficClass};
 use tokio::time::Instant;
 
 use super::ResponseFuture;
@@ -150,7 +150,7 @@ impl ClusterCalls for Node {
             let others = self.serving().map(|serving| serving.router.context.others()).unwrap_or_default();
             let ask = |node| {
                 let request = Request {
-                    lane: Lane::Data,
+                    class: TrafficClass::Data,
                     method: Method::Ask.code(),
                     shard: ShardId::SYSTEM,
                     body: question.clone(),

@@ -25,7 +25,7 @@ use onceward_core::{
     },
 };
 use onceward_storage::{LogWriter, RocksStore, Store, StoreOptions};
-use onceward_transport::{Caller, Doorkeeper as _, Inbound, Lane, Peer, Security, TcpConfig};
+use onceward_transport::{Caller, Doorkeeper as _, Inbound, Peer, Security, TcpConfig, TrafficClass};
 use tempfile::TempDir;
 use tokio::{
     sync::mpsc,
@@ -309,7 +309,7 @@ async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle(
     let (sender, mut parts) = mpsc::unbounded_channel();
     let request = Inbound {
         from: Peer { hello: PeerPort::new(&cluster.nodes[&1].local).hello(), address: ([127, 0, 0, 1], 1).into() },
-        lane: Lane::Data,
+        class: TrafficClass::Data,
         method: Method::Forward.code(),
         shard: ShardId::SYSTEM,
         body: wire::encode(&Forward { items: items.into() }),
@@ -354,7 +354,7 @@ async fn a_delayed_bundle_loses_only_the_commands_whose_deadlines_have_passed() 
     let (sender, mut parts) = mpsc::unbounded_channel();
     let request = Inbound {
         from: Peer { hello: PeerPort::new(&node.local).hello(), address: ([127, 0, 0, 1], 1).into() },
-        lane: Lane::Data,
+        class: TrafficClass::Data,
         method: Method::Forward.code(),
         shard: ShardId::SYSTEM,
         body: wire::encode(&Forward { items: items.into() }),

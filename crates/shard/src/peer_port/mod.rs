@@ -190,7 +190,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             let hello = request.from.hello;
             let from = MemberId::new(hello.node, hello.generation);
             let refuse = |why| Refusal::new(RefusalCode::Unavailable, why);
-            shard.group.handle(from, request.lane, request.method, request.body).await.map_err(refuse)
+            shard.group.handle(from, request.class, request.method, request.body).await.map_err(refuse)
         }
         Some(Method::Query) => {
             let QueryRequest { query } = wire::decode(&request.body).map_err(invalid)?;

@@ -13,7 +13,7 @@ use onceward_core::{
     trace::TraceContext,
 };
 use onceward_trace::Span;
-use onceward_transport::{CallError, Lane, Links, Request};
+use onceward_transport::{CallError, Links, Request, TrafficClass};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::protocol::outcome::{NotApplied, Outcome};
@@ -309,8 +309,13 @@ pub(crate) async fn call_with(
     method: Method,
     body: bytes::Bytes,
 ) -> Result<bytes::Bytes, CallError> {
-    let request =
-        Request { lane: Lane::Control, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
+    let request = Request {
+        class: TrafficClass::Control,
+        method: method.code(),
+        shard: ShardId::SYSTEM,
+        body,
+        timeout: PROBE_TIMEOUT,
+    };
     links.call(node, request).await
 }
 

@@ -25,7 +25,7 @@ use onceward_core::{
 };
 use onceward_tasks::vital;
 use onceward_trace::{Span, SpanKind};
-use onceward_transport::{CallError, Lane, RefusalCode, Request, limits::CALL_TIMEOUT_MAX};
+use onceward_transport::{CallError, RefusalCode, Request, TrafficClass, limits::CALL_TIMEOUT_MAX};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::{
@@ -201,7 +201,7 @@ fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
     let timeout = last_deadline.saturating_duration_since(Instant::now()) + ANSWER_GRACE;
     // The request's own shard is a placeholder, because each of its commands names its shard.
     let (shard, body) = (ShardId::SYSTEM, wire::encode(&Forward { items }));
-    Request { lane: Lane::Data, method: Method::Forward.code(), shard, body, timeout }
+    Request { class: TrafficClass::Data, method: Method::Forward.code(), shard, body, timeout }
 }
 
 /// Returns the latest time at which a bundle can have been sent, computed from the deadline of its call. Delays in
@@ -278,7 +278,7 @@ pub(crate) async fn forward_check(
 ) -> Outcome<Reply> {
     context.stats.commands_forwarded.add(1);
     let request = Request {
-        lane: Lane::Data,
+        class: TrafficClass::Data,
         method: Method::Check.code(),
         shard,
         body: wire::encode(&check),

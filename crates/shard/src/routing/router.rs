@@ -22,7 +22,7 @@ use onceward_core::{
     query::{self, Answer, Query},
     rows::RowsError,
 };
-use onceward_transport::{CallError, Lane, Request};
+use onceward_transport::{CallError, Request, TrafficClass};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
@@ -375,7 +375,7 @@ impl Router {
     async fn query_there(&self, node: NodeId, shard: ShardId, query: &Query, deadline: Instant) -> Outcome<Answer> {
         let try_max = if self.settled(shard).is_some() { Duration::MAX } else { QUERY_TRY_MAX };
         let request = Request {
-            lane: Lane::Data,
+            class: TrafficClass::Data,
             method: Method::Query.code(),
             shard,
             body: wire::encode(&QueryRequest { query: query.clone() }),

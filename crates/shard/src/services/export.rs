@@ -22,7 +22,7 @@ use onceward_core::{
     query::Query,
 };
 use onceward_storage::StorageError;
-use onceward_transport::{Lane, Request};
+use onceward_transport::{Request, TrafficClass};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -146,7 +146,7 @@ impl Exporter {
             return answer(router, exports, *shard, call).await;
         }
         let (method, body) = (Method::Export.code(), wire::encode(&call));
-        let request = Request { lane: Lane::Snapshot, method, shard: *shard, body, timeout: CALL_TIMEOUT };
+        let request = Request { class: TrafficClass::Snapshot, method, shard: *shard, body, timeout: CALL_TIMEOUT };
         wire::decode(&context.links.call(*node, request).await.map_err(|error| format!("node {node}: {error}"))?)
     }
 }

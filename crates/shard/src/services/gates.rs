@@ -12,7 +12,7 @@ use onceward_core::{
     system::{Domain, Gate, GatePage, GateReply, GateSet, GatesHead, SystemCommand, gates_newer},
     webhooks::Inbox,
 };
-use onceward_transport::{CallError, Lane, Request};
+use onceward_transport::{CallError, Request, TrafficClass};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout_at},
@@ -225,7 +225,7 @@ async fn ask_to_reach(router: &Router, node: NodeId, revision: u64, deadline: In
     let last_try = deadline.min(Instant::now() + RELINK_MAX);
     loop {
         let request = Request {
-            lane: Lane::Control,
+            class: TrafficClass::Control,
             method: Method::Gates.code(),
             shard: ShardId::SYSTEM,
             body: wire::encode(&revision),

@@ -50,7 +50,7 @@ async fn node(number: u16, peers: &[(u16, String)], timing: Timing) -> Arc<TcpLi
 
 /// Starts a fake peer (node 2) that performs only the handshake. It yields the connection of each traffic class as soon
 /// as it is up.
-async fn fake_peer() -> (String, mpsc::Receiver<(Lane, TcpStream)>) {
+async fn fake_peer() -> (String, mpsc::Receiver<(TrafficClass, TcpStream)>) {
     let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let (sender, receiver) = mpsc::channel(16);
@@ -58,11 +58,11 @@ async fn fake_peer() -> (String, mpsc::Receiver<(Lane, TcpStream)>) {
         let security = Security::Hmac { secret: SECRET.to_vec(), accepted: None };
         while let Ok((mut stream, _)) = listener.accept().await {
             handshake::preamble_listening(&mut stream, &security).await.unwrap();
-            let (_, lane) =
+            let (_, class) =
                 handshake::accept(&mut stream, &Proofs::Secret { secret: SECRET, accepted: None }, &Door(2))
                     .await
                     .unwrap();
-            if sender.send((lane, stream)).await.is_err() {
+            if sender.send((class, stream)).await.is_err() {
                 return;
             }
         }
@@ -71,25 +71,27 @@ async fn fake_peer() -> (String, mpsc::Receiver<(Lane, TcpStream)>) {
 }
 
 /// Returns the first connection of the data class, and those of the other two classes that are always kept up.
-async fn lanes(peer: &mut mpsc::Receiver<(Lane, TcpStream)>) -> (TcpStream, [(Lane, TcpStream); 2]) {
+async fn accept_connections(
+    peer: &mut mpsc::Receiver<(TrafficClass, TcpStream)>,
+) -> (TcpStream, [(TrafficClass, TcpStream); 2]) {
     let mut streams = Vec::new();
     for _ in 0..3 {
         streams.push(peer.recv().await.unwrap());
     }
-    streams.sort_by_key(|(lane, _)| *lane);
+    streams.sort_by_key(|(class, _)| *class);
     let [data, control, log] = streams.try_into().unwrap();
-    assert_eq!([data.0, control.0, log.0], [Lane::Data, Lane::Control, Lane::Log]);
+    assert_eq!([data.0, control.0, log.0], [TrafficClass::Data, TrafficClass::Control, TrafficClass::Log]);
     (data.1, [control, log])
 }
 
 /// Serves a connection correctly, by echoing each request.
-fn echo(stream: TcpStream, lane: Lane) {
+fn echo(stream: TcpStream, class: TrafficClass) {
     let (read, write) = stream.into_split();
     let outbox = Arc::new(Answers::default());
     let writer = FrameWriter { half: Box::new(write), outbox: outbox.clone(), ping_every: None, dead_after: WAIT_MAX };
     tokio::spawn(writer.run());
     tokio::spawn(async move {
-        let mut reader = FrameReader::new(Box::new(read), lane, WAIT_MAX);
+        let mut reader = FrameReader::new(Box::new(read), class, WAIT_MAX);
         while let Ok(frame) = reader.next().await {
             match frame {
                 Frame::Request { id, body, .. } => outbox.push(Frame::Answer { id, body }, None),
@@ -100,8 +102,8 @@ fn echo(stream: TcpStream, lane: Lane) {
     });
 }
 
-fn request(lane: Lane, body: Vec<u8>) -> Request {
-    Request { lane, method: 1, shard: ShardId(0), body: body.into(), timeout: WAIT_MAX }
+fn request(class: TrafficClass, body: Vec<u8>) -> Request {
+    Request { class, method: 1, shard: ShardId(0), body: body.into(), timeout: WAIT_MAX }
 }
 
 async fn eventually(what: &str, condition: impl Fn() -> bool) {
@@ -117,13 +119,13 @@ async fn eventually(what: &str, condition: impl Fn() -> bool) {
 async fn control_and_log_pass_a_clogged_data_lane_and_a_break_tells_sent_from_not_sent() {
     let (address, mut peer) = fake_peer().await;
     let links = node(1, &[(2, address)], Timing::default()).await;
-    let (clogged, others) = lanes(&mut peer).await;
-    others.into_iter().for_each(|(lane, stream)| echo(stream, lane));
+    let (clogged, others) = accept_connections(&mut peer).await;
+    others.into_iter().for_each(|(class, stream)| echo(stream, class));
     eventually("connected", || links.connected(NodeId(2))).await;
 
     // These calls exceed the socket buffers but fit in the queue, so the first is being sent while the last is still
     // queued.
-    let body = || request(Lane::Data, vec![7; 8 << 20]);
+    let body = || request(TrafficClass::Data, vec![7; 8 << 20]);
     let mut calls: Vec<_> = (0..4).map(|_| links.call(NodeId(2), body())).collect();
     for call in &mut calls {
         assert!(futures::poll!(call).is_pending());
@@ -132,8 +134,8 @@ async fn control_and_log_pass_a_clogged_data_lane_and_a_break_tells_sent_from_no
     // Once the peer sees the first byte, the first call has been written to the socket.
     clogged.peek(&mut [0]).await.unwrap();
     for number in 0..100_u8 {
-        for lane in [Lane::Control, Lane::Log] {
-            assert_eq!(links.call(NodeId(2), request(lane, vec![number])).await, Ok(vec![number].into()));
+        for class in [TrafficClass::Control, TrafficClass::Log] {
+            assert_eq!(links.call(NodeId(2), request(class, vec![number])).await, Ok(vec![number].into()));
         }
     }
     drop(clogged);
@@ -149,7 +151,7 @@ async fn a_peer_that_falls_silent_is_asked_for_a_sign_of_life_and_then_given_up(
     let brisk = Duration::from_millis(50);
     let timing = Timing { ping_every: brisk, dead_after: 4 * brisk, ..Timing::default() };
     let links = node(1, &[(2, address)], timing).await;
-    let (mut data, _others) = lanes(&mut peer).await;
+    let (mut data, _others) = accept_connections(&mut peer).await;
     let mut received = bytes::BytesMut::new();
     Frame::Ping.encode_head(&mut received);
     let mut ping = vec![0; received.len()];
@@ -166,14 +168,14 @@ async fn the_snapshot_lane_is_dialled_by_a_call_and_closed_when_idle() {
     let (address, mut peer) = fake_peer().await;
     let timing = Timing { snapshot_idle: Duration::from_secs(1), ..Timing::default() };
     let links = node(1, &[(2, address)], timing).await;
-    let _lanes = lanes(&mut peer).await;
+    let _lanes = accept_connections(&mut peer).await;
     for _ in 0..2 {
-        let call = tokio::spawn(links.call(NodeId(2), request(Lane::Snapshot, vec![1])));
-        let (lane, mut stream) = peer.recv().await.unwrap();
-        assert_eq!(lane, Lane::Snapshot);
+        let call = tokio::spawn(links.call(NodeId(2), request(TrafficClass::Snapshot, vec![1])));
+        let (class, mut stream) = peer.recv().await.unwrap();
+        assert_eq!(class, TrafficClass::Snapshot);
         let mut frame = [0; 16];
         let mut received = bytes::BytesMut::new();
-        let decoder = crate::frame::FrameDecoder::new(lane);
+        let decoder = crate::frame::FrameDecoder::new(class);
         let id = loop {
             let read = stream.read(&mut frame).await.unwrap();
             assert!(read > 0, "closed before its call came");
@@ -210,7 +212,7 @@ async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
                 let security = Security::Hmac { secret: SECRET.to_vec(), accepted: None };
                 handshake::preamble_dialling(&mut stream, &security).await.unwrap();
                 let proofs = Proofs::Secret { secret: SECRET, accepted: None };
-                handshake::dial(&mut stream, &proofs, &Door(3), NodeId(1), Lane::Data).await.unwrap();
+                handshake::dial(&mut stream, &proofs, &Door(3), NodeId(1), TrafficClass::Data).await.unwrap();
             }
         }
         // Either side may hang up first.
@@ -218,7 +220,7 @@ async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
         let _ = stream.shutdown().await;
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
-    assert_eq!(two.call(NodeId(1), request(Lane::Data, vec![5])).await, Ok(vec![5].into()));
+    assert_eq!(two.call(NodeId(1), request(TrafficClass::Data, vec![5])).await, Ok(vec![5].into()));
     one.stop().await;
     two.stop().await;
 }
@@ -246,12 +248,12 @@ async fn strangers_who_say_nothing_are_bounded_and_cut_off() {
 async fn stopping_settles_every_call_as_what_it_is() {
     let (address, mut peer) = fake_peer().await;
     let links = node(1, &[(2, address)], Timing::default()).await;
-    let (data, _others) = lanes(&mut peer).await;
+    let (data, _others) = accept_connections(&mut peer).await;
     eventually("connected", || links.connected(NodeId(2))).await;
-    let sent = tokio::spawn(links.call(NodeId(2), request(Lane::Data, vec![1])));
+    let sent = tokio::spawn(links.call(NodeId(2), request(TrafficClass::Data, vec![1])));
     data.peek(&mut [0]).await.unwrap();
     links.stop().await;
     assert!(matches!(sent.await.unwrap(), Err(CallError::Lost(_))));
-    let after = links.call(NodeId(2), request(Lane::Data, vec![1])).await;
+    let after = links.call(NodeId(2), request(TrafficClass::Data, vec![1])).await;
     assert!(matches!(after, Err(CallError::NotSent(_))));
 }

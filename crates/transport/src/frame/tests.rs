@@ -29,7 +29,7 @@ fn frames_keep_their_bytes() {
     for (name, frame) in golden {
         assert_wire(name, &encoded(&frame));
         let mut received = BytesMut::from(&encoded(&frame)[..]);
-        assert_eq!(FrameDecoder::new(Lane::Data).next(&mut received).unwrap(), Some(frame));
+        assert_eq!(FrameDecoder::new(TrafficClass::Data).next(&mut received).unwrap(), Some(frame));
     }
 }
 
@@ -54,11 +54,11 @@ fn the_longest_head_is_within_its_bound() {
 
 #[test]
 fn a_frame_beyond_its_lane_is_refused_before_room_is_made_for_it() {
-    for lane in Lane::ALL {
-        let length = u32::try_from(CHECKSUM_BYTES + HEAD_BYTES_MAX + body_bytes_max(lane) + 1).unwrap();
+    for class in TrafficClass::ALL {
+        let length = u32::try_from(CHECKSUM_BYTES + HEAD_BYTES_MAX + body_bytes_max(class) + 1).unwrap();
         let mut received = BytesMut::from(&length.to_be_bytes()[..]);
         received.put_u32(crc32c::crc32c(&length.to_be_bytes()));
-        assert!(matches!(FrameDecoder::new(lane).next(&mut received), Err(FrameError::TooLong { .. })));
+        assert!(matches!(FrameDecoder::new(class).next(&mut received), Err(FrameError::TooLong { .. })));
         assert!(received.capacity() < 1024);
     }
 }
@@ -92,7 +92,7 @@ fn frames() -> impl Strategy<Value = Frame> {
 
 /// Decodes a stream that arrives in chunks of the given length, and returns its frames and any error.
 fn decode_in_pieces(stream: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {
-    let decoder = FrameDecoder::new(Lane::Data);
+    let decoder = FrameDecoder::new(TrafficClass::Data);
     let mut received = BytesMut::new();
     let mut found = Vec::new();
     for piece in stream.chunks(piece) {

@@ -52,7 +52,7 @@ pub fn stranger_answers(mut said: &[u8]) {
     let stream = &mut tokio::io::join(&mut said, tokio::io::sink());
     let admitted = block_on(async {
         preamble_dialling(stream, &Security::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
-        dial(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &OpenDoor, NodeId(2), Lane::Data).await
+        dial(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &OpenDoor, NodeId(2), TrafficClass::Data).await
     });
     assert_refused(admitted);
 }
@@ -94,7 +94,7 @@ mod tests {
     fn a_stranger_that_keeps_to_the_protocol_is_refused_for_its_proof_alone() {
         let preamble = preamble(&Security::Hmac { secret: Vec::new(), accepted: None });
         let hello = Hello { node: NodeId(2), ..OpenDoor.hello() };
-        let opening = Opening { hello, to: NodeId(1), lane: Lane::Data, nonce: [0; 32] };
+        let opening = Opening { hello, to: NodeId(1), lane: TrafficClass::Data, nonce: [0; 32] };
         let proof = Proof { mac: Some([0; 32]) };
         stranger_dials(&[&preamble[..], &framed(&opening), &framed(&proof)].concat());
         let challenge = Challenge { hello, nonce: [0; 32] };

@@ -44,12 +44,12 @@ const SECRET: Proofs<'static> = Proofs::Secret { secret: b"a secret of the clust
 const OTHER: Proofs<'static> = Proofs::Secret { secret: b"a secret of another one", accepted: None };
 
 type Dialled = Result<Hello, HandshakeError>;
-type Accepted = Result<(Hello, Lane), HandshakeError>;
+type Accepted = Result<(Hello, TrafficClass), HandshakeError>;
 
 async fn shake(dialler: &Door, listener: &Door, to: u16, secrets: (&Proofs<'_>, &Proofs<'_>)) -> (Dialled, Accepted) {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     tokio::join!(
-        dial(&mut left, secrets.0, dialler, NodeId(to), Lane::Control),
+        dial(&mut left, secrets.0, dialler, NodeId(to), TrafficClass::Control),
         accept(&mut right, secrets.1, listener)
     )
 }
@@ -78,7 +78,7 @@ async fn both_sides_learn_who_the_other_is() {
     let (one, two) = (Door::of(1), Door::of(2));
     let (dialled, accepted) = shake(&one, &two, 2, (&SECRET, &SECRET)).await;
     assert_eq!(dialled.unwrap(), hello(2));
-    assert_eq!(accepted.unwrap(), (hello(1), Lane::Control));
+    assert_eq!(accepted.unwrap(), (hello(1), TrafficClass::Control));
     assert_eq!(*one.seen.lock().unwrap(), Some(hello(2)));
     assert_eq!(*two.seen.lock().unwrap(), Some(hello(1)));
 }
@@ -130,7 +130,7 @@ async fn a_reflected_proof_proves_nothing() {
         let proof: Proof = decode(&receive(&mut right).await.unwrap()).unwrap();
         send(&mut right, &encode(&Verdict { mac: proof.mac, refusal: None })).await.unwrap();
     };
-    let (dialled, ()) = tokio::join!(dial(&mut left, &SECRET, &one, NodeId(2), Lane::Data), attacker);
+    let (dialled, ()) = tokio::join!(dial(&mut left, &SECRET, &one, NodeId(2), TrafficClass::Data), attacker);
     assert!(matches!(dialled, Err(HandshakeError::Unproven(_))));
     assert!(one.seen.lock().unwrap().is_none());
 }
@@ -149,8 +149,11 @@ async fn a_replayed_handshake_proves_nothing() {
         pass(&mut heard_left, &mut heard_right).await;
         [opening, proof]
     };
-    let (dialled, accepted, recorded) =
-        tokio::join!(dial(&mut left, &SECRET, &one, NodeId(2), Lane::Data), accept(&mut right, &SECRET, &two), relay);
+    let (dialled, accepted, recorded) = tokio::join!(
+        dial(&mut left, &SECRET, &one, NodeId(2), TrafficClass::Data),
+        accept(&mut right, &SECRET, &two),
+        relay
+    );
     assert!(dialled.is_ok() && accepted.is_ok());
 
     let (mut replaying, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);

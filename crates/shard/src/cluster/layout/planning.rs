@@ -8,7 +8,7 @@ use onceward_core::{
     format::Capability,
     layout::{Layout, Move, Role, Survey},
 };
-use onceward_transport::{Lane, Request};
+use onceward_transport::{Request, TrafficClass};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, info, warn};
 
@@ -182,6 +182,6 @@ async fn ask_to_hand_over(router: &Router, shard: ShardId, leader: NodeId, to: N
         return shard.hand_over_to(&[to].into()).await.is_ok();
     }
     let (method, body) = (Method::HandOver.code(), wire::encode(&to));
-    let request = Request { lane: Lane::Control, method, shard, body, timeout: STEP_TIMEOUT };
+    let request = Request { class: TrafficClass::Control, method, shard, body, timeout: STEP_TIMEOUT };
     router.context.links.call(leader, request).await.is_ok()
 }

@@ -12,7 +12,7 @@ use onceward_core::{
     format::{Format, RaiseFormat},
 };
 use onceward_storage::Store;
-use onceward_transport::{Build, Lane, Request};
+use onceward_transport::{Build, Request, TrafficClass};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -131,7 +131,7 @@ async fn ask_to_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
         return mark(node, format).await.is_ok();
     }
     let (method, body) = (Method::Mark.code(), wire::encode(&format));
-    let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: STEP_TIMEOUT };
+    let request = Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: STEP_TIMEOUT };
     node.links().call(member, request).await.is_ok()
 }
 

@@ -11,7 +11,7 @@ use onceward_core::{
     seams::Entropy,
 };
 use onceward_storage::{StorageError, Store};
-use onceward_transport::{CallError, Lane, Request};
+use onceward_transport::{CallError, Request, TrafficClass};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
@@ -138,7 +138,7 @@ pub(crate) async fn adopt_admitted_nodes(context: &MemberContext, layout: &Layou
             continue;
         }
         let request = Request {
-            lane: Lane::Control,
+            class: TrafficClass::Control,
             method: Method::Adopt.code(),
             shard: ShardId::SYSTEM,
             body: wire::encode(&Adopt {

@@ -15,7 +15,7 @@ use onceward_core::{
     query::{self, Query},
     system::{NodeRecord, NodeReply, ReplaceState, SystemCommand, SystemReply},
 };
-use onceward_transport::{Lane, Request};
+use onceward_transport::{Request, TrafficClass};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout_at},
@@ -292,7 +292,7 @@ async fn members(router: &Router, shard: ShardId) -> Option<Members> {
 
 pub(crate) async fn ask_for_members(router: &Router, shard: ShardId, node: NodeId) -> Option<Members> {
     let request = Request {
-        lane: Lane::Control,
+        class: TrafficClass::Control,
         method: Method::Members.code(),
         shard,
         body: Bytes::new(),

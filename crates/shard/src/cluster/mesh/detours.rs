@@ -7,7 +7,8 @@ use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use onceward_core::cluster::NodeId;
 use onceward_transport::{
-    CallError, Hello, Inbound, Introduction, Lane, Links, NodeLinks, OnPart, Peer, Refusal, RefusalCode, Request,
+    CallError, Hello, Inbound, Introduction, Links, NodeLinks, OnPart, Peer, Refusal, RefusalCode, Request,
+    TrafficClass,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -59,14 +60,14 @@ impl Detours {
 
 /// Acts as the relay: forwards a call to its destination, and returns the response. It always uses the direct link.
 pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<Bytes, Refusal> {
-    let Inbound { from: Peer { hello, .. }, lane, shard, body, deadline, caller, .. } = request;
+    let Inbound { from: Peer { hello, .. }, class: lane, shard, body, deadline, caller, .. } = request;
     let Relay { to, method, body } = wire::decode(&body).map_err(|why| Refusal::new(RefusalCode::Invalid, why))?;
     let introduction = hello.introduction.map(|introduction| Introduction { start_seen: None, ..introduction });
     let body = wire::encode(&Relayed { from: hello, introduction, method, body });
     let timeout = deadline.saturating_duration_since(Instant::now());
     // Release the incoming connection's permit, because the outgoing link has its own limits.
     caller.free_place();
-    let request = Request { lane, method: Method::Relayed.code(), shard, body, timeout };
+    let request = Request { class: lane, method: Method::Relayed.code(), shard, body, timeout };
     match direct.call_in_parts(to, request, Arc::new(move |part| caller.send_part(part))).await {
         Err(CallError::NotSent(why)) => Err(Refusal::new(RefusalCode::Unavailable, why)),
         Err(CallError::Refused { code, message }) => Err(Refusal { code, message }),
@@ -98,7 +99,7 @@ impl NodeLinks for Detours {
         self.route(to, request, |next, request| self.direct.call_in_parts(next, request, on_part))
     }
 
-    fn work_done(&self, node: NodeId, lane: Lane) -> u64 {
+    fn work_done(&self, node: NodeId, lane: TrafficClass) -> u64 {
         self.direct.work_done(node, lane)
     }
 

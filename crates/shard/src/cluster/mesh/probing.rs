@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use onceward_core::cluster::{NodeId, ShardId};
 use onceward_tasks::stderr;
-use onceward_transport::{CallError, Lane, RefusalCode, Request};
+use onceward_transport::{CallError, RefusalCode, Request, TrafficClass};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -56,26 +56,26 @@ struct Prober {
 
 struct Probed {
     to: NodeId,
-    lane: Lane,
+    class: TrafficClass,
     sent: Instant,
     answer: Result<Bytes, CallError>,
 }
 
 #[derive(Default)]
 struct Peer {
-    lanes: BTreeMap<Lane, LaneProbes>,
+    classes: BTreeMap<TrafficClass, ClassProbes>,
     window: Window,
 }
 
 #[derive(Default)]
-struct LaneProbes {
+struct ClassProbes {
     /// The send times of the unanswered probes, oldest first.
     waiting: VecDeque<Instant>,
     last_ms: u16,
     work_done: u64,
 }
 
-impl LaneProbes {
+impl ClassProbes {
     /// Returns the last round-trip time, or the age of the oldest unanswered probe if that is greater.
     fn ms(&self) -> u16 {
         self.last_ms.max(self.waiting.front().map_or(0, |sent| millis(sent.elapsed())))
@@ -132,13 +132,13 @@ impl Prober {
         let (peer, links) = (self.peers.entry(to).or_default(), self.node.direct_links());
         let its_load_ms = self.context.mesh.map.load().0.get(&to).map_or(0, |health| health.load_ms);
         let mut look = Look { load_ms: own_load_ms.saturating_add(its_load_ms), ..Look::default() };
-        for lane in Lane::ALL {
-            let (probes, work_done) = (peer.lanes.entry(lane).or_default(), links.work_done(to, lane));
+        for class in TrafficClass::ALL {
+            let (probes, work_done) = (peer.classes.entry(class).or_default(), links.work_done(to, class));
             let is_busy = work_done >= std::mem::replace(&mut probes.work_done, work_done) + BUSY_BYTES;
-            if lane == Lane::Control {
+            if class == TrafficClass::Control {
                 look.control_ms = probes.ms();
             }
-            if lane == Lane::Control || !is_busy {
+            if class == TrafficClass::Control || !is_busy {
                 look.slowest_ms = look.slowest_ms.max(probes.ms());
             }
             if probes.waiting.len() >= UNANSWERED_MAX {
@@ -151,36 +151,37 @@ impl Prober {
     /// Sends this round's probes. The control class is probed every round, and the other classes every second round
     /// unless they were slow.
     fn send(&mut self) {
-        let unheard = self.peers.iter().filter(|(_, peer)| peer.lanes[&Lane::Control].ms() >= millis(LOOK_EVERY));
+        let unheard =
+            self.peers.iter().filter(|(_, peer)| peer.classes[&TrafficClass::Control].ms() >= millis(LOOK_EVERY));
         let wanted = wire::encode(&unheard.map(|(node, _)| *node).collect::<Vec<_>>());
         let turn = self.looks % (LOOKS_PER_LARGE_PROBE * self.peers.len().max(1) as u64);
         // While a link is stalled, a relay or a new leader may need any other link, so test them all with large probes.
         let are_all_large = self.context.mesh.map.load().has_stalled_link();
         for (index, (&to, peer)) in (0..).zip(&mut self.peers) {
-            let control_ms = peer.lanes[&Lane::Control].last_ms;
-            for (&lane, probes) in &mut peer.lanes {
-                let has_turn = lane == Lane::Snapshot && turn == index * LOOKS_PER_LARGE_PROBE;
+            let control_ms = peer.classes[&TrafficClass::Control].last_ms;
+            for (&class, probes) in &mut peer.classes {
+                let has_turn = class == TrafficClass::Snapshot && turn == index * LOOKS_PER_LARGE_PROBE;
                 let is_due = probes.waiting.is_empty()
                     && (has_turn || self.looks.is_multiple_of(2) || probes.last_ms >= SLOW_MS);
                 // Keep a slow link on large probes, or a small one would hide the fault that a large one has found.
                 let is_large = has_turn || are_all_large || probes.last_ms >= control_ms.saturating_add(SLOW_MS);
-                let (method, body) = match lane {
-                    Lane::Control => (Method::Gossip, wanted.clone()),
+                let (method, body) = match class {
+                    TrafficClass::Control => (Method::Gossip, wanted.clone()),
                     _ if !is_due => continue,
-                    Lane::Snapshot if is_large => (Method::Ping, Bytes::from_static(&PADDING)),
-                    Lane::Snapshot | Lane::Data | Lane::Log => (Method::Ping, Bytes::new()),
+                    TrafficClass::Snapshot if is_large => (Method::Ping, Bytes::from_static(&PADDING)),
+                    TrafficClass::Snapshot | TrafficClass::Data | TrafficClass::Log => (Method::Ping, Bytes::new()),
                 };
                 let request =
-                    Request { lane, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
+                    Request { class, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
                 let (sent, call) = (Instant::now(), self.node.direct_links().call(to, request));
                 probes.waiting.push_back(sent);
-                self.probes.push(call.map(move |answer| Probed { to, lane, sent, answer }).boxed());
+                self.probes.push(call.map(move |answer| Probed { to, class, sent, answer }).boxed());
             }
         }
     }
 
-    fn note(&mut self, Probed { to, lane, sent, answer }: Probed) {
-        let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.lanes.get_mut(&lane)) else { return };
+    fn note(&mut self, Probed { to, class, sent, answer }: Probed) {
+        let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.classes.get_mut(&class)) else { return };
         let MemberContext { mesh, speeds, .. } = self.context.as_ref();
         if answer == Err(CallError::TimedOut) && probes.last_ms < NEVER_MS && mesh.relay_to(to).is_some() {
             // Drop the connections, so that the calls that hang on this link fail and can be retried through the relay.
@@ -192,7 +193,7 @@ impl Prober {
             Err(_) => NEVER_MS,
         };
         match answer {
-            _ if lane != Lane::Control => {}
+            _ if class != TrafficClass::Control => {}
             Ok(body) => mesh.gossip.note(to, wire::decode(&body).unwrap_or_default()),
             // An older release doesn't support the gossip request.
             Err(CallError::Refused { code: RefusalCode::Invalid, .. }) => {

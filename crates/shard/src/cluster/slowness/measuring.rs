@@ -9,7 +9,7 @@ use onceward_core::{
     seams::Clock,
 };
 use onceward_storage::{Family, LogWrite, LogWriter, WriteSet, keys};
-use onceward_transport::{Lane, Request};
+use onceward_transport::{Request, TrafficClass};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep_until, timeout},
@@ -79,7 +79,8 @@ fn sentence(node: NodeId, place: &str, Finding { part, own, others, .. }: Findin
 /// Sends this node's latency report to `node`. Returns the round-trip time, and that node's report.
 async fn exchange(context: &MemberContext, node: NodeId) -> Option<(Duration, Speed)> {
     let (method, body) = (Method::Speed.code(), wire::encode(&context.speeds.last(context.me.node)));
-    let request = Request { lane: Lane::Control, method, shard: ShardId::SYSTEM, body, timeout: EXCHANGE_TIMEOUT };
+    let request =
+        Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: EXCHANGE_TIMEOUT };
     let began = Instant::now();
     let speed: Speed = wire::decode(&context.links.call(node, request).await.ok()?).ok()?;
     context.speeds.note(node, speed.clone());

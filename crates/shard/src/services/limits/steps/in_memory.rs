@@ -11,7 +11,7 @@ use onceward_core::{
     cluster::{NodeId, ShardId},
     limits::{Decision, HeldAhead, HoldId, Others, bounds::HOLD_LEASE_US},
 };
-use onceward_transport::{CallError, Lane, Request};
+use onceward_transport::{CallError, Request, TrafficClass};
 use tokio::time::{Instant, timeout};
 
 use crate::{
@@ -112,7 +112,7 @@ async fn hold(
     context.stats.commands_forwarded.add(1);
     let (body, timeout) = (wire::encode(&(id, &part.items)), deadline.saturating_duration_since(Instant::now()));
     let method = if others == Others::Unknown { Method::HoldAhead } else { Method::HoldAfterLook };
-    let request = Request { lane: Lane::Data, method: method.code(), shard: part.shard, body, timeout };
+    let request = Request { class: TrafficClass::Data, method: method.code(), shard: part.shard, body, timeout };
     let span = forward::span_to(node);
     match context.links.call(node, Traced::wrap(&span, request)).await {
         Ok(body) => wire::decode(&body).map_err(CallError::Lost),
@@ -129,7 +129,8 @@ async fn settle(router: &Router, (node, shard): (NodeId, ShardId), id: HoldId, s
     }
     let (method, body) = (Method::SettleAhead.code(), wire::encode(&(id, spent)));
     // This request is never retried, so the leader must accept it for as long as the reservation lasts.
-    let request = Request { lane: Lane::Data, method, shard, body, timeout: Duration::from_micros(HOLD_LEASE_US) };
+    let request =
+        Request { class: TrafficClass::Data, method, shard, body, timeout: Duration::from_micros(HOLD_LEASE_US) };
     let answer = timeout(SETTLE_TIMEOUT, router.context.links.call(node, request)).await;
     matches!(answer, Ok(Ok(body)) if wire::decode(&body) == Ok(true))
 }

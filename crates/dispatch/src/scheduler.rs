@@ -14,13 +14,13 @@ use tokio::time::Instant;
 
 use crate::{
     attempt::{Delivery, Node},
-    lane::Lane,
+    endpoint_queue::EndpointQueue,
     permits::EndpointHealth,
     shares::AppShares,
 };
 
-pub(crate) struct Lanes {
-    lanes: HashMap<EndpointKey, Lane>,
+pub(crate) struct EndpointScheduler {
+    by_endpoint: HashMap<EndpointKey, EndpointQueue>,
     timers: BTreeSet<(Instant, EndpointKey)>,
     /// The round-robin queues of ready endpoints, one for each [`EndpointHealth`].
     queues: [Turns<AppId, EndpointKey>; EndpointHealth::ALL.len()],
@@ -28,10 +28,10 @@ pub(crate) struct Lanes {
     node: Arc<Node>,
 }
 
-impl Lanes {
-    pub(crate) fn new(node: Arc<Node>) -> Lanes {
-        Lanes {
-            lanes: HashMap::new(),
+impl EndpointScheduler {
+    pub(crate) fn new(node: Arc<Node>) -> EndpointScheduler {
+        EndpointScheduler {
+            by_endpoint: HashMap::new(),
             timers: BTreeSet::new(),
             queues: Default::default(),
             shares: AppShares::default(),
@@ -39,32 +39,32 @@ impl Lanes {
         }
     }
 
-    pub(crate) fn get(&mut self, endpoint: EndpointKey) -> Option<&mut Lane> {
-        self.lanes.get_mut(&endpoint)
+    pub(crate) fn get(&mut self, endpoint: EndpointKey) -> Option<&mut EndpointQueue> {
+        self.by_endpoint.get_mut(&endpoint)
     }
 
-    pub(crate) fn get_or_open(&mut self, endpoint: EndpointKey) -> &mut Lane {
-        self.lanes.entry(endpoint).or_insert_with(|| {
-            self.node.stats.lanes.add(1);
-            Lane::new(Instant::now(), self.node.config.endpoint_in_flight_max)
+    pub(crate) fn get_or_open(&mut self, endpoint: EndpointKey) -> &mut EndpointQueue {
+        self.by_endpoint.entry(endpoint).or_insert_with(|| {
+            self.node.stats.endpoint_queues.add(1);
+            EndpointQueue::new(Instant::now(), self.node.config.endpoint_in_flight_max)
         })
     }
 
     pub(crate) fn endpoints(&self) -> Vec<EndpointKey> {
-        self.lanes.keys().copied().collect()
+        self.by_endpoint.keys().copied().collect()
     }
 
     /// Enqueues the endpoint if it may start an attempt, and updates its timer. Call this after every change to its
     /// [`EndpointQueue`].
     pub(crate) fn settle(&mut self, endpoint: EndpointKey) {
-        let Some(lane) = self.lanes.get_mut(&endpoint) else { return };
-        if !lane.queued && lane.may_start() {
-            lane.queued = true;
-            self.queues[lane.health() as usize].push(endpoint.app, endpoint);
+        let Some(queue) = self.by_endpoint.get_mut(&endpoint) else { return };
+        if !queue.queued && queue.may_start() {
+            queue.queued = true;
+            self.queues[queue.health() as usize].push(endpoint.app, endpoint);
         }
-        let next = lane.next_look();
-        if next != lane.wake {
-            if let Some(former) = std::mem::replace(&mut lane.wake, next) {
+        let next = queue.next_look();
+        if next != queue.wake {
+            if let Some(former) = std::mem::replace(&mut queue.wake, next) {
                 self.timers.remove(&(former, endpoint));
             }
             self.timers.extend(next.map(|at| (at, endpoint)));
@@ -78,23 +78,23 @@ impl Lanes {
     /// Dequeues the next ready endpoint. The caller must call `reschedule` for it afterwards.
     pub(crate) fn next_turn(&mut self, health: EndpointHealth) -> Option<EndpointKey> {
         let endpoint = self.queues[health as usize].next_turn()?;
-        if let Some(lane) = self.lanes.get_mut(&endpoint) {
-            lane.queued = false;
+        if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
+            queue.queued = false;
         }
         Some(endpoint)
     }
 
     /// Returns whether the endpoint's next delivery fits into the fair shares of the endpoint and of its application.
     pub(crate) fn has_share(&self, endpoint: EndpointKey) -> bool {
-        let Some(lane) = self.lanes.get(&endpoint) else { return false };
-        let payload_bytes = lane.next().map_or(0, |next| next.payload_bytes as usize);
-        self.shares.may_start(endpoint.app, lane.health(), lane.in_flight(), payload_bytes, &self.node.permits)
+        let Some(queue) = self.by_endpoint.get(&endpoint) else { return false };
+        let payload_bytes = queue.next().map_or(0, |next| next.payload_bytes as usize);
+        self.shares.may_start(endpoint.app, queue.health(), queue.in_flight(), payload_bytes, &self.node.permits)
     }
 
     /// Stops scheduling the endpoint until an attempt of its application has ended.
     pub(crate) fn hold_back(&mut self, endpoint: EndpointKey) {
-        if let Some(lane) = self.lanes.get_mut(&endpoint) {
-            lane.held_back = true;
+        if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
+            queue.held_back = true;
             self.shares.hold_back(endpoint);
         }
     }
@@ -102,8 +102,8 @@ impl Lanes {
     /// Resumes some of the application's held-back endpoints, after one of its attempts has ended.
     pub(crate) fn release(&mut self, app: AppId) {
         for endpoint in self.shares.release(app) {
-            if let Some(lane) = self.lanes.get_mut(&endpoint) {
-                lane.held_back = false;
+            if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
+                queue.held_back = false;
             }
             self.settle(endpoint);
         }
@@ -111,8 +111,8 @@ impl Lanes {
 
     /// Removes the endpoint's next delivery from its queue, and counts it as in flight.
     pub(crate) fn start(&mut self, endpoint: EndpointKey, now: Instant) -> Option<Delivery> {
-        let lane = self.lanes.get_mut(&endpoint)?;
-        let (health, next) = (lane.health(), lane.start(now)?);
+        let queue = self.by_endpoint.get_mut(&endpoint)?;
+        let (health, next) = (queue.health(), queue.start(now)?);
         let payload_bytes = next.payload_bytes as usize;
         self.shares.start(endpoint.app, health, payload_bytes);
         Some(Delivery { endpoint, item: next.item, payload_bytes, health, began: now })
@@ -120,8 +120,8 @@ impl Lanes {
 
     /// Records the end of an attempt, and frees its part of the application's share.
     pub(crate) fn end(&mut self, Delivery { endpoint, payload_bytes, health, began, .. }: Delivery, now: Instant) {
-        if let Some(lane) = self.lanes.get_mut(&endpoint) {
-            lane.end(payload_bytes, began, now);
+        if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
+            queue.end(payload_bytes, began, now);
         }
         self.shares.end(endpoint.app, health, payload_bytes);
         self.release(endpoint.app);
@@ -136,10 +136,10 @@ impl Lanes {
         let mut over = Vec::new();
         while let Some(&(at, endpoint)) = self.timers.first().filter(|(at, _)| *at <= now) {
             self.timers.remove(&(at, endpoint));
-            let Some(lane) = self.lanes.get_mut(&endpoint) else { continue };
-            lane.wake = None;
-            lane.pass_time(now);
-            if lane.is_over(now) {
+            let Some(queue) = self.by_endpoint.get_mut(&endpoint) else { continue };
+            queue.wake = None;
+            queue.pass_time(now);
+            if queue.is_over(now) {
                 self.forget(endpoint);
                 over.push(endpoint);
             } else {
@@ -155,9 +155,9 @@ impl Lanes {
         self.queues = Default::default();
         self.shares.forget_held_back();
         for endpoint in self.endpoints() {
-            if let Some(lane) = self.lanes.get_mut(&endpoint) {
-                lane.stop();
-                (lane.queued, lane.wake) = (false, None);
+            if let Some(queue) = self.by_endpoint.get_mut(&endpoint) {
+                queue.stop();
+                (queue.queued, queue.wake) = (false, None);
             }
             self.forget_if_quiet(endpoint);
         }
@@ -166,20 +166,20 @@ impl Lanes {
     /// Drops the endpoint's queue if no attempt is running or waiting to be recorded. Call this only while the node
     /// isn't the leader.
     pub(crate) fn forget_if_quiet(&mut self, endpoint: EndpointKey) {
-        if self.lanes.get(&endpoint).is_some_and(Lane::is_quiet) {
+        if self.by_endpoint.get(&endpoint).is_some_and(EndpointQueue::is_quiet) {
             self.forget(endpoint);
         }
     }
 
     fn forget(&mut self, endpoint: EndpointKey) {
-        if self.lanes.remove(&endpoint).is_some() {
-            self.node.stats.lanes.sub(1);
+        if self.by_endpoint.remove(&endpoint).is_some() {
+            self.node.stats.endpoint_queues.sub(1);
         }
     }
 }
 
-impl Drop for Lanes {
+impl Drop for EndpointScheduler {
     fn drop(&mut self) {
-        self.node.stats.lanes.sub(self.lanes.len() as u64);
+        self.node.stats.endpoint_queues.sub(self.by_endpoint.len() as u64);
     }
 }

@@ -13,7 +13,8 @@ use crate::{
     adaptive_concurrency::AdaptiveConcurrency,
     ahead::Ahead,
     bounds::{
-        FAILING_STREAK, LANE_FAILING_MAX, LANE_HEALTHY_MAX, LANE_IDLE, LANE_NEW_MAX, LANE_UNRECORDED_MAX, READ_AHEAD,
+        ENDPOINT_IDLE_TIMEOUT, ENDPOINT_UNRECORDED_MAX, FAILING_CONCURRENCY_MAX, FAILING_STREAK,
+        HEALTHY_CONCURRENCY_MAX, READ_AHEAD, UNTESTED_CONCURRENCY_MAX,
     },
     permits::{EndpointHealth, InFlight},
     probes::Probes,
@@ -28,7 +29,7 @@ pub(crate) struct Rates {
 }
 
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct EndpointQueue {
     ahead: Ahead,
     /// Deliveries that are started, but whose outcome is not recorded yet. They are still due in the rows, and must not
     /// be started again.
@@ -75,9 +76,9 @@ pub(crate) struct Lane {
     pub wake: Option<Instant>,
 }
 
-impl Lane {
-    pub(crate) fn new(now: Instant, concurrency: usize) -> Lane {
-        Lane {
+impl EndpointQueue {
+    pub(crate) fn new(now: Instant, concurrency: usize) -> EndpointQueue {
+        EndpointQueue {
             ahead: Ahead::default(),
             marks: BTreeSet::new(),
             running: InFlight::default(),
@@ -88,7 +89,7 @@ impl Lane {
             not_before: None,
             closed: false,
             streak: 0,
-            window: LANE_NEW_MAX,
+            window: UNTESTED_CONCURRENCY_MAX,
             job_concurrency: AdaptiveConcurrency::new(concurrency),
             has_jobs: false,
             floor: None,
@@ -135,8 +136,8 @@ impl Lane {
 
     pub(crate) fn health(&self) -> EndpointHealth {
         match self.window {
-            0..LANE_NEW_MAX => EndpointHealth::Failing,
-            LANE_NEW_MAX => EndpointHealth::Unknown,
+            0..UNTESTED_CONCURRENCY_MAX => EndpointHealth::Failing,
+            UNTESTED_CONCURRENCY_MAX => EndpointHealth::Unknown,
             _ => EndpointHealth::Proven,
         }
     }
@@ -150,7 +151,7 @@ impl Lane {
             None => self.window,
         };
         let has_room = self.running.attempts < window.min(self.concurrency)
-            && self.marks.len() < self.concurrency + LANE_UNRECORDED_MAX;
+            && self.marks.len() < self.concurrency + ENDPOINT_UNRECORDED_MAX;
         has_some && has_room && !self.closed && !self.held_back && self.not_before.is_none()
     }
 
@@ -232,12 +233,13 @@ impl Lane {
     pub(crate) fn learn(&mut self, succeeded: bool) {
         if succeeded {
             self.streak = 0;
-            self.window = (self.window.max(LANE_NEW_MAX) + 1).min(self.concurrency.max(LANE_HEALTHY_MAX));
+            self.window =
+                (self.window.max(UNTESTED_CONCURRENCY_MAX) + 1).min(self.concurrency.max(HEALTHY_CONCURRENCY_MAX));
             return;
         }
         self.streak = self.streak.saturating_add(1);
         if self.streak >= FAILING_STREAK || self.health() == EndpointHealth::Unknown {
-            self.window = LANE_FAILING_MAX;
+            self.window = FAILING_CONCURRENCY_MAX;
         }
     }
 
@@ -274,13 +276,13 @@ impl Lane {
         if self.unread || !self.ahead.is_empty() {
             return self.not_before;
         }
-        self.due_at.or_else(|| self.marks.is_empty().then(|| self.used + LANE_IDLE))
+        self.due_at.or_else(|| self.marks.is_empty().then(|| self.used + ENDPOINT_IDLE_TIMEOUT))
     }
 
     /// Returns whether the queue can be dropped: it has no work left, and has been idle for longer than a rate limit's
     /// window.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
-        let idle = now.saturating_duration_since(self.used) >= LANE_IDLE;
+        let idle = now.saturating_duration_since(self.used) >= ENDPOINT_IDLE_TIMEOUT;
         let has_none = self.ahead.is_empty() && !self.unread && self.due_at.is_none();
         self.marks.is_empty() && has_none && idle
     }
@@ -315,70 +317,70 @@ mod tests {
         ats.into_iter().map(due).collect()
     }
 
-    fn touched() -> Lane {
-        let mut lane = Lane::new(Instant::now(), LANE_HEALTHY_MAX);
-        lane.touch();
-        lane
+    fn touched() -> EndpointQueue {
+        let mut queue = EndpointQueue::new(Instant::now(), HEALTHY_CONCURRENCY_MAX);
+        queue.touch();
+        queue
     }
 
     /// A million pending deliveries take disk space, not memory.
     #[test]
     fn it_reads_a_little_ahead_and_no_more_until_that_is_started() {
-        let mut lane = touched();
-        assert_eq!(lane.wants_rows(), Some((None, READ_AHEAD)));
-        lane.take_rows(dues(0..READ_AHEAD as u64), READ_AHEAD, None, ShardTime(1_000));
+        let mut queue = touched();
+        assert_eq!(queue.wants_rows(), Some((None, READ_AHEAD)));
+        queue.take_rows(dues(0..READ_AHEAD as u64), READ_AHEAD, None, ShardTime(1_000));
         for _ in 0..READ_AHEAD {
-            assert_eq!(lane.wants_rows(), None);
-            lane.start(Instant::now()).unwrap();
+            assert_eq!(queue.wants_rows(), None);
+            queue.start(Instant::now()).unwrap();
         }
         assert_eq!(
-            lane.wants_rows(),
+            queue.wants_rows(),
             Some((Some(DueItem::before(ShardTime(0))), 2 * READ_AHEAD)),
             "what is in flight is read again, and left out"
         );
-        lane.take_rows(dues(0..READ_AHEAD as u64 + 1), 2 * READ_AHEAD, None, ShardTime(1_000));
-        assert_eq!(lane.start(Instant::now()), Some(due(READ_AHEAD as u64)));
-        assert_eq!((lane.start(Instant::now()), lane.wants_rows()), (None, None));
+        queue.take_rows(dues(0..READ_AHEAD as u64 + 1), 2 * READ_AHEAD, None, ShardTime(1_000));
+        assert_eq!(queue.start(Instant::now()), Some(due(READ_AHEAD as u64)));
+        assert_eq!((queue.start(Instant::now()), queue.wants_rows()), (None, None));
     }
 
     #[test]
     fn rows_are_read_from_behind_what_is_recorded_and_never_past_what_may_still_come_in() {
-        let mut lane = touched();
-        lane.take_rows(dues([10, 20, 30]), 64, None, ShardTime(100));
-        (0..3).for_each(|_| assert!(lane.start(Instant::now()).is_some()));
-        lane.record(item(20));
-        lane.touch();
-        lane.take_rows(dues([10, 30]), 64, None, ShardTime(100));
-        assert_eq!(lane.floor, Some(DueItem::before(ShardTime(10))), "10 is still in flight");
-        lane.record(item(10));
-        lane.touch();
-        lane.take_rows(dues([30]), 64, None, ShardTime(20));
-        assert_eq!(lane.floor, Some(DueItem::before(ShardTime(20))), "something may come in that is due at 20");
-        lane.touch();
-        lane.take_rows(dues([30]), 64, None, ShardTime(100));
-        assert_eq!(lane.floor, Some(DueItem::before(ShardTime(30))));
-        lane.stop();
-        lane.touch();
-        assert_eq!(lane.wants_rows().map(|(floor, _)| floor), Some(None), "another leader may have been in between");
+        let mut queue = touched();
+        queue.take_rows(dues([10, 20, 30]), 64, None, ShardTime(100));
+        (0..3).for_each(|_| assert!(queue.start(Instant::now()).is_some()));
+        queue.record(item(20));
+        queue.touch();
+        queue.take_rows(dues([10, 30]), 64, None, ShardTime(100));
+        assert_eq!(queue.floor, Some(DueItem::before(ShardTime(10))), "10 is still in flight");
+        queue.record(item(10));
+        queue.touch();
+        queue.take_rows(dues([30]), 64, None, ShardTime(20));
+        assert_eq!(queue.floor, Some(DueItem::before(ShardTime(20))), "something may come in that is due at 20");
+        queue.touch();
+        queue.take_rows(dues([30]), 64, None, ShardTime(100));
+        assert_eq!(queue.floor, Some(DueItem::before(ShardTime(30))));
+        queue.stop();
+        queue.touch();
+        assert_eq!(queue.wants_rows().map(|(floor, _)| floor), Some(None), "another leader may have been in between");
     }
 
     #[test]
     fn new_messages_overtake_those_of_a_job_but_do_not_starve_them() {
         let again = |at| DueDelivery { item: DueItem { at: ShardTime(1_000), ..item(at) }, payload_bytes: 100 };
-        let deliver = |lane: &mut Lane, rows: &mut Vec<DueDelivery>| {
-            if let Some((_, limit)) = lane.wants_rows() {
-                lane.take_rows(rows.iter().copied().take(limit).collect(), limit, None, ShardTime(1_000));
+        let deliver = |queue: &mut EndpointQueue, rows: &mut Vec<DueDelivery>| {
+            if let Some((_, limit)) = queue.wants_rows() {
+                queue.take_rows(rows.iter().copied().take(limit).collect(), limit, None, ShardTime(1_000));
             }
-            let started = lane.start(Instant::now())?;
-            lane.record(started.item);
+            let started = queue.start(Instant::now())?;
+            queue.record(started.item);
             rows.retain(|due| *due != started);
             Some(started.item.is_new())
         };
-        let (mut lane, mut rows) = (touched(), (0..AHEAD_MAX as u64).map(again).collect());
-        assert_eq!([(); 3].map(|()| deliver(&mut lane, &mut rows)), [Some(false); 3]);
+        let (mut queue, mut rows) = (touched(), (0..AHEAD_MAX as u64).map(again).collect());
+        assert_eq!([(); 3].map(|()| deliver(&mut queue, &mut rows)), [Some(false); 3]);
         rows.extend(dues(2_000..2_000 + 20 * OVERTAKING_MAX as u64));
-        lane.touch();
-        let order: Vec<bool> = std::iter::from_fn(|| deliver(&mut lane, &mut rows)).collect();
+        queue.touch();
+        let order: Vec<bool> = std::iter::from_fn(|| deliver(&mut queue, &mut rows)).collect();
         let round = [&[true; OVERTAKING_MAX][..], &[false]].concat();
         assert!(order.starts_with(&round.repeat(20)), "{order:?}");
         assert_eq!(rows, []);
@@ -386,44 +388,44 @@ mod tests {
 
     #[test]
     fn successes_widen_its_window_and_failures_close_it() {
-        let mut lane = touched();
-        let started = |lane: &mut Lane| {
-            lane.take_rows(dues(0..64), 64, None, ShardTime(1_000));
+        let mut queue = touched();
+        let started = |queue: &mut EndpointQueue| {
+            queue.take_rows(dues(0..64), 64, None, ShardTime(1_000));
             let mut count = 0;
-            while lane.may_start() {
-                count += usize::from(lane.start(Instant::now()).is_some());
+            while queue.may_start() {
+                count += usize::from(queue.start(Instant::now()).is_some());
             }
-            assert_eq!(lane.in_flight(), InFlight { attempts: count, payload_bytes: 100 * count });
-            (lane.running, lane.marks, lane.ahead) = (InFlight::default(), BTreeSet::new(), Ahead::default());
-            lane.unread = true;
-            (count, lane.health())
+            assert_eq!(queue.in_flight(), InFlight { attempts: count, payload_bytes: 100 * count });
+            (queue.running, queue.marks, queue.ahead) = (InFlight::default(), BTreeSet::new(), Ahead::default());
+            queue.unread = true;
+            (count, queue.health())
         };
-        assert_eq!(started(&mut lane), (LANE_NEW_MAX, EndpointHealth::Unknown));
-        lane.learn(false);
-        assert_eq!(started(&mut lane), (LANE_FAILING_MAX, EndpointHealth::Failing));
-        lane.learn(true);
-        assert_eq!(started(&mut lane), (LANE_NEW_MAX + 1, EndpointHealth::Proven));
-        (0..100).for_each(|_| lane.learn(true));
-        assert_eq!(started(&mut lane).0, LANE_HEALTHY_MAX);
-        (0..FAILING_STREAK - 1).for_each(|_| lane.learn(false));
-        assert_eq!(started(&mut lane).0, LANE_HEALTHY_MAX, "a failure or two are no reason");
-        lane.learn(false);
-        assert_eq!(started(&mut lane), (LANE_FAILING_MAX, EndpointHealth::Failing));
+        assert_eq!(started(&mut queue), (UNTESTED_CONCURRENCY_MAX, EndpointHealth::Unknown));
+        queue.learn(false);
+        assert_eq!(started(&mut queue), (FAILING_CONCURRENCY_MAX, EndpointHealth::Failing));
+        queue.learn(true);
+        assert_eq!(started(&mut queue), (UNTESTED_CONCURRENCY_MAX + 1, EndpointHealth::Proven));
+        (0..100).for_each(|_| queue.learn(true));
+        assert_eq!(started(&mut queue).0, HEALTHY_CONCURRENCY_MAX);
+        (0..FAILING_STREAK - 1).for_each(|_| queue.learn(false));
+        assert_eq!(started(&mut queue).0, HEALTHY_CONCURRENCY_MAX, "a failure or two are no reason");
+        queue.learn(false);
+        assert_eq!(started(&mut queue), (FAILING_CONCURRENCY_MAX, EndpointHealth::Failing));
     }
 
     #[test]
     fn it_sleeps_until_something_is_due_and_is_forgotten_when_nothing_was_for_a_while() {
         let now = Instant::now();
         let due = now + Duration::from_secs(300);
-        let mut lane = Lane::new(now, LANE_HEALTHY_MAX);
-        lane.note_due(due);
-        assert_eq!((lane.next_look(), lane.may_start()), (Some(due), false));
-        lane.pass_time(due);
-        assert!(lane.may_start() && !lane.is_over(due));
-        lane.pause(due + Duration::from_secs(1));
-        assert!(!lane.may_start() && lane.next_look() == Some(due + Duration::from_secs(1)));
-        lane.close();
-        assert_eq!(lane.next_look(), Some(now + LANE_IDLE));
-        assert!(lane.is_over(now + LANE_IDLE) && !lane.is_over(now));
+        let mut queue = EndpointQueue::new(now, HEALTHY_CONCURRENCY_MAX);
+        queue.note_due(due);
+        assert_eq!((queue.next_look(), queue.may_start()), (Some(due), false));
+        queue.pass_time(due);
+        assert!(queue.may_start() && !queue.is_over(due));
+        queue.pause(due + Duration::from_secs(1));
+        assert!(!queue.may_start() && queue.next_look() == Some(due + Duration::from_secs(1)));
+        queue.close();
+        assert_eq!(queue.next_look(), Some(now + ENDPOINT_IDLE_TIMEOUT));
+        assert!(queue.is_over(now + ENDPOINT_IDLE_TIMEOUT) && !queue.is_over(now));
     }
 }
