@@ -33,13 +33,13 @@ fn bounded(bytes: &[u8], read: fn(&[u8])) {
 
 /// Decodes a stream of frames that arrives in chunks. The first byte of the input gives the chunk size.
 fn traffic_class(traffic_class: TrafficClass, input: &[u8]) {
-    let Some((&piece_bytes, stream)) = input.split_first() else { return };
+    let Some((&chunk_bytes, stream)) = input.split_first() else { return };
     // The decoder may reserve memory for a frame's declared length, in addition to the bytes that have arrived.
     let received_bytes_max = body_bytes_max(traffic_class) + HEAD_BYTES_MAX + memory_bytes_max(stream);
     assert_bounded(received_bytes_max, || {
         let whole = frames(traffic_class, stream, stream.len());
         assert_eq!(
-            frames(traffic_class, stream, usize::from(piece_bytes)),
+            frames(traffic_class, stream, usize::from(chunk_bytes)),
             whole,
             "where a stream is cut makes no difference"
         );
@@ -50,11 +50,11 @@ fn traffic_class(traffic_class: TrafficClass, input: &[u8]) {
 }
 
 /// Returns the frames of a stream, and whether decoding ended with an error.
-fn frames(lane: TrafficClass, stream: &[u8], piece_bytes: usize) -> (Vec<Frame>, bool) {
+fn frames(lane: TrafficClass, stream: &[u8], chunk_bytes: usize) -> (Vec<Frame>, bool) {
     let (decoder, mut received) = (FrameDecoder::new(lane), BytesMut::new());
     let mut frames = Vec::new();
-    for piece in stream.chunks(piece_bytes.max(1)) {
-        received.extend_from_slice(piece);
+    for chunk in stream.chunks(chunk_bytes.max(1)) {
+        received.extend_from_slice(chunk);
         loop {
             match decoder.next(&mut received) {
                 Ok(Some(frame)) => frames.push(frame),

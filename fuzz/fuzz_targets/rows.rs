@@ -98,13 +98,13 @@ fn row_keys(bytes: &[u8]) {
 
 /// Splits an input into chunks. Each chunk has a byte for its kind, a length (u16 big-endian), and that many bytes, or
 /// fewer at the end of the input.
-fn pieces(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+fn input_chunks(mut input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let (&[what, high, low], rest) = input.split_first_chunk()?;
         let length = usize::from(u16::from_be_bytes([high, low])).min(rest.len());
-        let (piece, rest) = rest.split_at(length);
+        let (chunk, rest) = rest.split_at(length);
         input = rest;
-        Some((what, piece))
+        Some((what, chunk))
     })
 }
 
@@ -122,10 +122,10 @@ fn apply(shard: ShardId, input: &[u8]) {
     let (mut running, mut restarted) = (empty_state(shard), empty_state(shard));
     let mut machine = Machine::new(shard);
     let mut runs = false;
-    for (what, piece) in pieces(input) {
+    for (what, chunk) in input_chunks(input) {
         if what == BATCH {
             runs = true;
-            let Ok(batch) = codec::decode::<EntryBatch>(piece) else { return };
+            let Ok(batch) = codec::decode::<EntryBatch>(chunk) else { return };
             let replies = machine.apply(&mut running, &batch);
             restarted.flush().expect("memory takes every write");
             let replies_again = Machine::new(shard).apply(&mut restarted, &batch);
@@ -137,10 +137,10 @@ fn apply(shard: ShardId, input: &[u8]) {
             assert_eq!(replies.len(), batch.commands.len());
             assert_survives::<Vec<Reply>>(&codec::encode(replies));
         } else if let Some(key) = row_keys.get(usize::from(what & !FILED)).filter(|_| !runs) {
-            let due = || Some(keys::due(ShardTime(u64::from_be_bytes(piece.try_into().ok()?)), key));
+            let due = || Some(keys::due(ShardTime(u64::from_be_bytes(chunk.try_into().ok()?)), key));
             for rows in [&mut running, &mut restarted] {
                 match what & FILED {
-                    0 => rows.put(Table::State, key.clone(), Bytes::copy_from_slice(piece)),
+                    0 => rows.put(Table::State, key.clone(), Bytes::copy_from_slice(chunk)),
                     _ => due().into_iter().for_each(|due| rows.put(Table::Expiry, due, Bytes::new())),
                 }
             }
@@ -305,8 +305,8 @@ fn snapshot(bytes: &[u8]) {
     let (mut reader, mut pieces) = (SnapshotReader::new(SHARD), Vec::new());
     reader.push(bytes);
     let expected = loop {
-        let Ok(Some(piece)) = reader.next_piece(|_, _, _| Ok(())) else { return };
-        pieces.push(piece);
+        let Ok(Some(chunk)) = reader.next_chunk(|_, _, _| Ok(())) else { return };
+        pieces.push(chunk);
         if let Some((_, hash)) = reader.whole() {
             break hash;
         }
@@ -315,7 +315,7 @@ fn snapshot(bytes: &[u8]) {
 
     let mut state = empty_state(SHARD);
     let mut install = begin_install(&mut state);
-    pieces.iter().for_each(|piece| install.take(piece).expect("the piece was verified"));
+    pieces.iter().for_each(|chunk| install.take(chunk).expect("the piece was verified"));
     state.flip(install.finish().expect("the snapshot was verified")).expect("memory takes every write");
     assert_eq!(hash(&mut state), expected);
 }
@@ -327,7 +327,7 @@ fn begin_install(state: &mut ShardState) -> Install {
 /// Builds a snapshot file with valid checksums and a valid footer from the chunks of an input. The first is the applied
 /// position, and the others are the bodies of the file's chunks.
 fn sealed(input: &[u8]) -> Vec<u8> {
-    let mut pieces = pieces(input).map(|(_, piece)| piece);
+    let mut pieces = input_chunks(input).map(|(_, chunk)| chunk);
     let applied = pieces.next().unwrap_or_default();
     let mut file = [b"ONCESNAP\0\x01\0\x01", &(applied.len() as u32).to_be_bytes()[..], applied].concat();
     seal(&mut file, 0);
@@ -371,13 +371,13 @@ fn count_rows(mut rows: &[u8]) -> u64 {
 fn log(input: &[u8]) {
     const SHARD: ShardId = onceward_consensus::fuzzing::SHARD;
     let mut set = WriteSet::new();
-    for (what, piece) in pieces(input) {
+    for (what, chunk) in input_chunks(input) {
         match what {
-            0 => set.put(Family::RaftMeta, disk_keys::vote(SHARD), piece),
-            1 => set.put(Family::RaftMeta, disk_keys::committed(SHARD), piece),
-            2 => set.put(Family::RaftMeta, disk_keys::purged(SHARD), piece),
-            3..=0x7f => set.put(Family::RaftLog, disk_keys::log_entry(SHARD, u64::from(what - 3)), piece),
-            _ => set.put(Family::RaftLog, disk_keys::log_entry(SHARD, u64::MAX - u64::from(u8::MAX - what)), piece),
+            0 => set.put(Family::RaftMeta, disk_keys::vote(SHARD), chunk),
+            1 => set.put(Family::RaftMeta, disk_keys::committed(SHARD), chunk),
+            2 => set.put(Family::RaftMeta, disk_keys::purged(SHARD), chunk),
+            3..=0x7f => set.put(Family::RaftLog, disk_keys::log_entry(SHARD, u64::from(what - 3)), chunk),
+            _ => set.put(Family::RaftLog, disk_keys::log_entry(SHARD, u64::MAX - u64::from(u8::MAX - what)), chunk),
         }
     }
     drop(onceward_consensus::fuzzing::open_log(store_of(&set)));

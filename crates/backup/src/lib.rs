@@ -20,5 +20,5 @@ pub use catalog::Listed;
 pub use error::Error;
 pub use location::{Location, S3};
 pub use manifest::{Manifest, ShardFile};
-pub use read::{Backup, Pieces};
+pub use read::{Backup, ShardFileReader};
 pub use take::{Cluster, Plan, Progress, ShardStream, Source, take};

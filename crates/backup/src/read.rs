@@ -18,25 +18,32 @@ impl Backup {
     /// Reads all files, and checks their sizes, checksums and hashes.
     pub async fn verify(&self) -> Result<(), Error> {
         for file in &self.manifest.shards {
-            let mut pieces = self.pieces(file.shard).await?;
+            let mut pieces = self.chunks(file.shard).await?;
             while pieces.next().await?.is_some() {}
         }
         Ok(())
     }
 
     /// Opens a shard's snapshot file for reading.
-    pub async fn pieces(&self, shard: ShardId) -> Result<Pieces, Error> {
+    pub async fn chunks(&self, shard: ShardId) -> Result<ShardFileReader, Error> {
         let (backup, name) = (self.location.show(&self.folder), name::shard_file(shard));
         let expected = self.manifest.shards.get(usize::from(shard.0)).cloned();
         let (Some(expected), Some(parts)) = (expected, self.location.files.read(&self.folder, &name).await?) else {
             return Err(Error::CutOff { backup, detail: format!("{name} is missing") });
         };
-        Ok(Pieces { backup, expected, parts, reader: SnapshotReader::new(shard), sha256: Sha256::default(), bytes: 0 })
+        Ok(ShardFileReader {
+            backup,
+            expected,
+            parts,
+            reader: SnapshotReader::new(shard),
+            sha256: Sha256::default(),
+            bytes: 0,
+        })
     }
 }
 
 /// Reads one shard's snapshot file chunk by chunk, and verifies it. Only a few chunks are in memory at a time.
-pub struct Pieces {
+pub struct ShardFileReader {
     backup: String,
     expected: ShardFile,
     parts: Parts,
@@ -45,12 +52,12 @@ pub struct Pieces {
     bytes: u64,
 }
 
-impl Pieces {
+impl ShardFileReader {
     /// Returns the header, the chunks of rows, the footer and then `None`. The footer is returned only if the complete
     /// file matches the manifest.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         while self.reader.whole().is_none() {
-            let Some(piece) = self.reader.next_piece(|_, _, _| Ok(())).map_err(|why| self.damaged(&why))? else {
+            let Some(chunk) = self.reader.next_chunk(|_, _, _| Ok(())).map_err(|why| self.damaged(&why))? else {
                 if !self.read_more().await? {
                     return Err(self.ends_early());
                 }
@@ -66,7 +73,7 @@ impl Pieces {
                     return Err(self.damaged("its rows are not those that the manifest names"));
                 }
             }
-            return Ok(Some(piece));
+            return Ok(Some(chunk));
         }
         Ok(None)
     }

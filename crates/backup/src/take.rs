@@ -173,16 +173,16 @@ impl Plan<'_> {
         let (mut reader, mut secrets) = (SnapshotReader::new(shard), Secrets::default());
         let (mut sha256, mut bytes) = (Sha256::default(), 0);
         loop {
-            let piece =
-                reader.next_piece(|table, key, value| secrets.note(table, key, value).map_err(|e| e.to_string()));
-            let Some(piece) = piece.map_err(broken)? else {
+            let chunk =
+                reader.next_chunk(|table, key, value| secrets.note(table, key, value).map_err(|e| e.to_string()));
+            let Some(chunk) = chunk.map_err(broken)? else {
                 let part = parts.try_next().await.map_err(broken)?;
                 reader.push(&part.ok_or_else(|| broken("the node stopped sending".to_owned()))?);
                 continue;
             };
-            sha256.update(&piece);
-            bytes += piece.len() as u64;
-            file.write(piece).await?;
+            sha256.update(&chunk);
+            bytes += chunk.len() as u64;
+            file.write(chunk).await?;
             (self.progress)(Progress::Copying { shard, bytes });
             if let Some((rows, hash)) = reader.whole() {
                 file.finish().await?;

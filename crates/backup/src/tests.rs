@@ -45,12 +45,12 @@ struct Fake {
     calls: Mutex<Vec<String>>,
 }
 
-fn pieces(shard: ShardId) -> Vec<Vec<u8>> {
+fn chunks(shard: ShardId) -> Vec<Vec<u8>> {
     let mut state = ShardState::open(Arc::new(MemoryStore::new()), shard).unwrap();
     state.put(Table::State, Bytes::from_static(b"\xfekey"), format!("a row of shard {shard}").into());
     state.set_applied(Bytes::from_static(b"position"));
     state.flush().unwrap();
-    state.rows().freeze().unwrap().pieces().map(|piece| piece.unwrap().0).collect()
+    state.rows().freeze().unwrap().chunks().map(|piece| piece.unwrap().0).collect()
 }
 
 #[async_trait]
@@ -62,7 +62,7 @@ impl Source for Fake {
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
         self.calls.lock().unwrap().push(shard.to_string());
-        let (mut cluster_id, mut pieces) = (self.cluster().await?.cluster_id, pieces(shard));
+        let (mut cluster_id, mut pieces) = (self.cluster().await?.cluster_id, chunks(shard));
         let mishap = if shard.0 == 2 { self.mishaps.lock().unwrap().pop() } else { None };
         match mishap {
             Some(Mishap::EndsEarly) => _ = pieces.pop(),
@@ -140,8 +140,8 @@ async fn a_shard_that_arrives_broken_is_read_again_and_the_system_shard_comes_la
     let backup = open(&store.dir.join(&manifest.id)).choose(None, None).await.unwrap();
     assert_eq!(backup.manifest, manifest);
     for shard in (0..=2).map(ShardId) {
-        let mut read = backup.pieces(shard).await.unwrap();
-        for piece in pieces(shard) {
+        let mut read = backup.chunks(shard).await.unwrap();
+        for piece in chunks(shard) {
             assert_eq!(read.next().await.unwrap().unwrap(), piece);
         }
         assert_eq!(read.next().await, Ok(None));

@@ -60,7 +60,7 @@ pub struct Timing {
     /// An append that takes longer than this times out and is retried.
     pub append: Duration,
     /// The timeout for sending one snapshot chunk, after which the chunk is retried.
-    pub snapshot_piece: Duration,
+    pub snapshot_chunk: Duration,
     /// The initial bandwidth limit for a snapshot to a replica that is moving to another node. It can be changed at run
     /// time.
     pub move_bytes_per_s: u64,
@@ -73,7 +73,7 @@ impl Default for Timing {
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(700),
             append: Duration::from_secs(2),
-            snapshot_piece: Duration::from_secs(10),
+            snapshot_chunk: Duration::from_secs(10),
             move_bytes_per_s: 32 << 20,
         }
     }

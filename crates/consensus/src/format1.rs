@@ -25,8 +25,8 @@ use crate::{
     types::{Payload, member},
 };
 
-const PIECE_ENTRIES: usize = 1_024;
-const PIECE_BYTES: usize = 4 << 20;
+const BATCH_ENTRIES: usize = 1_024;
+const BATCH_BYTES: usize = 4 << 20;
 
 /// Returns the writes that purge a log up to the `applied` position of its shard's rows, and convert the entries after
 /// that. Converted entries stay as they are.
@@ -51,7 +51,7 @@ pub fn convert_log(store: &dyn Store, shard: ShardId, applied: Option<&[u8]>) ->
     }
     loop {
         let rest = keys::log_from(shard, next);
-        let found = store.scan(Family::RaftLog, &rest.from, &rest.to, PIECE_ENTRIES, PIECE_BYTES)?;
+        let found = store.scan(Family::RaftLog, &rest.from, &rest.to, BATCH_ENTRIES, BATCH_BYTES)?;
         if found.is_empty() {
             return Ok(set);
         }

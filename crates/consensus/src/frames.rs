@@ -28,7 +28,7 @@ pub(crate) enum Method {
     /// The leader asks the receiver to take over leadership.
     Transfer = 4,
     /// The request carries the next chunk of a snapshot.
-    SnapshotPiece = 5,
+    SnapshotChunk = 5,
     /// All chunks have been sent, and the receiver is asked to install the snapshot.
     SnapshotInstall = 6,
     /// The leader asks whether the receiver has disk space for a snapshot, before it sends the first chunk.
@@ -38,7 +38,7 @@ pub(crate) enum Method {
 impl Method {
     pub(crate) fn from_u8(number: u8) -> Option<Method> {
         use Method::*;
-        [Append, Vote, PreVote, Transfer, SnapshotPiece, SnapshotInstall, SnapshotOffer]
+        [Append, Vote, PreVote, Transfer, SnapshotChunk, SnapshotInstall, SnapshotOffer]
             .into_iter()
             .find(|method| *method as u8 == number)
     }
@@ -105,7 +105,7 @@ impl Candidacy {
 
 /// One chunk of a snapshot. Each chunk carries its own checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SnapshotPiece {
+pub(crate) struct SnapshotChunk {
     pub(crate) transfer: Transfer,
     pub(crate) offset: u64,
     pub(crate) bytes: Bytes,
@@ -300,17 +300,17 @@ fn read_transfer(reader: &mut Reader) -> Result<Transfer, Malformed> {
     Ok(Transfer { vote: reader.vote()?, number: reader.u64("transfer")?, bytes: reader.u64("transfer")? })
 }
 
-pub(crate) fn snapshot_piece(to: MemberId, piece: &SnapshotPiece) -> Bytes {
-    let mut body = request(to, 48 + piece.bytes.len());
-    put_transfer(&mut body, &piece.transfer);
-    body.put_u64(piece.offset);
-    body.put_slice(&piece.bytes);
+pub(crate) fn snapshot_chunk(to: MemberId, chunk: &SnapshotChunk) -> Bytes {
+    let mut body = request(to, 48 + chunk.bytes.len());
+    put_transfer(&mut body, &chunk.transfer);
+    body.put_u64(chunk.offset);
+    body.put_slice(&chunk.bytes);
     Bytes::from(body)
 }
 
-pub(crate) fn read_snapshot_piece(mut reader: Reader) -> Result<SnapshotPiece, Malformed> {
+pub(crate) fn read_snapshot_chunk(mut reader: Reader) -> Result<SnapshotChunk, Malformed> {
     let transfer = read_transfer(&mut reader)?;
-    Ok(SnapshotPiece { transfer, offset: reader.u64("offset")?, bytes: reader.rest() })
+    Ok(SnapshotChunk { transfer, offset: reader.u64("offset")?, bytes: reader.rest() })
 }
 
 pub(crate) fn snapshot_install(to: MemberId, transfer: &Transfer) -> Bytes {
@@ -386,7 +386,7 @@ mod tests {
     fn frames() -> Vec<(&'static str, Bytes, IsReadable)> {
         let vote = Vote::new(4, 1);
         let transfer = Transfer { vote: Vote::new_committed(4, 1), number: 3, bytes: 9 };
-        let piece = SnapshotPiece { transfer, offset: 4, bytes: Bytes::from_static(b"piece") };
+        let chunk = SnapshotChunk { transfer, offset: 4, bytes: Bytes::from_static(b"piece") };
         let vote_rpc = Candidacy { vote, last_log_id: Some(log_id(3, 7)), is_handover: true };
         let refused = Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(3, 7)), actual: None });
         vec![
@@ -406,8 +406,8 @@ mod tests {
                 |b| open(b).and_then(|(_, reader)| read_transfer_request(reader)).is_ok(),
             ),
             ("transfer_response", transfer_response(&refused), |b| read_transfer_response(b).is_ok()),
-            ("snapshot_piece", snapshot_piece(TARGET, &piece), |b| {
-                open(b).and_then(|(_, reader)| read_snapshot_piece(reader)).is_ok()
+            ("snapshot_piece", snapshot_chunk(TARGET, &chunk), |b| {
+                open(b).and_then(|(_, reader)| read_snapshot_chunk(reader)).is_ok()
             }),
             ("snapshot_install", snapshot_install(TARGET, &transfer), |b| {
                 open(b).and_then(|(_, reader)| read_snapshot_install(reader)).is_ok()

@@ -32,7 +32,7 @@ pub fn peer_messages(body: &[u8]) {
     assert_request_survives(&body, frames::read_append_request, frames::append_request);
     assert_request_survives(&body, frames::read_vote_request, frames::vote_request);
     assert_request_survives(&body, frames::read_transfer_request, frames::transfer_request);
-    assert_request_survives(&body, frames::read_snapshot_piece, frames::snapshot_piece);
+    assert_request_survives(&body, frames::read_snapshot_chunk, frames::snapshot_chunk);
     assert_request_survives(&body, frames::read_snapshot_install, frames::snapshot_install);
     assert_request_survives(&body, frames::read_snapshot_offer, frames::snapshot_offer);
     assert_survives(&body, frames::read_append_response, frames::append_response);

@@ -24,7 +24,7 @@ use tokio::{
 
 use crate::{
     aside::aside,
-    frames::{SnapshotPiece, Transfer},
+    frames::{SnapshotChunk, Transfer},
     state::ReplicaState,
 };
 
@@ -108,13 +108,13 @@ impl Incoming {
     }
 
     /// Loads a chunk. After an error the leader has to start the transfer again.
-    pub(crate) async fn piece(&self, from: MemberId, piece: SnapshotPiece) -> Result<(), String> {
-        let receiving = match self.expected(from, &piece.transfer) {
-            Err(_) if piece.offset == 0 => self.begin(from, piece.transfer)?,
+    pub(crate) async fn chunk(&self, from: MemberId, chunk: SnapshotChunk) -> Result<(), String> {
+        let receiving = match self.expected(from, &chunk.transfer) {
+            Err(_) if chunk.offset == 0 => self.begin(from, chunk.transfer)?,
             expected => expected?,
         };
         // Loading may block on the disk, and it continues if the leader stops waiting.
-        aside(move || receiving.take(piece.offset, &piece.bytes)).await.map_err(|error| error.to_string())?
+        aside(move || receiving.take(chunk.offset, &chunk.bytes)).await.map_err(|error| error.to_string())?
     }
 
     /// Drops the transfer in progress, if there is one.

@@ -29,7 +29,7 @@ use crate::{
     config::Timing,
     encoding::Malformed,
     format1::Equalizer,
-    frames::{self, AppendResponse, Candidacy, Method, SnapshotPiece, Transfer},
+    frames::{self, AppendResponse, Candidacy, Method, SnapshotChunk, Transfer},
     lagging::Lagging,
     lease::Lease,
     outgoing::Outgoing,
@@ -176,7 +176,7 @@ impl Member {
         state: Arc<ReplicaState>,
         is_paced: bool,
     ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
-        let timeout = self.network.timing.snapshot_piece;
+        let timeout = self.network.timing.snapshot_chunk;
         let failed = |error| self.failed(RPCTypes::InstallSnapshot, timeout, error);
         let transfer =
             Transfer { vote, number: TRANSFERS.fetch_add(1, Ordering::Relaxed), bytes: state.bytes_on_disk() };
@@ -185,19 +185,19 @@ impl Member {
         if !refusal.is_empty() {
             return Err(self.postponed(&String::from_utf8_lossy(&refusal)).await);
         }
-        let mut pieces = match in_place(|| state.pieces()) {
-            Ok(pieces) => pieces,
+        let mut chunks = match in_place(|| state.snapshot_chunks()) {
+            Ok(chunks) => chunks,
             Err(error) => return Err(self.postponed(&error).await),
         };
         let (mut offset, mut due, sending) = (0, Instant::now(), self.network.outgoing.begin(self.target));
-        while let Some(piece) = in_place(|| pieces.next()) {
-            let bytes = match piece {
+        while let Some(chunk) = in_place(|| chunks.next()) {
+            let bytes = match chunk {
                 Ok((bytes, _)) => Bytes::from(bytes),
                 Err(error) => return Err(self.postponed(&error).await),
             };
             let length = bytes.len() as u64;
-            let body = frames::snapshot_piece(self.target, &SnapshotPiece { transfer, offset, bytes });
-            self.insist(Method::SnapshotPiece, body).await.map_err(failed)?;
+            let body = frames::snapshot_chunk(self.target, &SnapshotChunk { transfer, offset, bytes });
+            self.insist(Method::SnapshotChunk, body).await.map_err(failed)?;
             offset += length;
             sending.reach(offset);
             if is_paced {
@@ -205,7 +205,7 @@ impl Member {
                 sleep_until(due).await;
             }
         }
-        drop(pieces);
+        drop(chunks);
         let body = frames::snapshot_install(self.target, &transfer);
         let answer = self.insist(Method::SnapshotInstall, body).await.map_err(failed)?;
         self.network.clock.want_stamp();
@@ -218,7 +218,7 @@ impl Member {
         let since = Instant::now();
         loop {
             let answer =
-                self.call(TrafficClass::Snapshot, method, body.clone(), self.network.timing.snapshot_piece).await;
+                self.call(TrafficClass::Snapshot, method, body.clone(), self.network.timing.snapshot_chunk).await;
             match answer {
                 Err(
                     CallError::NotSent(_)

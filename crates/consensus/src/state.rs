@@ -30,7 +30,9 @@ use onceward_core::{
     command::EntryBatch,
     faults::{self, Fault},
 };
-use onceward_storage::{FrozenState, Install, LoadedState, Pieces, Room, ShardRows, ShardState, StorageError, Store};
+use onceward_storage::{
+    FrozenState, Install, LoadedState, Room, ShardRows, ShardState, SnapshotChunks, StorageError, Store,
+};
 use openraft::{
     OptionalSend, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine, Snapshot},
@@ -382,8 +384,8 @@ impl ReplicaState {
     }
 
     /// Returns a snapshot of the current rows, as an iterator of chunks. It blocks while it flushes the rows.
-    pub(crate) fn pieces(&self) -> Result<Pieces<'_>, StorageError> {
-        Ok(self.freeze()?.pieces())
+    pub(crate) fn snapshot_chunks(&self) -> Result<SnapshotChunks<'_>, StorageError> {
+        Ok(self.freeze()?.chunks())
     }
 
     /// Begins to load a snapshot into the store, beside the current state.
@@ -428,8 +430,8 @@ impl ReplicaState {
     /// Loads the rows of another state in the same process, without using the network.
     pub(crate) fn load(&self, from: &ReplicaState) -> Result<LoadedState, StorageError> {
         let mut install = self.begin_install();
-        for piece in from.pieces()? {
-            install.take(&piece?.0.into())?;
+        for chunk in from.snapshot_chunks()? {
+            install.take(&chunk?.0.into())?;
         }
         install.finish()
     }

@@ -26,7 +26,7 @@ use crate::{
     system::{SystemCommand, SystemReply},
     time::ShardTime,
     webhooks::{
-        Action, CopyOperational, DeliveryOutcome, NOTICE_ROWS, NewMessage, PIECE_WORK_MAX, RecordOutcomes, Reencrypt,
+        Action, BATCH_WORK_MAX, CopyOperational, DeliveryOutcome, NOTICE_ROWS, NewMessage, RecordOutcomes, Reencrypt,
         WebhookCommand, WebhookReply,
     },
 };
@@ -436,7 +436,7 @@ impl Command {
                 ROWS_OF_OTHERS + NOTICE_ROWS
             }
             Command::Expire { limit, .. } => *limit as usize,
-            Command::RunPieces => PIECE_WORK_MAX,
+            Command::RunPieces => BATCH_WORK_MAX,
             Command::Spend(spend) => spend.items.len(),
             Command::Assign(assign) => 2 * assign.changes.len(),
             Command::Reencrypt(reencrypt) => reencrypt.endpoints.len(),

@@ -25,11 +25,11 @@ pub(crate) trait Placeholders {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct JsonTemplate<P> {
-    pieces: Vec<Piece<P>>,
+    segments: Vec<Segment<P>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Piece<P> {
+enum Segment<P> {
     Json(String),
     /// A string that is only a placeholder. The value keeps its type.
     Value(P),
@@ -43,19 +43,19 @@ impl<P> JsonTemplate<P> {
         if text.len() > BYTES_MAX {
             return Err(format!("must have at most {BYTES_MAX} bytes"));
         }
-        let (mut template, mut depth) = (JsonTemplate { pieces: Vec::new() }, 0);
+        let (mut template, mut depth) = (JsonTemplate { segments: Vec::new() }, 0);
         while let Some(start) = text.find('"') {
             template.add_structure(&text[..start], &mut depth)?;
             let mut strings = serde_json::Deserializer::from_str(&text[start..]).into_iter::<String>();
             let string = strings.next().and_then(Result::ok).ok_or("must have only strings of whole characters")?;
             text = &text[start + strings.byte_offset()..];
             match text.trim_start().starts_with(':') {
-                true => template.pieces.push(Piece::Json(quoted(&string))),
+                true => template.segments.push(Segment::Json(quoted(&string))),
                 false => template.add_string(&string, known)?,
             }
         }
         template.add_structure(text, &mut depth)?;
-        if template.pieces.iter().filter(|piece| !matches!(piece, Piece::Json(_))).count() > PLACEHOLDERS_MAX {
+        if template.segments.iter().filter(|segment| !matches!(segment, Segment::Json(_))).count() > PLACEHOLDERS_MAX {
             return Err(format!("must have at most {PLACEHOLDERS_MAX} placeholders"));
         }
         Ok(template)
@@ -69,7 +69,7 @@ impl<P> JsonTemplate<P> {
                 return Err(format!("must have at most {DEPTH_MAX} levels"));
             }
         }
-        self.pieces.push(Piece::Json(json.split_whitespace().collect()));
+        self.segments.push(Segment::Json(json.split_whitespace().collect()));
         Ok(())
     }
 
@@ -77,7 +77,7 @@ impl<P> JsonTemplate<P> {
         if let Some(name) = rest.strip_prefix('{').and_then(|it| it.strip_suffix('}'))
             && !name.contains(['{', '}'])
         {
-            self.pieces.push(Piece::Value(placeholder(name, known)?));
+            self.segments.push(Segment::Value(placeholder(name, known)?));
             return Ok(());
         }
         let mut fixed = String::from('"');
@@ -94,19 +94,19 @@ impl<P> JsonTemplate<P> {
                 continue;
             }
             let (name, after) = after.split_once('}').ok_or("has a { without its }; write {{ for the character")?;
-            self.pieces.extend([Piece::Json(std::mem::take(&mut fixed)), Piece::Text(placeholder(name, known)?)]);
+            self.segments.extend([Segment::Json(std::mem::take(&mut fixed)), Segment::Text(placeholder(name, known)?)]);
             rest = after;
         }
-        self.pieces.push(Piece::Json(fixed + &escaped(rest) + "\""));
+        self.segments.push(Segment::Json(fixed + &escaped(rest) + "\""));
         Ok(())
     }
 
     /// Returns the parts of the document in order. `json_of` gives the value of a placeholder as JSON.
     pub(crate) fn render<'a>(&'a self, json_of: impl Fn(&P) -> &'a str) -> impl Iterator<Item = Cow<'a, str>> {
-        self.pieces.iter().map(move |piece| match piece {
-            Piece::Json(json) => json.into(),
-            Piece::Value(placeholder) => json_of(placeholder).into(),
-            Piece::Text(placeholder) => match json_of(placeholder) {
+        self.segments.iter().map(move |segment| match segment {
+            Segment::Json(json) => json.into(),
+            Segment::Value(placeholder) => json_of(placeholder).into(),
+            Segment::Text(placeholder) => match json_of(placeholder) {
                 "null" => "".into(),
                 string if string.starts_with('"') => string[1..string.len() - 1].into(),
                 other => escaped(other).into(),

@@ -142,7 +142,7 @@ impl Machine {
                 Reply::Expire { removed }
             }
             Command::RunPieces => {
-                self.webhook_tx(rows, now).run_pieces()?;
+                self.webhook_tx(rows, now).run_due_batches()?;
                 Reply::RunPieces
             }
             Command::System(command) => Reply::System(command.apply(rows, now)?),
@@ -205,7 +205,7 @@ impl Machine {
             }
             Some(Kind::DeletedPolicy) => Ok((crate::system::look_at_deleted(rows, row)?, 0)),
             Some(kind) if Kind::GO_WITH_POLICY.contains(&kind) => {
-                Ok((Verdict::Leave, LimitsTx::new(rows, limits, now).clear_piece(row)?))
+                Ok((Verdict::Leave, LimitsTx::new(rows, limits, now).purge_batch(row)?))
             }
             _ => Ok((LimitsTx::new(rows, limits, now).look_again(row)?, 0)),
         })

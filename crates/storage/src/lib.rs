@@ -86,7 +86,7 @@ pub use integrity::Integrity;
 pub use memory::MemoryStore;
 pub use rocks::{RocksStore, StoreOptions};
 pub use room::Room;
-pub use snapshot::{Pieces, SnapshotReader, StateHash};
+pub use snapshot::{SnapshotChunks, SnapshotReader, StateHash};
 pub use stand_in::{OriginalLock, open_sound_tables, open_stand_in};
 pub use state::{Flush, FrozenState, Install, LoadedState, RowRange, RowsView, ShardRows, ShardState, erase_shard};
 pub use store::{Family, FamilyStats, Store, StoreStats, StoreView, Visitor};

@@ -329,7 +329,7 @@ async fn connect(dialler: &TcpStream, target: SocketAddr, there: &Way, back: &Wa
     Some(acceptor)
 }
 
-enum Piece {
+enum Chunk {
     Bytes(Vec<u8>),
     End,
     /// The sender is gone without an orderly end.
@@ -343,36 +343,36 @@ async fn pump(from: ReadHalf<'_>, to: WriteHalf<'_>, way: &Way, sender: Sender) 
     written
 }
 
-async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Piece)>, way: &Way, sender: Sender) {
+async fn read(mut from: ReadHalf<'_>, queue: mpsc::Sender<(Instant, Chunk)>, way: &Way, sender: Sender) {
     // These numbers need not come from the seed of the run, because the timing of bytes doesn't either.
     let mut draw = Draw::new(way.counters.connections.load(Ordering::Relaxed), "read");
     let mut last_due = Instant::now();
     loop {
         let mut bytes = vec![0; CHUNK_BYTES];
-        let piece = match from.read(&mut bytes).await {
-            Ok(0) => Piece::End,
+        let chunk = match from.read(&mut bytes).await {
+            Ok(0) => Chunk::End,
             Ok(length) => {
                 bytes.truncate(length);
-                Piece::Bytes(bytes)
+                Chunk::Bytes(bytes)
             }
-            Err(_) => Piece::Broken,
+            Err(_) => Chunk::Broken,
         };
         let condition = way.state.borrow().condition;
         let jitter = condition.jitter.mul_f64(draw.below(1000) as f64 / 1000.0);
         // Data is never due before earlier data, because TCP keeps the order.
         last_due = last_due.max(Instant::now() + condition.delay + jitter);
-        let last = !matches!(piece, Piece::Bytes(_));
-        if let Piece::Bytes(bytes) = &piece {
+        let last = !matches!(chunk, Chunk::Bytes(_));
+        if let Chunk::Bytes(bytes) = &chunk {
             way.count_read(&condition, sender, bytes.len());
         }
-        if queue.send((last_due, piece)).await.is_err() || last {
+        if queue.send((last_due, chunk)).await.is_err() || last {
             return;
         }
     }
 }
 
 async fn write(
-    mut queued: mpsc::Receiver<(Instant, Piece)>,
+    mut queued: mpsc::Receiver<(Instant, Chunk)>,
     mut to: WriteHalf<'_>,
     way: &Way,
     sender: Sender,
@@ -382,22 +382,22 @@ async fn write(
     let mut draw = Draw::new(way.counters.connections.load(Ordering::Relaxed), "write");
     let mut half_closed = way.state.subscribe();
     let carrying = async {
-        while let Some((due, piece)) = queued.recv().await {
+        while let Some((due, chunk)) = queued.recv().await {
             sleep_until(due).await;
-            let length = if let Piece::Bytes(bytes) = &piece { bytes.len() } else { 0 };
+            let length = if let Chunk::Bytes(bytes) = &chunk { bytes.len() } else { 0 };
             if state.wait_for(|state| state.passes(sender, length)).await.is_err() {
                 return Ok(());
             }
-            match piece {
-                Piece::Bytes(mut bytes) => {
+            match chunk {
+                Chunk::Bytes(mut bytes) => {
                     way.corrupt(&mut bytes, &mut draw);
                     if write_paced(&mut to, &bytes, way).await.is_err() {
                         // The receiver is gone. The sender learns that from the other direction.
                         return Ok(());
                     }
                 }
-                Piece::End => return Ok(()),
-                Piece::Broken => return Err(io::ErrorKind::ConnectionReset.into()),
+                Chunk::End => return Ok(()),
+                Chunk::Broken => return Err(io::ErrorKind::ConnectionReset.into()),
             }
         }
         Ok(())
@@ -424,10 +424,10 @@ async fn write_paced(to: &mut WriteHalf<'_>, bytes: &[u8], way: &Way) -> io::Res
         let Some(bytes_per_s) = bytes_per_s else {
             return to.write_all(rest).await;
         };
-        let piece_max = (f64::from(bytes_per_s) * THROTTLE_INTERVAL.as_secs_f64()).max(1.0);
-        let (piece, after) = rest.split_at(rest.len().min(piece_max as usize));
-        to.write_all(piece).await?;
-        sleep(THROTTLE_INTERVAL.mul_f64(piece.len() as f64 / piece_max)).await;
+        let chunk_max = (f64::from(bytes_per_s) * THROTTLE_INTERVAL.as_secs_f64()).max(1.0);
+        let (chunk, after) = rest.split_at(rest.len().min(chunk_max as usize));
+        to.write_all(chunk).await?;
+        sleep(THROTTLE_INTERVAL.mul_f64(chunk.len() as f64 / chunk_max)).await;
         rest = after;
     }
     Ok(())

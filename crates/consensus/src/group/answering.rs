@@ -65,10 +65,10 @@ impl Group {
                     let response = inner.raft.handle_transfer_leader(rpc).await.map_err(text)?;
                     Ok(frames::transfer_response(&response))
                 }
-                Method::SnapshotPiece => {
-                    let piece = frames::read_snapshot_piece(reader).map_err(text)?;
-                    expect_sender(from, &piece.transfer.vote)?;
-                    inner.incoming.piece(from, piece).await?;
+                Method::SnapshotChunk => {
+                    let chunk = frames::read_snapshot_chunk(reader).map_err(text)?;
+                    expect_sender(from, &chunk.transfer.vote)?;
+                    inner.incoming.chunk(from, chunk).await?;
                     Ok(Bytes::new())
                 }
                 Method::SnapshotInstall => {

@@ -153,24 +153,24 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 /// Yields the entries of `from..to` one by one, and calls `read` for the next batch only when it is needed.
-fn pieces<E>(
+fn read_in_batches<E>(
     from: u64,
     to: u64,
     mut read: impl FnMut(u64, u64) -> Result<Vec<Entry>, E>,
 ) -> impl Iterator<Item = Result<Entry, E>> {
     let mut from = from;
-    let mut piece = VecDeque::new();
+    let mut batch = VecDeque::new();
     std::iter::from_fn(move || {
-        if piece.is_empty() && from < to {
+        if batch.is_empty() && from < to {
             match read(from, to) {
-                Ok(entries) => piece.extend(entries),
+                Ok(entries) => batch.extend(entries),
                 Err(error) => {
                     from = to;
                     return Some(Err(error));
                 }
             }
         }
-        let entry: Entry = piece.pop_front()?;
+        let entry: Entry = batch.pop_front()?;
         from = entry.log_id.index + 1;
         Some(Ok(entry))
     })
@@ -187,7 +187,7 @@ impl RaftLogReader<Types> for LogReader {
     {
         let shared = Arc::clone(&self.shared);
         let (from, to) = bounds(&range);
-        stream::iter(pieces(from, to, move |from, to| {
+        stream::iter(read_in_batches(from, to, move |from, to| {
             shared.leads(&leader)?;
             let entries = shared.read(from, to, READ_BYTES_MAX)?;
             shared.leads(&leader)?;

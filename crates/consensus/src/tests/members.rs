@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use super::{Cluster, RealClock, SlowDisk, Wire, config, has_policy, member, until, write};
 use crate::{
     ConsensusError, Group, GroupConfig,
-    frames::{self, Method, SnapshotPiece, Transfer},
+    frames::{self, Method, SnapshotChunk, Transfer},
     group::Operation,
     state::ReplicaState,
     types::{AppendRequest, Entry, Payload, Vote, log_id},
@@ -140,9 +140,9 @@ impl Follower {
         self.call(leader, Method::Append, frames::append_request(self.group.me(), &rpc))
     }
 
-    async fn send(&self, leader: u16, piece: &SnapshotPiece) -> Result<(), String> {
-        let body = frames::snapshot_piece(self.group.me(), piece);
-        self.call(leader, Method::SnapshotPiece, body).await.map(drop)
+    async fn send(&self, leader: u16, chunk: &SnapshotChunk) -> Result<(), String> {
+        let body = frames::snapshot_chunk(self.group.me(), chunk);
+        self.call(leader, Method::SnapshotChunk, body).await.map(drop)
     }
 
     fn install(&self, leader: u16, transfer: &Transfer) -> Operation<'_, Result<Bytes, String>> {
@@ -161,30 +161,30 @@ impl Follower {
 }
 
 /// Returns the transfer and the chunks that `leader` would send for a state with `entries` applied entries.
-fn snapshot(leader: u16, entries: u64) -> (Transfer, Vec<SnapshotPiece>) {
+fn snapshot(leader: u16, entries: u64) -> (Transfer, Vec<SnapshotChunk>) {
     let me = member(leader, 0);
     let state = ReplicaState::open(&config(me), Arc::new(MemoryStore::new())).unwrap();
     (0..entries).for_each(|index| drop(state.apply(blank(index)).unwrap()));
     let vote = Vote::new_committed(leader.into(), me.to_u64());
     let transfer = Transfer { vote, number: 1, bytes: 0 };
     let mut offset = 0;
-    let pieces = state.pieces().unwrap().map(|piece| {
-        let bytes = piece.unwrap().0.into();
-        let piece = SnapshotPiece { transfer, offset, bytes };
-        offset += piece.bytes.len() as u64;
-        piece
+    let chunks = state.snapshot_chunks().unwrap().map(|chunk| {
+        let bytes = chunk.unwrap().0.into();
+        let chunk = SnapshotChunk { transfer, offset, bytes };
+        offset += chunk.bytes.len() as u64;
+        chunk
     });
-    (transfer, pieces.collect())
+    (transfer, chunks.collect())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_whose_pieces_come_twice_and_among_appends_is_installed() {
     let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::from_millis(100))).await;
-    let (transfer, pieces) = snapshot(SECOND_LEADER, 16);
-    for piece in &pieces {
+    let (transfer, chunks) = snapshot(SECOND_LEADER, 16);
+    for chunk in &chunks {
         // Each chunk is sent twice, as if the first response had been lost.
-        follower.send(SECOND_LEADER, piece).await.unwrap();
-        follower.send(SECOND_LEADER, piece).await.unwrap();
+        follower.send(SECOND_LEADER, chunk).await.unwrap();
+        follower.send(SECOND_LEADER, chunk).await.unwrap();
     }
     let appends = (3..12).map(|prev| follower.append(SECOND_LEADER, Some(prev), 0..0));
     let answers = join_all(appends.chain([follower.install(SECOND_LEADER, &transfer)])).await;
@@ -199,9 +199,9 @@ async fn a_snapshot_is_installed_behind_an_append_whose_sender_gave_up() {
     let disk = SlowDisk::new(MemoryStore::new(), Duration::ZERO);
     let stall_log = Arc::clone(&disk.stall_log);
     let follower = Follower::start(disk).await;
-    let (transfer, pieces) = snapshot(FIRST_LEADER, 24);
-    for piece in &pieces {
-        follower.send(FIRST_LEADER, piece).await.unwrap();
+    let (transfer, chunks) = snapshot(FIRST_LEADER, 24);
+    for chunk in &chunks {
+        follower.send(FIRST_LEADER, chunk).await.unwrap();
     }
     stall_log.store(true, Ordering::SeqCst);
     let moment = Duration::from_millis(100);
@@ -216,9 +216,9 @@ async fn a_snapshot_is_installed_behind_an_append_whose_sender_gave_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_ends_within_what_its_leader_has_sent_holds_up_no_later_entry() {
     let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::ZERO)).await;
-    let (transfer, pieces) = snapshot(FIRST_LEADER, 16);
-    for piece in &pieces {
-        follower.send(FIRST_LEADER, piece).await.unwrap();
+    let (transfer, chunks) = snapshot(FIRST_LEADER, 16);
+    for chunk in &chunks {
+        follower.send(FIRST_LEADER, chunk).await.unwrap();
     }
     follower.install(FIRST_LEADER, &transfer).await.unwrap();
     follower.until_applied(15).await;
@@ -263,13 +263,13 @@ async fn a_follower_takes_no_entries_while_too_many_wait_to_be_applied() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leaders_snapshot_takes_the_place_of_an_old_ones_and_not_the_other_way_round() {
     let follower = Follower::start(SlowDisk::new(MemoryStore::new(), Duration::ZERO)).await;
-    let (old, old_pieces) = snapshot(FIRST_LEADER, 10);
-    let (new, new_pieces) = snapshot(SECOND_LEADER, 16);
-    follower.send(FIRST_LEADER, &old_pieces[0]).await.unwrap();
-    for piece in &new_pieces {
-        follower.send(SECOND_LEADER, piece).await.unwrap();
-        for old_piece in &old_pieces {
-            follower.send(FIRST_LEADER, old_piece).await.unwrap_err();
+    let (old, old_chunks) = snapshot(FIRST_LEADER, 10);
+    let (new, new_chunks) = snapshot(SECOND_LEADER, 16);
+    follower.send(FIRST_LEADER, &old_chunks[0]).await.unwrap();
+    for chunk in &new_chunks {
+        follower.send(SECOND_LEADER, chunk).await.unwrap();
+        for old_chunk in &old_chunks {
+            follower.send(FIRST_LEADER, old_chunk).await.unwrap_err();
         }
     }
     follower.install(FIRST_LEADER, &old).await.unwrap_err();

@@ -12,7 +12,7 @@ mod rows;
 mod values;
 
 pub use entries::convert_entry;
-pub use rows::{Piece, convert_piece, measure};
+pub use rows::{ConversionStats, convert_batch, measure};
 
 use crate::{
     format::Format,

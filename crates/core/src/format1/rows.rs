@@ -38,16 +38,16 @@ const KINDS: [Kind; 11] = [
     Kind::EventTypes,
     Kind::PolicyChain,
 ];
-const PIECE_ROWS: usize = 2_048;
+const BATCH_ROWS: usize = 2_048;
 
 /// The number and total size of some converted rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Piece {
+pub struct ConversionStats {
     pub rows: u64,
     pub bytes: u64,
 }
 
-impl Piece {
+impl ConversionStats {
     fn add(&mut self, rows: &[Row]) {
         self.rows += rows.len() as u64;
         self.bytes += rows.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
@@ -55,47 +55,47 @@ impl Piece {
 }
 
 /// Converts all remaining rows as a dry run, and returns their number and size.
-pub fn measure(rows: &dyn ReadRows) -> Result<Piece, RowsError> {
-    let mut all = Piece::default();
+pub fn measure(rows: &dyn ReadRows) -> Result<ConversionStats, RowsError> {
+    let mut all = ConversionStats::default();
     if Format::of(rows)? == Format::ONE {
         return Ok(all);
     }
     let mut after = read::<Bytes>(rows, &keys::CONVERSION)?;
     loop {
-        let piece = next_piece(rows, after.as_deref())?;
-        let Some((last, _)) = piece.last() else { return Ok(all) };
+        let batch = next_batch(rows, after.as_deref())?;
+        let Some((last, _)) = batch.last() else { return Ok(all) };
         after = Some(last.clone());
-        all.add(&piece);
+        all.add(&batch);
     }
 }
 
 /// Converts and stores the next batch of rows. When none are left, it sets the shard to [`Format::ONE`] and returns
 /// `None`.
-pub fn convert_piece(rows: &mut dyn Rows) -> Result<Option<Piece>, RowsError> {
+pub fn convert_batch(rows: &mut dyn Rows) -> Result<Option<ConversionStats>, RowsError> {
     if Format::of(rows)? == Format::ONE {
         return Ok(None);
     }
     let after = read::<Bytes>(rows, &keys::CONVERSION)?;
-    let converted = next_piece(rows, after.as_deref())?;
+    let converted = next_batch(rows, after.as_deref())?;
     let Some((last, _)) = converted.last() else {
         rows.delete(Table::State, keys::CONVERSION.clone());
         Format::ONE.store(rows);
         return Ok(None);
     };
     rows.put(Table::State, keys::CONVERSION.clone(), codec::encode(last));
-    let mut piece = Piece::default();
-    piece.add(&converted);
+    let mut batch = ConversionStats::default();
+    batch.add(&converted);
     converted.into_iter().for_each(|(key, value)| rows.put(Table::State, key, value));
-    Ok(Some(piece))
+    Ok(Some(batch))
 }
 
 /// Returns the next batch of converted rows after the key `after`. The batch is empty when no rows are left.
-fn next_piece(rows: &dyn ReadRows, after: Option<&[u8]>) -> Result<Vec<Row>, RowsError> {
+fn next_batch(rows: &dyn ReadRows, after: Option<&[u8]>) -> Result<Vec<Row>, RowsError> {
     let first = after.and_then(|key| KINDS.iter().position(|kind| Kind::of(key) == Some(*kind))).unwrap_or(0);
     let mut converter = Converter { rows, chains: BTreeMap::new() };
     for &kind in &KINDS[first..] {
         let after = after.filter(|key| Kind::of(key) == Some(kind));
-        let found = rows.scan(Table::State, &kind.prefix(), after, PIECE_ROWS)?;
+        let found = rows.scan(Table::State, &kind.prefix(), after, BATCH_ROWS)?;
         if !found.is_empty() {
             return found
                 .into_iter()

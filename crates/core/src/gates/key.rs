@@ -18,11 +18,11 @@ use crate::limits::bounds::KEY_BYTES_MAX;
 #[serde(try_from = "String", into = "String")]
 pub struct KeyTemplate {
     text: String,
-    pieces: Vec<Piece>,
+    pieces: Vec<TemplateSegment>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
+enum TemplateSegment {
     Text(String),
     Slot(Slot),
 }
@@ -145,14 +145,14 @@ impl KeyTemplate {
         while !rest.is_empty() {
             let (before, from_brace) = rest.split_at(rest.find(['{', '}']).unwrap_or(rest.len()));
             if !before.is_empty() {
-                pieces.push(Piece::Text(before.to_owned()));
+                pieces.push(TemplateSegment::Text(before.to_owned()));
             }
             if from_brace.is_empty() {
                 break;
             }
             let inner = from_brace.strip_prefix('{').and_then(|inner| inner.split_once('}'));
             let (slot, behind) = inner.ok_or(TemplateError::Brace)?;
-            pieces.push(Piece::Slot(Slot::parse(slot)?));
+            pieces.push(TemplateSegment::Slot(Slot::parse(slot)?));
             rest = behind;
         }
         Ok(KeyTemplate { text: text.to_owned(), pieces })
@@ -164,16 +164,16 @@ impl KeyTemplate {
 
     pub(super) fn slots(&self) -> impl Iterator<Item = &Slot> {
         self.pieces.iter().filter_map(|piece| match piece {
-            Piece::Text(_) => None,
-            Piece::Slot(slot) => Some(slot),
+            TemplateSegment::Text(_) => None,
+            TemplateSegment::Slot(slot) => Some(slot),
         })
     }
 
     /// Returns the literal text between the placeholders.
     pub(super) fn literals(&self) -> impl Iterator<Item = &str> {
         self.pieces.iter().filter_map(|piece| match piece {
-            Piece::Text(text) => Some(text.as_str()),
-            Piece::Slot(_) => None,
+            TemplateSegment::Text(text) => Some(text.as_str()),
+            TemplateSegment::Slot(_) => None,
         })
     }
 
@@ -199,7 +199,7 @@ impl KeyTemplate {
     /// Returns the placeholder, if the template consists of exactly one.
     pub(super) fn only_slot(&self) -> Option<&Slot> {
         match &self.pieces[..] {
-            [Piece::Slot(slot)] => Some(slot),
+            [TemplateSegment::Slot(slot)] => Some(slot),
             _ => None,
         }
     }
@@ -224,8 +224,8 @@ impl KeyTemplate {
                 let mut key = String::new();
                 for piece in &self.pieces {
                     match piece {
-                        Piece::Text(text) => key.push_str(text),
-                        Piece::Slot(slot) => {
+                        TemplateSegment::Text(text) => key.push_str(text),
+                        TemplateSegment::Slot(slot) => {
                             key.push_str(&value(slot)?.replace('%', "%25").replace(':', "%3A"));
                         }
                     }

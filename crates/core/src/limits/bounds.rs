@@ -48,7 +48,7 @@ pub const QUOTA_SLACK_US: u64 = 3_600_000_000;
 /// The maximum number of closed periods that a quota keeps for each key, and of periods on one page.
 pub const PERIODS_MAX: usize = 1_000;
 /// The maximum number of periods that one log entry closes or removes. Checks wait behind that entry.
-pub const CLOSING_PIECE: usize = 8;
+pub const CLOSING_BATCH_MAX: usize = 8;
 /// The maximum number of distinct expiry times among the credits of one key.
 pub const CREDIT_EXPIRIES_MAX: usize = 100;
 /// The most purchases that a key may have for listing and revoking to work, because both read all of them.

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The number of rows that one batch repairs. It is small because a stored response may have 256 KiB.
-const PIECE_ROWS: usize = 64;
+const BATCH_ROWS: usize = 64;
 /// The row kinds that need repair: those of idempotency keys, and those whose expiry triggers work. Any other row that
 /// has lost its entry in the expiry table is merely never removed.
 const MENDED: [Kind; 6] = [Kind::Record, Kind::Response, Kind::Leases, Kind::Hold, Kind::Outcome, Kind::Closer];
@@ -64,7 +64,7 @@ fn is_of_keys(row: &[u8]) -> bool {
 pub fn mend(rows: &mut dyn Rows, after: Option<&[u8]>, wall_ms: u64) -> Result<Option<Bytes>, RowsError> {
     let (now, kind) = (read_clock(rows)?, after.and_then(Kind::of).unwrap_or(MENDED[0]));
     for next in MENDED.into_iter().skip_while(|next| *next != kind) {
-        let found = rows.scan(Table::State, &next.prefix(), after.filter(|_| next == kind), PIECE_ROWS)?;
+        let found = rows.scan(Table::State, &next.prefix(), after.filter(|_| next == kind), BATCH_ROWS)?;
         for (key, _) in &found {
             match next {
                 Kind::Record => RecordTx::new(rows, now, &mut Vec::new()).mend(key, wall_ms)?,

@@ -29,7 +29,7 @@ use crate::{
 /// The kinds of rows that are rewritten one by one.
 const VISITED: [Kind; 4] = [Kind::Record, Kind::Endpoint, Kind::PortalToken, Kind::Request];
 /// The number of rows that one batch reads. Endpoints and stored replies may have a few kilobytes each.
-const PIECE_ROWS: usize = 1_024;
+const BATCH_ROWS: usize = 1_024;
 
 /// The highest revisions of the policies and operational endpoints that any data shard has copied from the system
 /// shard.
@@ -137,12 +137,12 @@ impl DataRewrite {
     }
 
     /// Rewrites the next batch of rows. After the last batch, it stores and returns the shard's [`RestoreRecord`].
-    pub fn piece(&mut self, rows: &mut dyn Rows) -> Result<Option<Restored>, RowsError> {
+    pub fn next_batch(&mut self, rows: &mut dyn Rows) -> Result<Option<Restored>, RowsError> {
         let Some(&kind) = VISITED.get(self.kind) else {
             self.restored.store(rows);
             return Ok(Some(self.restored.clone()));
         };
-        let found = rows.scan(Table::State, &kind.prefix(), self.after.as_deref(), PIECE_ROWS)?;
+        let found = rows.scan(Table::State, &kind.prefix(), self.after.as_deref(), BATCH_ROWS)?;
         let (floor, mut moved, mut subscribers) = (self.restored.floor(), Vec::new(), Subscribers::default());
         for (key, value) in &found {
             if kind == Kind::Record {

@@ -2,7 +2,7 @@
 //! finished jobs when their lifetime ends.
 
 use super::{
-    background::pieces::app_of,
+    background::scheduler::app_of,
     deliveries::{dispatch::EndpointKey, outcome::DeliveryStatus},
     rows::{DeliveryRow, MessageRow, RequestRow},
     transaction::WebhookTx,
@@ -39,7 +39,7 @@ impl WebhookTx<'_> {
             Some(Kind::PortalToken | Kind::DeletedEndpoint) => Ok(Verdict::Remove),
             // A bulk deletion that an older release scheduled through the expiry table. Move it to the background task
             // queue.
-            _ => self.begin_pieces(app_of(row)?, row).map(|()| Verdict::Leave),
+            _ => self.schedule_task(app_of(row)?, row).map(|()| Verdict::Leave),
         }
     }
 

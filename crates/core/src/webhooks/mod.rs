@@ -77,9 +77,9 @@ pub use apps::event_type::{
     EventTypeChange, EventTypePatch, EventTypeSpec, EventTypeView, ValidatedTypes, validated_types,
 };
 pub use apps::portal::{CreatePortalToken, PortalTokenView, TokenHash};
-pub(crate) use background::clearing::PIECE_WORK_MAX;
-pub use background::job::{AHEAD_MAX, ChangeJob, JobState, JobView, PIECE_SENT_MAX, StartJob, Which};
-pub use background::pieces::next_piece;
+pub(crate) use background::clearing::BATCH_WORK_MAX;
+pub use background::job::{AHEAD_MAX, BATCH_SENT_MAX, ChangeJob, JobState, JobView, StartJob, Which};
+pub use background::scheduler::next_batch_due;
 pub use command::{Action, Refusal, RequestKey, WebhookCommand, WebhookReply};
 pub use deliveries::dispatch::{
     DueDelivery, DueItem, EndpointKey, PendingDelivery, Target, due, endpoints_after, event, has_jobs, is_of_inbox,

@@ -60,7 +60,7 @@ fn restore_with(system: &mut Shard, data: &mut Shard, restored: &Restored) -> Re
     let layout = Layout::restored(&manifest, 3, Default::default());
     let copies = rewrite_system(&mut system.rows, &manifest, &layout, copied, restored).unwrap();
     let mut rewrite = DataRewrite::begin(&mut data.rows, Seat::default(), restored, &copies).unwrap();
-    let done = std::iter::repeat_with(|| rewrite.piece(&mut data.rows).unwrap()).flatten().next().unwrap();
+    let done = std::iter::repeat_with(|| rewrite.next_batch(&mut data.rows).unwrap()).flatten().next().unwrap();
     (*system, *data) = (system.reopened(), data.reopened());
     done
 }

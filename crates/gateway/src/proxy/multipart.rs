@@ -49,8 +49,8 @@ pub fn plain_boundary(headers: &HeaderMap) -> Option<&str> {
 
 /// Returns each part's lower-cased head and its content, or `None` if parsers could disagree about the parts.
 pub fn plain_parts<'b>(headers: &HeaderMap, body: &'b [u8]) -> Option<Vec<(String, &'b [u8])>> {
-    let (boundary, pieces) = (plain_boundary(headers)?, Vec::from_iter(split(headers, body)?));
-    let [before, parts @ .., behind] = &pieces[..] else { return None };
+    let (boundary, segments) = (plain_boundary(headers)?, Vec::from_iter(split(headers, body)?));
+    let [before, parts @ .., behind] = &segments[..] else { return None };
     let is_plain = memmem::find_iter(body, &format!("--{boundary}")).count() == parts.len() + 1
         && !before.contains(&b':')
         && behind.trim_ascii_end() == b"--";

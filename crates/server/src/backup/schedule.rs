@@ -168,7 +168,7 @@ impl Source for Running {
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
         let export = self.service.export(shard, self.schedule.settings.bytes_per_s, deadline()).await;
-        let Export { cluster_id, term, index, pieces } =
+        let Export { cluster_id, term, index, chunks: pieces } =
             export.map_err(unavailable)?.ok_or_else(|| Error::Refused(format!("there is no shard {shard}")))?;
         Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: pieces })
     }

@@ -50,10 +50,10 @@ pub(super) fn load_shards(backup: &Backup, restoration: &Restoration) -> Result<
 async fn load_shard(backup: &Backup, file: &ShardFile, into: &Restoration, progress: &Progress) -> Result<(), Failure> {
     let (manifest, shard) = (&backup.manifest, file.shard);
     let of_shard = |error| failed(format!("shard {shard} of the backup {}: {error}", manifest.id));
-    let (mut pieces, mut loading) = (backup.pieces(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
-    while let Some(piece) = pieces.next().await.map_err(failed)? {
-        loading.take(&piece).map_err(of_shard)?;
-        progress.add(piece.len() as u64);
+    let (mut chunks, mut loading) = (backup.chunks(shard).await.map_err(failed)?, into.load(shard).map_err(failed)?);
+    while let Some(chunk) = chunks.next().await.map_err(failed)? {
+        loading.take(&chunk).map_err(of_shard)?;
+        progress.add(chunk.len() as u64);
     }
     let hash = loading.finish().map_err(of_shard)?.to_string();
     if hash != file.hash {

@@ -25,7 +25,7 @@ use onceward_core::{
     placement::Seat,
     rows::RowsError,
     time::ShardTime,
-    webhooks::{bounds::ENDPOINTS_MAX, endpoints_of, next_piece},
+    webhooks::{bounds::ENDPOINTS_MAX, endpoints_of, next_batch_due},
 };
 use onceward_trace::{Span, SpanKind};
 use parking_lot::Mutex;
@@ -41,9 +41,8 @@ use crate::{
     actor::{
         alarm::Alarm,
         catching_up::CatchUpTarget,
-        clock, expiry,
+        clock, expiry, job_throttle,
         pending::{Job, Pending},
-        pieces,
         touches::Touches,
         waiting::Waiting,
     },
@@ -109,7 +108,7 @@ pub(crate) enum Message {
     /// The proposed `Expire` commands were applied or have failed.
     Expired,
     /// The proposed batch of background work (`RunPieces`) was applied or has failed.
-    RanPieces,
+    JobBatchDone,
     /// The cache of buckets needs a log entry now, to write its levels or to start or stop answers from memory.
     EntryDue,
     /// A follower has caught up from old entries, and needs a new one to learn the current shard time.
@@ -382,7 +381,7 @@ pub(crate) struct ShardActorState {
     /// Set while a task is querying the other replicas for the shard's time.
     recovering_clock: bool,
     expiry: expiry::ExpiryThrottle,
-    pieces: pieces::JobThrottle,
+    job_throttle: job_throttle::JobThrottle,
     next_scan: Alarm,
     leadership_watch: AbortHandle,
 }
@@ -409,14 +408,14 @@ impl Actor for ShardActor {
                 }
             }
         });
-        let pieces = pieces::JobThrottle::new(Instant::now(), shard.context.tuning.job_rate);
+        let job_throttle = job_throttle::JobThrottle::new(Instant::now(), shard.context.tuning.job_rate);
         Ok(ShardActorState {
             shard,
             stamped_term: None,
             entry_due: Alarm::new(Message::EntryDue),
             recovering_clock: false,
             expiry: expiry::ExpiryThrottle::new(Instant::now()),
-            pieces,
+            job_throttle,
             next_scan: Alarm::new(Message::Scan),
             leadership_watch: watch.abort_handle(),
         })
@@ -464,8 +463,8 @@ impl Actor for ShardActor {
                 let delay = state.expiry.end(Instant::now(), state.shard.group.apply_stats().expiry_time);
                 state.next_scan.within(delay, &myself);
             }
-            Message::RanPieces => {
-                let delay = state.pieces.end(Instant::now());
+            Message::JobBatchDone => {
+                let delay = state.job_throttle.end(Instant::now());
                 state.next_scan.within(delay, &myself);
             }
             #[cfg(test)]
@@ -552,7 +551,7 @@ impl ShardActorState {
             return Ok(());
         };
         self.expire_if_due(now, myself)?;
-        self.run_pieces_if_due(now, myself)?;
+        self.run_job_batch_if_due(now, myself)?;
         Ok(())
     }
 
@@ -578,13 +577,13 @@ impl ShardActorState {
         Ok(())
     }
 
-    fn run_pieces_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
-        if !self.pieces.is_under_way()
-            && let Some(due) = self.shard.group.read(|rows| next_piece(rows))?
-            && self.may_begin(due, now, self.pieces.delay(Instant::now()), myself)
+    fn run_job_batch_if_due(&mut self, now: ShardTime, myself: &ActorRef<Message>) -> Result<(), RowsError> {
+        if !self.job_throttle.is_under_way()
+            && let Some(due) = self.shard.group.read(|rows| next_batch_due(rows))?
+            && self.may_begin(due, now, self.job_throttle.delay(Instant::now()), myself)
         {
-            self.pieces.begin(Instant::now());
-            self.execute_own(vec![Command::RunPieces], NotifyOnDrop::new(myself, Message::RanPieces));
+            self.job_throttle.begin(Instant::now());
+            self.execute_own(vec![Command::RunPieces], NotifyOnDrop::new(myself, Message::JobBatchDone));
         }
         Ok(())
     }

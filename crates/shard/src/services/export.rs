@@ -67,7 +67,7 @@ pub struct Export {
     pub term: u64,
     pub index: u64,
     /// The chunks of the shard's snapshot. The stream ends after an error.
-    pub pieces: BoxStream<'static, Result<Bytes, String>>,
+    pub chunks: BoxStream<'static, Result<Bytes, String>>,
 }
 
 /// One step of the export protocol. The caller generates the id, so that it can end an export even if the response to
@@ -120,13 +120,13 @@ pub(crate) async fn begin(
     let unavailable = |reason| ServiceError::Unavailable { reason, retry_after_ms: 1_000 };
     let begun = reader.0.call(ExportCall::Begin { id, bytes_per_s }).await.map_err(unavailable)?;
     let Exported::Begun { term, index } = begun else { return Err(unavailable("the export has ended".to_owned())) };
-    let pieces = stream::try_unfold(reader, move |reader| async move {
+    let chunks = stream::try_unfold(reader, move |reader| async move {
         match reader.0.call(ExportCall::Next { id }).await? {
-            Exported::Piece(piece) => Ok(Some((piece, reader))),
+            Exported::Piece(chunk) => Ok(Some((chunk, reader))),
             Exported::Begun { .. } | Exported::Ended => Ok::<_, String>(None),
         }
     });
-    Ok(Some(Export { cluster_id: context.manifest.cluster_id, term, index, pieces: pieces.boxed() }))
+    Ok(Some(Export { cluster_id: context.manifest.cluster_id, term, index, chunks: chunks.boxed() }))
 }
 
 /// A client for the node that exports a shard, which may be this node.
@@ -237,12 +237,12 @@ fn export(group: &Group, bytes_per_s: u64, demands: &mpsc::Receiver<Demand>) -> 
     onceward_tasks::os::lower_thread_priority();
     give(demands, Ok(Exported::Begun { term, index })).map_err(|error| error.to_string())?;
     let mut begun = Instant::now();
-    let paced = frozen.pieces().try_for_each(|piece| {
-        let (piece, row_bytes) = piece?;
+    let paced = frozen.chunks().try_for_each(|chunk| {
+        let (chunk, row_bytes) = chunk?;
         let takes = Duration::from_secs_f64(row_bytes as f64 / bytes_per_s.max(1) as f64);
         thread::sleep(takes.min(CALL_TIMEOUT).saturating_sub(begun.elapsed()));
         begun = Instant::now();
-        give(demands, Ok(Exported::Piece(piece.into())))
+        give(demands, Ok(Exported::Piece(chunk.into())))
     });
     paced.map_err(|error| error.to_string())
 }

@@ -22,7 +22,7 @@ const FOOTER_BYTES: usize = 1 + 8 + 16 + CRC_BYTES;
 /// The size of the header's fixed part, which ends with the length of the applied position.
 pub(super) const HEADER_FIXED_BYTES: usize = 16;
 /// The size of a row chunk's tag and its two lengths.
-pub(super) const PIECE_HEAD_BYTES: usize = 9;
+pub(super) const CHUNK_HEAD_BYTES: usize = 9;
 
 /// A row's table, key and value, borrowed from a chunk.
 pub(crate) type RowRef<'a> = (Table, &'a [u8], &'a [u8]);
@@ -39,21 +39,21 @@ pub(super) const fn row_head(table: Table, key: &[u8], value: &[u8]) -> [u8; ROW
 
 pub(super) fn header(shard: ShardId, applied: Option<&Bytes>) -> Vec<u8> {
     let applied = applied.map_or(&[][..], |applied| applied);
-    let mut piece = Vec::with_capacity(HEADER_FIXED_BYTES + applied.len() + CRC_BYTES);
-    piece.put_slice(MAGIC);
-    piece.put_u16(VERSION);
-    piece.put_u16(shard.0);
-    piece.put_u32(u32::try_from(applied.len()).expect("an applied position is at most a megabyte"));
-    piece.put_slice(applied);
-    sealed(piece)
+    let mut chunk = Vec::with_capacity(HEADER_FIXED_BYTES + applied.len() + CRC_BYTES);
+    chunk.put_slice(MAGIC);
+    chunk.put_u16(VERSION);
+    chunk.put_u16(shard.0);
+    chunk.put_u32(u32::try_from(applied.len()).expect("an applied position is at most a megabyte"));
+    chunk.put_slice(applied);
+    sealed(chunk)
 }
 
 pub(super) fn footer(rows: u64, hash: StateHash) -> Vec<u8> {
-    let mut piece = Vec::with_capacity(FOOTER_BYTES);
-    piece.put_u8(TAG_FOOTER);
-    piece.put_u64(rows);
-    piece.put_u128(hash.0);
-    sealed(piece)
+    let mut chunk = Vec::with_capacity(FOOTER_BYTES);
+    chunk.put_u8(TAG_FOOTER);
+    chunk.put_u64(rows);
+    chunk.put_u128(hash.0);
+    sealed(chunk)
 }
 
 /// Collects rows into a snapshot chunk. It can be reused for the next chunk.
@@ -84,13 +84,13 @@ impl ChunkBuilder {
     pub(super) fn finish(&mut self) -> Vec<u8> {
         let packed = lz4_flex::block::compress(&self.body);
         let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a chunk is bounded by its limits");
-        let mut piece = Vec::with_capacity(PIECE_HEAD_BYTES + packed.len() + CRC_BYTES);
-        piece.put_u8(TAG_CHUNK);
-        piece.put_u32(length(&packed));
-        piece.put_u32(length(&self.body));
-        piece.put_slice(&packed);
+        let mut chunk = Vec::with_capacity(CHUNK_HEAD_BYTES + packed.len() + CRC_BYTES);
+        chunk.put_u8(TAG_CHUNK);
+        chunk.put_u32(length(&packed));
+        chunk.put_u32(length(&self.body));
+        chunk.put_slice(&packed);
         self.body.clear();
-        sealed(piece)
+        sealed(chunk)
     }
 }
 
@@ -111,14 +111,14 @@ pub(super) fn header_length(fixed: &[u8; HEADER_FIXED_BYTES]) -> Result<usize, S
 }
 
 /// Computes the length of a row chunk or of the footer from its first bytes.
-pub(super) fn piece_length(head: &[u8; PIECE_HEAD_BYTES]) -> Result<usize, String> {
+pub(super) fn chunk_length(head: &[u8; CHUNK_HEAD_BYTES]) -> Result<usize, String> {
     match head[0] {
         TAG_CHUNK => {
             let packed = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
             if packed > lz4_flex::block::get_maximum_output_size(BODY_BYTES_MAX) {
                 return Err(format!("a chunk of {packed} bytes is longer than any"));
             }
-            Ok(PIECE_HEAD_BYTES + packed + CRC_BYTES)
+            Ok(CHUNK_HEAD_BYTES + packed + CRC_BYTES)
         }
         TAG_FOOTER => Ok(FOOTER_BYTES),
         tag => Err(format!("a piece has the unknown tag {tag}")),
@@ -126,7 +126,7 @@ pub(super) fn piece_length(head: &[u8; PIECE_HEAD_BYTES]) -> Result<usize, Strin
 }
 
 /// The decoded content of a snapshot chunk.
-pub(crate) enum Piece {
+pub(crate) enum DecodedChunk {
     Header {
         shard: ShardId,
         applied: Option<Bytes>,
@@ -140,37 +140,37 @@ pub(crate) enum Piece {
 }
 
 /// Verifies and decodes one complete chunk.
-pub(crate) fn decode(piece: &Bytes) -> Result<Piece, String> {
-    if let Some(fixed) = piece.first_chunk::<HEADER_FIXED_BYTES>().filter(|fixed| fixed.starts_with(MAGIC)) {
-        expect_length(piece, header_length(fixed)?)?;
-        let applied = piece.slice(HEADER_FIXED_BYTES..piece.len() - CRC_BYTES);
+pub(crate) fn decode(chunk: &Bytes) -> Result<DecodedChunk, String> {
+    if let Some(fixed) = chunk.first_chunk::<HEADER_FIXED_BYTES>().filter(|fixed| fixed.starts_with(MAGIC)) {
+        expect_length(chunk, header_length(fixed)?)?;
+        let applied = chunk.slice(HEADER_FIXED_BYTES..chunk.len() - CRC_BYTES);
         let shard = ShardId(u16::from_be_bytes([fixed[10], fixed[11]]));
-        return Ok(Piece::Header { shard, applied: Some(applied).filter(|applied| !applied.is_empty()) });
+        return Ok(DecodedChunk::Header { shard, applied: Some(applied).filter(|applied| !applied.is_empty()) });
     }
-    let head = piece.first_chunk::<PIECE_HEAD_BYTES>().ok_or("a piece is cut short")?;
-    expect_length(piece, piece_length(head)?)?;
+    let head = chunk.first_chunk::<CHUNK_HEAD_BYTES>().ok_or("a piece is cut short")?;
+    expect_length(chunk, chunk_length(head)?)?;
     if head[0] == TAG_FOOTER {
-        let rows = u64::from_be_bytes(piece[1..9].try_into().expect("a footer has its fixed length"));
-        let hash = u128::from_be_bytes(piece[9..25].try_into().expect("a footer has its fixed length"));
-        return Ok(Piece::Footer { rows, hash: StateHash(hash) });
+        let rows = u64::from_be_bytes(chunk[1..9].try_into().expect("a footer has its fixed length"));
+        let hash = u128::from_be_bytes(chunk[9..25].try_into().expect("a footer has its fixed length"));
+        return Ok(DecodedChunk::Footer { rows, hash: StateHash(hash) });
     }
     let length = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) as usize;
     if length > BODY_BYTES_MAX {
         return Err(format!("a chunk with {length} bytes of rows is longer than any"));
     }
-    let body = lz4_flex::block::decompress(&piece[PIECE_HEAD_BYTES..piece.len() - CRC_BYTES], length);
+    let body = lz4_flex::block::decompress(&chunk[CHUNK_HEAD_BYTES..chunk.len() - CRC_BYTES], length);
     match body {
-        Ok(body) if body.len() == length => Ok(Piece::Rows(body)),
+        Ok(body) if body.len() == length => Ok(DecodedChunk::Rows(body)),
         Ok(_) => Err("a chunk has another length than it says".to_owned()),
         Err(error) => Err(format!("a chunk can't be unpacked: {error}")),
     }
 }
 
-fn expect_length(piece: &[u8], length: usize) -> Result<(), String> {
-    if piece.len() != length {
-        return Err(format!("a piece has {} bytes and says {length}", piece.len()));
+fn expect_length(chunk: &[u8], length: usize) -> Result<(), String> {
+    if chunk.len() != length {
+        return Err(format!("a piece has {} bytes and says {length}", chunk.len()));
     }
-    check_crc(piece)
+    check_crc(chunk)
 }
 
 /// Takes the first row off a chunk's body.
@@ -191,14 +191,14 @@ pub(crate) fn take_row<'a>(body: &mut &'a [u8]) -> Result<RowRef<'a>, String> {
 }
 
 /// Appends the checksum to a chunk.
-fn sealed(mut piece: Vec<u8>) -> Vec<u8> {
-    let crc = crc32c::crc32c(&piece);
-    piece.put_u32(crc);
-    piece
+fn sealed(mut chunk: Vec<u8>) -> Vec<u8> {
+    let crc = crc32c::crc32c(&chunk);
+    chunk.put_u32(crc);
+    chunk
 }
 
-pub(super) fn check_crc(piece: &[u8]) -> Result<(), String> {
-    match piece.split_last_chunk::<CRC_BYTES>() {
+pub(super) fn check_crc(chunk: &[u8]) -> Result<(), String> {
+    match chunk.split_last_chunk::<CRC_BYTES>() {
         Some((bytes, crc)) if crc32c::crc32c(bytes) == u32::from_be_bytes(*crc) => Ok(()),
         _ => Err("the checksum of a piece is wrong".to_owned()),
     }

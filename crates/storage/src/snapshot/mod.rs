@@ -19,12 +19,12 @@
 //! The footer's hash is the [`StateHash`], so the receiver can also check that it got exactly the rows that were
 //! frozen. An applied length of 0 means that no entry has been applied.
 
+mod chunks;
 pub(crate) mod format;
 mod hash;
-mod pieces;
 mod reader;
 
+pub use self::chunks::SnapshotChunks;
 pub(crate) use self::hash::RowHasher;
 pub use self::hash::StateHash;
-pub use self::pieces::Pieces;
 pub use self::reader::SnapshotReader;

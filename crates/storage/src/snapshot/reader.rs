@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use onceward_core::cluster::ShardId;
 use onceward_core::rows::Table;
 
-use super::format::{self, Piece};
+use super::format::{self, DecodedChunk};
 use super::{RowHasher, StateHash};
 
 /// An incremental parser for a shard's snapshot, which accepts bytes in slices of any size. It buffers only the bytes
@@ -33,7 +33,7 @@ impl SnapshotReader {
     }
 
     /// Verifies and returns the next chunk, and passes its rows to `visit`. `None` means that more bytes are needed.
-    pub fn next_piece(
+    pub fn next_chunk(
         &mut self,
         mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<(), String>,
     ) -> Result<Option<Bytes>, String> {
@@ -42,16 +42,16 @@ impl SnapshotReader {
                 return Err("there is something behind its end".to_owned());
             }
             false => self.unread.first_chunk().map(format::header_length),
-            true => self.unread.first_chunk().map(format::piece_length),
+            true => self.unread.first_chunk().map(format::chunk_length),
         };
         let Some(length) = length.transpose()?.filter(|length| *length <= self.unread.len()) else { return Ok(None) };
-        let piece = self.unread.split_to(length).freeze();
-        match format::decode(&piece)? {
-            Piece::Header { shard, .. } if shard != self.shard => {
+        let chunk = self.unread.split_to(length).freeze();
+        match format::decode(&chunk)? {
+            DecodedChunk::Header { shard, .. } if shard != self.shard => {
                 return Err(format!("it is of shard {shard}, expected shard {}", self.shard));
             }
-            Piece::Header { .. } => self.has_header = true,
-            Piece::Rows(body) => {
+            DecodedChunk::Header { .. } => self.has_header = true,
+            DecodedChunk::Rows(body) => {
                 let mut body = &body[..];
                 while !body.is_empty() {
                     let (table, key, value) = format::take_row(&mut body)?;
@@ -59,12 +59,12 @@ impl SnapshotReader {
                     visit(table, key, value)?;
                 }
             }
-            Piece::Footer { rows, hash } if (rows, hash) != (self.hasher.rows(), self.hasher.finish()) => {
+            DecodedChunk::Footer { rows, hash } if (rows, hash) != (self.hasher.rows(), self.hasher.finish()) => {
                 return Err("its rows are not those that its footer names".to_owned());
             }
-            Piece::Footer { .. } => self.has_footer = true,
+            DecodedChunk::Footer { .. } => self.has_footer = true,
         }
-        Ok(Some(piece))
+        Ok(Some(chunk))
     }
 
     /// Returns the number of rows and their hash, once the footer has confirmed them.

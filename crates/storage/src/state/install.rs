@@ -19,7 +19,7 @@ use super::{ShardState, TABLES};
 use crate::keys::{self, StatePrefix};
 use crate::limits::INSTALL_SYNC_BYTES;
 use crate::snapshot::RowHasher;
-use crate::snapshot::format::{self, Piece};
+use crate::snapshot::format::{self, DecodedChunk};
 use crate::{Family, Room, StorageError, Store, WriteSet};
 
 /// A snapshot that is being loaded chunk by chunk, while the current state stays in use. Dropping it deletes the rows
@@ -135,21 +135,21 @@ impl Install {
     /// Verifies the next chunk and writes its rows, without taking the state's lock. It syncs periodically, so that the
     /// log writer's own sync never waits for more than [`INSTALL_SYNC_BYTES`] of the snapshot. After an error the
     /// install must be dropped.
-    pub fn take(&mut self, piece: &Bytes) -> Result<(), StorageError> {
+    pub fn take(&mut self, chunk: &Bytes) -> Result<(), StorageError> {
         let refused = |detail: &str| Err(StorageError::Snapshot { detail: detail.to_owned() });
-        let decoded = format::decode(piece).map_err(|detail| StorageError::Snapshot { detail })?;
+        let decoded = format::decode(chunk).map_err(|detail| StorageError::Snapshot { detail })?;
         match (decoded, &self.applied) {
             _ if self.is_whole => refused("there is something behind its end"),
-            (Piece::Header { shard, .. }, None) if shard != self.generation.shard => {
+            (DecodedChunk::Header { shard, .. }, None) if shard != self.generation.shard => {
                 refused(&format!("it is of shard {shard}, expected shard {}", self.generation.shard))
             }
-            (Piece::Header { applied, .. }, None) => {
+            (DecodedChunk::Header { applied, .. }, None) => {
                 self.applied = Some(applied);
                 Ok(())
             }
-            (Piece::Header { .. }, Some(_)) | (_, None) => refused("a header is its first piece, and no other"),
-            (Piece::Rows(body), Some(_)) => self.write(&body),
-            (Piece::Footer { rows, hash }, Some(_)) => {
+            (DecodedChunk::Header { .. }, Some(_)) | (_, None) => refused("a header is its first piece, and no other"),
+            (DecodedChunk::Rows(body), Some(_)) => self.write(&body),
+            (DecodedChunk::Footer { rows, hash }, Some(_)) => {
                 if (rows, hash) != (self.hasher.rows(), self.hasher.finish()) {
                     return refused("its rows are not those that its footer counts");
                 }

@@ -28,9 +28,9 @@ fn room(state: &ShardState) -> Room {
 }
 
 /// Returns all chunks of a snapshot of `state`.
-fn pieces(state: &mut ShardState) -> Vec<Bytes> {
+fn chunks(state: &mut ShardState) -> Vec<Bytes> {
     state.flush().unwrap();
-    state.rows().freeze().unwrap().pieces().map(|piece| piece.unwrap().0.into()).collect()
+    state.rows().freeze().unwrap().chunks().map(|chunk| chunk.unwrap().0.into()).collect()
 }
 
 fn small(shard: ShardId) -> Vec<Bytes> {
@@ -39,12 +39,12 @@ fn small(shard: ShardId) -> Vec<Bytes> {
     state.put(Table::State, Bytes::from_static(b"other"), Bytes::new());
     state.put(Table::Expiry, Bytes::from_static(b"due"), Bytes::from_static(b"key"));
     state.set_applied(Bytes::from_static(b"applied at 7"));
-    pieces(&mut state)
+    chunks(&mut state)
 }
 
 fn install(state: &mut ShardState, pieces: &[Bytes]) -> Result<(), StorageError> {
     let mut install = state.begin_install(room(state));
-    pieces.iter().try_for_each(|piece| install.take(piece))?;
+    pieces.iter().try_for_each(|chunk| install.take(chunk))?;
     state.flip(install.finish()?)?;
     state.rows().store().sync()
 }
@@ -63,7 +63,7 @@ fn stored(store: &dyn Store, family: Family) -> usize {
 fn a_state_that_travels_as_a_snapshot_arrives_equal_on_every_store() {
     for source in disks::each() {
         let mut sender = filled(&source.store, 3000, b"at 3000");
-        let sent = pieces(&mut sender);
+        let sent = chunks(&mut sender);
         assert!(sent.len() >= 5, "header, several chunks, footer");
         let bytes: usize = sent.iter().map(Bytes::len).sum();
         assert!(bytes < 1_000_000, "3 MB of the same bytes are packed");
@@ -88,7 +88,7 @@ fn a_state_that_travels_as_a_snapshot_arrives_equal_on_every_store() {
 #[test]
 fn a_crash_at_any_step_of_an_install_leaves_the_old_state_or_the_new_one() {
     let mut sender = filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"new");
-    let (pieces, new_hash) = (pieces(&mut sender), hash(&mut sender));
+    let (pieces, new_hash) = (chunks(&mut sender), hash(&mut sender));
     let base = MemoryStore::new();
     let old_hash = hash(&mut filled(&(Arc::new(base.clone()) as Arc<dyn Store>), 10, b"old"));
     base.sync().unwrap();
@@ -124,12 +124,12 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_state_or_the_new_one() {
 #[test]
 fn an_abandoned_install_leaves_nothing_and_never_mixes_into_the_next_one() {
     for disk in disks::each() {
-        let large = pieces(&mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"large"));
-        let small = pieces(&mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 5, b"small"));
+        let large = chunks(&mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"large"));
+        let small = chunks(&mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 5, b"small"));
         let mut state = filled(&disk.store, 10, b"old");
         for taken in [2, large.len()] {
             let mut install = state.begin_install(room(&state));
-            large[..taken].iter().for_each(|piece| install.take(piece).unwrap());
+            large[..taken].iter().for_each(|chunk| install.take(chunk).unwrap());
             assert!(stored(&*disk.store, Family::State) > 10);
             if taken == large.len() {
                 drop(install.finish().unwrap())
@@ -155,9 +155,9 @@ fn every_damaged_byte_and_every_missing_one_is_noticed() {
     for at in 0..good.len() {
         let mut damaged = good.clone();
         for byte in 0..good[at].len() {
-            let mut piece = good[at].to_vec();
-            piece[byte] ^= 0x41;
-            damaged[at] = piece.into();
+            let mut chunk = good[at].to_vec();
+            chunk[byte] ^= 0x41;
+            damaged[at] = chunk.into();
             refused(&damaged);
             damaged[at] = good[at].slice(..byte);
             refused(&damaged);
@@ -174,7 +174,7 @@ fn every_damaged_byte_and_every_missing_one_is_noticed() {
 #[test]
 fn a_disk_without_room_refuses_a_snapshot() {
     let mut state = filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"applied");
-    let pieces = pieces(&mut state);
+    let pieces = chunks(&mut state);
     let [_, disk] = disks::each();
     let full = Room::new(Arc::clone(&disk.store), u64::MAX / 2);
     assert!(disk.store.free_bytes().unwrap() < u64::MAX / 2, "a real disk");

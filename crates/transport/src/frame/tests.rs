@@ -91,12 +91,12 @@ fn frames() -> impl Strategy<Value = Frame> {
 }
 
 /// Decodes a stream that arrives in chunks of the given length, and returns its frames and any error.
-fn decode_in_pieces(stream: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameError>) {
+fn decode_in_chunks(stream: &[u8], chunk: usize) -> (Vec<Frame>, Option<FrameError>) {
     let decoder = FrameDecoder::new(TrafficClass::Data);
     let mut received = BytesMut::new();
     let mut found = Vec::new();
-    for piece in stream.chunks(piece) {
-        received.extend_from_slice(piece);
+    for chunk in stream.chunks(chunk) {
+        received.extend_from_slice(chunk);
         loop {
             match decoder.next(&mut received) {
                 Ok(Some(frame)) => found.push(frame),
@@ -110,9 +110,9 @@ fn decode_in_pieces(stream: &[u8], piece: usize) -> (Vec<Frame>, Option<FrameErr
 
 proptest! {
     #[test]
-    fn frames_survive_a_stream_however_it_is_cut(sent in proptest::collection::vec(frames(), 1..8), piece in 1..64usize) {
+    fn frames_survive_a_stream_however_it_is_cut(sent in proptest::collection::vec(frames(), 1..8), chunk in 1..64usize) {
         let stream: Vec<u8> = sent.iter().flat_map(encoded).collect();
-        let (found, error) = decode_in_pieces(&stream, piece);
+        let (found, error) = decode_in_chunks(&stream, chunk);
         prop_assert!(error.is_none());
         prop_assert_eq!(found, sent);
     }
@@ -123,7 +123,7 @@ proptest! {
         if let Ok(frame) = Frame::decode(Bytes::from(bytes.clone())) {
             prop_assert!(body_bytes(&frame) < bytes.len());
         }
-        let (found, _) = decode_in_pieces(&bytes, 7);
+        let (found, _) = decode_in_chunks(&bytes, 7);
         prop_assert!(found.iter().map(body_bytes).sum::<usize>() <= bytes.len());
     }
 
@@ -136,7 +136,7 @@ proptest! {
         stream[bit / 8] ^= 1 << (bit % 8);
         stream.truncate(cut.index(stream.len()) + 1);
         let untouched = (bit / 8).min(stream.len());
-        let (found, error) = decode_in_pieces(&stream, stream.len());
+        let (found, error) = decode_in_chunks(&stream, stream.len());
         let ends = sent.iter().scan(0, |end, frame| {
             *end += encoded(frame).len();
             Some(*end)

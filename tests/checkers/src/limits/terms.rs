@@ -28,11 +28,11 @@ struct Change {
 pub(super) struct Policy {
     changes: Vec<Change>,
     /// The segments of the timeline, in time order. The first begins at 0, and each lasts until the next one begins.
-    pieces: Vec<Piece>,
+    segments: Vec<Segment>,
     gifts: Vec<Gift>,
 }
 
-struct Piece {
+struct Segment {
     from_us: u64,
     capacity: u64,
     /// The fastest refill rate that may be in force, including clock drift, in millionths of a token per second.
@@ -116,13 +116,13 @@ impl Policy {
             // By then every shard has the later change. So it has this one, too, or will never get it.
             changes[at].effective_us = changes[at].effective_us.min(superseded_us);
         }
-        let mut policy = Policy { changes, pieces: Vec::new(), gifts: Vec::new() };
-        policy.cut_into_pieces();
+        let mut policy = Policy { changes, segments: Vec::new(), gifts: Vec::new() };
+        policy.build_segments();
         policy.gifts = policy.changes.iter().filter_map(|change| policy.gift(change)).collect();
         policy
     }
 
-    fn cut_into_pieces(&mut self) {
+    fn build_segments(&mut self) {
         let mut cuts: Vec<u64> = vec![0];
         for change in &self.changes {
             cuts.extend([change.from_us, change.superseded_us.saturating_add(1)]);
@@ -139,7 +139,7 @@ impl Policy {
                 true => self.terms().map(Terms::capacity).max().unwrap_or(0),
                 false => terms().map(Terms::capacity).max().unwrap_or(0),
             };
-            self.pieces.push(Piece { from_us, capacity, rate, refilled });
+            self.segments.push(Segment { from_us, capacity, rate, refilled });
             if let Some(next_us) = cuts.get(place + 1).filter(|next_us| **next_us != u64::MAX) {
                 refilled += refill(rate, next_us - from_us);
             }
@@ -150,13 +150,13 @@ impl Policy {
         self.changes.iter().filter(move |change| change.from_us <= until_us && change.superseded_us >= from_us)
     }
 
-    fn piece(&self, at_us: u64) -> &Piece {
-        &self.pieces[self.pieces.partition_point(|piece| piece.from_us <= at_us) - 1]
+    fn segment(&self, at_us: u64) -> &Segment {
+        &self.segments[self.segments.partition_point(|piece| piece.from_us <= at_us) - 1]
     }
 
     /// The greatest capacity that is possible at this time, in tokens.
     pub(super) fn capacity(&self, at_us: u64) -> u64 {
-        self.piece(at_us).capacity
+        self.segment(at_us).capacity
     }
 
     pub(super) fn capacity_max(&self, from_us: u64, until_us: u64) -> u64 {
@@ -177,13 +177,13 @@ impl Policy {
 
     /// The most that can have been refilled from 0 to this time, in millionths.
     pub(super) fn refilled(&self, at_us: u64) -> i128 {
-        let piece = self.piece(at_us);
+        let piece = self.segment(at_us);
         piece.refilled + refill(piece.rate, at_us - piece.from_us)
     }
 
     /// How much of a sum over an interval may be lost by rounding.
     pub(super) fn rounding(&self) -> i128 {
-        self.pieces.len() as i128 + 2
+        self.segments.len() as i128 + 2
     }
 
     /// Returns the shortest window that a sliding-window policy ever had. `None` for a token bucket.

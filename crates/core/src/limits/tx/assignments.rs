@@ -74,7 +74,7 @@ impl LimitsTx<'_> {
 
     /// Removes the next batch of a purged policy's rows after the row `after`, and schedules the following batch.
     /// Returns how many it removed.
-    pub(crate) fn clear_piece(&mut self, after: &Bytes) -> Result<usize, RowsError> {
+    pub(crate) fn purge_batch(&mut self, after: &Bytes) -> Result<usize, RowsError> {
         let prefix = keys::creation_of(after).ok_or_else(|| corrupt(Table::Expiry, after, "names no policy"))?;
         let found = self.rows.scan(Table::State, prefix, Some(after), ASSIGNMENTS_MAX)?;
         if let Some((last, _)) = found.last() {

@@ -13,7 +13,7 @@ use crate::{
     codec::keys::{self, Kind, PeriodKey},
     limits::{
         LimitEvent,
-        bounds::{BUCKET_RECHECK_US, CLOSING_PIECE},
+        bounds::{BUCKET_RECHECK_US, CLOSING_BATCH_MAX},
         counter::{Quota, ShardDate, Subject, Tally},
         policy::{Day, PolicyChain},
         results::PeriodCount,
@@ -170,16 +170,16 @@ impl LimitsTx<'_> {
     }
 
     /// Runs the closer on one batch of due periods. Returns when it should run again, or `None` if nothing is left.
-    pub(super) fn close_piece(&mut self) -> Result<Option<ShardTime>, RowsError> {
-        let is_reviewing = self.review_piece()?;
+    pub(super) fn close_period_batch(&mut self) -> Result<Option<ShardTime>, RowsError> {
+        let is_reviewing = self.review_batch()?;
         let Some(Closer { due, after }) = read(self.rows, &keys::CLOSER)? else { return Ok(None) };
         let date_ms = ShardDate::of(self.rows)?.map_or(0, |date| date.now_ms(self.now));
-        let mut piece = self.view().filed_behind(&after, CLOSING_PIECE)?;
-        piece.retain(|(_, due_ms, _)| *due_ms <= date_ms);
-        if let Some((last, ..)) = piece.last() {
+        let mut batch = self.view().filed_behind(&after, CLOSING_BATCH_MAX)?;
+        batch.retain(|(_, due_ms, _)| *due_ms <= date_ms);
+        if let Some((last, ..)) = batch.last() {
             self.put(keys::CLOSER.clone(), &Closer { due, after: last.clone() });
         }
-        for (filed, _, row) in piece {
+        for (filed, _, row) in batch {
             self.rows.delete(Table::State, filed);
             self.look_at_period(&row, date_ms)?;
         }
@@ -229,7 +229,7 @@ impl LimitsTx<'_> {
     }
 
     /// Refreshes the next batch of rows of a quota that is under review. Returns false if no review is pending.
-    fn review_piece(&mut self) -> Result<bool, RowsError> {
+    fn review_batch(&mut self) -> Result<bool, RowsError> {
         let Some((review, after)) = self.rows.scan(Table::State, &Kind::Review.prefix(), None, 1)?.pop() else {
             return Ok(false);
         };
@@ -241,13 +241,13 @@ impl LimitsTx<'_> {
         };
         let prefix = chain.as_ref().map_or_else(|| keys::quota(policy, ""), |it| it.quota_row(policy, ""));
         let after = Some(decode::<Bytes>(&review, &after)?).filter(|after| after.starts_with(&prefix));
-        let found = self.rows.scan(Table::State, &prefix, after.as_deref(), CLOSING_PIECE)?;
+        let found = self.rows.scan(Table::State, &prefix, after.as_deref(), CLOSING_BATCH_MAX)?;
         for (policy, key) in found.iter().filter_map(|(row, _)| keys::parse_counter(row)) {
             if let Some(chain) = chain.clone() {
                 self.refresh_quota(&Subject { chain, policy, key })?;
             }
         }
-        match found.get(CLOSING_PIECE - 1) {
+        match found.get(CLOSING_BATCH_MAX - 1) {
             Some((last, _)) => self.put(review.clone(), last),
             None => self.rows.delete(Table::State, review.clone()),
         }

@@ -21,7 +21,7 @@ impl LimitsTx<'_> {
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Ban) => self.ban_indexed_until(row)?,
             Some(Kind::BanBackfill) => self.backfill_bans()?,
-            Some(Kind::Closer) => self.close_piece()?,
+            Some(Kind::Closer) => self.close_period_batch()?,
             Some(Kind::Leases) => self.look_at_leases(row)?,
             _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
         };

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::pieces::{Progress, app_of};
+use super::scheduler::{Progress, app_of};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, DeliveryAttemptId, EndpointId, MessageId},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The work budget of one batch, in the units of [`WebhookTx::work`]. A batch of a redelivery job does about as much.
-pub(crate) const PIECE_WORK_MAX: usize = 256;
+pub(crate) const BATCH_WORK_MAX: usize = 256;
 /// The number of rows that one scan reads. That is at most half a megabyte, as each attempt contains the receiver's
 /// response.
 const CHUNK_ROWS: usize = 32;
@@ -68,7 +68,7 @@ impl WebhookTx<'_> {
 
     fn clear(&mut self, row: Bytes, from: Bytes) -> Result<(), RowsError> {
         self.put(row.clone(), &ClearedTo(Some(from)));
-        self.begin_pieces(app_of(&row)?, &row)
+        self.schedule_task(app_of(&row)?, &row)
     }
 
     /// Deletes the next batch of rows. `row` is the key of the deletion task, which identifies the application or
@@ -82,7 +82,7 @@ impl WebhookTx<'_> {
         };
         let first = first.ok_or_else(|| corrupt(Table::State, row, "cleared to a row of something else"))?;
         for prefix in &prefixes[first..] {
-            if !self.remove_rows(prefix, &mut last, PIECE_WORK_MAX)? {
+            if !self.remove_rows(prefix, &mut last, BATCH_WORK_MAX)? {
                 self.put(row.clone(), &ClearedTo(last));
                 return Ok(Progress::GoesOn);
             }

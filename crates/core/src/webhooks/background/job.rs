@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     last_answer::{LastAnswer, LastAnswers},
-    pieces::Progress,
+    scheduler::Progress,
 };
 use crate::{
     codec::keys::{self, Kind},
@@ -46,18 +46,18 @@ pub const AHEAD_MAX: usize = 512;
 const FULL_WAIT_US_MIN: u64 = 10_000;
 const FULL_WAIT_US_MAX: u64 = 500_000;
 /// The maximum number of messages that one batch resends, so that its log entry doesn't delay the following ones.
-pub const PIECE_SENT_MAX: usize = 64;
+pub const BATCH_SENT_MAX: usize = 64;
 /// The maximum number of messages that one batch examines, so that its log entry doesn't delay the following ones.
-const PIECE_MESSAGES_MAX: usize = 2_048;
+const BATCH_MESSAGES_MAX: usize = 2_048;
 /// The number of messages that one scan reads: enough for a batch that resends all of them.
-const CHUNK_ROWS: usize = PIECE_SENT_MAX;
+const CHUNK_ROWS: usize = BATCH_SENT_MAX;
 /// The maximum number of endpoints for which a job prefetches deliveries with a range scan. With more, it looks up each
 /// delivery separately.
 const SCANNED_ENDPOINTS_MAX: usize = 4;
 /// The maximum number of running jobs for one endpoint.
 pub(crate) const RUNNING_MAX: usize = 8;
 /// The maximum total size of the payloads that one batch reads to evaluate the endpoint's filter.
-const PIECE_FILTERED_BYTES_MAX: usize = 1 << 20;
+const BATCH_FILTERED_BYTES_MAX: usize = 1 << 20;
 /// How long a job stays visible in the API after it has ended.
 const SHOWN_US: u64 = 14 * 86_400 * 1_000_000;
 
@@ -232,7 +232,7 @@ impl WebhookTx<'_> {
     /// Stores a running job and makes sure that it is in the task queue exactly once, however often it is resumed.
     fn keep_running(&mut self, row: Bytes, job: JobRow) -> Result<(), RowsError> {
         if !job.has_piece {
-            self.begin_pieces(job.app, &row)?;
+            self.schedule_task(job.app, &row)?;
         }
         self.put(row, &JobRow { has_piece: true, ..job });
         Ok(())
@@ -260,7 +260,7 @@ impl WebhookTx<'_> {
             Which::Waiting(_) => due.len(),
             _ => self.backlog(endpoint, subscriber.row.spec.ordering, &due, state.queued)?,
         };
-        let mut room = AHEAD_MAX.saturating_sub(backlog).min(PIECE_SENT_MAX);
+        let mut room = AHEAD_MAX.saturating_sub(backlog).min(BATCH_SENT_MAX);
         if room == 0 {
             let wait_us = self.now.since_us(job.updated_at).clamp(FULL_WAIT_US_MIN, FULL_WAIT_US_MAX);
             return Ok(Progress::WaitsUntil(self.now.plus_us(wait_us)));
@@ -294,7 +294,7 @@ impl WebhookTx<'_> {
                     !is_forgotten && job.filter.takes(&message) && job.which.takes(before.as_ref(), spec, &message);
                 // Like the event types, the filter only applies to messages that have no delivery to this endpoint yet.
                 if is_wanted && let (None, Some(filter)) = (&before, &subscriber.filter) {
-                    if filtered_bytes >= PIECE_FILTERED_BYTES_MAX {
+                    if filtered_bytes >= BATCH_FILTERED_BYTES_MAX {
                         room = 0;
                         break;
                     }
@@ -323,7 +323,7 @@ impl WebhookTx<'_> {
                 }
             }
             let is_over = is_end && room > 0;
-            let is_enough = room == 0 || job.looked_at - looked_at_before >= PIECE_MESSAGES_MAX as u64;
+            let is_enough = room == 0 || job.looked_at - looked_at_before >= BATCH_MESSAGES_MAX as u64;
             if is_over || is_enough {
                 self.put(keys::endpoint_state(endpoint), &state);
             }
@@ -359,7 +359,7 @@ impl WebhookTx<'_> {
     ) -> Result<usize, RowsError> {
         let with = |queued: u64| due.len() + queued.min(AHEAD_MAX as u64) as usize;
         // If a whole batch fits even when all queued messages count, there is no need to read the queues.
-        if ordering == Ordering::Fifo || with(queued) + PIECE_SENT_MAX <= AHEAD_MAX {
+        if ordering == Ordering::Fifo || with(queued) + BATCH_SENT_MAX <= AHEAD_MAX {
             return Ok(with(queued));
         }
         let mut moving = 0;

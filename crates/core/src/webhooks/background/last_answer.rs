@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The maximum total size of the attempts that one batch reads, which is about a millisecond of work.
-const PIECE_BYTES_MAX: usize = 1 << 20;
+const BATCH_READ_BYTES_MAX: usize = 1 << 20;
 /// The minimum size that each attempt is charged against the batch's read budget.
 const ATTEMPT_BYTES_MIN: usize = 512;
 /// The number of attempts that one scan reads. The wanted one is usually among the newest.
@@ -48,7 +48,7 @@ impl LastAnswers {
         // Ignore a cursor that belongs to another message, as the message of an unfinished search may have been removed
         // since.
         let mut before = searched_to.take().filter(|row| row.starts_with(&prefix));
-        while self.read_bytes < PIECE_BYTES_MAX {
+        while self.read_bytes < BATCH_READ_BYTES_MAX {
             let chunk = tx.rows.scan_back(Table::State, &prefix, before.as_deref(), CHUNK_ROWS)?;
             for (_, value) in &chunk {
                 tx.note_read(value);

@@ -4,4 +4,4 @@
 pub(super) mod clearing;
 pub(super) mod job;
 pub(super) mod last_answer;
-pub(super) mod pieces;
+pub(super) mod scheduler;

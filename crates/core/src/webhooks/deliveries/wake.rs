@@ -15,7 +15,7 @@ use crate::{
     webhooks::{
         background::{
             job::{self, JobRow, JobState, Which},
-            pieces::Progress,
+            scheduler::Progress,
         },
         old_formats::format5,
         rows::{DeliveryRow, Due, EndpointState, Resends, Waking},

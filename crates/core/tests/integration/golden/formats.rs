@@ -6,7 +6,7 @@ use onceward_core::{
     codec::{self, keys, keys::Kind},
     command::{Command, EntryBatch, Reply},
     format::{Format, RaiseFormat},
-    format1::{convert_entry, convert_piece, measure},
+    format1::{convert_batch, convert_entry, measure},
     gates::{CostSource, GateOptions, HostHeader, KeyTemplate, LimitOptions, Timeouts},
     limits::{Bucket, PolicyChain},
     query::{self, Answer, Query},
@@ -58,13 +58,13 @@ fn the_rows_of_format_1_convert_from_wherever_a_conversion_stopped() {
         let mut converted = rows(&format!("format-1/{file}"));
         let (before, mut left) = (converted.state.len(), measure(&converted).unwrap().rows);
         assert!(left > 0);
-        while let Some(piece) = convert_piece(&mut converted).unwrap() {
+        while let Some(piece) = convert_batch(&mut converted).unwrap() {
             left -= piece.rows;
             assert_eq!(measure(&converted).unwrap().rows, left);
         }
         assert_eq!((left, converted.state.len()), (0, before + 1));
         assert_eq!(Format::of(&converted).unwrap(), Format::ONE);
-        assert_eq!(convert_piece(&mut converted).unwrap(), None);
+        assert_eq!(convert_batch(&mut converted).unwrap(), None);
         for (key, value) in &converted.state {
             match Kind::of(key) {
                 Some(Kind::Bucket) => assert_eq!(codec::encode(&codec::decode::<Bucket>(value).unwrap()), value),

@@ -3,7 +3,7 @@
 use onceward_core::{
     codec::keys,
     format::{Format, RaiseFormat},
-    limits::bounds::{ADMITTED_ID_US, CLOSING_PIECE, LATE_SETTLE_US},
+    limits::bounds::{ADMITTED_ID_US, CLOSING_BATCH_MAX, LATE_SETTLE_US},
     system::{PolicyReply, SystemCommand, SystemReply},
 };
 use serde_json::json;
@@ -88,12 +88,12 @@ fn a_debt_is_charged_in_its_own_period_alone() {
 
 #[test]
 fn many_periods_are_closed_in_pieces_as_soon_as_the_date_says_so() {
-    let (mut shard, keys) = (Shard::dated(keeping(1, "100/month", &[])), 3 * CLOSING_PIECE + 1);
+    let (mut shard, keys) = (Shard::dated(keeping(1, "100/month", &[])), 3 * CLOSING_BATCH_MAX + 1);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1 + key as u64)]));
     assert!(!shard.periods_page(JANUARY, None, 1).is_complete);
     shard.set_date(DATE_MS + 7 * DAY_MS);
     assert!(shard.periods_page(JANUARY, None, 1).is_complete && !shard.periods_page(on_day(2, 1), None, 1).is_complete);
-    for closed in [0, CLOSING_PIECE, 2 * CLOSING_PIECE, 3 * CLOSING_PIECE, keys, keys] {
+    for closed in [0, CLOSING_BATCH_MAX, 2 * CLOSING_BATCH_MAX, 3 * CLOSING_BATCH_MAX, keys, keys] {
         let listed = shard.periods(&JANUARY);
         assert!(listed.iter().all(|it| it.count.charged == 1 + it.key.parse::<u64>().unwrap()));
         assert_eq!(
@@ -108,12 +108,12 @@ fn many_periods_are_closed_in_pieces_as_soon_as_the_date_says_so() {
 #[test]
 fn the_expiry_of_their_rows_closes_no_more_periods_than_a_piece() {
     let mut shard = before_midnight(HOUR_US);
-    for key in 0..3 * CLOSING_PIECE {
+    for key in 0..3 * CLOSING_BATCH_MAX {
         shard.apply(checking(vec![CheckItem::new("api", key.to_string(), 1)], None));
     }
     shard.now += 3 * HOUR_US;
     shard.expire();
-    assert_eq!(shard.closed().len(), CLOSING_PIECE);
+    assert_eq!(shard.closed().len(), CLOSING_BATCH_MAX);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_period_is_listed_under_the_last_day_that_its_anchor_gives_it() {
 
 #[test]
 fn an_edit_reaches_the_periods_of_idle_keys() {
-    let (mut shard, keys) = (Shard::dated(quota("100/month", &[])), 2 * CLOSING_PIECE);
+    let (mut shard, keys) = (Shard::dated(quota("100/month", &[])), 2 * CLOSING_BATCH_MAX);
     (0..keys).for_each(|key| _ = shard.checks(&[("api", &key.to_string(), 1)]));
     assert_eq!(shard.rows_of_periods(), [0; 5]);
     shard.policy("api", keeping(3, "100/month", &[]));

@@ -36,7 +36,7 @@ fn sequence(shard: &Shard, endpoint: EndpointKey, message: MessageId) -> u64 {
 fn expire_all(shard: &mut Shard) {
     let mut idle = 0;
     while idle < 2 {
-        idle = if shard.expire() == 0 && !shard.run_pieces() { idle + 1 } else { 0 };
+        idle = if shard.expire() == 0 && !shard.run_batches() { idle + 1 } else { 0 };
         shard.now += 1;
     }
 }

@@ -145,7 +145,7 @@ fn a_job_keeps_the_order_too() {
     let mut got = Vec::new();
     while got.len() < ids.len() {
         shard.now += 600_000;
-        shard.run_pieces();
+        shard.run_batches();
         assert!(shard.rows_of(Kind::Queued) <= 512, "new messages would wait for all of these");
         while let [id] = shard.due_now(endpoint)[..] {
             report(&mut shard, endpoint, id, Verdict::Succeeded);

@@ -116,7 +116,7 @@ fn a_job_finds_the_last_answer_of_its_endpoint_behind_more_attempts_than_a_piece
     });
     let job = shard.job(endpoint, Which::Chosen { succeeded: None, status_code_class: Some(5) });
     shard.now += 1;
-    assert!(shard.run_pieces());
+    assert!(shard.run_batches());
     assert_eq!(shard.job_view(job).looked_at, 0);
     expire_all(&mut shard);
     assert_eq!((shard.job_view(job).state, shard.due_now(endpoint)), (JobState::Finished, vec![ids[0], ids[2]]));
@@ -227,7 +227,7 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
     let mut sent = Vec::new();
     while sent.len() < MESSAGES {
         shard.now += 100_000;
-        shard.run_pieces();
+        shard.run_batches();
         // The job resumes from its stored rows alone.
         shard = shard.reopened();
         let due = deliver(&mut shard, endpoint);
@@ -236,7 +236,7 @@ fn a_job_leaves_room_for_new_messages_and_goes_on_until_all_are_sent() {
     }
     assert_eq!(sent, ids, "the oldest first, each once");
     shard.now += 100_000;
-    shard.run_pieces();
+    shard.run_batches();
     let view = shard.job_view(job);
     assert_eq!((view.state, view.sent, view.looked_at), (JobState::Finished, MESSAGES as u64, MESSAGES as u64));
     shard.now += 15 * DAY_US;
@@ -254,8 +254,8 @@ fn a_job_without_room_looks_again_soon_and_then_less_and_less_often() {
     shard.job(endpoint, Which::Sent);
     shard.now += 1;
     let waits_ms = [(); 9].map(|()| {
-        shard.run_pieces();
-        let next = next_piece(&shard.rows).unwrap().unwrap().0;
+        shard.run_batches();
+        let next = next_batch_due(&shard.rows).unwrap().unwrap().0;
         (next - std::mem::replace(&mut shard.now, next)) / 1_000
     });
     assert_eq!(waits_ms, [10, 10, 20, 40, 80, 160, 320, 500, 500]);
@@ -274,7 +274,7 @@ fn with_missed<const ENDPOINTS: usize>() -> (Shard, [EndpointKey; ENDPOINTS]) {
 fn run_entries(shard: &mut Shard, entries: usize) {
     for _ in 0..entries {
         shard.now += 1;
-        shard.run_pieces();
+        shard.run_batches();
     }
 }
 
@@ -422,7 +422,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     shard.set_disabled(endpoint, false);
     let job = shard.job(endpoint, Which::Failed);
     shard.now += 1;
-    shard.run_pieces();
+    shard.run_batches();
     let change = |cancel| Action::ChangeJob(ChangeJob { job, cancel });
     assert!(matches!(shard.act(change(true)), WebhookReply::Job(job) if job.state == JobState::Cancelled));
     let sent = deliver(&mut shard, endpoint).len();
@@ -430,7 +430,7 @@ fn a_job_can_be_cancelled_and_resumed_and_ends_with_its_endpoint() {
     assert_eq!(deliver(&mut shard, endpoint).len(), 0);
     assert!(matches!(shard.act(change(false)), WebhookReply::Job(job) if job.state == JobState::Running));
     shard.now += 1;
-    shard.run_pieces();
+    shard.run_batches();
     assert_eq!((sent, deliver(&mut shard, endpoint).len()), (64, 64), "a piece is small");
 
     for _ in 1..8 {

@@ -79,7 +79,7 @@ fn a_deleted_application_leaves_nothing_behind_and_is_removed_in_bounded_steps()
     while rows_of_apps(&shard) > 0 {
         let before = rows_of_apps(&shard);
         shard.now += 1;
-        shard.run_pieces();
+        shard.run_batches();
         assert!(before - rows_of_apps(&shard) <= 320, "a step of {}", before - rows_of_apps(&shard));
         late(&mut shard);
         steps += 1;

@@ -27,7 +27,7 @@ use onceward_core::{
     placement::Placement,
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
-    webhooks::{AppId, next_piece},
+    webhooks::{AppId, next_batch_due},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -172,7 +172,7 @@ impl Shard {
             Kind::DeletedEndpoint,
         ];
         let mut filed: Vec<&[u8]> = self.rows.expiry.keys().map(|key| &key[8..]).collect();
-        let queued = self.rows_with_a_piece();
+        let queued = self.rows_with_a_queued_batch();
         filed.extend(queued.iter().map(|row| &row[..]));
         filed.sort_unstable();
         let of_kinds = |kinds: RangeInclusive<u8>| {
@@ -212,7 +212,7 @@ impl Shard {
 
     /// Returns the rows that have a queued batch. Asserts that they are jobs and removals, with one batch each, and
     /// that exactly their applications have a turn.
-    fn rows_with_a_piece(&self) -> Vec<Bytes> {
+    fn rows_with_a_queued_batch(&self) -> Vec<Bytes> {
         let (apps, mut rows) = (self.queue(&Kind::Turn.prefix(), &keys::NEXT_TURN), Vec::new());
         for app in apps.iter().flat_map(|row| keys::ids(row)).map(AppId) {
             rows.extend(self.queue(&keys::rows_of_app(Kind::Piece, app), &keys::rows_of_app(Kind::NextPiece, app)));
@@ -322,8 +322,8 @@ impl Shard {
     }
 
     /// Runs the due background batches, and returns whether there was one.
-    pub fn run_pieces(&mut self) -> bool {
-        let is_due = next_piece(&self.rows).unwrap().is_some_and(|at| at.0 <= self.now);
+    pub fn run_batches(&mut self) -> bool {
+        let is_due = next_batch_due(&self.rows).unwrap().is_some_and(|at| at.0 <= self.now);
         assert_eq!(self.apply(Command::RunPieces), Reply::RunPieces);
         is_due
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
 pub trait Edit: Unpin {
-    fn edit(&mut self, piece: &[u8], out: &mut Vec<u8>);
+    fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>);
     /// Returns the bytes that the editor has held back. It is called at the end of the body.
     fn rest(&mut self) -> Vec<u8>;
 }
@@ -41,7 +41,7 @@ impl<E: Edit> HttpBody for Edited<E> {
         let (Edited { body, editor, length }, mut out) = (&mut *self, Vec::new());
         while let Some(source) = body.as_mut().filter(|_| out.is_empty()) {
             match ready!(Pin::new(source).poll_frame(context)).transpose()? {
-                Some(frame) => frame.data_ref().into_iter().for_each(|piece| editor.edit(piece, &mut out)),
+                Some(frame) => frame.data_ref().into_iter().for_each(|chunk| editor.edit(chunk, &mut out)),
                 None => {
                     (out, *body) = (editor.rest(), None);
                     out.resize(length.map_or(out.len(), |length| length as usize), b' ');

@@ -17,8 +17,8 @@ pub struct UsageFilter {
 }
 
 impl Edit for UsageFilter {
-    fn edit(&mut self, piece: &[u8], out: &mut Vec<u8>) {
-        for &byte in piece {
+    fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
+        for &byte in chunk {
             let ends_crlf = std::mem::replace(&mut self.is_after_cr, byte == b'\r') && byte == b'\n';
             if ends_crlf && self.event.is_empty() && !self.is_passing {
                 // This LF completes the CRLF of the event that has just ended, so it is kept or dropped with that

@@ -68,9 +68,9 @@ mod tests {
 
     use super::*;
 
-    fn in_pieces(text: &str, size: usize) -> Body {
-        let pieces: Vec<_> = text.as_bytes().chunks(size).map(Bytes::copy_from_slice).collect();
-        Body::from_stream(stream::iter(pieces.into_iter().map(Ok::<_, std::io::Error>)))
+    fn in_chunks(text: &str, size: usize) -> Body {
+        let chunks: Vec<_> = text.as_bytes().chunks(size).map(Bytes::copy_from_slice).collect();
+        Body::from_stream(stream::iter(chunks.into_iter().map(Ok::<_, std::io::Error>)))
     }
 
     async fn text_of(body: Body) -> String {
@@ -83,7 +83,7 @@ mod tests {
         let asked = UsageAsked::default();
         let read = |text: &[u8]| serde_json::from_slice(text).unwrap_or(Value::Null);
         let whole = (read(&asked.in_whole(text.to_owned().into())), asked.0.get().copied());
-        for body in [in_pieces(text, 1), in_pieces(text, 7), Body::from(text.to_owned())] {
+        for body in [in_chunks(text, 1), in_chunks(text, 7), Body::from(text.to_owned())] {
             let asked = UsageAsked::default();
             let body = asked.in_passing(body);
             let (length, sent) = (body.size_hint().exact(), text_of(body).await);
@@ -165,7 +165,7 @@ mod tests {
             for (newline, size) in [("\n", 1), ("\r\n", 1), ("\r\n", 9), ("\r", 1 << 20)] {
                 let text = |usage: &str| format!("{kept}{usage}data: [DONE]\n\nrest").replace('\n', newline);
                 let asked = UsageAsked(Arc::new(true.into()));
-                let answer = asked.answer(Response::new(in_pieces(&text(usage), size))).expect("a stream");
+                let answer = asked.answer(Response::new(in_chunks(&text(usage), size))).expect("a stream");
                 assert!(text_of(answer.into_body()).await == text(""), "{usage} {newline:?} {size}");
             }
         }

@@ -93,8 +93,8 @@ enum ReaderState {
 
 impl UsageReader {
     /// Consumes the next chunk. Returns whether the last event of a stream has arrived.
-    pub fn read(&mut self, piece: &[u8]) -> bool {
-        piece.iter().for_each(|byte| self.read_byte(*byte));
+    pub fn read(&mut self, chunk: &[u8]) -> bool {
+        chunk.iter().for_each(|byte| self.read_byte(*byte));
         self.complete.is_last_event && self.place != ReaderState::Json
     }
 
@@ -209,13 +209,13 @@ mod tests {
 
     /// Returns the total cost and whether the stream has ended. Asserts that both are the same for any chunking.
     fn read(source: CostSource, text: &str) -> (Reading, bool) {
-        let in_pieces = |size: usize| {
+        let in_chunks = |size: usize| {
             let mut reader = UsageReader::default();
-            let ends: Vec<bool> = text.as_bytes().chunks(size).map(|piece| reader.read(piece)).collect();
+            let ends: Vec<bool> = text.as_bytes().chunks(size).map(|chunk| reader.read(chunk)).collect();
             (reader.total(source), ends.contains(&true))
         };
-        let whole = in_pieces(usize::MAX);
-        assert!([1, 2, 7].into_iter().all(|size| in_pieces(size) == whole), "{text}");
+        let whole = in_chunks(usize::MAX);
+        assert!([1, 2, 7].into_iter().all(|size| in_chunks(size) == whole), "{text}");
         whole
     }
 

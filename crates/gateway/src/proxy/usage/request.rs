@@ -59,7 +59,7 @@ fn is_named(name: &str, ours: &str) -> bool {
 /// servers parse it and the gate doesn't.
 pub fn may_ask_for_background(body: &[u8]) -> bool {
     let mut editor = RequestEditor::new(Arc::default());
-    body.chunks(USAGE_TEXT_BYTES_MAX).for_each(|piece| editor.edit(piece, &mut Vec::new()));
+    body.chunks(USAGE_TEXT_BYTES_MAX).for_each(|chunk| editor.edit(chunk, &mut Vec::new()));
     let first = body.iter().find(|byte| !byte.is_ascii_whitespace() && ![0, 0xfe, 0xff].contains(byte));
     editor.is_background || first == Some(&b'{') && body.iter().take(4).any(|byte| *byte == 0)
 }
@@ -171,8 +171,8 @@ fn with_usage(given: Option<&[u8]>) -> (Option<Vec<u8>>, bool) {
 }
 
 impl Edit for RequestEditor {
-    fn edit(&mut self, piece: &[u8], out: &mut Vec<u8>) {
-        piece.iter().for_each(|byte| self.read(*byte, out));
+    fn edit(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
+        chunk.iter().for_each(|byte| self.read(*byte, out));
     }
 
     /// Drops any bytes that are still held back, because they belong to a malformed object.

@@ -7,7 +7,7 @@ use onceward_consensus::format1::convert_log;
 use onceward_core::{
     cluster::ShardId,
     format::Format,
-    format1::{Piece, convert_piece, measure},
+    format1::{ConversionStats, convert_batch, measure},
     rows::RowsError,
 };
 use onceward_storage::{ShardState, Store};
@@ -57,9 +57,9 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
     for shard in shards {
         let mut state = ShardState::open(store.clone(), shard)?;
         store.write(&convert_log(store.as_ref(), shard, state.applied())?)?;
-        while let Some(piece) = convert_piece(&mut state).map_err(unreadable(shard))? {
+        while let Some(batch) = convert_batch(&mut state).map_err(unreadable(shard))? {
             state.flush()?;
-            done += piece.rows;
+            done += batch.rows;
             let now_us = config.clock.monotonic_us();
             if Duration::from_micros(now_us - told_us) >= TELL_EVERY {
                 info!(done, rows = all.rows, "converted {} %", 100 * done / all.rows);
@@ -75,8 +75,8 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
 }
 
 /// Runs the whole conversion without storing anything, and returns how many rows and bytes it would write.
-fn rehearse(store: &Arc<dyn Store>, shards: &[ShardId]) -> Result<Piece, StartError> {
-    let mut all = Piece::default();
+fn rehearse(store: &Arc<dyn Store>, shards: &[ShardId]) -> Result<ConversionStats, StartError> {
+    let mut all = ConversionStats::default();
     for &shard in shards {
         let state = ShardState::open(store.clone(), shard)?;
         let rows = measure(&state).map_err(unreadable(shard))?;

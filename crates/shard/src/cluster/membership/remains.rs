@@ -75,7 +75,7 @@ struct Replica {
 
 impl Replica {
     fn read_rows(&self) -> Result<(), RestoreError> {
-        Ok(self.state.rows().freeze()?.pieces().try_for_each(|piece| piece.map(drop))?)
+        Ok(self.state.rows().freeze()?.chunks().try_for_each(|chunk| chunk.map(drop))?)
     }
 }
 
@@ -155,8 +155,8 @@ impl Remains {
             }
         } else {
             let mut loading = into.load(shard)?;
-            for piece in old.state.rows().freeze()?.pieces() {
-                loading.take(&piece?.0.into())?;
+            for chunk in old.state.rows().freeze()?.chunks() {
+                loading.take(&chunk?.0.into())?;
             }
             loading.finish()?;
         }

@@ -83,8 +83,8 @@ pub struct Loading {
 }
 
 impl Loading {
-    pub fn take(&mut self, piece: &Bytes) -> Result<(), RestoreError> {
-        Ok(self.install.take(piece)?)
+    pub fn take(&mut self, chunk: &Bytes) -> Result<(), RestoreError> {
+        Ok(self.install.take(chunk)?)
     }
 
     /// Completes the load, and returns the hash of the rows as read back from the store.
@@ -147,7 +147,7 @@ impl Restoration {
             let (mut state, seat) = (self.open(shard)?, Seat { shard, data_shards: self.data_shards });
             let mut rewrite = DataRewrite::begin(&mut state, seat, &restored, &copies)?;
             restored.indeterminate += loop {
-                match rewrite.piece(&mut state)? {
+                match rewrite.next_batch(&mut state)? {
                     Some(done) => break done.indeterminate,
                     None => state.flush()?,
                 }

@@ -5,7 +5,7 @@ use crate::{FrozenState, StorageError, state::RowPosition};
 
 /// An iterator over the encoded chunks of a snapshot, each with the uncompressed size of its rows. `next` blocks while
 /// it reads the rows.
-pub struct Pieces<'s> {
+pub struct SnapshotChunks<'s> {
     frozen: FrozenState<'s>,
     hasher: RowHasher,
     next: Next,
@@ -19,12 +19,12 @@ enum Next {
 }
 
 impl<'s> FrozenState<'s> {
-    pub fn pieces(self) -> Pieces<'s> {
-        Pieces { frozen: self, hasher: RowHasher::new(), next: Next::Header }
+    pub fn chunks(self) -> SnapshotChunks<'s> {
+        SnapshotChunks { frozen: self, hasher: RowHasher::new(), next: Next::Header }
     }
 }
 
-impl Iterator for Pieces<'_> {
+impl Iterator for SnapshotChunks<'_> {
     type Item = Result<(Vec<u8>, usize), StorageError>;
 
     fn next(&mut self) -> Option<Self::Item> {

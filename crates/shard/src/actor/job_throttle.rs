@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use onceward_core::webhooks::PIECE_SENT_MAX;
+use onceward_core::webhooks::BATCH_SENT_MAX;
 use tokio::time::Instant;
 
 pub(crate) struct JobThrottle {
@@ -17,7 +17,7 @@ impl JobThrottle {
     /// Creates a throttle under which all background jobs of the shard together redeliver up to `job_rate` messages a
     /// second.
     pub(crate) fn new(now: Instant, job_rate: u32) -> JobThrottle {
-        let every = Duration::from_secs(PIECE_SENT_MAX as u64) / job_rate.max(1);
+        let every = Duration::from_secs(BATCH_SENT_MAX as u64) / job_rate.max(1);
         JobThrottle { every, under_way_since: None, paused_until: now }
     }
 
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn pieces_keep_their_rate_but_rest_as_long_as_they_take() {
         let now = Instant::now();
-        let mut throttle = JobThrottle::new(now, 100 * PIECE_SENT_MAX as u32);
+        let mut throttle = JobThrottle::new(now, 100 * BATCH_SENT_MAX as u32);
         let rests_ms = [0, 3, 70].map(|took_ms| {
             throttle.begin(now);
             throttle.end(now + Duration::from_millis(took_ms)).as_millis()

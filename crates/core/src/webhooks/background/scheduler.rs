@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::job::PIECE_SENT_MAX;
+use super::job::BATCH_SENT_MAX;
 use crate::{
     codec::keys::{self, Kind},
     id::AppId,
@@ -18,7 +18,7 @@ use crate::{
 
 /// The maximum number of batches that share one log entry if they have almost nothing to do, so that they don't use up
 /// the turns of other tasks.
-const SMALL_PIECES_MAX: usize = 16;
+const SMALL_BATCHES_MAX: usize = 16;
 
 /// The state of a background task after one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,7 @@ pub(crate) enum Progress {
 }
 
 /// Returns when the next batch of any background task is due, or `None` if there are no tasks.
-pub fn next_piece(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardTime>, RowsError> {
+pub fn next_batch_due(rows: &(impl ReadRows + ?Sized)) -> Result<Option<ShardTime>, RowsError> {
     read(rows, &keys::NEXT_TURN)
 }
 
@@ -94,41 +94,41 @@ pub(crate) fn app_of(row: &[u8]) -> Result<AppId, RowsError> {
 impl WebhookTx<'_> {
     /// Queues the first batch of the job or bulk deletion whose key is `row`. An application that already has other
     /// tasks keeps its position.
-    pub(crate) fn begin_pieces(&mut self, app: AppId, row: &[u8]) -> Result<(), RowsError> {
-        let pieces = Queue::of_app(app);
-        if pieces.first_due(self)?.is_none() {
+    pub(crate) fn schedule_task(&mut self, app: AppId, row: &[u8]) -> Result<(), RowsError> {
+        let tasks = Queue::of_app(app);
+        if tasks.first_due(self)?.is_none() {
             Queue::of_shard().push(self, &keys::app(app), self.now)?;
         }
-        pieces.push(self, row, self.now)
+        tasks.push(self, row, self.now)
     }
 
     /// Runs the first batch that is due, and further ones as long as they do little work.
-    pub(crate) fn run_pieces(&mut self) -> Result<(), RowsError> {
-        let (turns, mut left) = (Queue::of_shard(), SMALL_PIECES_MAX);
+    pub(crate) fn run_due_batches(&mut self) -> Result<(), RowsError> {
+        let (turns, mut left) = (Queue::of_shard(), SMALL_BATCHES_MAX);
         while left > 0
             && let Some(app) = turns.pop(self)?
         {
-            let pieces = Queue::of_app(app_of(&app)?);
+            let tasks = Queue::of_app(app_of(&app)?);
             while left > 0
-                && let Some(row) = pieces.pop(self)?
+                && let Some(row) = tasks.pop(self)?
             {
-                let progress = self.run_piece(&row)?;
+                let progress = self.run_batch(&row)?;
                 match progress {
-                    Progress::GoesOn => pieces.push(self, &row, self.now)?,
-                    Progress::WaitsUntil(due) => pieces.push(self, &row, due)?,
+                    Progress::GoesOn => tasks.push(self, &row, self.now)?,
+                    Progress::WaitsUntil(due) => tasks.push(self, &row, due)?,
                     Progress::Ended => {}
                 }
-                let is_enough = progress == Progress::GoesOn || self.work() >= PIECE_SENT_MAX;
+                let is_enough = progress == Progress::GoesOn || self.work() >= BATCH_SENT_MAX;
                 left = if is_enough { 0 } else { left - 1 };
             }
-            if let Some(due) = pieces.first_due(self)? {
+            if let Some(due) = tasks.first_due(self)? {
                 turns.push(self, &app, due)?;
             }
         }
         Ok(())
     }
 
-    fn run_piece(&mut self, row: &Bytes) -> Result<Progress, RowsError> {
+    fn run_batch(&mut self, row: &Bytes) -> Result<Progress, RowsError> {
         let Some(value) = self.rows.get(Table::State, row)? else { return Ok(Progress::Ended) };
         match Kind::of(row) {
             Some(Kind::Job) => self.continue_job(row, decode(row, &value)?),
