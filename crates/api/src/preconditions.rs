@@ -31,7 +31,7 @@ impl FromRequestParts<App> for Precondition {
             values.map(String::from).reduce(|all, value| format!("{all},{value}"))
         };
         let condition = parse(joined(IF_MATCH).as_deref(), joined(IF_NONE_MATCH).as_deref())
-            .map_err(|why| Problem::invalid(why).in_place(RequestPart::Header))?;
+            .map_err(|why| Problem::invalid(why).in_part(RequestPart::Header))?;
         if condition.is_some() {
             check_format(app, "If-Match or If-None-Match", Capability::ConditionalPolicies.format())?;
         }

@@ -62,8 +62,8 @@ impl Failure {
     }
 
     /// Prefixes the message with a location, such as a file and line.
-    pub fn at(self, place: impl fmt::Display) -> Failure {
-        Failure { what: format!("{place}: {}", self.what), ..self }
+    pub fn at(self, location: impl fmt::Display) -> Failure {
+        Failure { what: format!("{location}: {}", self.what), ..self }
     }
 
     /// Appends a line that says what was done before the error.

@@ -13,7 +13,7 @@ pub(crate) struct Leaders {
     /// The index of the node that responded last.
     last: usize,
     /// The index of each node in the client's list of URLs, by its node id.
-    places: HashMap<String, usize>,
+    indexes: HashMap<String, usize>,
     /// The node id of the leader for each routing key.
     known: HashMap<String, String>,
 }
@@ -23,15 +23,15 @@ impl Leaders {
     pub(crate) fn first(&self, about: &str, nodes: usize) -> usize {
         let Some(leader) = self.known.get(about) else { return self.last };
         // If the leader's index is unknown, it must be one of the nodes that haven't responded yet.
-        let is_new = |place: &usize| !self.places.values().any(|known| known == place);
-        self.places.get(leader).copied().or_else(|| (0..nodes).find(is_new)).unwrap_or(self.last)
+        let is_new = |index: &usize| !self.indexes.values().any(|known| known == index);
+        self.indexes.get(leader).copied().or_else(|| (0..nodes).find(is_new)).unwrap_or(self.last)
     }
 
-    pub(crate) fn learn(&mut self, about: &str, place: usize, headers: &HeaderMap) {
-        self.last = place;
+    pub(crate) fn learn(&mut self, about: &str, index: usize, headers: &HeaderMap) {
+        self.last = index;
         let number = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let Some(own) = number("onceward-node") else { return };
-        self.places.insert(own.clone(), place);
+        self.indexes.insert(own.clone(), index);
         if about.is_empty() {
             return;
         }

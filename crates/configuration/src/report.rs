@@ -213,10 +213,10 @@ impl Report {
                 self.warnings.push(Warning { field: section.path(name), message });
             }
         }
-        let places = BTreeMap::from_iter(self.writes.iter().map(|it| (it.section, it.name.clone())).zip(0..));
+        let positions = BTreeMap::from_iter(self.writes.iter().map(|it| (it.section, it.name.clone())).zip(0..));
         for (&(section, name), &wanted) in claims.iter().filter(|(at, it)| **it != owners.stored(at.0, at.1)) {
             let before = Some(owners.stored(section, name)).filter(|owner| !owner.is_empty());
-            let at = places.get(&(section, name.to_owned())).copied().unwrap_or_else(|| {
+            let at = positions.get(&(section, name.to_owned())).copied().unwrap_or_else(|| {
                 self.writes.push(Change { action: Action::Update, ..Change::delete(section, name) });
                 self.writes.len() - 1
             });

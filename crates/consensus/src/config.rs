@@ -91,9 +91,9 @@ impl Timing {
     /// Returns the range from which the voter with `voter_index` draws its election timeouts. Two voters that campaign
     /// within a round trip of each other split the vote and have to try again. Because their ranges don't overlap, they
     /// hardly ever collide, and never twice in a row.
-    fn election_timeouts(&self, place: usize) -> Range<Duration> {
+    fn election_timeouts(&self, voter_index: usize) -> Range<Duration> {
         let part = (self.election_max - self.election_min) / REPLICATION_FACTOR as u32;
-        let least = self.election_min + part * place as u32;
+        let least = self.election_min + part * voter_index as u32;
         least..least + (part / 4).max(Duration::from_millis(1))
     }
 }
@@ -106,7 +106,7 @@ pub struct GroupConfig {
     pub data_shards: u16,
     pub me: MemberId,
     /// This member's index among the group's voters, from 0. The voter with the lowest index campaigns first.
-    pub place: usize,
+    pub voter_index: usize,
     pub timing: Timing,
     /// The log is purged after this many new entries.
     pub snapshot_every_entries: u64,
@@ -137,7 +137,7 @@ impl GroupConfig {
             shard,
             data_shards: 1,
             me,
-            place: 0,
+            voter_index: 0,
             timing: Timing::default(),
             snapshot_every_entries: SNAPSHOT_EVERY_ENTRIES,
             snapshot_every_bytes: SNAPSHOT_EVERY_BYTES,
@@ -155,7 +155,7 @@ impl GroupConfig {
     /// Builds openraft's configuration. Its defaults suit examples, so the comments below say why a setting differs.
     pub(crate) fn raft(&self) -> Result<Arc<Config>, ConsensusError> {
         let timing = &self.timing;
-        let election_timeouts = timing.election_timeouts(self.place);
+        let election_timeouts = timing.election_timeouts(self.voter_index);
         let config = Config {
             cluster_name: format!("shard {}", self.shard),
             heartbeat_interval: millis(timing.heartbeat),
@@ -197,7 +197,8 @@ mod tests {
     #[test]
     fn voters_that_split_the_votes_once_do_not_try_again_at_the_same_moment() {
         let timing = Timing::default();
-        let timeouts: Vec<_> = (0..REPLICATION_FACTOR).map(|place| timing.election_timeouts(place)).collect();
+        let timeouts: Vec<_> =
+            (0..REPLICATION_FACTOR).map(|voter_index| timing.election_timeouts(voter_index)).collect();
         assert!(
             timeouts[0].start >= timing.election_min && timeouts[REPLICATION_FACTOR - 1].end <= timing.election_max
         );

@@ -146,7 +146,7 @@ impl ReplicaState {
             room,
             // All replicas apply the same rows. With the same limit they would all flush at once, and no majority would
             // respond quickly. So each voter gets a different limit.
-            flush_rows: config.flush_rows + config.flush_rows / 8 * config.place,
+            flush_rows: config.flush_rows + config.flush_rows / 8 * config.voter_index,
             flush_bytes: config.flush_bytes,
             writing: Mutex::default(),
             dirty: Notify::new(),

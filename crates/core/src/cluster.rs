@@ -10,7 +10,7 @@ use crate::{
     format::Format,
     id::{AppId, Id},
     names::AppRef,
-    placement::place,
+    placement::hash_to_shard,
 };
 
 /// The default number of data shards.
@@ -137,14 +137,14 @@ impl Manifest {
     pub fn account_shard(&self, account: &str) -> ShardId {
         match AppId::parse(account).map(|id| id.shard()) {
             Some(shard) if self.holds_data(shard) => shard,
-            _ => self.place(&[account.as_bytes()]),
+            _ => self.shard_for(&[account.as_bytes()]),
         }
     }
 
     /// Returns the shard for a new application without a uid. `seed` is the request's idempotency key, so that a retry
     /// gets the same shard.
     pub fn unnamed_app_shard(&self, seed: &[u8]) -> ShardId {
-        self.place(&[seed])
+        self.shard_for(&[seed])
     }
 
     /// Returns the shard of an application, or `None` if its id is not from this cluster.
@@ -165,8 +165,8 @@ impl Manifest {
         !shard.is_system() && shard.0 <= self.data_shards
     }
 
-    fn place(&self, parts: &[&[u8]]) -> ShardId {
-        place(parts, self.data_shards)
+    fn shard_for(&self, parts: &[&[u8]]) -> ShardId {
+        hash_to_shard(parts, self.data_shards)
     }
 }
 

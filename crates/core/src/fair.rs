@@ -34,8 +34,8 @@ impl<K: Ord + Copy, T> Turns<K, T> {
     /// position.
     pub fn next_turn_if(&mut self, mut fits: impl FnMut(K, &T) -> bool) -> Option<T> {
         let first = |caller: &K| self.lines.get(caller).and_then(VecDeque::front);
-        let place = self.order.iter().position(|caller| first(caller).is_some_and(|item| fits(*caller, item)))?;
-        let caller = self.order.remove(place)?;
+        let position = self.order.iter().position(|caller| first(caller).is_some_and(|item| fits(*caller, item)))?;
+        let caller = self.order.remove(position)?;
         let line = self.lines.get_mut(&caller)?;
         let item = line.pop_front();
         if line.is_empty() {

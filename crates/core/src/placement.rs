@@ -26,8 +26,8 @@ impl Placement {
 
     pub fn shard(self, policy: &str, key: &str, data_shards: u16) -> ShardId {
         match self {
-            Placement::PolicyAndKey => place(&[policy.as_bytes(), key.as_bytes()], data_shards),
-            Placement::Key => place(&[key.as_bytes()], data_shards),
+            Placement::PolicyAndKey => hash_to_shard(&[policy.as_bytes(), key.as_bytes()], data_shards),
+            Placement::Key => hash_to_shard(&[key.as_bytes()], data_shards),
         }
     }
 
@@ -56,7 +56,7 @@ impl Default for Seat {
     }
 }
 
-pub(crate) fn place(parts: &[&[u8]], data_shards: u16) -> ShardId {
+pub(crate) fn hash_to_shard(parts: &[&[u8]], data_shards: u16) -> ShardId {
     ShardId(1 + (stable_hash(parts) % u64::from(data_shards)) as u16)
 }
 

@@ -155,8 +155,8 @@ impl Actor for Supervisor {
         myself: ActorRef<Start>,
         mut state: Supervised,
     ) -> Result<Supervised, ActorProcessingErr> {
-        for place in 0..state.feeds.len() {
-            state.start(place, myself.get_cell()).await?;
+        for index in 0..state.feeds.len() {
+            state.start(index, myself.get_cell()).await?;
         }
         Ok(state)
     }
@@ -164,12 +164,12 @@ impl Actor for Supervisor {
     async fn handle(
         &self,
         myself: ActorRef<Start>,
-        Start(place): Start,
+        Start(index): Start,
         state: &mut Supervised,
     ) -> Result<(), ActorProcessingErr> {
-        if let Err(error) = state.start(place, myself.get_cell()).await {
-            error!(shard = %state.feeds[place].shard(), %error, "the dispatcher did not start, trying again");
-            myself.send_after(RESTART_DELAY, move || Start(place));
+        if let Err(error) = state.start(index, myself.get_cell()).await {
+            error!(shard = %state.feeds[index].shard(), %error, "the dispatcher did not start, trying again");
+            myself.send_after(RESTART_DELAY, move || Start(index));
         }
         Ok(())
     }
@@ -185,20 +185,20 @@ impl Actor for Supervisor {
             SupervisionEvent::ActorTerminated(_, _, reason) => reason.clone().unwrap_or_else(|| "stopped".to_owned()),
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => return Ok(()),
         };
-        let Some(place) = event.actor_id().and_then(|id| state.running.remove(&id)) else { return Ok(()) };
-        state.actors.lock().remove(&place);
-        error!(shard = %state.feeds[place].shard(), why, "the dispatcher died, starting another");
-        myself.send_after(RESTART_DELAY, move || Start(place));
+        let Some(index) = event.actor_id().and_then(|id| state.running.remove(&id)) else { return Ok(()) };
+        state.actors.lock().remove(&index);
+        error!(shard = %state.feeds[index].shard(), why, "the dispatcher died, starting another");
+        myself.send_after(RESTART_DELAY, move || Start(index));
         Ok(())
     }
 }
 
 impl Supervised {
-    async fn start(&mut self, place: usize, supervisor: ActorCell) -> Result<(), ActorProcessingErr> {
-        let arguments = (self.node.clone(), self.feeds[place].clone());
+    async fn start(&mut self, index: usize, supervisor: ActorCell) -> Result<(), ActorProcessingErr> {
+        let arguments = (self.node.clone(), self.feeds[index].clone());
         let (actor, _) = Actor::spawn_linked(None, DispatcherActor, arguments, supervisor).await?;
-        self.running.insert(actor.get_id(), place);
-        self.actors.lock().insert(place, actor);
+        self.running.insert(actor.get_id(), index);
+        self.actors.lock().insert(index, actor);
         Ok(())
     }
 }

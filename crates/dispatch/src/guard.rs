@@ -213,7 +213,7 @@ fn special(address: IpAddr) -> Option<&'static str> {
 fn carried(address: IpAddr) -> Vec<Ipv4Addr> {
     let IpAddr::V6(address) = address else { return Vec::new() };
     let bytes = address.octets();
-    let read = |places: [usize; 4]| Ipv4Addr::from(places.map(|place| bytes[place]));
+    let read = |offsets: [usize; 4]| Ipv4Addr::from(offsets.map(|offset| bytes[offset]));
     let last = read([12, 13, 14, 15]);
     match address.segments() {
         // `::` and `::1` only look like IPv4-compatible addresses.
@@ -224,7 +224,7 @@ fn carried(address: IpAddr) -> Vec<Ipv4Addr> {
         // one (RFC 6052, 2.2). Trailing zeros indicate a shorter prefix.
         [0x64, 0xff9b, 1, ..] => {
             let by_prefix = [[6, 7, 9, 10], [7, 9, 10, 11], [9, 10, 11, 12]].into_iter();
-            let possible = by_prefix.filter(|places| bytes[places[3] + 1..].iter().all(|byte| *byte == 0)).map(read);
+            let possible = by_prefix.filter(|offsets| bytes[offsets[3] + 1..].iter().all(|byte| *byte == 0)).map(read);
             possible.chain([last]).filter(|inner| !inner.is_unspecified()).collect()
         }
         // 6to4 contains its gateway. Teredo contains its server, and its client with inverted bits.

@@ -449,7 +449,7 @@ pub fn read_refusing<T: for<'de> Members<'de>>(
 }
 
 fn parse<T: for<'de> Members<'de>>(body: &[u8]) -> Result<Object<T>, Problem> {
-    let invalid = |detail| Problem::invalid(detail).in_place(RequestPart::Body);
+    let invalid = |detail| Problem::invalid(detail).in_part(RequestPart::Body);
     let read = || Ok(serde_json::from_str(text(body)?));
     let is_large = body.len() > BODY_BYTES_UNCOUNTED;
     let found = match if is_large { beside_others(read) } else { read() }.map_err(invalid)? {
@@ -481,7 +481,7 @@ fn text(body: &[u8]) -> Result<&str, String> {
 /// Validates fields one by one, and collects the errors.
 #[derive(Debug, Default)]
 pub struct Validator {
-    place: RequestPart,
+    part: RequestPart,
     errors: Vec<FieldError>,
     /// Errors about fields that are well-formed, but too large.
     too_large: Vec<FieldError>,
@@ -489,8 +489,8 @@ pub struct Validator {
 
 impl Validator {
     /// Creates a validator for a part of the request other than the body.
-    pub fn of(place: RequestPart) -> Validator {
-        Validator { place, ..Validator::default() }
+    pub fn of(part: RequestPart) -> Validator {
+        Validator { part, ..Validator::default() }
     }
 
     /// Adds an error about a field.
@@ -617,7 +617,7 @@ impl Validator {
             _ if self.errors.is_empty() && !self.too_large.is_empty() => Err(Problem::too_large_fields(self.too_large)),
             _ => {
                 self.errors.append(&mut self.too_large);
-                Err(Problem::invalid_fields(self.errors).in_place(self.place))
+                Err(Problem::invalid_fields(self.errors).in_part(self.part))
             }
         }
     }

@@ -40,7 +40,7 @@ impl LargeAnswers {
         if let Ok(room) = self.budget.clone().try_acquire_many_owned(bytes) {
             return Some(hold(response, room).await);
         }
-        let _place = self.waiting.try_acquire_many(bytes).ok()?;
+        let _waiting_permit = self.waiting.try_acquire_many(bytes).ok()?;
         let room = timeout_at(until, self.budget.clone().acquire_many_owned(bytes)).await.ok()?.ok()?;
         Some(hold(response, room).await)
     }

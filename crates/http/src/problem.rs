@@ -119,7 +119,7 @@ pub struct Problem {
     pub detail: String,
     pub errors: Vec<FieldError>,
     /// The part of the request that is invalid, if the error is about the request.
-    pub place: Option<RequestPart>,
+    pub part: Option<RequestPart>,
     pub retry_after_ms: Option<u64>,
     /// The kind of limit that is exhausted, if a limit has denied the request.
     pub reason: Option<&'static str>,
@@ -135,7 +135,7 @@ impl Problem {
             code,
             detail,
             errors: Vec::new(),
-            place: None,
+            part: None,
             retry_after_ms: None,
             reason: None,
             limit: None,
@@ -179,8 +179,8 @@ impl Problem {
         Problem { status, ..self }
     }
 
-    pub fn in_place(self, place: RequestPart) -> Problem {
-        Problem { place: Some(place), ..self }
+    pub fn in_part(self, part: RequestPart) -> Problem {
+        Problem { part: Some(part), ..self }
     }
 
     /// Returns the JSON members that every error body has. A response can add others.

@@ -33,20 +33,20 @@ const IGNORED: &str = "onceward-ignored-fields";
 /// A map from snake_case field names to their camelCase forms.
 type Names = BTreeMap<String, String>;
 /// The location of a field: the JSON path of its object, like `messages[1].`, and its name.
-type Place = (String, String);
+type FieldLocation = (String, String);
 
 /// A request extension that makes the body extractor rename snake_case fields.
 #[derive(Clone)]
 pub(crate) struct Renaming {
     names: Arc<Names>,
-    ignored: Vec<Place>,
+    ignored: Vec<FieldLocation>,
     original: Arc<Mutex<Option<Original>>>,
 }
 
 struct Original {
     head: Parts,
     body: Bytes,
-    renamed: Vec<Place>,
+    renamed: Vec<FieldLocation>,
 }
 
 pub(crate) fn around(handler: ErasedHandler, description: &'static OpenApi) -> ErasedHandler {
@@ -71,7 +71,7 @@ async fn answer(handler: ErasedHandler, names: Arc<Names>, mut request: Request)
         let original = original.filter(|it| it.renamed.iter().all(|(_, name)| name != "event_type"));
         let Some(Original { head, body, mut renamed }) = original else { return first_refusal.unwrap_or(response) };
         let problem = response.extensions().get::<Problem>();
-        let is_blamed = |(within, name): &Place| {
+        let is_blamed = |(within, name): &FieldLocation| {
             let is_in =
                 |text: &str| text.starts_with(within.trim_end_matches('.')) && text.contains(&renaming.names[name]);
             problem.is_some_and(|it| {

@@ -103,9 +103,9 @@ pub fn rewrite(mut response: Response) -> Response {
 
 fn write(problem: &Problem) -> (StatusCode, Vec<u8>) {
     let code = problem.code.as_str();
-    let written = match problem.place.filter(|_| is_unprocessable(problem)) {
-        Some(place) => {
-            let body = ValidationErrorBody { code, detail: places(problem, place) };
+    let written = match problem.part.filter(|_| is_unprocessable(problem)) {
+        Some(part) => {
+            let body = ValidationErrorBody { code, detail: invalid_fields(problem, part) };
             (StatusCode::UNPROCESSABLE_ENTITY, serde_json::to_vec(&body))
         }
         None => (problem.status, serde_json::to_vec(&HttpErrorBody { code, detail: &problem.detail })),
@@ -120,8 +120,8 @@ fn is_unprocessable(problem: &Problem) -> bool {
     }
 }
 
-fn places(problem: &Problem, place: RequestPart) -> Vec<InvalidPlace<'_>> {
-    let name = match place {
+fn invalid_fields(problem: &Problem, part: RequestPart) -> Vec<InvalidPlace<'_>> {
+    let name = match part {
         RequestPart::Body => "body",
         RequestPart::Query => "query",
         RequestPart::Path => "path",

@@ -77,8 +77,9 @@ impl Scheme {
         for public_url in [content.public_url].into_iter().chain(other_url.as_deref()) {
             for (number, key) in keys.iter().enumerate() {
                 let expected = self.tag(key, Content { public_url, ..content }, (timestamp, id, &form));
-                let place = claimed.signatures.iter().position(|signature| signature.ct_eq(expected.as_ref()).into());
-                fitting.extend(place.map(|place| (place, number)));
+                let position =
+                    claimed.signatures.iter().position(|signature| signature.ct_eq(expected.as_ref()).into());
+                fitting.extend(position.map(|position| (position, number)));
             }
         }
         fitting.sort_unstable();

@@ -55,12 +55,12 @@ pub fn load(sources: &Sources) -> Result<Settings, SettingsError> {
     for (name, value) in &sources.environment {
         let Some(path) = setting_of_variable(name, &mut errors) else { continue };
         match value.to_str() {
-            Some(value) => place(&mut tree, &path, value, &declared, &mut errors),
+            Some(value) => insert_setting(&mut tree, &path, value, &declared, &mut errors),
             None => errors.push(InvalidSetting(format!("{name} is not UTF-8"))),
         }
     }
     for Override { name, value } in &sources.overrides {
-        place(&mut tree, name, value, &declared, &mut errors);
+        insert_setting(&mut tree, name, value, &declared, &mut errors);
     }
     let has_heartbeat = tree.get("raft").is_some_and(|raft| raft.get("heartbeat_ms").is_some());
     let settings = Settings::read(Value::Table(tree), "", &mut errors);
@@ -113,7 +113,13 @@ fn setting_of_variable(name: &str, errors: &mut Vec<InvalidSetting>) -> Option<S
 }
 
 /// Parses `text` as the setting `path`, and inserts it into the TOML tree.
-fn place(tree: &mut Table, path: &str, text: &str, declared: &[super::Declared], errors: &mut Vec<InvalidSetting>) {
+fn insert_setting(
+    tree: &mut Table,
+    path: &str,
+    text: &str,
+    declared: &[super::Declared],
+    errors: &mut Vec<InvalidSetting>,
+) {
     let Some(setting) = declared.iter().find(|declared| declared.name == path) else {
         let names: Vec<&str> = declared.iter().map(|declared| declared.name.as_str()).collect();
         let hint = nearest(path, &names).map(|near| format!("; did you mean {near}?")).unwrap_or_default();

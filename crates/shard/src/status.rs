@@ -159,7 +159,7 @@ fn member_readiness(router: &Router) -> Readiness {
 fn is_ready(router: &Router, layout: &Layout, shard: &Shard) -> bool {
     let status = shard.group.status();
     shard.live_leader().is_some_and(|leader| can_call(&router.context, leader))
-        && has_its_place(layout, shard, &status.voters)
+        && votes_if_required(layout, shard, &status.voters)
         && shard.recovery.is_reached(&status)
         && has_founding_format(router, shard)
 }
@@ -181,7 +181,7 @@ fn has_founding_format(router: &Router, shard: &Shard) -> bool {
 /// Returns false if the layout makes this node a voter of the shard, but it isn't yet the only generation of this node
 /// that votes. That takes a while after a replacement. Meanwhile no other node may be stopped, or the shard loses its
 /// majority.
-fn has_its_place(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
+fn votes_if_required(layout: &Layout, shard: &Shard, voters: &BTreeSet<MemberId>) -> bool {
     let me = shard.group.me();
     layout.shard(shard.id).on(me.node).is_none_or(|replica| replica.role != Role::Voter) || votes_alone(me, voters)
 }

@@ -93,8 +93,8 @@ impl Store for FailingStore {
         self.store.raise_format(to)
     }
 
-    fn place(&self) -> String {
-        self.store.place()
+    fn location(&self) -> String {
+        self.store.location()
     }
 
     fn size_of(&self, family: Family, from: &[u8], to: &[u8]) -> u64 {

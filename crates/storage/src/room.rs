@@ -25,7 +25,7 @@ impl Room {
         if free_bytes >= wanted_bytes {
             return Ok(());
         }
-        Err(StorageError::NoRoom { place: self.store.place(), free_bytes, wanted_bytes })
+        Err(StorageError::NoRoom { place: self.store.location(), free_bytes, wanted_bytes })
     }
 
     /// Returns whether the free space is below the watermark. The node then refuses requests that make its data grow,

@@ -108,7 +108,7 @@ pub trait Store: Send + Sync + 'static {
     fn view(&self) -> Box<dyn StoreView + '_>;
 
     /// Returns the store's location, for use in messages.
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         "the store".to_owned()
     }
 

@@ -114,7 +114,7 @@ impl LogWriter {
     /// process is expected to exit. If the disk hangs, a watchdog calls `on_fatal` from another thread, and aborts the
     /// process shortly afterwards, whether or not that call has returned.
     pub fn start(store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
-        let watchdog = Watchdog::start(store.place(), Arc::clone(&on_fatal), ROUND_LOOK_EVERY);
+        let watchdog = Watchdog::start(store.location(), Arc::clone(&on_fatal), ROUND_LOOK_EVERY);
         Self::watched(watchdog, store, on_fatal)
     }
 

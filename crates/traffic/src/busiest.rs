@@ -24,7 +24,7 @@ const WINDOW_MS: u64 = 10_000;
 /// The number of buckets in a sketch, each of [`SLOTS_PER_BUCKET`] slots. A sketch takes 80 kB, and finds every key
 /// that has at least a thousandth of the checks.
 const BUCKETS: usize = 1_024;
-const PLACES: usize = 4;
+const SLOTS_PER_BUCKET: usize = 4;
 const DECAY: f64 = 0.9;
 const REASONS: [Option<Reason>; 6] =
     [Some(Reason::Rate), Some(Reason::Quota), Some(Reason::Slots), Some(Reason::NoPlan), Some(Reason::Banned), None];
@@ -65,7 +65,7 @@ impl Window {
     fn new(began_ms: u64) -> Window {
         // Use a random seed, so that callers can't choose keys that collide.
         let seed = RandomState::new().hash_one(began_ms);
-        let sketch = || CuckooTopK::with_seed(KEYS_REPORTED, BUCKETS, PLACES, DECAY, seed);
+        let sketch = || CuckooTopK::with_seed(KEYS_REPORTED, BUCKETS, SLOTS_PER_BUCKET, DECAY, seed);
         Window { began_ms, checked: sketch(), refused: sketch() }
     }
 }
@@ -126,12 +126,12 @@ fn keep_most(rates: &mut Vec<KeyRate>, count: usize) {
 
 /// Merges another node's key rates into `sum`, adding up those of the same key.
 pub(crate) fn add(sum: &mut Vec<KeyRate>, other: Vec<KeyRate>) {
-    let places =
-        sum.iter().enumerate().map(|(place, rate)| ((rate.policy.clone(), rate.key.clone(), rate.reason), place));
-    let places: HashMap<_, usize> = places.collect();
+    let indexes =
+        sum.iter().enumerate().map(|(index, rate)| ((rate.policy.clone(), rate.key.clone(), rate.reason), index));
+    let indexes: HashMap<_, usize> = indexes.collect();
     for rate in other {
-        match places.get(&(rate.policy.clone(), rate.key.clone(), rate.reason)) {
-            Some(place) => sum[*place].per_s += rate.per_s,
+        match indexes.get(&(rate.policy.clone(), rate.key.clone(), rate.reason)) {
+            Some(index) => sum[*index].per_s += rate.per_s,
             None => sum.push(rate),
         }
     }

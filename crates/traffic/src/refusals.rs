@@ -191,10 +191,10 @@ impl Refusals {
                 list.note_forgotten(policy.clone(), share.forgotten_ms);
             }
             for (key, row) in share.rows.iter().filter(|(_, row)| is_recent(row.last_ms, now_ms)) {
-                let place = text.match_in(key).filter(|it| *it == Match::Part || !search.only_parts);
-                found.extend(
-                    place.map(|place| ((place, selection.rank(row.count, row.last_ms)), is_shadow, policy, key, row)),
-                );
+                let key_match = text.match_in(key).filter(|it| *it == Match::Part || !search.only_parts);
+                found.extend(key_match.map(|key_match| {
+                    ((key_match, selection.rank(row.count, row.last_ms)), is_shadow, policy, key, row)
+                }));
             }
         }
         found.sort_unstable_by_key(|(order, ..)| *order);

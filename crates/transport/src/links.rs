@@ -181,7 +181,7 @@ pub trait Caller: Send + Sync {
 
     /// Releases the request's permit, so that it no longer counts toward its connection's limit on concurrent requests.
     /// This is for a handler that from then on only waits for something with limits of its own.
-    fn free_place(&self);
+    fn release_permit(&self);
 }
 
 /// A callback for each part of a response as it arrives. It runs in the task that reads the connection, so it must be

@@ -41,7 +41,7 @@ pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
             }
         };
         match strangers.clone().try_acquire_owned() {
-            Ok(place) => drop(shared.tasks.spawn(welcome(shared.clone(), stream, address, place))),
+            Ok(permit) => drop(shared.tasks.spawn(welcome(shared.clone(), stream, address, permit))),
             Err(_) if shared.notices.may_tell(Subject::Caller(address.ip())) => {
                 tracing::warn!(peer = %address, "connection closed: too many whose peer has not proved who it is");
             }
@@ -50,13 +50,13 @@ pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
     }
 }
 
-async fn welcome(shared: Arc<LinkContext>, stream: TcpStream, address: SocketAddr, place: OwnedSemaphorePermit) {
+async fn welcome(shared: Arc<LinkContext>, stream: TcpStream, address: SocketAddr, permit: OwnedSemaphorePermit) {
     let own = shared.doorkeeper.hello();
     let entered = tokio::select! {
         entered = timeout(shared.timing.handshake, enter(&shared, stream)) => entered,
         () = shared.stopped.cancelled() => return,
     };
-    drop(place);
+    drop(permit);
     match entered.unwrap_or(Err(HandshakeError::TimedOut)) {
         Ok((hello, lane, read, write)) => {
             let reader = FrameReader::new(read, lane, shared.timing.dead_after);
@@ -225,7 +225,7 @@ struct RemoteCaller {
 }
 
 impl RemoteCaller {
-    fn take_place(&self) -> Option<Held> {
+    fn take_permits(&self) -> Option<Held> {
         self.held.lock().take()
     }
 
@@ -246,8 +246,8 @@ impl Caller for RemoteCaller {
         }
     }
 
-    fn free_place(&self) {
-        drop(self.take_place());
+    fn release_permit(&self) {
+        drop(self.take_permits());
     }
 }
 
@@ -275,12 +275,12 @@ impl Reply {
     /// Sends no response, because the caller has stopped waiting.
     fn forgo(mut self) {
         self.said = true;
-        self.caller.free_place();
+        self.caller.release_permit();
     }
 
     fn say(&mut self, frame: Frame) {
         self.said = true;
-        self.caller.answers.push(frame, self.caller.take_place());
+        self.caller.answers.push(frame, self.caller.take_permits());
     }
 }
 

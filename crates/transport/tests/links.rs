@@ -115,7 +115,7 @@ impl Handler for Answering {
                 }
                 PARTS => {
                     let released = methods.release.notified();
-                    request.caller.free_place();
+                    request.caller.release_permit();
                     request.caller.send_part(request.body.slice(..1));
                     methods.held.fetch_add(1, Ordering::SeqCst);
                     released.await;

@@ -230,8 +230,8 @@ impl Suffixes {
     }
 
     /// Adds an amount at an index. An interval can start at an index once that index has been given an offset.
-    fn add(&mut self, place: usize, amount: f64, offset: f64) {
-        let mut i = self.leaves + place;
+    fn add(&mut self, index: usize, amount: f64, offset: f64) {
+        let mut i = self.leaves + index;
         let leaf = &mut self.nodes[i];
         leaf.most = (leaf.most + amount).max(leaf.sum + amount + offset);
         leaf.sum += amount;

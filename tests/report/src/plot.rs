@@ -44,7 +44,7 @@ impl Scale {
         Scale { kind: Kind::Logarithmic, low: 10f64.powf(low), high: 10f64.powf(high), ticks }
     }
 
-    pub fn place(&self, value: f64) -> f64 {
+    pub fn position(&self, value: f64) -> f64 {
         let share = match self.kind {
             Kind::Linear => (value - self.low) / (self.high - self.low),
             Kind::Logarithmic => (value.max(self.low) / self.low).log10() / (self.high / self.low).log10(),
@@ -139,14 +139,14 @@ impl Plot {
                 div .frame {
                     div .scale aria-hidden="true" {
                         @for (value, label) in &self.scale.ticks {
-                            span style={ "bottom:" (percent(self.scale.place(*value))) } { (label) }
+                            span style={ "bottom:" (percent(self.scale.position(*value))) } { (label) }
                         }
                     }
                     div .area role="img" aria-label=(self.described) {
                         (under)
                         svg viewBox="0 0 1000 100" preserveAspectRatio="none" aria-hidden="true" {
                             @for (value, _) in &self.scale.ticks {
-                                @let y = vertical(self.scale.place(*value));
+                                @let y = vertical(self.scale.position(*value));
                                 path .grid d={ "M0 " (y) "H1000" } {}
                             }
                             @for shape in &self.shapes { path class=(shape.class) d=(shape.path) {} }

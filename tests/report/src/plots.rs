@@ -49,7 +49,7 @@ pub fn over_time(history: &History, verdicts: &[Verdict], timeline: &Timeline) -
 fn under(history: &History, verdicts: &[Verdict], timeline: &Timeline) -> Markup {
     html! {
         @for (from_us, until_us) in united(&history.nemeses) { (span("band", timeline, from_us, until_us, "", "")) }
-        @for at_us in marks(verdicts) { i .mark style={ "left:" (percent(timeline.place(at_us))) } {} }
+        @for at_us in marks(verdicts) { i .mark style={ "left:" (percent(timeline.position(at_us))) } {} }
     }
 }
 
@@ -80,8 +80,8 @@ fn united(nemeses: &[Nemesis]) -> Vec<(u64, u64)> {
 
 /// A span of time with a label.
 fn span(class: &str, timeline: &Timeline, from_us: u64, until_us: u64, label: &str, title: &str) -> Markup {
-    let left = timeline.place(from_us);
-    let width = timeline.place(until_us.max(from_us)) - left;
+    let left = timeline.position(from_us);
+    let width = timeline.position(until_us.max(from_us)) - left;
     let title = (!title.is_empty()).then_some(title);
     html! {
         span class={ "span " (class) } style={ "left:" (percent(left)) ";width:" (percent(width)) } title=[title] { (label) }
@@ -159,7 +159,7 @@ fn stack(title: &'static str, layers: &[Layer], timeline: &Timeline, size: &'sta
         let heights = timeline.steps.iter().zip(&mut bases).map(|(step, base)| {
             let low = *base;
             *base += rate(step, layer);
-            (scale.place(low), scale.place(*base))
+            (scale.position(low), scale.position(*base))
         });
         shapes.push(Shape::columns(layer.0, width, heights.collect::<Vec<_>>()));
     }
@@ -178,7 +178,7 @@ fn latency(timeline: &Timeline) -> Plot {
     let line = |class: &'static str, of: fn(&crate::timeline::Latency) -> u64| {
         let points = timeline.steps.iter().enumerate().map(|(i, step)| {
             let middle_us = (i as u64 * timeline.step_us + timeline.step_us / 2).min(timeline.end_us);
-            (timeline.place(middle_us), step.latency.as_ref().map(|latency| scale.place(of(latency) as f64)))
+            (timeline.position(middle_us), step.latency.as_ref().map(|latency| scale.position(of(latency) as f64)))
         });
         Shape::line(class, points)
     };
@@ -260,7 +260,7 @@ fn histogram(title: &'static str, sorted_us: &[u64], bound_us: u64) -> Markup {
     sorted_us.iter().for_each(|took_us| columns[(took_us * HISTOGRAM_COLUMNS / end_us) as usize] += 1);
     let scale = Scale::linear(columns.iter().copied().max().map_or(1.0, f64::from), "");
     let width = 1.0 / HISTOGRAM_COLUMNS as f64;
-    let shape = Shape::columns("answered", width, columns.iter().map(|count| (0.0, scale.place(f64::from(*count)))));
+    let shape = Shape::columns("answered", width, columns.iter().map(|count| (0.0, scale.position(f64::from(*count)))));
     let median = text::duration(quantile(sorted_us, 50));
     let described = format!(
         "{}: median {median}, worst {}; limit {}",
@@ -347,7 +347,10 @@ fn bucket_plot(bucket: &Bucket, timeline: &Timeline, ticks: &[(f64, String)]) ->
     let most = bucket.curve.iter().map(|point| point.allowed.max(point.admitted)).fold(1.0, f64::max);
     let scale = Scale::linear(most, "");
     let line = |class: &'static str, of: fn(&Point) -> f64| {
-        Shape::line(class, bucket.curve.iter().map(|point| (timeline.place(point.at_us), Some(scale.place(of(point))))))
+        Shape::line(
+            class,
+            bucket.curve.iter().map(|point| (timeline.position(point.at_us), Some(scale.position(of(point))))),
+        )
     };
     let shapes = vec![line("line allowed", |point| point.allowed), line("line admitted", |point| point.admitted)];
     let described = format!("{} of {}: admitted {} of {most:.0} allowed", bucket.key, bucket.policy, bucket.admitted);

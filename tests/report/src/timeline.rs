@@ -102,7 +102,7 @@ impl Timeline {
     }
 
     /// Returns the position of a time in the run, from 0 to 1.
-    pub fn place(&self, at_us: u64) -> f64 {
+    pub fn position(&self, at_us: u64) -> f64 {
         at_us.min(self.end_us) as f64 / self.end_us as f64
     }
 }

@@ -451,7 +451,7 @@ impl Caller for Remote {
         self.net.send(Packet::Part { connection: self.connection, lane: self.lane, call: self.call, body });
     }
 
-    fn free_place(&self) {}
+    fn release_permit(&self) {}
 }
 
 impl State {

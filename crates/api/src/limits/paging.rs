@@ -19,7 +19,7 @@ impl<T> Paging<T> {
     pub(super) fn read(
         validator: &mut Validator,
         parameters: Vec<(String, String)>,
-        place: impl Fn(Vec<u8>) -> Option<T>,
+        decode_cursor: impl Fn(Vec<u8>) -> Option<T>,
         own: Option<&str>,
     ) -> Paging<T> {
         let (mut limit, mut after) = (None, None);
@@ -30,7 +30,7 @@ impl<T> Paging<T> {
                     limit.is_none().then(|| format!("must be a whole number from 1 to {PAGE_MAX}"))
                 }
                 "iterator" if after.is_none() => {
-                    after = URL_SAFE_NO_PAD.decode(value).ok().and_then(&place);
+                    after = URL_SAFE_NO_PAD.decode(value).ok().and_then(&decode_cursor);
                     after.is_none().then(|| "must be the iterator of an earlier page of this list".to_owned())
                 }
                 _ => {

@@ -125,7 +125,12 @@ impl From<ListedPeriod> for KeyPeriodBody {
 impl PeriodsBody {
     fn new(periods: Vec<ListedPeriod>, next: Option<Bytes>) -> PeriodsBody {
         let (data, done) = (periods.into_iter().map(KeyPeriodBody::from).collect(), next.is_none());
-        PeriodsBody { data, iterator: next.map(|place| URL_SAFE_NO_PAD.encode(place)), done, ..PeriodsBody::default() }
+        PeriodsBody {
+            data,
+            iterator: next.map(|position| URL_SAFE_NO_PAD.encode(position)),
+            done,
+            ..PeriodsBody::default()
+        }
     }
 }
 
@@ -210,8 +215,8 @@ pub async fn list_periods_of_key(
     validator.finish(Some(()))?;
     caller.check_bucket(&policy, &key)?;
     let policy = &keeping_periods(&app, &policy, deadline).await?;
-    let place = (&policy.into(), shard_of(&app, policy, &key));
-    let page = read(&app, place, WhichPeriods::OfKey(key), paging, deadline).await?;
+    let position = (&policy.into(), shard_of(&app, policy, &key));
+    let page = read(&app, position, WhichPeriods::OfKey(key), paging, deadline).await?;
     Ok(Json(PeriodsBody::new(page.periods, page.next)))
 }
 
@@ -282,12 +287,12 @@ pub async fn list_periods(
         validator.refuse("period", format!("must be a month like 2026-01 or a day like 2026-01-31{not}"));
     }
     // The list walks the shards in order. An iterator holds a shard and a position in it.
-    let place = |bytes: Vec<u8>| {
+    let position = |bytes: Vec<u8>| {
         let (shard, after) = bytes.split_first_chunk()?;
         let shard = Some(u16::from_be_bytes(*shard)).filter(|shard| (1..=data_shards(&app)).contains(shard))?;
         Some((shard, Some(Bytes::copy_from_slice(after)).filter(|after| !after.is_empty())))
     };
-    let Paging { limit, after } = Paging::read(&mut validator, parameters, place, Some("period, id, accept_purged"));
+    let Paging { limit, after } = Paging::read(&mut validator, parameters, position, Some("period, id, accept_purged"));
     let span @ Span { year, month, day } = validator.finish(span)?;
     let which = WhichPeriods::EndingIn { year, month, day };
     let policy = &match id {

@@ -110,10 +110,10 @@ impl App {
         for (item, shadow) in shadows {
             told.push((shadow.result(self, &item.policy, by).await, item));
         }
-        for (place, item) in request.items.iter().enumerate() {
+        for (index, item) in request.items.iter().enumerate() {
             if let Some((result, _)) = told.iter().find(|(_, shadow)| shadow.is_on_counter_of(item)) {
-                answer.decision.results.insert(place, result.clone());
-                answer.degraded.insert(place, None);
+                answer.decision.results.insert(index, result.clone());
+                answer.degraded.insert(index, None);
             }
         }
         if is_unavailable { Err(CheckError::DeniedUnavailable(answer)) } else { Ok(answer) }
@@ -153,7 +153,7 @@ impl App {
     /// have denied the check.
     pub async fn lease(&self, mut command: LeaseCommand, deadline: Instant) -> Result<Vec<LeaseOutcome>, ServiceError> {
         let mut shadows = Vec::new();
-        for (place, item) in std::mem::take(&mut command.items).into_iter().enumerate() {
+        for (index, item) in std::mem::take(&mut command.items).into_iter().enumerate() {
             if !self.service.is_shadow(&item.policy) {
                 command.items.push(item);
                 continue;
@@ -166,17 +166,17 @@ impl App {
                 };
                 Some(result)
             });
-            shadows.push((place, policy, shadow));
+            shadows.push((index, policy, shadow));
         }
         let mut outcomes = match command.items.is_empty() {
             true => Vec::new(),
             false => self.service.lease(command, deadline).await?,
         };
         let by = Instant::now() + GRACE;
-        for (place, policy, shadow) in shadows {
+        for (index, policy, shadow) in shadows {
             let result = shadow.result(self, &policy, by).await;
             let result = ItemResult { mark: Mark::Shadow { would_refuse: None }, ..result };
-            outcomes.insert(place, LeaseOutcome::Done(result));
+            outcomes.insert(index, LeaseOutcome::Done(result));
         }
         Ok(outcomes)
     }

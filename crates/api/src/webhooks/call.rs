@@ -143,7 +143,7 @@ impl<T: Segment> FromRequestParts<App> for At<T> {
 
 async fn segment(parts: &mut Parts, app: &App, name: &str) -> Result<Option<String>, Problem> {
     let segments = RawPathParams::from_request_parts(parts, app).await;
-    let segments = segments.map_err(|_| Problem::invalid("the path cannot be read").in_place(RequestPart::Path))?;
+    let segments = segments.map_err(|_| Problem::invalid("the path cannot be read").in_part(RequestPart::Path))?;
     Ok(segments.iter().find(|(found, _)| *found == name).map(|(_, text)| text.to_owned()))
 }
 

@@ -102,12 +102,12 @@ fn refused(refusal: Refusal) -> Problem {
             let message = "was used for another request; repeat that one, or choose a new key";
             let errors = vec![FieldError { field: call::IDEMPOTENCY_KEY.to_string(), message: message.to_owned() }];
             let detail = format!("this idempotency-key {message}");
-            Problem { errors, ..Problem::new(Code::FingerprintMismatch, detail) }.in_place(RequestPart::Header)
+            Problem { errors, ..Problem::new(Code::FingerprintMismatch, detail) }.in_part(RequestPart::Header)
         }
     }
 }
 
 /// Returns a validation error for a single field.
-fn unprocessable(place: RequestPart, field: &str, message: impl Into<String>) -> Problem {
-    Problem::invalid_fields(vec![FieldError { field: field.to_owned(), message: message.into() }]).in_place(place)
+fn unprocessable(part: RequestPart, field: &str, message: impl Into<String>) -> Problem {
+    Problem::invalid_fields(vec![FieldError { field: field.to_owned(), message: message.into() }]).in_part(part)
 }

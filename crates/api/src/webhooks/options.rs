@@ -121,9 +121,9 @@ fn client(validator: &mut Validator, body: OAuthBody) -> Option<OAuth> {
     let secret = Describes::Whole.kept(body.client_secret, |field| text(field, "clientSecret"));
     let audience = Describes::Whole.kept(body.audience, |field| text(field, "audience"));
     let resource = Describes::Whole.kept(body.resource, |field| text(field, "resource"));
-    let places = [("basic", false), ("body", true)];
+    let auth_methods = [("basic", false), ("body", true)];
     let in_body =
-        Describes::Whole.kept(body.client_auth, |field| one_of(validator, field, "oauth.clientAuth", &places));
+        Describes::Whole.kept(body.client_auth, |field| one_of(validator, field, "oauth.clientAuth", &auth_methods));
     let scopes = Describes::Whole.kept(body.scopes, |field| scopes(validator, field));
     Some(OAuth {
         token_url: token_url?,

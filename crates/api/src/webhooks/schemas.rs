@@ -122,9 +122,9 @@ fn linear() -> ValidationOptions<'static> {
 
 /// Formats a validation error without the offending values.
 fn told(error: &ValidationError<'_>) -> String {
-    let place = error.instance_path().to_string();
+    let path = error.instance_path().to_string();
     let what: String = error.masked().to_string().chars().take(REASON_CHARS_MAX).collect();
-    if place.is_empty() { what } else { format!("{what}, at {}", shown(&place)) }
+    if path.is_empty() { what } else { format!("{what}, at {}", shown(&path)) }
 }
 
 #[cfg(test)]

@@ -98,10 +98,10 @@ impl Apps {
 
 /// Returns the index of the node that leads this application's shard.
 async fn leader(target: &Target, app: &str) -> usize {
-    for (place, api) in target.apis.iter().enumerate() {
+    for (index, api) in target.apis.iter().enumerate() {
         let answer = api.webhooks_get(&format!("/app/{app}")).await.expect_status(200);
         if answer.header("onceward-leader").is_none() {
-            return place;
+            return index;
         }
     }
     0
@@ -129,14 +129,14 @@ impl Publisher {
     /// Publishes the next message, and returns whether it was accepted.
     pub async fn publish(&mut self, apps: &Apps, board: &Board) -> bool {
         let number = board.publish();
-        let place = match self.through {
+        let index = match self.through {
             Through::Leader => apps.leaders[number % apps.leaders.len()],
             Through::AnyNode | Through::AnyGate => number % self.connections.len(),
         };
-        if self.connections[place].1.elapsed() > IDLE_MAX {
-            self.connections[place] = connect(&self.addresses[place]).await;
+        if self.connections[index].1.elapsed() > IDLE_MAX {
+            self.connections[index] = connect(&self.addresses[index]).await;
         }
-        let (connection, used) = &mut self.connections[place];
+        let (connection, used) = &mut self.connections[index];
         *used = Instant::now();
         let accepted = matches!(connection.call(&apps.message(number, self.through)).await, Ok(200 | 202));
         if !accepted {

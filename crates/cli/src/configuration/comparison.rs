@@ -179,7 +179,7 @@ impl Finding {
 /// Maps the position at the end of a message about an Envoy domain back to the source file. Returns that line number,
 /// and the message without the position.
 fn line_in_domain<'m>(entry: &Entry, message: &'m str) -> Option<(u64, &'m str)> {
-    let (message, place) = message.rsplit_once(" at line ")?;
-    let number: usize = place.split(',').next()?.parse().ok()?;
+    let (message, position) = message.rsplit_once(" at line ")?;
+    let number: usize = position.split(',').next()?.parse().ok()?;
     Some((*entry.domain_lines.get(number.checked_sub(1)?)?, message))
 }

@@ -99,15 +99,15 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
         return Err(failure.with_advice("Choose that with ONCEWARD_TOKEN, or leave out --expose."));
     }
     settings::ignored_variables(&settings).iter().for_each(|warning| note(&format!("warning: {warning}")));
-    let place = Site::choose(args)?;
-    let exposed = is_exposed.then(|| Exposed::new(&place.dir)).transpose()?;
-    let mut nodes = Nodes::new(&place, exposed, settings)?;
+    let location = Site::choose(args)?;
+    let exposed = is_exposed.then(|| Exposed::new(&location.dir)).transpose()?;
+    let mut nodes = Nodes::new(&location, exposed, settings)?;
     let outcome = tokio::select! {
-        Err(failure) = serve(&place, &mut nodes, configuration.as_ref(), restarts) => Err(failure),
+        Err(failure) = serve(&location, &mut nodes, configuration.as_ref(), restarts) => Err(failure),
         () = stop.told() => Ok(ExitCode::SUCCESS),
     };
     nodes.stop().await;
-    if let Some(dir) = place.temporary {
+    if let Some(dir) = location.temporary {
         dir.close().map_err(|error| Failure::new(format!("cannot delete the temporary data: {error}")))?;
     }
     outcome
@@ -205,12 +205,12 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn new(place: &Site, exposed: Option<Exposed>, settings: Vec<Setting>) -> Result<Nodes, Failure> {
+    fn new(location: &Site, exposed: Option<Exposed>, settings: Vec<Setting>) -> Result<Nodes, Failure> {
         let program = env::current_exe().map_err(|error| Failure::new(format!("cannot find this program: {error}")))?;
         Ok(Nodes {
             program,
-            dir: place.dir.clone(),
-            ports: place.ports.clone(),
+            dir: location.dir.clone(),
+            ports: location.ports.clone(),
             exposed,
             settings,
             running: JoinSet::new(),
@@ -310,18 +310,18 @@ impl Nodes {
 
 /// Runs the cluster until it fails.
 async fn serve(
-    place: &Site,
+    location: &Site,
     nodes: &mut Nodes,
     configuration: Option<&Configuration>,
     restarts: bool,
 ) -> Result<Infallible, Failure> {
-    if !place.founded {
+    if !location.founded {
         nodes.found().await?;
     }
-    for node in (1..).take(place.ports.len()) {
+    for node in (1..).take(location.ports.len()) {
         nodes.start(node)?;
     }
-    let (urls, token) = (place.urls(), nodes.exposed.as_ref().map(|exposed| exposed.token.clone()));
+    let (urls, token) = (location.urls(), nodes.exposed.as_ref().map(|exposed| exposed.token.clone()));
     let own_token = env::var("ONCEWARD_TOKEN").ok().filter(|_| nodes.settings.iter().any(Setting::is_about_tokens));
     let (client, settings) = (client_of(&urls[0], token.clone().or(own_token))?, nodes.settings.clone());
     let ready = async {
@@ -339,7 +339,7 @@ async fn serve(
         (node, _) = nodes.next_end() => return Err(nodes.ended(node, &format!("node {node} has ended"))),
     }
     let _note = Note::write(urls.clone(), token)?;
-    print(&welcome(&urls, nodes, place.temporary.is_some()))?;
+    print(&welcome(&urls, nodes, location.temporary.is_some()))?;
     if restarts { restart_killed_nodes(nodes).await } else { restart_on_enter(nodes).await }
 }
 

@@ -32,7 +32,7 @@ pub struct Rows {
 
 struct Columns {
     /// The index in the file of each of the [`COLUMNS`].
-    places: [Option<usize>; 3],
+    indexes: [Option<usize>; 3],
     count: usize,
 }
 
@@ -135,13 +135,14 @@ impl Rows {
         if self.columns.is_none() {
             self.first_row = Some(self.lines.number);
         }
-        let columns = self.columns.get_or_insert(Columns { places: [Some(0), Some(1), Some(2)], count: COLUMNS.len() });
+        let columns =
+            self.columns.get_or_insert(Columns { indexes: [Some(0), Some(1), Some(2)], count: COLUMNS.len() });
         if last >= columns.count {
             let (found, count) = (last + 1, columns.count);
             return Err(format!("it has {found} fields instead of {count}; put a key with a separator in quotes"));
         }
         let [key, plan, anchor] =
-            columns.places.map(|place| place.and_then(|at| cells.get_mut(at)).map(std::mem::take).unwrap_or_default());
+            columns.indexes.map(|index| index.and_then(|at| cells.get_mut(at)).map(std::mem::take).unwrap_or_default());
         let change = |cell: String| match cell.trim() {
             "" => Change::Keep,
             "-" => Change::Remove,
@@ -160,29 +161,30 @@ impl Rows {
     /// Takes the columns from the first row if that is a header, and returns whether it is.
     fn read_header(&mut self, cells: &[String]) -> Result<bool, String> {
         let names: Vec<String> = cells.iter().map(|cell| cell.trim().to_lowercase()).collect();
-        let mut places = COLUMNS.map(|column| names.iter().position(|name| name == column));
+        let mut indexes = COLUMNS.map(|column| names.iter().position(|name| name == column));
         let mut keys = (0..names.len()).filter(|&at| is_name_of_keys(&names[at]));
         // Accept another name for the key column only if there is exactly one candidate.
-        if let (None, Some(at), None) = (places[0], keys.next(), keys.next()) {
-            places[0] = Some(at);
+        if let (None, Some(at), None) = (indexes[0], keys.next(), keys.next()) {
+            indexes[0] = Some(at);
         }
         // Accept `tier` only next to a key column. Otherwise this may be a data row with a plan of that name.
-        if places[0].is_some() && places[1].is_none() {
-            places[1] = names.iter().position(|name| name == "tier");
+        if indexes[0].is_some() && indexes[1].is_none() {
+            indexes[1] = names.iter().position(|name| name == "tier");
         }
-        match places {
+        match indexes {
             [_, None, None] => return Ok(false),
             [None, ..] => return Err("the header has no column key; give the column of the keys this name".to_owned()),
             _ => {}
         }
-        for (at, name) in names.iter().enumerate().filter(|(at, name)| !places.contains(&Some(*at)) && !name.is_empty())
+        for (at, name) in
+            names.iter().enumerate().filter(|(at, name)| !indexes.contains(&Some(*at)) && !name.is_empty())
         {
             if COLUMNS.contains(&name.as_str()) {
                 return Err(format!("the header has the column {name} twice"));
             }
             self.ignore(&cells[at]);
         }
-        self.columns = Some(Columns { places, count: cells.len() });
+        self.columns = Some(Columns { indexes, count: cells.len() });
         Ok(true)
     }
 }

@@ -48,7 +48,7 @@ impl Limits {
             shadows.entry(name).or_insert_with(|| ask(Some(name)).1["results"][0].clone());
         }
         let (status, mut answer) = ask(None);
-        for (place, bucket) in buckets.iter().enumerate().filter(|(_, it)| it.is_shadow) {
+        for (index, bucket) in buckets.iter().enumerate().filter(|(_, it)| it.is_shadow) {
             let Some(Value::Array(results)) = answer.get_mut("results") else { break };
             let told = &shadows[&bucket.name];
             let mut result = if told.is_null() { self.result(bucket, None, false) } else { told.clone() };
@@ -59,7 +59,7 @@ impl Limits {
                 result["would_refuse"] = (!allowed).into();
             }
             (result["allowed"], result["retry_after_ms"], result["shadow"]) = (true.into(), 0.into(), true.into());
-            results.insert(place, result);
+            results.insert(index, result);
         }
         (status, answer)
     }

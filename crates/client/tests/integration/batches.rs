@@ -167,9 +167,9 @@ async fn a_flood_of_begins_holds_up_neither_checks_nor_the_end_of_an_attempt() {
     let onceward = client(&[&node.url]);
     let _begins = begun((0..1_000).map(|_| onceward.once("ann", "k", async || Ok::<_, &str>(1)))).await;
     let _others = (begun([onceward.check("api", "ann")]).await, begun([onceward.abandon("ann", "k", 1)]).await);
-    let place = |end: &str| node.calls().iter().position(|call| call.path.ends_with(end));
-    eventually("both arrive", async || place("check").and(place("abandon")).is_some()).await;
-    assert!(place("check").max(place("abandon")) < Some(500));
+    let position_of = |end: &str| node.calls().iter().position(|call| call.path.ends_with(end));
+    eventually("both arrive", async || position_of("check").and(position_of("abandon")).is_some()).await;
+    assert!(position_of("check").max(position_of("abandon")) < Some(500));
 }
 
 #[test]

@@ -114,7 +114,7 @@ impl Group {
         if let Err(error) = in_place(|| store.record_loss(&detail)) {
             tracing::error!(%error, "the next start won't know of the loss");
         }
-        let message = StorageError::Corrupt { place: store.place(), detail }.to_string();
+        let message = StorageError::Corrupt { place: store.location(), detail }.to_string();
         on_fatal(message.clone());
         message
     }

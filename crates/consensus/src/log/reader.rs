@@ -45,7 +45,7 @@ impl Shared {
         let mut entries = Vec::new();
         let mut bytes = 0;
         loop {
-            let place = {
+            let source = {
                 let state = self.lock();
                 if from < state.at.first {
                     // The entries were purged before or during this read. The result may lack its beginning but must
@@ -64,7 +64,7 @@ impl Shared {
                     kept => EntrySource::Disk { to: kept.unwrap_or(to).min(to) },
                 }
             };
-            match place {
+            match source {
                 EntrySource::Nowhere | EntrySource::Memory => return Ok(entries),
                 EntrySource::Disk { to } => match self.read_disk(from, to, bytes_max - bytes)? {
                     Some(found) => {

@@ -224,7 +224,7 @@ fn sync_time(me: MemberId) -> Duration {
 
 pub(crate) fn config(me: MemberId) -> GroupConfig {
     let mut config = GroupConfig::new(ShardId::SYSTEM, me);
-    config.place = usize::from(me.node.0.saturating_sub(1)) % REPLICATION_FACTOR;
+    config.voter_index = usize::from(me.node.0.saturating_sub(1)) % REPLICATION_FACTOR;
     config.timing = Timing {
         heartbeat: Duration::from_millis(60),
         election_min: Duration::from_millis(250),

@@ -81,5 +81,5 @@ impl CheckItem {
 
 /// Returns the first item on each distinct counter, with its index.
 pub(crate) fn first_items(items: &[CheckItem]) -> impl Iterator<Item = (usize, &CheckItem)> {
-    items.iter().enumerate().filter(|(place, item)| !items[..*place].iter().any(|other| other.is_on_counter_of(item)))
+    items.iter().enumerate().filter(|(index, item)| !items[..*index].iter().any(|other| other.is_on_counter_of(item)))
 }

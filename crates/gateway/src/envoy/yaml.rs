@@ -183,8 +183,8 @@ fn has_known_fields(value: &Value) -> bool {
 }
 
 /// Appends a value's line and column to a message.
-pub(super) fn at<T>(place: &Spanned<T>, what: impl Display) -> String {
-    let location = place.referenced;
+pub(super) fn at<T>(value: &Spanned<T>, what: impl Display) -> String {
+    let location = value.referenced;
     format!("{what} at line {}, column {}", location.line(), location.column())
 }
 

@@ -455,7 +455,7 @@ impl ProxyState {
 
     /// Runs a request with an idempotency key in its own task, which continues if the client disconnects.
     async fn run_keyed(&self, request: KeyedRequest, lease_guard: Option<LeaseGuard>) -> Result<Response, Problem> {
-        let Ok(place) = self.open_calls.clone().try_acquire_owned() else {
+        let Ok(permit) = self.open_calls.clone().try_acquire_owned() else {
             return Err(Problem::unavailable(
                 "not applied: too many requests with idempotency keys are open on this node",
             ));
@@ -471,7 +471,7 @@ impl ProxyState {
         self.calls.spawn(
             async move {
                 span.around(request.run(lease_guard, client)).await;
-                drop(place);
+                drop(permit);
             }
             .in_current_span(),
         );

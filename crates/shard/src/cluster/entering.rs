@@ -69,7 +69,7 @@ pub(crate) async fn enter(node: &Arc<LocalNode>, manifest: Manifest, layout: Opt
     context.others().into_iter().for_each(|other| context.links.drop_connections_of(other));
     serving.run().await?;
     node.background.spawn(probing::run(node.clone(), context.clone()));
-    node.background.spawn(measuring::run(context, node.config.log_writer.clone(), store.place()));
+    node.background.spawn(measuring::run(context, node.config.log_writer.clone(), store.location()));
     node.background.spawn(leaderships::run(serving.router.clone(), store));
     node.background.spawn(reshaping::run(serving.router.clone()));
     node.background.spawn(formats::follow(serving.router.clone(), node.config.store.clone()));

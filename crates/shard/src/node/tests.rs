@@ -291,7 +291,7 @@ impl Caller for Listening {
         self.0.send(body).unwrap();
     }
 
-    fn free_place(&self) {}
+    fn release_permit(&self) {}
 }
 
 #[tokio::test(flavor = "multi_thread")]

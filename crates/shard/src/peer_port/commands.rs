@@ -29,20 +29,20 @@ pub(crate) async fn execute(router: &Router, request: Inbound) -> Result<Bytes, 
     let now = Instant::now();
     let sent = forward::sent_at(&items, request.deadline, now);
     let (mut outcomes, commands) = (Vec::with_capacity(items.len()), FuturesUnordered::new());
-    for (place, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
+    for (index, ForwardItem { shard, remaining_ms, command }) in (0..=u16::MAX).zip(items) {
         let deadline = sent + Duration::from_millis(remaining_ms.into());
         if deadline < now {
-            outcomes.push((place, Outcome::NotApplied(NotApplied::DeadlinePassed).into()));
+            outcomes.push((index, Outcome::NotApplied(NotApplied::DeadlinePassed).into()));
         } else if let Some(outcome) = answer_ahead(router, shard, &command) {
-            outcomes.push((place, outcome));
+            outcomes.push((index, outcome));
         } else {
-            commands.push(async move { (place, execute_here(router, shard, command, deadline).await.into()) });
+            commands.push(async move { (index, execute_here(router, shard, command, deadline).await.into()) });
         }
     }
     let mut left = commands.len();
     let mut done = commands.ready_chunks(left.max(1));
     // Release the connection's permit. The commands wait in their shards' queues, which have their own limits.
-    request.caller.free_place();
+    request.caller.release_permit();
     while left > 0 {
         if !outcomes.is_empty() {
             request.caller.send_part(wire::encode(&Forwarded { outcomes }));

@@ -197,7 +197,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
             let Ok(_permit) = shard.peer_reads.try_acquire() else {
                 return Err(Refusal::new(RefusalCode::Overloaded, "too many reads of the shard wait"));
             };
-            request.caller.free_place();
+            request.caller.release_permit();
             Ok(wire::encode(&match router::answer_here(&shard, &query).await {
                 Outcome::Applied(answer) => Queried::Answer(Box::new(answer)),
                 Outcome::NotApplied(NotApplied::NotLeader { hint }) => Queried::NotLeader { hint },
@@ -208,7 +208,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
         Some(Method::Check) => {
             let check: CheckCommand = wire::decode(&request.body).map_err(invalid)?;
             // Release the connection's permit. The check waits in its shard's queue, which has its own limits.
-            request.caller.free_place();
+            request.caller.release_permit();
             let now = Instant::now();
             let deadline = now + forward::leaders_time(request.deadline.saturating_duration_since(now));
             let outcome = execute_here(router, request.shard, Command::Check(check), deadline).await;
@@ -216,7 +216,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
         }
         Some(Method::Gates) => {
             let revision = wire::decode(&request.body).map_err(invalid)?;
-            request.caller.free_place();
+            request.caller.release_permit();
             Ok(wire::encode(&serving.gates.reach(revision, request.deadline).await))
         }
         Some(Method::Speed) => {

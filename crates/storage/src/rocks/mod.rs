@@ -284,7 +284,7 @@ impl Store for RocksStore {
         Box::new(RocksView { store: self, snapshot: self.engine.db.snapshot() })
     }
 
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         self.engine.dir.display().to_string()
     }
 

@@ -22,7 +22,13 @@ const HEALTH_CHECKS: Duration = Duration::from_secs(5);
 
 /// Sends a request until it reaches the upstream through node 1, or through another node if `on_node_1` is false. No
 /// other request may run meanwhile, because the count of node 1's checks shows where it went.
-async fn place(site: &Site, proxy: &Proxy, on_node_1: bool, line: &str, headers: &[&str]) -> Result<Call, String> {
+async fn send_via_node(
+    site: &Site,
+    proxy: &Proxy,
+    on_node_1: bool,
+    line: &str,
+    headers: &[&str],
+) -> Result<Call, String> {
     let deadline = Instant::now() + SILENCE_MAX;
     loop {
         let checks = site.admin.metric("onceward_checks_total").await;
@@ -42,7 +48,7 @@ async fn place(site: &Site, proxy: &Proxy, on_node_1: bool, line: &str, headers:
 async fn hold_posts(site: &Site) -> Vec<(&Proxy, Call)> {
     let mut held = Vec::new();
     for proxy in &site.proxies {
-        let call = place(site, proxy, true, "POST /files/held", &[]).await;
+        let call = send_via_node(site, proxy, true, "POST /files/held", &[]).await;
         held.extend(site.note(proxy, "a POST through node 1", call).map(|call| (proxy, call)));
     }
     held
@@ -159,7 +165,7 @@ pub struct LongCalls {
 impl LongCalls {
     pub async fn open(site: &Site, proxy: &Proxy) -> Result<LongCalls, String> {
         let open = async |line: &str, headers: &[&str]| match proxy.mode {
-            Mode::Gate => place(site, proxy, false, line, headers).await,
+            Mode::Gate => send_via_node(site, proxy, false, line, headers).await,
             Mode::ForwardAuth => {
                 let call = proxy.send(line, headers).await?;
                 site.upstream.wait_received(&call.id).await.map(|()| call)

@@ -88,9 +88,9 @@ impl<'a> Item<'a> {
         ];
         let mut texts = texts.into_iter().filter_map(|(object, name)| document.read::<String>(object?, name));
         let extension = |names: &[&str]| {
-            let mut places =
+            let mut candidates =
                 [operation, item].into_iter().flat_map(|object| names.iter().map(move |name| (object, name)));
-            let found = places.find_map(|(object, name)| Some((name, *document.members(object).get(*name)?)));
+            let found = candidates.find_map(|(object, name)| Some((name, *document.members(object).get(*name)?)));
             found.map(|(name, value)| one_name(value).ok_or_else(|| wrong_extension(name))).transpose()
         };
         let mut webhook = Webhook {

@@ -24,7 +24,7 @@ struct Demand<'a> {
     of: Subject<'a>,
     /// The first of these items, and its index in the check.
     item: &'a CheckItem,
-    place: usize,
+    item_index: usize,
     cost: u64,
     lease_us: Option<u64>,
 }
@@ -58,7 +58,7 @@ pub(crate) enum TakenBy {
 /// A cost that is about to be taken from a counter.
 pub(crate) struct Taking<'a> {
     /// The index of the first item that uses the counter.
-    pub(crate) place: usize,
+    pub(crate) item_index: usize,
     pub(crate) counter: &'a mut Counter,
     pub(crate) terms: &'a Terms,
     pub(crate) cost: u64,
@@ -105,13 +105,13 @@ pub(crate) fn assess<'a>(
     request_id: Option<&str>,
 ) -> Result<Assessment<'a>, Stop> {
     let mut demands = Vec::with_capacity(items.len());
-    for (place, item) in first_items(items) {
+    for (item_index, item) in first_items(items) {
         let of = chains.own_subject(view.rows, view.seat, &item.policy, &item.key)?;
         if let Some(plan) = of.chain.unknown_plan(&item.options.plan) {
             return Err(Refusal::PlanNotFound { policy: item.policy.clone(), plan: plan.to_owned() }.into());
         }
         let lease_us = items.iter().filter(|it| it.is_on_counter_of(item)).filter_map(|it| it.options.lease_us).max();
-        demands.push(Demand { of, item, place, cost: item.cost_among(items), lease_us });
+        demands.push(Demand { of, item, item_index, cost: item.cost_among(items), lease_us });
     }
     let (mut counters, mut leases) = (Vec::with_capacity(demands.len()), Vec::new());
     for demand in demands {
@@ -278,26 +278,33 @@ impl<'a> Assessment<'a> {
         mut take: impl FnMut(Taking<'_>),
     ) -> Result<Decision, RowsError> {
         let (taken_at, is_listed) = (tx.now, self.at.1.lists_claims());
-        for Assessed { demand: Demand { of, place, cost, .. }, standing } in &mut self.counters {
+        for Assessed { demand: Demand { of, item_index, cost, .. }, standing } in &mut self.counters {
             let (Ok(counted), cost @ 1..) = (standing, *cost) else { continue };
             let (counter, terms, purpose) = (&mut counted.counter.value, &counted.terms, Purpose::Lease);
             let claim = |(_, ends_at)| Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
             let lease = counted.lease.map(claim).inspect(|lease| counter.set_aside(terms, lease));
-            take(Taking { place: *place, counter, terms, cost, created_revision: of.chain.created_revision, lease });
+            take(Taking {
+                item_index: *item_index,
+                counter,
+                terms,
+                cost,
+                created_revision: of.chain.created_revision,
+                lease,
+            });
         }
         let (results, mut changed) = (self.results(), Vec::new());
-        for Assessed { demand: Demand { of, item, place, cost, .. }, standing } in self.counters {
+        for Assessed { demand: Demand { of, item, item_index, cost, .. }, standing } in self.counters {
             let Ok(Counted { mut counter, admitted_id, lease, is_switched, .. }) = standing.map(|it| *it) else {
                 continue;
             };
             let epoch = counter.value.epoch();
             if let Some(found) = admitted_id.filter(|_| by == TakenBy::Check) {
-                tx.remember(found, (&of, item), (epoch, cost), results[place].clone());
+                tx.remember(found, (&of, item), (epoch, cost), results[item_index].clone());
                 counter.value.quota().into_iter().for_each(|quota| quota.await_refund(epoch, taken_at));
             }
             if let Some((at, ends_at)) = lease {
                 let claim = Claim { purpose: Purpose::Lease, epoch, taken_at, ends_at, cost, is_listed };
-                let lease = Lease::new((&of, item), claim, by == TakenBy::Hold, &results[place]);
+                let lease = Lease::new((&of, item), claim, by == TakenBy::Hold, &results[item_index]);
                 let expiry = item.expiry_cost_among(self.items).filter(|_| counter.value.quota().is_some());
                 self.leases[at].1.value.0.push(Lease { expiry: expiry.map(Expiry::Costs), ..lease });
                 changed.push(of.key);

@@ -49,7 +49,7 @@ impl LapsingHold {
             Err(reply) => return Ok(reply.into()),
         };
         let untaken = (0..).zip(assessment.of_items()).filter(|(_, (standing, _))| standing.is_err());
-        let (untaken, mut tentative, now) = (untaken.map(|(place, _)| place).collect(), Vec::new(), tx.now);
+        let (untaken, mut tentative, now) = (untaken.map(|(item_index, _)| item_index).collect(), Vec::new(), tx.now);
         let decision = assessment.take(tx, TakenBy::LapsingHold, |taking| tentative.extend(self.take(taking, now)))?;
         let held = self.held(decision.clone(), now.plus_us(self.lease_us), untaken, tentative);
         let value = LapsingHoldRow { held: Some(held), ..row };
@@ -61,7 +61,7 @@ impl LapsingHold {
     /// Reserves one cost. Without a lease, a bucket records it as a grant. Any other cost is taken as for a check, and
     /// returned as a tentative charge that an abort undoes.
     fn take(&self, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
-        let Taking { place, counter, terms, cost, lease, .. } = taking;
+        let Taking { item_index, counter, terms, cost, lease, .. } = taking;
         let is_leased = lease.is_some();
         match counter {
             _ if is_leased => {}
@@ -72,7 +72,7 @@ impl LapsingHold {
             _ => counter.take(terms, cost),
         }
         let until = Ending::end(now, self.lease_us);
-        let tentative = Tentative { place: place as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
+        let tentative = Tentative { place: item_index as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
         let claim = tentative.claim(cost);
         counter.ledger_of(&claim)?.add(&claim);
         Some(tentative)

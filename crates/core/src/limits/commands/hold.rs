@@ -52,11 +52,11 @@ impl HoldCommand {
 
     fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Result<Hold, RowsError> {
         let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, Ending::end(tx.now, HOLD_CLAIM_US));
-        let set_aside = |Taking { place, counter, terms, cost, created_revision, lease }: Taking<'_>| {
+        let set_aside = |Taking { item_index, counter, terms, cost, created_revision, lease }: Taking<'_>| {
             let (purpose, is_listed) = lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
             let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
             counter.set_aside(terms, &claim);
-            claims.push(HeldClaim { place, created_revision, claim });
+            claims.push(HeldClaim { place: item_index, created_revision, claim });
         };
         let decision = assessment.take(tx, TakenBy::Hold, set_aside)?;
         let HoldCommand { decider, items, request_id, .. } = self.clone();
@@ -68,9 +68,9 @@ impl HoldCommand {
     fn may_share(&self, hold: &Hold, view: View<'_>) -> Result<bool, RowsError> {
         // The hold took nothing for an item that was already admitted. If that admission has been refunded since, the
         // new attempt must be charged, so it can't share the hold.
-        for (place, item) in first_items(&hold.items) {
+        for (item_index, item) in first_items(&hold.items) {
             if let Some(request_id) = &hold.request_id
-                && hold.claims.iter().all(|held| held.place != place)
+                && hold.claims.iter().all(|held| held.place != item_index)
                 && view.admitted_id(item, request_id)?.value.is_some_and(|it| it.refund.is_some())
             {
                 return Ok(false);

@@ -39,7 +39,7 @@ impl Filter {
             return Err(format!("must have at most {FILTER_BYTES_MAX} bytes"));
         }
         let mut parser = Parser { terms: 0 };
-        let condition = parser.condition(text.trim(), Place { depth: 0, is_object: true })?;
+        let condition = parser.condition(text.trim(), ParseContext { depth: 0, is_object: true })?;
         Ok(Filter { condition, terms: parser.terms })
     }
 
@@ -97,7 +97,7 @@ impl Condition {
 
 /// The parser's position within a filter.
 #[derive(Clone, Copy)]
-struct Place {
+struct ParseContext {
     depth: usize,
     /// Whether the condition applies to an object, and so may only name members. That is the case at the top level, and
     /// within `$not` and `$and`.
@@ -109,35 +109,37 @@ struct Parser {
 }
 
 impl Parser {
-    fn condition(&mut self, text: &str, place: Place) -> Result<Condition, String> {
+    fn condition(&mut self, text: &str, context: ParseContext) -> Result<Condition, String> {
         if text.starts_with('[') {
             return Err("can't compare arrays; for one of several values, write {\"$in\": […]}".to_owned());
         }
         if !text.starts_with('{') {
-            return self.comparison("$eq", text, place);
+            return self.comparison("$eq", text, context);
         }
-        if place.depth >= PATH_DEPTH_MAX {
+        if context.depth >= PATH_DEPTH_MAX {
             return Err(format!("must be nested at most {PATH_DEPTH_MAX} levels deep"));
         }
         let mut all = Vec::new();
         for (name, value) in self.members(text)? {
-            let within = |is_object| Place { depth: place.depth + 1, is_object };
+            let within = |is_object| ParseContext { depth: context.depth + 1, is_object };
             all.push(match &*String::from_utf8_lossy(&name) {
-                "$or" => Condition::Any(self.list("$or", value, |own, it| own.condition(it, within(place.is_object)))?),
+                "$or" => {
+                    Condition::Any(self.list("$or", value, |own, it| own.condition(it, within(context.is_object)))?)
+                }
                 "$and" => Condition::All(self.list("$and", value, |own, it| own.condition(it, within(true)))?),
                 "$not" => Condition::Not(Box::new(self.condition(value, within(true))?)),
-                operator if operator.starts_with('$') => self.comparison(operator, value, place)?,
+                operator if operator.starts_with('$') => self.comparison(operator, value, context)?,
                 _ => Condition::Member(name.clone(), Box::new(self.condition(value, within(false))?)),
             });
         }
         match all.len() {
-            0 if place.depth > 0 => Err("has an empty object; for any value, write {\"$exist\": true}".to_owned()),
+            0 if context.depth > 0 => Err("has an empty object; for any value, write {\"$exist\": true}".to_owned()),
             1 => Ok(all.remove(0)),
             _ => Ok(Condition::All(all)),
         }
     }
 
-    fn comparison(&mut self, operator: &str, text: &str, place: Place) -> Result<Condition, String> {
+    fn comparison(&mut self, operator: &str, text: &str, context: ParseContext) -> Result<Condition, String> {
         let needs = |what: &str| format!("must give {operator} {what}");
         let ordered = |text: &str| {
             let is_ordered = |it: &Scalar| matches!(it, Scalar::Number(..) | Scalar::String(_));
@@ -156,7 +158,7 @@ impl Parser {
             "$exist" => Condition::Exists(text.parse().map_err(|_| needs("true or false"))?),
             _ => return Err(format!("has the unknown operator {operator:.40}; the operators are {OPERATORS}")),
         };
-        match place.is_object {
+        match context.is_object {
             true => {
                 Err("must name a member at its top and within $not and $and, like {\"$not\": {\"a\": 1}}".to_owned())
             }

@@ -81,7 +81,7 @@ impl Route {
     }
 
     /// Returns a hash of the route's path and inbox.
-    fn place(&self) -> u64 {
+    fn path_and_inbox_hash(&self) -> u64 {
         let hash = Sha256::of([self.spec.inbox.as_str(), self.path.as_str()].map(str::as_bytes));
         u64::from_be_bytes(*hash.first_chunk().expect("it has 32 bytes"))
     }

@@ -69,7 +69,7 @@ pub struct Taken {
 
 impl Leases {
     pub fn new(tasks: TaskTracker, reading_on_max: usize) -> Leases {
-        let [reading_on, unsure] = [reading_on_max, UNSURE_CALLS_MAX].map(|places| Arc::new(Semaphore::new(places)));
+        let [reading_on, unsure] = [reading_on_max, UNSURE_CALLS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
         Leases { slots: ArcSwap::default(), tasks, stopping: CancellationToken::new(), reading_on, unsure }
     }
 
@@ -90,7 +90,7 @@ impl Leases {
         loop {
             let (checked, taken) = if limits.iter().any(|limit| self.is_leased(context.gateway, limit)) {
                 let read_on =
-                    ReadOn { time: Duration::from_millis(found.route.read_on_ms()), places: self.reading_on.clone() };
+                    ReadOn { time: Duration::from_millis(found.route.read_on_ms()), permits: self.reading_on.clone() };
                 Box::pin(self.reserve(context, limits, &plan.checks, read_on)).await
             } else {
                 let checked = ask(context.gateway, Mode::Enforce, &plan.checks, None).await;

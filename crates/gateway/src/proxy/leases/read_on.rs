@@ -13,18 +13,18 @@ use crate::bounds::READ_ON_BYTES_MAX;
 pub struct ReadOn {
     pub(super) time: Duration,
     /// Permits that limit these reads, which the limit on client connections doesn't cover.
-    pub(super) places: Arc<Semaphore>,
+    pub(super) permits: Arc<Semaphore>,
 }
 
 impl ReadOn {
     /// Spawns a task that awaits `body` and reads it to its end. If no permit is free, the call is dropped at once.
     pub(super) fn spawn(self, report: Arc<Report>, body: impl Future<Output = Option<Body>> + Send + 'static) {
-        let place = self.places.try_acquire_owned().ok().filter(|_| !self.time.is_zero());
-        report.seen().is_cut_off = place.is_none();
-        let (Some(place), Ok(runtime)) = (place, Handle::try_current()) else { return };
+        let permit = self.permits.try_acquire_owned().ok().filter(|_| !self.time.is_zero());
+        report.seen().is_cut_off = permit.is_none();
+        let (Some(permit), Ok(runtime)) = (permit, Handle::try_current()) else { return };
         runtime.spawn(async move {
             // The leases are settled when the call or its body is dropped.
-            let (_place, mut call, mut body, mut bytes) = (place, pin!(body), Body::empty(), 0);
+            let (_permit, mut call, mut body, mut bytes) = (permit, pin!(body), Body::empty(), 0);
             let exceeding = async {
                 body = call.as_mut().await?;
                 while bytes <= READ_ON_BYTES_MAX {

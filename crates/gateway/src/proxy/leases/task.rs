@@ -72,8 +72,8 @@ impl Task {
             () = self.ended.cancelled() => {}
             never = self.renew() => match never {},
         }
-        let place = is_unsure.then(|| unsure.try_acquire());
-        let goes_on = place.as_ref().is_none_or(Result::is_ok);
+        let permit = is_unsure.then(|| unsure.try_acquire());
+        let goes_on = permit.as_ref().is_none_or(Result::is_ok);
         let items = self.report.settlement(&self.gateway.api.frontend.metrics);
         let outcomes = self.settle(&items, goes_on).await;
         // The check may still be in flight and take the leases later, so settle again after its deadline.

@@ -27,7 +27,7 @@ pub struct Cutter {
     delimiter: Vec<u8>,
     /// The last bytes read, which may be the start of a delimiter.
     tail: Vec<u8>,
-    json: Place,
+    json: JsonPosition,
     /// Whether a multipart part has begun with CRLF. If so, a parser may treat a bare LF as part of a header.
     has_crlf: bool,
     field: Vec<u8>,
@@ -36,14 +36,14 @@ pub struct Cutter {
 }
 
 #[derive(Default)]
-struct Place {
+struct JsonPosition {
     depth: usize,
     is_in_string: bool,
     is_escaped: bool,
     is_over: bool,
 }
 
-impl Place {
+impl JsonPosition {
     /// Skips ahead to the first byte that may end a top-level member, and returns the rest from there.
     fn skip<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
         let mut at = usize::from(!bytes.is_empty() && take(&mut self.is_escaped));
@@ -84,7 +84,7 @@ impl Cutter {
             delimiter,
             names,
             tail: Vec::new(),
-            json: Place::default(),
+            json: JsonPosition::default(),
             has_crlf: false,
             field: Vec::new(),
             found: Vec::new(),

@@ -79,7 +79,7 @@ async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
     let signed = |mut target: String| {
         let (mut headers, body) = (headers_of(&event, gate), &event.request.body);
         match token {
-            Some((place, secret)) => place.write(&mut headers, &mut target, secret),
+            Some((location, secret)) => location.write(&mut headers, &mut target, secret),
             None => {
                 let content =
                     Content { public_url: spec.public_url.as_deref().unwrap_or_default(), target: &target, body };

@@ -57,7 +57,7 @@ impl Reading {
 
 #[derive(Default)]
 pub struct UsageReader {
-    place: ReaderState,
+    state: ReaderState,
     is_after_cr: bool,
     scanner: Scanner,
     /// The usage from the JSON objects that are complete.
@@ -95,7 +95,7 @@ impl UsageReader {
     /// Consumes the next chunk. Returns whether the last event of a stream has arrived.
     pub fn read(&mut self, chunk: &[u8]) -> bool {
         chunk.iter().for_each(|byte| self.read_byte(*byte));
-        self.complete.is_last_event && self.place != ReaderState::Json
+        self.complete.is_last_event && self.state != ReaderState::Json
     }
 
     pub fn total(&self, source: CostSource) -> Reading {
@@ -121,10 +121,10 @@ impl UsageReader {
 
     fn read_byte(&mut self, byte: u8) {
         let is_after_cr = std::mem::replace(&mut self.is_after_cr, byte == b'\r');
-        match (self.place, byte) {
+        match (self.state, byte) {
             (ReaderState::Start, _) if byte.is_ascii_whitespace() || BYTE_ORDER_MARK.contains(&byte) => {}
             (ReaderState::Start, _) => {
-                self.place = if matches!(byte, b'{' | b'[') { ReaderState::Json } else { ReaderState::Name(0) };
+                self.state = if matches!(byte, b'{' | b'[') { ReaderState::Json } else { ReaderState::Name(0) };
                 self.read_byte(byte);
             }
             (ReaderState::Json, _) => self.scan(byte),
@@ -137,11 +137,11 @@ impl UsageReader {
             }
             (_, b'\r' | b'\n') => {
                 self.scan(b'\n');
-                self.place = ReaderState::Name(0);
+                self.state = ReaderState::Name(0);
             }
-            (ReaderState::Name(at), _) if byte != DATA[at] => self.place = ReaderState::OtherLine,
+            (ReaderState::Name(at), _) if byte != DATA[at] => self.state = ReaderState::OtherLine,
             (ReaderState::Name(at), _) => {
-                self.place = if at + 1 < DATA.len() { ReaderState::Name(at + 1) } else { ReaderState::Data }
+                self.state = if at + 1 < DATA.len() { ReaderState::Name(at + 1) } else { ReaderState::Data }
             }
             (ReaderState::Data, _) => self.scan(byte),
             (ReaderState::OtherLine, _) => {}

@@ -24,7 +24,7 @@ const OF_IMAGES: [&[u8]; 3] = [b"\"auto\"", b"\"opaque\"", b"\"transparent\""];
 
 pub struct RequestEditor {
     is_added: Arc<OnceLock<bool>>,
-    place: JsonPosition,
+    position: JsonPosition,
     /// The nesting depth within the current top-level field.
     depth: usize,
     is_in_text: bool,
@@ -66,10 +66,10 @@ pub fn may_ask_for_background(body: &[u8]) -> bool {
 
 impl RequestEditor {
     pub fn new(is_added: Arc<OnceLock<bool>>) -> RequestEditor {
-        let (place, held) = (JsonPosition::Start, Vec::new());
+        let (position, held) = (JsonPosition::Start, Vec::new());
         RequestEditor {
             is_added,
-            place,
+            position,
             depth: 0,
             is_in_text: false,
             is_escaped: false,
@@ -85,7 +85,7 @@ impl RequestEditor {
         let is_structure = !self.is_in_text;
         self.is_in_text ^= byte == b'"' && !self.is_escaped;
         self.is_escaped = byte == b'\\' && !self.is_escaped;
-        match (self.place, byte) {
+        match (self.position, byte) {
             (JsonPosition::Start, b'{') => self.pass(JsonPosition::BeforeName, byte, out),
             (JsonPosition::Start, _) if byte.is_ascii_whitespace() || "\u{feff}".as_bytes().contains(&byte) => {
                 out.push(byte)
@@ -95,36 +95,36 @@ impl RequestEditor {
             (_, b',' | b'}') if is_structure && self.depth == 0 => self.end_member(byte == b'}', out),
             (JsonPosition::BeforeName, _) if byte.is_ascii_whitespace() => {}
             (JsonPosition::BeforeName | JsonPosition::Name, _) => self.read_name(byte, out),
-            (place, _) => {
+            (position, _) => {
                 match byte {
                     b'{' | b'[' if is_structure => self.depth += 1,
                     b'}' | b']' if is_structure => self.depth = self.depth.saturating_sub(1),
                     _ => {}
                 }
-                out.extend((place != JsonPosition::Options).then_some(byte));
-                let matters = place != JsonPosition::OtherMember && !(is_structure && byte.is_ascii_whitespace());
+                out.extend((position != JsonPosition::Options).then_some(byte));
+                let matters = position != JsonPosition::OtherMember && !(is_structure && byte.is_ascii_whitespace());
                 self.held.extend((matters && self.held.len() <= USAGE_TEXT_BYTES_MAX).then_some(byte));
             }
         }
     }
 
-    fn pass(&mut self, place: JsonPosition, byte: u8, out: &mut Vec<u8>) {
-        self.place = place;
+    fn pass(&mut self, position: JsonPosition, byte: u8, out: &mut Vec<u8>) {
+        self.position = position;
         out.push(byte);
     }
 
     fn read_name(&mut self, byte: u8, out: &mut Vec<u8>) {
-        self.place = JsonPosition::Name;
+        self.position = JsonPosition::Name;
         self.held.push(byte);
         if self.is_in_text && self.held.len() <= NAME_BYTES_MAX {
             return;
         }
         let name: String = serde_json::from_slice(&self.held).unwrap_or_default();
         if is_named(&name, "stream_options") {
-            self.place = JsonPosition::Options;
+            self.position = JsonPosition::Options;
             return self.held.clear();
         }
-        self.place = match () {
+        self.position = match () {
             () if is_named(&name, "stream") => JsonPosition::Stream,
             () if is_named(&name, "background") => JsonPosition::Background,
             () => JsonPosition::OtherMember,
@@ -140,7 +140,7 @@ impl RequestEditor {
     fn end_member(&mut self, is_last: bool, out: &mut Vec<u8>) {
         let held = std::mem::take(&mut self.held);
         let value = held.strip_prefix(b":").unwrap_or_default();
-        match std::mem::replace(&mut self.place, JsonPosition::BeforeName) {
+        match std::mem::replace(&mut self.position, JsonPosition::BeforeName) {
             JsonPosition::Stream => self.is_stream |= !FALSE.contains(&value),
             JsonPosition::Background => self.is_background |= !FALSE.contains(&value) && !OF_IMAGES.contains(&value),
             JsonPosition::Options => self.options = Some(value.to_vec()).filter(|_| held.len() <= USAGE_TEXT_BYTES_MAX),

@@ -740,7 +740,7 @@ impl Answer {
         match &self.json()["detail"] {
             Value::String(detail) => detail.clone(),
             // A list is the format of Svix's validation errors.
-            Value::Array(places) => places.iter().map(place_text).collect::<Vec<_>>().join("; "),
+            Value::Array(places) => places.iter().map(validation_error_text).collect::<Vec<_>>().join("; "),
             _ => panic!("no detail in {:?}", self.body),
         }
     }
@@ -771,7 +771,7 @@ impl Answer {
     }
 }
 
-fn place_text(place: &Value) -> String {
+fn validation_error_text(place: &Value) -> String {
     assert_eq!(place["type"], "value_error");
     let steps = place["loc"].as_array().unwrap().iter().map(|step| step.as_str().unwrap());
     format!("{} {}", steps.collect::<Vec<_>>().join("."), place["msg"].as_str().unwrap())

@@ -45,7 +45,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
         return Err(StartError::Conversion(format!(
             "it needs {wanted_bytes} free bytes including storage.min_free_bytes, and {} has {free_bytes}. Make room, \
              and start the node again",
-            store.place()
+            store.location()
         )));
     }
     // The release of format 1 can't read this identity, so it won't start on converted rows.

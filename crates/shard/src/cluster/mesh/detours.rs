@@ -66,7 +66,7 @@ pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<By
     let body = wire::encode(&Relayed { from: hello, introduction, method, body });
     let timeout = deadline.saturating_duration_since(Instant::now());
     // Release the incoming connection's permit, because the outgoing link has its own limits.
-    caller.free_place();
+    caller.release_permit();
     let request = Request { class: lane, method: Method::Relayed.code(), shard, body, timeout };
     match direct.call_in_parts(to, request, Arc::new(move |part| caller.send_part(part))).await {
         Err(CallError::NotSent(why)) => Err(Refusal::new(RefusalCode::Unavailable, why)),

@@ -56,8 +56,8 @@ pub fn fields(form: &Form, faults: &Faults<'_>) -> Markup {
 pub fn preview(all: &[Previewed]) -> Markup {
     let list = html! {
         @if all.is_empty() { p.quiet { "There are no messages of these event types yet." } }
-        @for (place, Previewed { message, is_matched, body }) in all.iter().enumerate() {
-            details.fold open[all.iter().position(|it| it.is_matched) == Some(place)] {
+        @for (index, Previewed { message, is_matched, body }) in all.iter().enumerate() {
+            details.fold open[all.iter().position(|it| it.is_matched) == Some(index)] {
                 summary {
                     @match (is_matched, body) {
                         (false, _) => (ui::badge(Tone::Warning, "Filtered out")),

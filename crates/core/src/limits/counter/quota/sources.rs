@@ -78,11 +78,12 @@ impl Sources {
     }
 
     /// Reassigns some units of the source `target` to the source `by`. `positions` counts only the units of `target`.
-    fn replace(&mut self, meant: Source, places: Range<u64>, by: Source) {
+    fn replace(&mut self, meant: Source, positions: Range<u64>, by: Source) {
         let mut passed = 0_u64;
         for (source, own) in std::mem::take(&mut self.0) {
             let replaceable = if source == meant { own } else { 0 };
-            let [start, end] = [places.start, places.end].map(|place| place.saturating_sub(passed).min(replaceable));
+            let [start, end] =
+                [positions.start, positions.end].map(|position| position.saturating_sub(passed).min(replaceable));
             passed = passed.saturating_add(replaceable);
             self.push(source, start);
             self.push(by, end - start);

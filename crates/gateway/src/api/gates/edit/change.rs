@@ -76,7 +76,7 @@ impl Change<'_> {
             _ if to.has(last) => return Some(Candidates::Open([last].into())),
             Candidates::Open(before) => before,
             Candidates::InDoubt(_) if is_taken() => return Some(Candidates::SplitOff),
-            Candidates::InDoubt(place) if place == to.place() => {
+            Candidates::InDoubt(hash) if hash == to.path_and_inbox_hash() => {
                 return Some(Candidates::Open(to.secrets.present.iter().copied().collect()));
             }
             settled => return Some(settled),
@@ -86,7 +86,7 @@ impl Change<'_> {
             return Some(if before.is_empty() || is_taken() {
                 Candidates::SplitOff
             } else {
-                Candidates::InDoubt(from.place())
+                Candidates::InDoubt(from.path_and_inbox_hash())
             });
         }
         // A candidate that has moved away stays in the list, so that an older secret isn't used in its place.
