@@ -29,7 +29,7 @@ use onceward_core::{
 };
 use onceward_fuzz::{assert_bounded, assert_survives, dispatch, memory_bytes_max};
 use onceward_storage::{
-    Family, Install, MemoryStore, Room, ShardState, SnapshotReader, StateHash, Store, WriteSet, keys as disk_keys,
+    DiskSpace, Family, Install, MemoryStore, ShardState, SnapshotReader, StateHash, Store, WriteSet, keys as disk_keys,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -321,7 +321,7 @@ fn snapshot(bytes: &[u8]) {
 }
 
 fn begin_install(state: &mut ShardState) -> Install {
-    state.begin_install(Room::new(Arc::clone(state.rows().store()), 0))
+    state.begin_install(DiskSpace::new(Arc::clone(state.rows().store()), 0))
 }
 
 /// Builds a snapshot file with valid checksums and a valid footer from the chunks of an input. The first is the applied

@@ -20,7 +20,7 @@ pub fn compare(report: &mut Report, app: &App, listed: Listed<String>) -> Result
         report.unlisted(Change { loses, ..Change::delete(SECTION, &domain.name) });
     }
     let stored = |name: &str| here.domains.iter().find(|domain| domain.name == name);
-    report.check_room(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
+    report.check_capacity(SECTION, here.domains.len(), listed.keys().filter(|name| stored(name).is_none()).count());
     for (name, text) in listed {
         let (at, Some(text)) = (SECTION.path(&name), text) else { continue };
         let read = within(&text, DOMAIN_BODY_BYTES_MAX).and_then(|_| domains::read(app, &name, &text));

@@ -62,7 +62,7 @@ pub async fn compare(
         report.unlisted(Change { id, loses, ..Change::delete(SECTION, name) });
         after.extend((!report.prunes || !report.owners.may_prune(SECTION, name)).then(|| endpoint.spec.clone()));
     }
-    report.check_room(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
+    report.check_capacity(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
     for (name, entry) in listed {
         let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
         report.refuse_unknown(&at, &entry, &FIELDS);

@@ -28,7 +28,7 @@ pub async fn compare(
     for (name, _) in stored.iter().filter(|(name, spec)| !spec.archived && !listed.contains_key(*name)) {
         report.unlisted(Change::delete(SECTION, name));
     }
-    report.check_room(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
+    report.check_capacity(SECTION, stored.len(), listed.keys().filter(|name| !stored.contains_key(*name)).count());
     for (name, entry) in listed {
         let (at, Some(entry)) = (SECTION.path(&name), entry) else { continue };
         report.refuse_unknown(&at, &entry, &FIELDS);

@@ -74,7 +74,7 @@ pub async fn compare(
             report.warn(&Section::Policies.path(name), policy_warnings::unmet_keys(&Vec::from_iter(&after), policy));
         }
     }
-    report.check_room(
+    report.check_capacity(
         SECTION,
         stored.len(),
         steps.iter().filter(|(change, _)| change.action == Action::Create).count(),

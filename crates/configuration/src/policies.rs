@@ -83,7 +83,7 @@ pub async fn compare(
         new += usize::from(stored.is_none());
         after.push(policy);
     }
-    report.check_room(SECTION, before.len(), new);
+    report.check_capacity(SECTION, before.len(), new);
     let listed = after[kept..].iter().map(|policy| policy.name.clone()).collect();
     Ok(Policies { before, after, listed, refused })
 }

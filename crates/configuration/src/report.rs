@@ -188,7 +188,7 @@ impl Report {
 
     /// Records an error if `new` entries on top of the `stored` ones would exceed the section's limit. Deletions don't
     /// free capacity, because they are applied last.
-    pub fn check_room(&mut self, section: Section, stored: usize, new: usize) {
+    pub fn check_capacity(&mut self, section: Section, stored: usize, new: usize) {
         let max = section.entries_max();
         if new > 0 && (stored + new) as u64 > max {
             let message = format!("adds {new} entries to the cluster's {stored}, and at most {max} are allowed");

@@ -130,8 +130,8 @@ fn purge_through(
     written: u64,
     matched: &[(MemberId, u64)],
 ) -> io::Result<Option<u64>> {
-    let room = state.room();
-    let keep_bytes = if room.is_short() { keep_bytes.min(KEEP_BYTES_LOW) } else { keep_bytes };
+    let disk_space = state.disk_space();
+    let keep_bytes = if disk_space.is_short() { keep_bytes.min(KEEP_BYTES_LOW) } else { keep_bytes };
     let by_entries = written.checked_sub(config.keep_entries);
     let Some(wanted) = by_entries.max(log.index_before(written, keep_bytes)?) else { return Ok(None) };
     let purged = log.purged().map_or(0, |id| id.index);
@@ -141,7 +141,7 @@ fn purge_through(
         // as much new log may also arrive while a snapshot is being sent.
         let state_bytes = Some(state.bytes_on_disk()).filter(|bytes| *bytes > SMALL_STATE_BYTES).unwrap_or_default();
         let bound = config.keep_bytes.saturating_mul(HELD_BACK_MAX).max(state_bytes);
-        Ok::<_, io::Error>(held_back <= bound && !room.is_short())
+        Ok::<_, io::Error>(held_back <= bound && !disk_space.is_short())
     })?;
     Ok(Some(through))
 }

@@ -55,7 +55,7 @@ const VOTE_MAX: Duration = Duration::from_secs(20);
 const SNAPSHOT_STALLED: Duration = Duration::from_secs(60);
 /// The leader waits this long before it retries a snapshot that it had to postpone, for example because the member had
 /// no disk space.
-const ROOM_AGAIN: Duration = Duration::from_secs(5);
+const SNAPSHOT_RETRY_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The counter that gives each attempt to send a snapshot a unique number.
 static TRANSFERS: AtomicU64 = AtomicU64::new(1);
@@ -235,8 +235,8 @@ impl Member {
     /// can help. Returns the error for openraft.
     async fn postponed(&self, why: &impl std::fmt::Display) -> RPCError<Types> {
         tracing::warn!(shard = %self.network.shard, member = %self.target, %why, "a replica has to wait for a snapshot");
-        self.network.lagging.postpone(self.target, why.to_string(), Instant::now() + 2 * ROOM_AGAIN);
-        sleep(ROOM_AGAIN).await;
+        self.network.lagging.postpone(self.target, why.to_string(), Instant::now() + 2 * SNAPSHOT_RETRY_BACKOFF);
+        sleep(SNAPSHOT_RETRY_BACKOFF).await;
         RPCError::Unreachable(Unreachable::from_string(why.to_string()))
     }
 }

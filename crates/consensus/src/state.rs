@@ -31,7 +31,7 @@ use onceward_core::{
     faults::{self, Fault},
 };
 use onceward_storage::{
-    FrozenState, Install, LoadedState, Room, ShardRows, ShardState, SnapshotChunks, StorageError, Store,
+    DiskSpace, FrozenState, Install, LoadedState, ShardRows, ShardState, SnapshotChunks, StorageError, Store,
 };
 use openraft::{
     OptionalSend, RaftSnapshotBuilder,
@@ -76,7 +76,7 @@ pub(crate) struct ReplicaState {
     is_converted: AtomicBool,
     work: Work,
     /// The check for free disk space, which limits incoming snapshots.
-    room: Room,
+    disk_space: DiskSpace,
     flush_rows: usize,
     flush_bytes: usize,
     /// Locked to flush rows or to replace them all, so that only one of these runs at a time.
@@ -134,7 +134,7 @@ pub struct ApplyStats {
 impl ReplicaState {
     pub(crate) fn open(config: &GroupConfig, store: Arc<dyn Store>) -> Result<ReplicaState, ConsensusError> {
         let shard = config.shard;
-        let room = Room::new(Arc::clone(&store), config.min_free_bytes);
+        let disk_space = DiskSpace::new(Arc::clone(&store), config.min_free_bytes);
         let rows = ShardState::open(store, shard)?;
         let applied = match rows.applied() {
             Some(applied) => decode_applied(shard, applied)?,
@@ -143,7 +143,7 @@ impl ReplicaState {
         Ok(ReplicaState {
             shard,
             data_shards: config.data_shards,
-            room,
+            disk_space,
             // All replicas apply the same rows. With the same limit they would all flush at once, and no majority would
             // respond quickly. So each voter gets a different limit.
             flush_rows: config.flush_rows + config.flush_rows / 8 * config.voter_index,
@@ -204,8 +204,8 @@ impl ReplicaState {
         self.applied_index.subscribe()
     }
 
-    pub(crate) fn room(&self) -> &Room {
-        &self.room
+    pub(crate) fn disk_space(&self) -> &DiskSpace {
+        &self.disk_space
     }
 
     /// Estimates how many bytes the rows take on disk.
@@ -390,7 +390,7 @@ impl ReplicaState {
 
     /// Begins to load a snapshot into the store, beside the current state.
     pub(crate) fn begin_install(&self) -> Install {
-        self.applying().rows.begin_install(self.room.clone())
+        self.applying().rows.begin_install(self.disk_space.clone())
     }
 
     /// Wraps a loaded state in openraft's snapshot type.

@@ -72,7 +72,7 @@ impl<K: Ord + Copy> Shares<K> {
         is_fair(own, amount, self.max.saturating_sub(self.used + amount))
     }
 
-    pub fn has_room(&self, amount: usize) -> bool {
+    pub fn has_capacity(&self, amount: usize) -> bool {
         self.used + amount <= self.max
     }
 
@@ -120,7 +120,7 @@ mod tests {
         let mut shares = Shares::new(120);
         let mut take_all = |caller| {
             let mut taken = 0;
-            while shares.may_take(caller, 1) && shares.has_room(1) {
+            while shares.may_take(caller, 1) && shares.has_capacity(1) {
                 shares.take(caller, 1);
                 taken += 1;
             }
@@ -128,7 +128,7 @@ mod tests {
         };
         assert_eq!([1, 2, 3].map(&mut take_all), [60, 30, 15]);
         shares.give_back(1, 60);
-        assert!(shares.may_take(1, 500) && !shares.has_room(500), "the first is judged by the room alone");
+        assert!(shares.may_take(1, 500) && !shares.has_capacity(500), "the first is judged by the room alone");
         assert!(shares.may_take(2, 1));
     }
 }

@@ -133,8 +133,8 @@ impl Connection {
             let Some(frame) = self.driver.run(body.frame()).await else { return Ok(()) };
             let frame = frame.map_err(|_| Failure::Closed)?;
             if let Some(data) = frame.data_ref() {
-                let room = ANSWER_BYTES_MAX + 1 - into.len();
-                into.extend_from_slice(&data[..data.len().min(room)]);
+                let remaining = ANSWER_BYTES_MAX + 1 - into.len();
+                into.extend_from_slice(&data[..data.len().min(remaining)]);
             }
         }
         Ok(())

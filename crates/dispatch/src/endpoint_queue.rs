@@ -150,9 +150,9 @@ impl EndpointQueue {
             None if self.has_jobs => self.window.min(self.job_concurrency.window()),
             None => self.window,
         };
-        let has_room = self.running.attempts < window.min(self.concurrency)
+        let has_capacity = self.running.attempts < window.min(self.concurrency)
             && self.marks.len() < self.concurrency + ENDPOINT_UNRECORDED_MAX;
-        has_some && has_room && !self.closed && !self.held_back && self.not_before.is_none()
+        has_some && has_capacity && !self.closed && !self.held_back && self.not_before.is_none()
     }
 
     /// Returns the position from which to read due deliveries and how many to read, or `None` if no read is needed.

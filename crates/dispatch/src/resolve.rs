@@ -86,7 +86,7 @@ impl Names {
     async fn slot(self: &Arc<Names>, app: AppId) -> Option<Slot> {
         let waiting = {
             let mut slots = self.slots.lock();
-            if slots.running.has_room(1) && slots.running.may_take(app, 1) {
+            if slots.running.has_capacity(1) && slots.running.may_take(app, 1) {
                 slots.running.take(app, 1);
                 return Some(Slot { names: self.clone(), app });
             }
@@ -151,7 +151,7 @@ impl Slots {
     fn next(&mut self) -> Vec<(AppId, oneshot::Sender<Slot>)> {
         let Slots { running, waiting } = self;
         let mut next = Vec::new();
-        while running.has_room(1) {
+        while running.has_capacity(1) {
             let may_go_on = |app, sender: &oneshot::Sender<Slot>| sender.is_closed() || running.may_take(app, 1);
             let Some((app, sender)) = waiting.next_turn_if(|app, (_, sender)| may_go_on(app, sender)) else { break };
             if !sender.is_closed() {

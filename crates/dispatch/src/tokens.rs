@@ -122,7 +122,7 @@ impl Tokens {
         let fetch = {
             let mut all = self.0.lock();
             if all.get(&endpoint).is_none_or(|cached| cached.grant != *grant) {
-                make_room(&mut all);
+                evict_if_full(&mut all);
                 all.insert(endpoint, CachedToken { grant: grant.clone(), fetch: start_fetch(None), cooldown: None });
             }
             let cached = all.get_mut(&endpoint).expect("it was just inserted");
@@ -156,7 +156,7 @@ impl Tokens {
     }
 }
 
-fn make_room(all: &mut BTreeMap<EndpointKey, CachedToken>) {
+fn evict_if_full(all: &mut BTreeMap<EndpointKey, CachedToken>) {
     if all.len() >= TOKENS_MAX {
         all.retain(|_, cached| cached.serves());
         // Evict down to three quarters, so that the next insertions don't repeat this scan.

@@ -129,13 +129,13 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
 pub struct CountedBody {
     pub bytes: Bytes,
     /// The permit from the budget for large bodies. Hold it as long as any part of the body is in memory.
-    pub room: Option<OwnedSemaphorePermit>,
+    pub budget_permit: Option<OwnedSemaphorePermit>,
 }
 
 impl CountedBody {
     fn into_bytes(self) -> Bytes {
-        match self.room {
-            Some(room) => counted(self.bytes, room),
+        match self.budget_permit {
+            Some(budget_permit) => counted(self.bytes, budget_permit),
             None => self.bytes,
         }
     }
@@ -148,7 +148,7 @@ impl<S: Send + Sync> FromRequest<S> for CountedBody {
         let context = context(request.extensions());
         if context.body_bytes_max() == 0 {
             // The operation takes no body. Ignore whatever was sent, because SDKs differ in that.
-            return Ok(CountedBody { bytes: Bytes::new(), room: None });
+            return Ok(CountedBody { bytes: Bytes::new(), budget_permit: None });
         }
         require_json(request.headers())?;
         read_json(request, &context, <[u8]>::len).await
@@ -278,10 +278,10 @@ pub async fn read_within(
     frontend: &Frontend,
     share: &Arc<Semaphore>,
 ) -> Result<Bytes, Problem> {
-    let mut room = None;
-    let bytes = read_counting(body, max, frontend, |bytes| count(share, &mut room, bytes)).await?.into_bytes();
-    Ok(match room {
-        Some(room) => counted(bytes, room),
+    let mut budget_permit = None;
+    let bytes = read_counting(body, max, frontend, |bytes| count(share, &mut budget_permit, bytes)).await?.into_bytes();
+    Ok(match budget_permit {
+        Some(budget_permit) => counted(bytes, budget_permit),
         None => bytes,
     })
 }
@@ -296,10 +296,10 @@ pub struct Peeked {
 /// Buffers a body without consuming it. Only its start is buffered if it has more than `max` bytes or arrives too
 /// slowly.
 pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Peeked, Problem> {
-    let (mut start, mut room, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
+    let (mut start, mut budget_permit, mut trailers, size) = (BytesMut::new(), None, None, body.size_hint());
     let max = if size.lower() > max as u64 { BODY_BYTES_UNCOUNTED } else { max };
     let reading = async {
-        while start.len() <= max && count(&frontend.buffered, &mut room, start.len()) {
+        while start.len() <= max && count(&frontend.buffered, &mut budget_permit, start.len()) {
             let Some(frame) = body.frame().await else { return Ok(true) };
             match frame.map_err(|_| Problem::invalid(BROKEN))?.into_data() {
                 Ok(data) => start.extend_from_slice(&data),
@@ -311,7 +311,7 @@ pub async fn peek(mut body: Body, max: usize, frontend: &Frontend) -> Result<Pee
     // Wait only briefly for a body of unknown length, because a streaming client may be waiting for the response.
     let wait = if size.exact().is_some() { BODY_READ_TIMEOUT } else { Duration::from_secs(1) };
     let is_whole = timeout(wait, reading).await.unwrap_or(Ok(false))?;
-    let start = CountedBody { bytes: start.freeze(), room }.into_bytes();
+    let start = CountedBody { bytes: start.freeze(), budget_permit }.into_bytes();
     if is_whole && trailers.is_none() {
         return Ok(Peeked { body: start.clone().into(), start, is_whole });
     }
@@ -350,7 +350,7 @@ async fn read_untimed(
 ) -> Result<CountedBody, Problem> {
     let mut first = Bytes::new();
     let mut rest = BytesMut::new();
-    let mut room = None;
+    let mut budget_permit = None;
     let expected = body.size_hint().lower();
     if expected > max as u64 {
         return Err(too_large(max));
@@ -363,7 +363,7 @@ async fn read_untimed(
         if bytes > max {
             return Err(too_large(max));
         }
-        if !fits(bytes) || !count(&frontend.buffered, &mut room, bytes) {
+        if !fits(bytes) || !count(&frontend.buffered, &mut budget_permit, bytes) {
             frontend.metrics.refused_bodies.inc();
             return Err(Problem::unavailable("not applied: too many large bodies are in flight on this node"));
         }
@@ -381,7 +381,7 @@ async fn read_untimed(
         }
     }
     let bytes = if rest.is_empty() { first } else { rest.freeze() };
-    Ok(CountedBody { bytes, room })
+    Ok(CountedBody { bytes, budget_permit })
 }
 
 fn too_large(max: usize) -> Problem {
@@ -389,13 +389,13 @@ fn too_large(max: usize) -> Problem {
 }
 
 /// Attaches a budget permit to the bytes, so that it is released when they are dropped.
-pub fn counted(bytes: Bytes, room: impl Send + 'static) -> Bytes {
-    Bytes::from_owner(Counted { bytes, _room: room })
+pub fn counted(bytes: Bytes, budget_permit: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Counted { bytes, _budget_permit: budget_permit })
 }
 
 struct Counted<R> {
     bytes: Bytes,
-    _room: R,
+    _budget_permit: R,
 }
 
 impl<R> AsRef<[u8]> for Counted<R> {
@@ -405,16 +405,16 @@ impl<R> AsRef<[u8]> for Counted<R> {
 }
 
 /// Grows `budget_permit` to cover a body of `bytes`. Returns false if the budget is exhausted.
-fn count(budget: &Arc<Semaphore>, room: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
+fn count(budget: &Arc<Semaphore>, budget_permit: &mut Option<OwnedSemaphorePermit>, bytes: usize) -> bool {
     if bytes <= BODY_BYTES_UNCOUNTED {
         return true;
     }
-    let more = bytes - room.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+    let more = bytes - budget_permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
     let more = u32::try_from(more).expect("settings bound bodies to a few megabytes");
     let Ok(permit) = budget.clone().try_acquire_many_owned(more) else { return false };
-    match room {
-        Some(room) => room.merge(permit),
-        None => *room = Some(permit),
+    match budget_permit {
+        Some(budget_permit) => budget_permit.merge(permit),
+        None => *budget_permit = Some(permit),
     }
     true
 }

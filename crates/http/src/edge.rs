@@ -188,7 +188,7 @@ impl Edge {
             Err(never) => match never {},
         };
         match large::is_large(&response) {
-            true if is_health => self.large.count_if_room(response).await,
+            true if is_health => self.large.try_charge(response).await,
             true => self.count(response, &context).await,
             false => response,
         }
@@ -199,7 +199,7 @@ impl Edge {
         let reads = context.operation.get().is_some_and(|operation| operation.method == "GET");
         if !reads && !response.headers().contains_key(REPLAYED) {
             // The request has changed something, so its response must be sent even if the budget is exhausted.
-            return self.large.count_if_room(response).await;
+            return self.large.try_charge(response).await;
         }
         let default = || tokio::time::Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
         let until = context.deadline.get().copied().unwrap_or_else(default);

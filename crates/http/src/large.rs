@@ -37,18 +37,18 @@ impl LargeAnswers {
     /// Charges the response to the budget, and waits for free capacity until `until`. Returns `None` if there is none.
     pub async fn count_until(&self, response: Response, until: Instant) -> Option<Response> {
         let bytes = self.bytes(&response);
-        if let Ok(room) = self.budget.clone().try_acquire_many_owned(bytes) {
-            return Some(hold(response, room).await);
+        if let Ok(permit) = self.budget.clone().try_acquire_many_owned(bytes) {
+            return Some(hold(response, permit).await);
         }
         let _waiting_permit = self.waiting.try_acquire_many(bytes).ok()?;
-        let room = timeout_at(until, self.budget.clone().acquire_many_owned(bytes)).await.ok()?.ok()?;
-        Some(hold(response, room).await)
+        let permit = timeout_at(until, self.budget.clone().acquire_many_owned(bytes)).await.ok()?.ok()?;
+        Some(hold(response, permit).await)
     }
 
     /// Charges the response to the budget if there is free capacity. Otherwise it is sent uncharged.
-    pub async fn count_if_room(&self, response: Response) -> Response {
+    pub async fn try_charge(&self, response: Response) -> Response {
         match self.budget.clone().try_acquire_many_owned(self.bytes(&response)) {
-            Ok(room) => hold(response, room).await,
+            Ok(permit) => hold(response, permit).await,
             Err(_) => response,
         }
     }
@@ -61,9 +61,9 @@ impl LargeAnswers {
 
 /// Attaches the permit to the body's bytes, not to the body. hyper drops a body as soon as it has the last frame, long
 /// before that frame is written.
-async fn hold(response: Response, room: OwnedSemaphorePermit) -> Response {
+async fn hold(response: Response, permit: OwnedSemaphorePermit) -> Response {
     let (parts, body) = response.into_parts();
     // The whole body is in memory, so this neither waits nor fails nor copies.
     let bytes = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
-    Response::from_parts(parts, Body::from(counted(bytes, room)))
+    Response::from_parts(parts, Body::from(counted(bytes, permit)))
 }

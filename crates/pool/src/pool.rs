@@ -73,7 +73,7 @@ impl<C: Reusable> Idle<C> {
 
     /// Evicts the oldest connection of the owner that has the most, to free a slot for `owner`. Returns `false` and
     /// evicts nothing if no other owner has more idle connections than `owner`.
-    fn make_room(&mut self, owner: C::Owner) -> bool {
+    fn evict_for(&mut self, owner: C::Owner) -> bool {
         let own = self.by_owner.get(&owner).copied().unwrap_or_default();
         let most = self.by_owner.iter().max_by_key(|(_, count)| **count).filter(|(_, count)| **count > own);
         let Some((&most, _)) = most else { return false };
@@ -118,7 +118,7 @@ impl<C: Reusable> Pool<C> {
             return;
         }
         let mut idle = self.idle.lock();
-        if idle.count >= self.idle_max && !idle.make_room(owner) {
+        if idle.count >= self.idle_max && !idle.evict_for(owner) {
             return;
         }
         idle.add(server, Kept { since: Instant::now(), owner, connection });

@@ -16,20 +16,20 @@ use crate::{descriptors::Budget, node};
 /// it could hit the damage again while applying its log, and exit. The wait is long enough once the other nodes have
 /// verified their own files.
 const ORDER_WAIT: Duration = Duration::from_secs(8);
-const ROOM_LOOK_EVERY: Duration = Duration::from_secs(10);
+const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Opens the store. If it is damaged and the cluster permits healing, this returns an empty one instead. If it is too
 /// damaged to open, this waits for the permit indefinitely.
 pub async fn open_store(settings: &Settings, security: &Security, budget: &Budget) -> Result<RocksStore, String> {
-    let expect_room = || set_aside::expect_room(&settings.node.data_dir, settings.storage.min_free_bytes);
+    let check_free_space = || set_aside::check_space(&settings.node.data_dir, settings.storage.min_free_bytes);
     let can_run = match node::open_store(settings, budget).await {
-        Ok(store) if store.damaged_file().is_none() || expect_room().is_err() => return Ok(store),
+        Ok(store) if store.damaged_file().is_none() || check_free_space().is_err() => return Ok(store),
         Ok(_) => true,
         Err(error @ StorageError::Corrupt { .. }) => {
             error!(%error, "the data directory doesn't open, so the node waits for the permit to heal itself");
-            while let Err(error) = expect_room() {
+            while let Err(error) = check_free_space() {
                 warn!(%error, "the node can't heal itself yet");
-                sleep(ROOM_LOOK_EVERY).await;
+                sleep(FREE_SPACE_POLL_INTERVAL).await;
             }
             false
         }

@@ -73,14 +73,14 @@ impl Disk {
         if self.is_low() {
             return LOOK_WHILE_LOW;
         }
-        let room = free_bytes.saturating_sub(self.min_free_bytes);
-        Duration::from_millis(room / WRITTEN_BYTES_PER_MS).clamp(LOOK_EVERY_MIN, LOOK_EVERY)
+        let headroom = free_bytes.saturating_sub(self.min_free_bytes);
+        Duration::from_millis(headroom / WRITTEN_BYTES_PER_MS).clamp(LOOK_EVERY_MIN, LOOK_EVERY)
     }
 
     /// Returns whether `free_bytes` counts as nearly full. Once the disk is low, it must get a fifth above the
     /// watermark to recover (hysteresis).
     pub(crate) fn judge(&self, free_bytes: u64) -> bool {
-        let again = self.min_free_bytes / 5 * onceward_storage::limits::ROOM_AGAIN_FIFTHS;
+        let again = self.min_free_bytes / 5 * onceward_storage::limits::RESUME_WRITES_FIFTHS;
         free_bytes < if self.is_low() { again } else { self.min_free_bytes }
     }
 }

@@ -83,7 +83,7 @@ async fn hand_over(router: &Router) {
     if led.is_empty() {
         return;
     }
-    let roomy = with_room(&router.context).await;
+    let roomy = nodes_with_free_space(&router.context).await;
     if roomy.is_empty() {
         return;
     }
@@ -99,10 +99,11 @@ async fn hand_over(router: &Router) {
 }
 
 /// Returns the other nodes that respond and report enough free disk space.
-async fn with_room(context: &MemberContext) -> BTreeSet<NodeId> {
+async fn nodes_with_free_space(context: &MemberContext) -> BTreeSet<NodeId> {
     let links: &dyn Links = context.links.as_ref();
     let others = context.others().into_iter();
     let asked = others.map(|node| async move { (node, wire::probe(links, node).await) });
-    let has_room = |(node, probed): (NodeId, Option<Probed>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);
-    join_all(asked).await.into_iter().filter_map(has_room).collect()
+    let has_free_space =
+        |(node, probed): (NodeId, Option<Probed>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);
+    join_all(asked).await.into_iter().filter_map(has_free_space).collect()
 }

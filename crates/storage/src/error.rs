@@ -43,7 +43,7 @@ pub enum StorageError {
     Snapshot { detail: String },
     /// There is not enough free disk space for a snapshot. The caller should retry later.
     #[error("{place} has no room for a snapshot: {free_bytes} bytes are free, and it takes {wanted_bytes}")]
-    NoRoom { place: String, free_bytes: u64, wanted_bytes: u64 },
+    NoSpace { place: String, free_bytes: u64, wanted_bytes: u64 },
 }
 
 impl StorageError {

@@ -13,7 +13,7 @@ pub trait Integrity: Send + Sync {
     fn has_verified(&self, round: u64) -> bool;
 
     /// Checks that the disk has free space for a second copy of the store.
-    fn expect_room_for_copy(&self) -> Result<(), StorageError>;
+    fn check_space_for_copy(&self) -> Result<(), StorageError>;
 
     /// Durably marks the store's files for quarantine. The next open moves them away, and starts with an empty store.
     fn set_aside(&self) -> Result<(), StorageError>;

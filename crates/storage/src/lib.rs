@@ -54,6 +54,7 @@
 //! - [`wal`]: the `SYNCED` file and the check at startup.
 //! - [`quarantine`], [`working_copy`], [`restore_dir`]: healing, recovery and restores.
 
+mod disk_space;
 mod durations;
 mod error;
 #[cfg(feature = "faults")]
@@ -65,7 +66,6 @@ mod memory;
 mod private;
 mod reserve;
 mod rocks;
-mod room;
 pub mod set_aside;
 mod snapshot;
 mod stand_in;
@@ -78,6 +78,7 @@ mod watchdog;
 mod write_set;
 mod writer;
 
+pub use disk_space::DiskSpace;
 pub use durations::Durations;
 pub use error::StorageError;
 #[cfg(feature = "faults")]
@@ -85,7 +86,6 @@ pub use failing::{DiskFaults, FailingStore};
 pub use integrity::Integrity;
 pub use memory::MemoryStore;
 pub use rocks::{RocksStore, StoreOptions};
-pub use room::Room;
 pub use snapshot::{SnapshotChunks, SnapshotReader, StateHash};
 pub use stand_in::{OriginalLock, open_sound_tables, open_stand_in};
 pub use state::{Flush, FrozenState, Install, LoadedState, RowRange, RowsView, ShardRows, ShardState, erase_shard};

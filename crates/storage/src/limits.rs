@@ -78,7 +78,7 @@ pub const WAL_BYTES_MIN: u64 = 8 << 20;
 
 /// After the disk was nearly full, writes are accepted again once the free space reaches this many fifths of the
 /// watermark. The margin is needed because compactions make the free space fluctuate.
-pub const ROOM_AGAIN_FIFTHS: u64 = 6;
+pub const RESUME_WRITES_FIFTHS: u64 = 6;
 
 /// One step of reclaiming the space of deleted rows compacts this many bytes of table files. That takes about a second,
 /// and a shutdown may have to wait for it.

@@ -112,7 +112,7 @@ impl Integrity for MemoryStore {
         !self.lock().is_damaged
     }
 
-    fn expect_room_for_copy(&self) -> Result<(), StorageError> {
+    fn check_space_for_copy(&self) -> Result<(), StorageError> {
         Ok(())
     }
 

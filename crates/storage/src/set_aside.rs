@@ -28,7 +28,7 @@ pub fn begin(dir: &Path) -> Result<(), StorageError> {
 
 /// Checks that the disk has space for a second copy of the store in `dir`, plus twice the watermark. A node accepts a
 /// snapshot only while that margin stays free.
-pub fn expect_room(dir: &Path, min_free_bytes: u64) -> Result<(), StorageError> {
+pub fn check_space(dir: &Path, min_free_bytes: u64) -> Result<(), StorageError> {
     let files = store_files(dir).map_err(|error| failed(dir, &error))?;
     let bytes: u64 = files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
     let (free_bytes, wanted_bytes) = (free_bytes(dir)?, bytes.saturating_add(min_free_bytes.saturating_mul(2)));

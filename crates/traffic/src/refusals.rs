@@ -149,7 +149,7 @@ impl Refusals {
         let share = match self.shares[side].get_mut(checked.policy) {
             Some(share) => share,
             None => {
-                self.make_room_for_limit();
+                self.evict_limit_if_full();
                 self.shares[side].entry(checked.policy.to_owned()).or_default()
             }
         };
@@ -170,7 +170,7 @@ impl Refusals {
         sides.flat_map(|(is_shadow, shares)| shares.iter().map(move |(policy, share)| (is_shadow, policy, share)))
     }
 
-    fn make_room_for_limit(&mut self) {
+    fn evict_limit_if_full(&mut self) {
         let oldest = self.all().min_by_key(|(.., share)| share.last_ms).filter(|_| self.all().count() >= LIMITS_MAX);
         let Some((side, policy)) = oldest.map(|(is_shadow, policy, _)| (usize::from(is_shadow), policy.clone())) else {
             return;

@@ -136,9 +136,9 @@ impl Frame {
     /// Decodes a frame from its head and body.
     pub fn decode(bytes: Bytes) -> Result<Frame, FrameError> {
         let mut rest = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
-        let head_room = rest.len();
+        let available = rest.len();
         let head = Head::deserialize(&mut rmp_serde::Deserializer::new(&mut rest)).map_err(|_| FrameError::Head)?;
-        let body = bytes.slice(head_room - rest.len()..);
+        let body = bytes.slice(available - rest.len()..);
         let (id, kind, detail, shard, timeout_ms) = head;
         match kind {
             REQUEST => Ok(Frame::Request { id, method: detail, shard: ShardId(shard), timeout_ms, body }),

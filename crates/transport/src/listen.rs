@@ -149,7 +149,7 @@ impl Service {
     async fn read(&self, mut reader: FrameReader) -> String {
         let mut delays = Delays::new(Instant::now());
         loop {
-            self.answers.room().await;
+            self.answers.space_available().await;
             match reader.next().await {
                 Ok(Frame::Request { id, method, shard, timeout_ms, body }) => {
                     let (now, timeout) = (Instant::now(), Duration::from_millis(timeout_ms.into()));

@@ -280,7 +280,7 @@ pub(crate) struct Answers {
     state: Mutex<AnswersState>,
     wake: Notify,
     /// Notified when a writer has taken frames.
-    room: Notify,
+    space_available: Notify,
 }
 
 #[derive(Default)]
@@ -320,9 +320,9 @@ impl Answers {
 
     /// Waits until fewer than [`QUEUED_RESPONSES_MAX`] frames are queued. Only the reader of the connection may wait
     /// here.
-    pub async fn room(&self) {
+    pub async fn space_available(&self) {
         while self.is_full() {
-            self.room.notified().await;
+            self.space_available.notified().await;
         }
     }
 
@@ -355,7 +355,7 @@ impl Outbox for Answers {
         state.waiting_bytes -= bytes;
         let open = !state.closed || !round.is_empty();
         drop(state);
-        self.room.notify_one();
+        self.space_available.notify_one();
         open
     }
 

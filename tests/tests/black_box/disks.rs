@@ -73,7 +73,7 @@ impl SmallDisk {
         }
     }
 
-    fn make_room(&self) {
+    fn free_space(&self) {
         fs::remove_file(self.ballast()).unwrap();
     }
 
@@ -172,7 +172,7 @@ async fn a_node_alone_with_a_nearly_full_disk_refuses_what_grows_takes_what_ends
     deleted.expect_status(204);
     assert!(disk.free_bytes() > 0, "the process lives by what is kept free");
 
-    disk.make_room();
+    disk.free_space();
     cluster.wait_ready(1).await;
     begin(&api, "new").await.expect_status(201);
     api.check("tight", "k").await.expect_status(200);
@@ -217,7 +217,7 @@ async fn a_disk_that_is_really_full_ends_the_process_and_nothing_acknowledged_is
     let removed = acknowledged.pop().unwrap();
     api.send("DELETE", &format!("/v1/idempotency/a/{removed}"), &[], Vec::new()).await.unwrap().expect_status(204);
 
-    disk.make_room();
+    disk.free_space();
     cluster.wait_ready(1).await;
     assert_eq!(api.metric("onceward_disk_damaged").await, 0.0, "a lack of space is no damage");
     println!("{} completions before the disk was full", acknowledged.len());
@@ -263,7 +263,7 @@ async fn among_others_with_room_a_node_with_a_nearly_full_disk_leads_nothing_and
         }
     }
     cluster.node(3).start();
-    disk.make_room();
+    disk.free_space();
     cluster.wait_all_ready().await;
     cluster.assert_equal_state().await;
 }

@@ -27,7 +27,11 @@ const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
 type Permits = (Permit, Option<OwnedSemaphorePermit>);
 
 /// Returns a response with the lines that `decide` writes. `bytes` is an estimate of their total size.
-pub(crate) async fn respond<F>(bytes: usize, (permit, room): Permits, decide: impl FnOnce(Writer) -> F) -> Response
+pub(crate) async fn respond<F>(
+    bytes: usize,
+    (permit, body_permit): Permits,
+    decide: impl FnOnce(Writer) -> F,
+) -> Response
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -38,7 +42,7 @@ where
         is_over: false,
         headers: HeaderMap::new(),
     });
-    let lines = Arc::new(Lines { written, changed: Notify::new(), _room: room });
+    let lines = Arc::new(Lines { written, changed: Notify::new(), _body_permit: body_permit });
     let mut deciding = Box::pin(decide(Writer(lines.clone())));
     let body = match timeout(BATCH_FIRST_LINES_WITHIN, &mut deciding).await {
         Ok(()) => Body::from(std::mem::take(&mut lines.written.lock().bytes)),
@@ -68,7 +72,7 @@ pub(crate) fn by_name<S: Serializer>(headers: &Option<&HeaderMap>, serializer: S
 struct Lines {
     written: Mutex<Written>,
     changed: Notify,
-    _room: Option<OwnedSemaphorePermit>,
+    _body_permit: Option<OwnedSemaphorePermit>,
 }
 
 struct Written {

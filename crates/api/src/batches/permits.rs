@@ -44,7 +44,7 @@ impl BatchPermits {
     fn try_take(&self, caller: &Caller, client: IpAddr, count: usize) -> Option<Permit> {
         let caller = self.hasher.hash_one(caller.bound_to().map(|account| account.as_str()).ok_or(network(client)));
         let mut shares = self.shares.lock();
-        (shares.has_room(count) && shares.may_take(caller, count)).then(|| {
+        (shares.has_capacity(count) && shares.may_take(caller, count)).then(|| {
             shares.take(caller, count);
             Permit { shares: self.shares.clone(), caller, count }
         })

@@ -142,12 +142,12 @@ pub async fn batch(
     Extension(context): Extension<Arc<Context>>,
     // All requests get this deadline from the context.
     _: Deadline,
-    CountedBody { bytes, room }: CountedBody,
+    CountedBody { bytes, budget_permit }: CountedBody,
 ) -> Result<Response, Problem> {
     let (app, items) = (&handlers.0.0, parse(&bytes)?);
     let permit = app.key_permits.take(app, &caller, context.client, items.len())?;
     let bytes = items.len() * LINE_BYTES;
-    Ok(lines::respond(bytes, (permit, room), |writer| decide(handlers, context, items, writer)).await)
+    Ok(lines::respond(bytes, (permit, budget_permit), |writer| decide(handlers, context, items, writer)).await)
 }
 
 async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Item, Problem>>, writer: Writer) {

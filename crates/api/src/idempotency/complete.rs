@@ -114,7 +114,7 @@ pub async fn complete(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    JsonAndRaw { json: CountedBody { bytes, room }, raw }: JsonAndRaw,
+    JsonAndRaw { json: CountedBody { bytes, budget_permit }, raw }: JsonAndRaw,
 ) -> Result<Json<CompleteAnswerBody>, Problem> {
     let (command, application) = parse(&bytes, raw, &caller, app.webhooks.retention_us())?;
     drop(bytes);
@@ -128,7 +128,7 @@ pub async fn complete(
         reply = app.service.complete(command, deadline).await?;
     }
     // Release the large-body permit only here, because the parsed response was in memory until this point.
-    drop(room);
+    drop(budget_permit);
     app.frontend.metrics.completed(outcome(&reply));
     match reply {
         CompleteReply::Completed { completed_wall_ms, expires_wall_ms, messages } => Ok(Json(CompleteAnswerBody {

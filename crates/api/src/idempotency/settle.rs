@@ -97,13 +97,13 @@ pub async fn settle(
     State(app): State<App>,
     caller: Caller,
     Deadline(deadline): Deadline,
-    CountedBody { bytes, room }: CountedBody,
+    CountedBody { bytes, budget_permit }: CountedBody,
 ) -> Result<Json<SettledBody>, Problem> {
     let parsed = parse(&bytes, &caller, app.webhooks.retention_us())?;
     drop(bytes);
     let settled = record(&app, &caller, parsed, deadline).await;
     // Release the large-body permit only here, because the parsed response was in memory until this point.
-    drop(room);
+    drop(budget_permit);
     settled.map(Json)
 }
 

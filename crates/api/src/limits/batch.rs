@@ -143,13 +143,13 @@ pub async fn batch(
     caller: Caller,
     Extension(context): Extension<Arc<Context>>,
     Deadline(deadline): Deadline,
-    CountedBody { bytes, room }: CountedBody,
+    CountedBody { bytes, budget_permit }: CountedBody,
 ) -> Result<Response, Problem> {
     let Batch { requests, with_headers } = parse(&bytes)?;
     let permit = app.check_permits.take(&app, &caller, context.client, requests.len())?;
     let bytes = requests.len() * LINE_BYTES * (1 + usize::from(with_headers));
     let decide = |lines| decide(app.clone(), caller, requests, deadline, Writer { app, lines, with_headers });
-    Ok(lines::respond(bytes, (permit, room), decide).await)
+    Ok(lines::respond(bytes, (permit, budget_permit), decide).await)
 }
 
 async fn decide(app: App, caller: Caller, requests: Vec<Result<Check, Problem>>, deadline: Instant, writer: Writer) {

@@ -153,7 +153,7 @@ pub struct Call {
     pub body: Bytes,
     is_from_svix_sdk: bool,
     /// The permit for a large body, held as long as any part of the body is in memory.
-    _room: Option<OwnedSemaphorePermit>,
+    _body_permit: Option<OwnedSemaphorePermit>,
     key: Option<Key>,
     fingerprint: [u8; 32],
 }
@@ -189,10 +189,10 @@ impl FromRequest<App> for Call {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let is_from_svix_sdk =
             request.headers().get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"svix-libs/"));
-        let CountedBody { bytes: body, room: _room } = CountedBody::from_request(request, app).await?;
+        let CountedBody { bytes: body, budget_permit: _body_permit } = CountedBody::from_request(request, app).await?;
         // Use a keyed digest, because the body may contain a secret that a plain hash would expose to brute force.
         let fingerprint = if key.is_some() { app.vault.digest(fingerprint(&method, &uri, &body)) } else { [0; 32] };
-        Ok(Call { body, is_from_svix_sdk, _room, key, fingerprint })
+        Ok(Call { body, is_from_svix_sdk, _body_permit, key, fingerprint })
     }
 }
 

@@ -82,7 +82,7 @@ impl Group {
                     // can't take it.
                     Ok(inner
                         .state
-                        .room()
+                        .disk_space()
                         .expect(bytes)
                         .map_or_else(|error| error.to_string().into(), |()| Bytes::new()))
                 }

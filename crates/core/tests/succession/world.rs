@@ -261,7 +261,7 @@ impl World {
         let lag_us = if !self.plan.is_calm() && self.dice.one_in(4) { self.dice.below(passed_us + 1) } else { 0 };
         let per_mille = if self.plan.has_drift { self.dice.pick(&[990, 997, 1_000]) } else { 1_000 };
         let clock = Clock { stamp: self.log.stamp.plus_us(passed_us - lag_us), set_at_us: self.now_us, per_mille };
-        let mut memory = LeaderBuckets::with_room(7, Seat::default(), self.plan.room);
+        let mut memory = LeaderBuckets::with_capacity(7, Seat::default(), self.plan.room);
         // A node that has led before may lead again.
         if let Some(former) = self.leaders.last_mut().filter(|former| former.is_down && self.dice.one_in(2)) {
             std::mem::swap(&mut memory, &mut former.memory);

@@ -70,7 +70,7 @@ impl Recorder {
             return None;
         }
         let queue = &self.queues[section as usize];
-        let Ok(room) = queue.backlog.clone().try_acquire_owned() else {
+        let Ok(permit) = queue.backlog.clone().try_acquire_owned() else {
             log(section, &event, "not replicated: too many events are waiting").await;
             return None;
         };
@@ -80,7 +80,7 @@ impl Recorder {
         let (service, task_queue, until) = (self.service.clone(), queue.clone(), Instant::now() + AUDIT_RETRY_FOR);
         // The task keeps running after the caller has got its response or has disconnected.
         let storing = tokio::spawn(async move {
-            let _room = room;
+            let _permit = permit;
             if let Some(started) = started {
                 command.replaces = started.await.ok().flatten();
             }

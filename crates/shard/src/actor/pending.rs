@@ -147,7 +147,7 @@ impl Pending {
         let waiting = QueuedJob { job, caller, rows };
         let weight = waiting.weight();
         let mut queue = self.queue.lock();
-        if !queue.shares.has_room(weight) || !queue.shares.may_take(caller, weight) {
+        if !queue.shares.has_capacity(weight) || !queue.shares.may_take(caller, weight) {
             return Err(NotApplied::Overloaded);
         }
         queue.shares.take(caller, weight);

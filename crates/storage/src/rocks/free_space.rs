@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::{StorageError, limits::ROOM_AGAIN_FIFTHS, reserve::free_bytes};
+use crate::{StorageError, limits::RESUME_WRITES_FIFTHS, reserve::free_bytes};
 
 pub(super) struct FreeSpace {
     dir: PathBuf,
@@ -31,7 +31,7 @@ impl FreeSpace {
     fn note(&self, free_bytes: u64) -> bool {
         if free_bytes < self.watermark_bytes {
             self.is_short.store(true, Ordering::Relaxed);
-        } else if free_bytes >= (self.watermark_bytes / 5).saturating_mul(ROOM_AGAIN_FIFTHS) {
+        } else if free_bytes >= (self.watermark_bytes / 5).saturating_mul(RESUME_WRITES_FIFTHS) {
             self.is_short.store(false, Ordering::Relaxed);
         }
         self.is_short.load(Ordering::Relaxed)

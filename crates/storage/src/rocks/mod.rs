@@ -219,8 +219,8 @@ impl Integrity for RocksStore {
         self.verifier.as_ref().is_some_and(|verifier| verifier.has_ended(round))
     }
 
-    fn expect_room_for_copy(&self) -> Result<(), StorageError> {
-        set_aside::expect_room(&self.engine.dir, self.space.watermark_bytes)
+    fn check_space_for_copy(&self) -> Result<(), StorageError> {
+        set_aside::check_space(&self.engine.dir, self.space.watermark_bytes)
     }
 
     fn set_aside(&self) -> Result<(), StorageError> {

@@ -20,13 +20,13 @@ use crate::keys::{self, StatePrefix};
 use crate::limits::INSTALL_SYNC_BYTES;
 use crate::snapshot::RowHasher;
 use crate::snapshot::format::{self, DecodedChunk};
-use crate::{Family, Room, StorageError, Store, WriteSet};
+use crate::{DiskSpace, Family, StorageError, Store, WriteSet};
 
 /// A snapshot that is being loaded chunk by chunk, while the current state stays in use. Dropping it deletes the rows
 /// that it has loaded.
 pub struct Install {
     generation: Generation,
-    room: Room,
+    disk_space: DiskSpace,
     /// The applied position from the snapshot's header. The outer `Option` is `None` until the header has arrived.
     applied: Option<Option<Bytes>>,
     last_row: Option<(Table, Vec<u8>)>,
@@ -74,7 +74,7 @@ impl Drop for Generation {
 
 impl ShardState {
     /// Begins to load a snapshot, under a generation that was never used.
-    pub fn begin_install(&mut self, room: Room) -> Install {
+    pub fn begin_install(&mut self, disk_space: DiskSpace) -> Install {
         let number = self.generation_next;
         self.generation_next += 1;
         Install {
@@ -84,7 +84,7 @@ impl ShardState {
                 number,
                 has_rows: false,
             },
-            room,
+            disk_space,
             applied: None,
             last_row: None,
             hasher: RowHasher::new(),
@@ -160,7 +160,7 @@ impl Install {
     }
 
     fn write(&mut self, mut body: &[u8]) -> Result<(), StorageError> {
-        self.room.expect(body.len() as u64)?;
+        self.disk_space.expect(body.len() as u64)?;
         let generation = &mut self.generation;
         let mut set = WriteSet::new();
         let mut key = keys::state_prefix(generation.shard, generation.number).to_vec();

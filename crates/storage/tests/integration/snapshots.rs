@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use onceward_core::cluster::ShardId;
 use onceward_core::rows::{ReadRows, Rows, Table};
-use onceward_storage::{Family, MemoryStore, Room, ShardState, StateHash, StorageError, Store, keys};
+use onceward_storage::{DiskSpace, Family, MemoryStore, ShardState, StateHash, StorageError, Store, keys};
 
 use crate::disks;
 
@@ -23,8 +23,8 @@ fn filled(store: &Arc<dyn Store>, rows: u32, applied: &'static [u8]) -> ShardSta
     state
 }
 
-fn room(state: &ShardState) -> Room {
-    Room::new(Arc::clone(state.rows().store()), 0)
+fn disk_space(state: &ShardState) -> DiskSpace {
+    DiskSpace::new(Arc::clone(state.rows().store()), 0)
 }
 
 /// Returns all chunks of a snapshot of `state`.
@@ -43,7 +43,7 @@ fn small(shard: ShardId) -> Vec<Bytes> {
 }
 
 fn install(state: &mut ShardState, pieces: &[Bytes]) -> Result<(), StorageError> {
-    let mut install = state.begin_install(room(state));
+    let mut install = state.begin_install(disk_space(state));
     pieces.iter().try_for_each(|chunk| install.take(chunk))?;
     state.flip(install.finish()?)?;
     state.rows().store().sync()
@@ -128,7 +128,7 @@ fn an_abandoned_install_leaves_nothing_and_never_mixes_into_the_next_one() {
         let small = chunks(&mut filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 5, b"small"));
         let mut state = filled(&disk.store, 10, b"old");
         for taken in [2, large.len()] {
-            let mut install = state.begin_install(room(&state));
+            let mut install = state.begin_install(disk_space(&state));
             large[..taken].iter().for_each(|chunk| install.take(chunk).unwrap());
             assert!(stored(&*disk.store, Family::State) > 10);
             if taken == large.len() {
@@ -176,11 +176,11 @@ fn a_disk_without_room_refuses_a_snapshot() {
     let mut state = filled(&(Arc::new(MemoryStore::new()) as Arc<dyn Store>), 3000, b"applied");
     let pieces = chunks(&mut state);
     let [_, disk] = disks::each();
-    let full = Room::new(Arc::clone(&disk.store), u64::MAX / 2);
+    let full = DiskSpace::new(Arc::clone(&disk.store), u64::MAX / 2);
     assert!(disk.store.free_bytes().unwrap() < u64::MAX / 2, "a real disk");
     let mut install = state.begin_install(full);
     install.take(&pieces[0]).unwrap();
-    assert!(matches!(install.take(&pieces[1]), Err(StorageError::NoRoom { .. })));
+    assert!(matches!(install.take(&pieces[1]), Err(StorageError::NoSpace { .. })));
 }
 
 /// Pins a snapshot's bytes in backups and between nodes. If they change, the format has changed and needs a new

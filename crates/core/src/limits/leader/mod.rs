@@ -159,11 +159,11 @@ impl BuildHasher for KeyedHasher {
 impl LeaderBuckets {
     /// Creates an empty cache. `seed` keys its hash tables, so it must be random and secret.
     pub fn new(seed: u128, seat: Seat) -> LeaderBuckets {
-        LeaderBuckets::with_room(seed, seat, CACHED_BUCKETS_MAX)
+        LeaderBuckets::with_capacity(seed, seat, CACHED_BUCKETS_MAX)
     }
 
     /// Creates an empty cache that holds at most `buckets_max` buckets.
-    pub fn with_room(seed: u128, seat: Seat, buckets_max: usize) -> LeaderBuckets {
+    pub fn with_capacity(seed: u128, seat: Seat, buckets_max: usize) -> LeaderBuckets {
         let seed = KeyedHasher(seed);
         let (buckets, holds) = (IndexMap::with_hasher(seed), IndexMap::with_hasher(seed));
         LeaderBuckets {
@@ -179,7 +179,7 @@ impl LeaderBuckets {
     /// Clears the cache when a new term starts, because another leader may have changed the buckets.
     pub fn enter(&mut self, term: u64) {
         if term > self.term {
-            let empty = LeaderBuckets::with_room(self.buckets.hasher().0, self.seat, self.buckets_max);
+            let empty = LeaderBuckets::with_capacity(self.buckets.hasher().0, self.seat, self.buckets_max);
             *self = LeaderBuckets { term, is_closing: self.is_closing, ..empty };
         }
     }

@@ -145,7 +145,7 @@ impl StartJob {
     pub(crate) fn apply(&self, tx: &mut WebhookTx<'_>, stamp: Stamp) -> Changed {
         let app = tx.find_app(&self.app)?.ok_or(Refusal::NoApp)?;
         let endpoint = tx.find_endpoint(app.id, &self.endpoint)?.ok_or(Refusal::NoEndpoint)?.key;
-        let state = with_room(tx, endpoint)?;
+        let state = check_job_capacity(tx, endpoint)?;
         let reached = match self.which {
             Which::Waiting(_) => keys::due_of(endpoint),
             _ => first_since(tx, app.id, self.filter.after_wall_ms.unwrap_or(0))?,
@@ -177,7 +177,7 @@ impl ChangeJob {
                 if read::<EndpointRow>(tx.rows, &keys::endpoint(endpoint))?.is_none() {
                     return Err(Refusal::NoEndpoint.into());
                 }
-                let state = with_room(tx, endpoint)?;
+                let state = check_job_capacity(tx, endpoint)?;
                 let job = JobRow { state: JobState::Running, updated_at: tx.now, ..job };
                 Ok(WebhookReply::Job(run(tx, self.job, job, state)?))
             }
@@ -187,7 +187,7 @@ impl ChangeJob {
 }
 
 /// Returns the endpoint's state, or a refusal if the endpoint already runs the maximum number of jobs.
-fn with_room(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> Changed<EndpointState> {
+fn check_job_capacity(tx: &WebhookTx<'_>, endpoint: EndpointKey) -> Changed<EndpointState> {
     let state = tx.endpoint_state(endpoint)?;
     if state.jobs.len() >= RUNNING_MAX {
         return Err(Refusal::TooMany { max: RUNNING_MAX as u64 }.into());
@@ -260,13 +260,13 @@ impl WebhookTx<'_> {
             Which::Waiting(_) => due.len(),
             _ => self.backlog(endpoint, subscriber.row.spec.ordering, &due, state.queued)?,
         };
-        let mut room = AHEAD_MAX.saturating_sub(backlog).min(BATCH_SENT_MAX);
-        if room == 0 {
+        let mut capacity = AHEAD_MAX.saturating_sub(backlog).min(BATCH_SENT_MAX);
+        if capacity == 0 {
             let wait_us = self.now.since_us(job.updated_at).clamp(FULL_WAIT_US_MIN, FULL_WAIT_US_MAX);
             return Ok(Progress::WaitsUntil(self.now.plus_us(wait_us)));
         }
         if let Which::Waiting(by) = job.which {
-            return self.continue_waking(id, job, by, room);
+            return self.continue_waking(id, job, by, capacity);
         }
         let (looked_at_before, mut answers, mut filtered_bytes) = (job.looked_at, LastAnswers::default(), 0);
         loop {
@@ -295,7 +295,7 @@ impl WebhookTx<'_> {
                 // Like the event types, the filter only applies to messages that have no delivery to this endpoint yet.
                 if is_wanted && let (None, Some(filter)) = (&before, &subscriber.filter) {
                     if filtered_bytes >= BATCH_FILTERED_BYTES_MAX {
-                        room = 0;
+                        capacity = 0;
                         break;
                     }
                     let payload = payload::read(self.rows, job.app, message_id)?.unwrap_or_default();
@@ -307,23 +307,23 @@ impl WebhookTx<'_> {
                         LastAnswer::Class(class) => class == u16::from(wanted),
                         LastAnswer::NoAttempt => false,
                         LastAnswer::Unknown => {
-                            room = 0;
+                            capacity = 0;
                             break;
                         }
                     };
                 }
                 if is_wanted && self.send_again(endpoint, spec, &mut state, (message_id, &message), before, wall_ms)? {
                     job.sent += 1;
-                    room -= 1;
+                    capacity -= 1;
                 }
                 job.looked_at += 1;
                 job.reached = key;
-                if room == 0 {
+                if capacity == 0 {
                     break;
                 }
             }
-            let is_over = is_end && room > 0;
-            let is_enough = room == 0 || job.looked_at - looked_at_before >= BATCH_MESSAGES_MAX as u64;
+            let is_over = is_end && capacity > 0;
+            let is_enough = capacity == 0 || job.looked_at - looked_at_before >= BATCH_MESSAGES_MAX as u64;
             if is_over || is_enough {
                 self.put(keys::endpoint_state(endpoint), &state);
             }

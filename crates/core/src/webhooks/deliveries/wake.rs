@@ -69,10 +69,10 @@ impl WebhookTx<'_> {
         id: JobId,
         mut job: JobRow,
         by: WokenBy,
-        room: usize,
+        capacity: usize,
     ) -> Result<Progress, RowsError> {
         let endpoint = EndpointKey { app: job.app, endpoint: job.endpoint };
-        let found = self.waiting(endpoint, keys::parse_delivery_due(&job.reached).map(|(_, item)| item), room)?;
+        let found = self.waiting(endpoint, keys::parse_delivery_due(&job.reached).map(|(_, item)| item), capacity)?;
         let backs_off = by == WokenBy::Probe && !format5::wakes_without_backoff(self)?;
         for waiting in &found {
             (job.reached, job.looked_at) = (keys::delivery_due(endpoint, waiting.item), job.looked_at + 1);
@@ -87,7 +87,7 @@ impl WebhookTx<'_> {
                 job.sent += 1;
             }
         }
-        if found.len() < room {
+        if found.len() < capacity {
             return self.end_job(id, job, JobState::Finished).map(|_| Progress::Ended);
         }
         self.put(keys::job(id), &JobRow { updated_at: self.now, ..job });

@@ -38,7 +38,7 @@ impl ResponseBudget {
 
     pub fn reserve(self: &Arc<Self>, account: &str) -> Option<Reservation> {
         let (account_hash, mut shares) = (self.hasher.hash_one(account), self.shares());
-        (shares.has_room(BODY_BYTES_MAX) && shares.may_take(account_hash, BODY_BYTES_MAX)).then(|| {
+        (shares.has_capacity(BODY_BYTES_MAX) && shares.may_take(account_hash, BODY_BYTES_MAX)).then(|| {
             shares.take(account_hash, BODY_BYTES_MAX);
             Reservation { budget: self.clone(), account_hash, bytes: BODY_BYTES_MAX }
         })
@@ -106,9 +106,9 @@ mod tests {
         for (bytes, counted) in [(250_000, 250_000), (1_000, 0)] {
             let budget = ResponseBudget::new(1 << 20);
             let unwritten = spend(&budget, vec![0; bytes].into()).await.frame().await;
-            assert_eq!([0, 1].map(|more| budget.shares().has_room((1 << 20) - counted + more)), [true, false]);
+            assert_eq!([0, 1].map(|more| budget.shares().has_capacity((1 << 20) - counted + more)), [true, false]);
             drop(unwritten);
-            assert!(budget.shares().has_room(1 << 20));
+            assert!(budget.shares().has_capacity(1 << 20));
         }
     }
 

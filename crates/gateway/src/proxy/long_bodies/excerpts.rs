@@ -156,9 +156,9 @@ impl Cutter {
     }
 
     fn keep(&mut self, bytes: &[u8]) {
-        let room = FIELD_BYTES_MAX - self.field.len();
-        self.field.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        if (1..=bytes.len()).contains(&room) {
+        let remaining = FIELD_BYTES_MAX - self.field.len();
+        self.field.extend_from_slice(&bytes[..bytes.len().min(remaining)]);
+        if (1..=bytes.len()).contains(&remaining) {
             self.found.extend(self.excerpt());
         }
     }

@@ -62,7 +62,7 @@ pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes
         let integrity = node.config.store.integrity();
         node.config.tuning.heals_every.ok_or("cluster.self_healing is off in its settings")?;
         integrity.damaged_file().ok_or("it is no longer damaged")?;
-        integrity.expect_room_for_copy().map_err(|error| error.to_string())?;
+        integrity.check_space_for_copy().map_err(|error| error.to_string())?;
         if !order.is_dry_run {
             integrity.set_aside().map_err(|error| error.to_string())?;
             if node.has_set_aside.set(()).is_ok() {

@@ -90,7 +90,7 @@ impl Planner<'_> {
         let begun = chosen.filter(|_| !awaits_leader).inspect(|chosen| next.begin_move(*chosen));
         next.is_forming &= !next.is_settled();
         if next == *layout {
-            self.note_lack_of_room(layout, &survey);
+            self.record_full_disk_stall(layout, &survey);
             return !layout.is_settled() || self.spread_leaders(layout, survey).await;
         }
         match put(self.router, next, Instant::now() + STEP_TIMEOUT).await {
@@ -134,9 +134,10 @@ impl Planner<'_> {
     }
 
     /// Records a stall if only full disks keep a move from starting.
-    fn note_lack_of_room(&self, layout: &Layout, survey: &Survey) {
-        let with_room = Survey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
-        if let Some(Move { shard, to: Some(to), .. }) = layout.next_move(&with_room).filter(|_| !survey.full.is_empty())
+    fn record_full_disk_stall(&self, layout: &Layout, survey: &Survey) {
+        let ignoring_full_disks = Survey { healthy: &survey.healthy | &survey.full, ..survey.clone() };
+        if let Some(Move { shard, to: Some(to), .. }) =
+            layout.next_move(&ignoring_full_disks).filter(|_| !survey.full.is_empty())
         {
             let why = format!("Shard {shard} can't move to node {to}, whose disk is nearly full.");
             self.node.stats.stalls.note(to, why);

@@ -19,7 +19,7 @@ use onceward_core::{
     system::{Gate, gates_newer},
     webhooks::{ConfidentialPage, EndpointKey, confidential},
 };
-use onceward_storage::{Install, Room, ShardState, StateHash, StorageError, Store};
+use onceward_storage::{DiskSpace, Install, ShardState, StateHash, StorageError, Store};
 
 use crate::{
     cluster::membership::{
@@ -47,7 +47,7 @@ impl From<StorageError> for RestoreError {
     /// Rewords the storage errors whose advice is meant for a running node, and wouldn't help during a restore.
     fn from(error: StorageError) -> RestoreError {
         match error {
-            StorageError::NoRoom { place, free_bytes, wanted_bytes } => RestoreError::Refused(format!(
+            StorageError::NoSpace { place, free_bytes, wanted_bytes } => RestoreError::Refused(format!(
                 "the disk of {place} is too full: {free_bytes} bytes are free, and the next rows need {wanted_bytes} including twice \
                  storage.min_free_bytes. Make room, and repeat the command"
             )),
@@ -72,7 +72,7 @@ pub struct NewCluster {
 /// A restore in progress: a new store that is being filled with the shards of an old cluster.
 pub struct Restoration {
     store: Arc<dyn Store>,
-    room: Room,
+    free_space: DiskSpace,
     pub(super) data_shards: u16,
 }
 
@@ -97,7 +97,7 @@ impl Loading {
 impl Restoration {
     pub fn begin(store: Arc<dyn Store>, data_shards: u16, min_free_bytes: u64) -> Result<Restoration, RestoreError> {
         store.raise_format(Capability::Backups.format())?;
-        Ok(Restoration { room: Room::new(store.clone(), min_free_bytes), store, data_shards })
+        Ok(Restoration { free_space: DiskSpace::new(store.clone(), min_free_bytes), store, data_shards })
     }
 
     pub fn shards(&self) -> impl Iterator<Item = ShardId> + use<> {
@@ -106,7 +106,7 @@ impl Restoration {
 
     pub fn load(&self, shard: ShardId) -> Result<Loading, RestoreError> {
         let mut state = self.open(shard)?;
-        Ok(Loading { install: state.begin_install(self.room.clone()), state })
+        Ok(Loading { install: state.begin_install(self.free_space.clone()), state })
     }
 
     /// Returns the secret values of a loaded shard's next page of endpoints, starting after `after`.

@@ -97,7 +97,7 @@ impl Quota {
         match () {
             () if expires_ms <= date_ms => Err(CreditsRefusal::Expired),
             () if credits.balance(date_ms).saturating_add(units) > BURST_MAX => Err(CreditsRefusal::TooMany),
-            () if !credits.has_room_for(expires_ms, date_ms) => Err(CreditsRefusal::TooManyExpiries),
+            () if !credits.has_capacity_for(expires_ms, date_ms) => Err(CreditsRefusal::TooManyExpiries),
             () => {
                 self.book(self.step(limit, Change::Purchase { expires_ms, units }));
                 self.pay_debt(limit);

@@ -35,7 +35,7 @@ impl Credits {
         self.0.is_empty()
     }
 
-    pub(super) fn has_room_for(&self, expires_ms: u64, date_ms: u64) -> bool {
+    pub(super) fn has_capacity_for(&self, expires_ms: u64, date_ms: u64) -> bool {
         let valid = self.valid(date_ms);
         valid.len() < CREDIT_EXPIRIES_MAX || valid.iter().any(|&(own, _)| own == expires_ms)
     }
@@ -74,7 +74,7 @@ impl Credits {
     /// Drops credits that expired long ago. Recently expired ones are kept, because the date may be wrong and be set
     /// back.
     pub(super) fn forget_expired(&mut self, date_ms: u64) {
-        let beyond_room = self.expired(date_ms).saturating_sub(CREDIT_EXPIRIES_MAX);
-        self.0.drain(..self.expired(date_ms.saturating_sub(DATE_LEAP_MS_MAX)).max(beyond_room));
+        let beyond_capacity = self.expired(date_ms).saturating_sub(CREDIT_EXPIRIES_MAX);
+        self.0.drain(..self.expired(date_ms.saturating_sub(DATE_LEAP_MS_MAX)).max(beyond_capacity));
     }
 }

@@ -10,8 +10,8 @@ impl Quota {
     fn until_renewed_us(&self, limit: u64, cost: u64) -> Option<u64> {
         let fresh = limit.saturating_add(self.read.overage_cap);
         let wait_us = |credits: u64| {
-            let room = fresh.saturating_add(credits).checked_sub(cost)?;
-            let lacking = self.debt(limit).saturating_sub(room);
+            let available = fresh.saturating_add(credits).checked_sub(cost)?;
+            let lacking = self.debt(limit).saturating_sub(available);
             let paid = if self.read.overage_pays_debts() { fresh } else { limit };
             let further = if lacking == 0 { 0 } else { (paid > 0).then(|| lacking.div_ceil(paid))? };
             Some(self.until_end_us().saturating_add(further.saturating_mul(self.read.longest_period_ms() * 1_000)))

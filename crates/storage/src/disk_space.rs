@@ -6,15 +6,15 @@ use crate::{StorageError, Store};
 
 /// Checks whether a store's disk has enough free space for data that can be postponed or dropped.
 #[derive(Clone)]
-pub struct Room {
+pub struct DiskSpace {
     store: Arc<dyn Store>,
     min_free_bytes: u64,
 }
 
-impl Room {
+impl DiskSpace {
     /// `min_free_bytes` is the watermark: with less than that free, the node refuses requests that make its data grow.
-    pub fn new(store: Arc<dyn Store>, min_free_bytes: u64) -> Room {
-        Room { store, min_free_bytes }
+    pub fn new(store: Arc<dyn Store>, min_free_bytes: u64) -> DiskSpace {
+        DiskSpace { store, min_free_bytes }
     }
 
     /// Checks that the disk has space for `bytes` of data that could be postponed. It fails unless twice the watermark
@@ -25,7 +25,7 @@ impl Room {
         if free_bytes >= wanted_bytes {
             return Ok(());
         }
-        Err(StorageError::NoRoom { place: self.store.location(), free_bytes, wanted_bytes })
+        Err(StorageError::NoSpace { place: self.store.location(), free_bytes, wanted_bytes })
     }
 
     /// Returns whether the free space is below the watermark. The node then refuses requests that make its data grow,
