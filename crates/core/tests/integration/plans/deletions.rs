@@ -77,7 +77,7 @@ impl Both {
     }
 
     /// Returns the key's credits, and the amount charged in each final period.
-    fn books(&mut self) -> (u64, Vec<u64>) {
+    fn credits_and_charges(&mut self) -> (u64, Vec<u64>) {
         let periods = self.data.history().into_iter().filter(|it| it.is_final);
         (parts(&mut self.data)[0], periods.map(|it| it.count.charged).collect())
     }
@@ -95,7 +95,7 @@ fn a_restore_brings_all_back_and_what_was_under_way_has_ended() {
     both.pass_days(29);
     (0..2).for_each(|_| both.restore(1));
     both.pass_days(3);
-    assert_eq!((both.books(), both.data.closed().len()), ((43, vec![12, 15]), 2));
+    assert_eq!((both.credits_and_charges(), both.data.closed().len()), ((43, vec![12, 15]), 2));
     assert_eq!(both.data.peek(0).remaining, 53);
 }
 
@@ -107,13 +107,13 @@ fn a_new_policy_of_the_name_starts_empty_and_neither_loses_anything() {
         both.pass_days((!misses_deletion).into());
         both.create();
         both.copy();
-        assert_eq!((both.books(), both.data.peek(0).remaining), ((0, vec![]), 1));
+        assert_eq!((both.credits_and_charges(), both.data.peek(0).remaining), ((0, vec![]), 1));
         both.data.add_credits("a", 9, None);
         both.data.check(3);
         for (created_revision, books) in [(1, (45, vec![12, 13])), (3, (7, vec![3]))] {
             both.pass_days(3);
             both.restore(created_revision);
-            assert_eq!(both.books(), books);
+            assert_eq!(both.credits_and_charges(), books);
         }
     }
 }

@@ -100,7 +100,7 @@ struct Entry {
 }
 
 #[derive(Default)]
-struct Books {
+struct Ledger {
     /// For each purchase: its expiry time, the credits left, and the credits revoked.
     purchases: Vec<(u64, u64, u64)>,
     /// For each day: the amounts charged, prepaid and billed as overage.
@@ -115,7 +115,7 @@ struct Books {
     overage: u64,
 }
 
-impl Books {
+impl Ledger {
     fn debt(&self, allowance: u64) -> u64 {
         self.owed.min(self.used.saturating_sub(allowance))
     }
@@ -326,7 +326,7 @@ impl Trial {
     }
 
     fn compare(&mut self) {
-        let (mut books, now_us) = (Books::default(), self.now_us());
+        let (mut books, now_us) = (Ledger::default(), self.now_us());
         self.entries.iter_mut().for_each(|it| books.enter(it, self.final_days.contains(&(it.at_us / DAY_US))));
         let shown =
             |&(expires_us, left, revoked): &(u64, u64, u64)| [if expires_us > now_us { left } else { 0 }, revoked];
@@ -394,7 +394,7 @@ proptest! {
 
 /// Returns the balances and the periods of a key after `steps`. The step `overrun` leaves it owing 25, and `call` costs
 /// `cost`.
-fn books_with(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std::fmt::Debug, Vec<PeriodCount>) {
+fn ledger_after(estimate: u64, cost: u64, steps: &str) -> (impl PartialEq + std::fmt::Debug, Vec<PeriodCount>) {
     let mut shard = Trial::new(Format::NEWEST).shard;
     shard.assign(Some("d"));
     shard.reserve("overrun", 1, DAY_US);
@@ -424,7 +424,7 @@ fn what_becomes_of_a_debt_under_a_larger_plan_does_not_depend_on_an_estimate() {
             [("overrun b call", 70, 0), ("overrun b call", 70, 1), ("call overrun", 14, 1)]
         {
             let steps = format!("{beginning} {ending}");
-            assert_eq!(books_with(estimate, cost, &steps), books_with(1, cost, &steps), "{steps}");
+            assert_eq!(ledger_after(estimate, cost, &steps), ledger_after(1, cost, &steps), "{steps}");
         }
     }
 }
@@ -432,7 +432,7 @@ fn what_becomes_of_a_debt_under_a_larger_plan_does_not_depend_on_an_estimate() {
 #[test]
 fn a_larger_plan_that_was_charged_nothing_forgives_no_debt() {
     for steps in ["overrun b call d", "overrun f call d", "call overrun f d"] {
-        assert_eq!(books_with(9, 0, steps).0, books_with(9, 0, "call overrun").0, "{steps}");
+        assert_eq!(ledger_after(9, 0, steps).0, ledger_after(9, 0, "call overrun").0, "{steps}");
     }
 }
 

@@ -20,10 +20,22 @@ use super::Shard;
 /// The row encoding of a quota. The first field is the revision that created its policy, and the last is its accounting
 /// state.
 #[derive(Deserialize)]
-struct StoredQuota(u64, Any, Any, Any, Any, Any, Any, Any, Any, #[serde(default)] Any, #[serde(default)] StoredBooks);
+struct StoredQuota(
+    u64,
+    Any,
+    Any,
+    Any,
+    Any,
+    Any,
+    Any,
+    Any,
+    Any,
+    #[serde(default)] Any,
+    #[serde(default)] StoredAccounting,
+);
 
 #[derive(Default, Deserialize)]
-struct StoredBooks(Any, Vec<StoredTally>, #[serde(default)] Any);
+struct StoredAccounting(Any, Vec<StoredTally>, #[serde(default)] Any);
 
 /// The row encoding of a tally: its first epoch, its count and its last day, and near the end the day and the date
 /// under which it is scheduled.
@@ -125,7 +137,7 @@ impl Shard {
     fn filed_tallies(&self, policy: &str, chain: &PolicyChain) -> BTreeMap<Bytes, u64> {
         let mut named = BTreeMap::new();
         for (row, value) in self.rows_under(&chain.quota_row(policy, "")) {
-            let StoredQuota(created_revision, .., StoredBooks(_, tallies, _)) = codec::decode(&value).unwrap();
+            let StoredQuota(created_revision, .., StoredAccounting(_, tallies, _)) = codec::decode(&value).unwrap();
             let (_, key) = keys::parse_counter(&row).unwrap();
             let own = tallies.into_iter().filter(|_| created_revision == chain.created_revision);
             for StoredTally(epoch, _, count, last_day, .., filed, _) in own {

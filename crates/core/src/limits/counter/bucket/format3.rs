@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::Books;
+use super::BucketAccounting;
 use crate::faults::{self, Fault};
 use crate::limits::counter::{Bucket, Claim, Fill, PlanState};
 use crate::limits::items::HoldId;
@@ -121,9 +121,10 @@ impl Bucket {
 
 /// Omits trailing fields that have their defaults, so that a row that uses no newer feature keeps the bytes of its
 /// older format. Format 3 has only the first two fields.
-impl Serialize for Books {
+impl Serialize for BucketAccounting {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Books { plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban } = self;
+        let BucketAccounting { plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban } =
+            self;
         match (ledger.is_empty(), plan_state, paid_at_switches, claims_since) {
             _ if ban.is_some() => {
                 (plan, listed, ledger, plan_state, paid_at_switches, claims_since, refilled_late, ban)

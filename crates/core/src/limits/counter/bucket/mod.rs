@@ -70,7 +70,7 @@ pub struct Bucket {
     #[serde(default)]
     pub(crate) advance: Option<RowAdvance>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub(crate) books: Books,
+    pub(crate) books: BucketAccounting,
     /// A deduction that has yet to be made, for what a previous format 2 leader may have admitted from this row without
     /// logging it.
     #[serde(skip)]
@@ -91,7 +91,7 @@ pub struct Bucket {
 /// The optional parts of a bucket's row: its plan, its reservations and its ban. The row leaves them out while all have
 /// their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct Books {
+pub(crate) struct BucketAccounting {
     /// The plan whose limit the level is computed under, or `None` for the policy's default limit.
     pub(crate) plan: Option<String>,
     /// The unsettled leases that were made under the older storage format 3. It charged a running call's estimated cost
@@ -129,7 +129,7 @@ pub(crate) enum PlanState {
     Withdrawn,
 }
 
-impl Books {
+impl BucketAccounting {
     /// Returns whether the key has no plan, lease or ban, so that its results need no usage details unless it is in
     /// debt. Holds of multi-shard checks are too brief to count.
     fn is_plain(&self) -> bool {
@@ -196,7 +196,7 @@ impl Bucket {
             created_revision: chain.created_revision,
             revision: chain.revision(),
             as_of: paying.map_or(now, since).min(now),
-            books: Books { plan: plan.map(str::to_owned), ..Books::default() },
+            books: BucketAccounting { plan: plan.map(str::to_owned), ..BucketAccounting::default() },
             ..Bucket::default()
         };
         bucket.elapse(counted, chain, succession, now);
@@ -421,7 +421,7 @@ impl Bucket {
     /// Returns the list of reservations that `claim` belongs in, or `None` if the key was reset or its row expired
     /// after the claim was made.
     pub(super) fn ledger_of(&mut self, claim: &Claim) -> Option<&mut Ledger> {
-        let Books { listed, ledger, claims_since, .. } = &mut self.books;
+        let BucketAccounting { listed, ledger, claims_since, .. } = &mut self.books;
         let is_of_row = claim.is_listed || claims_since.is_some_and(|since| since <= claim.taken_at);
         (claim.epoch == self.epoch && is_of_row).then_some(if claim.is_listed { listed } else { ledger })
     }
@@ -487,7 +487,11 @@ impl Bucket {
     /// checks have reserved as grants in formats 2 and 3.
     pub(crate) fn reset(&mut self, terms: Terms) {
         self.epoch = self.epoch.saturating_add(1);
-        self.books = Books { plan: self.books.plan.take(), plan_state: self.books.plan_state, ..Books::default() };
+        self.books = BucketAccounting {
+            plan: self.books.plan.take(),
+            plan_state: self.books.plan_state,
+            ..BucketAccounting::default()
+        };
         self.refill_but_for_grants(&terms);
     }
 
@@ -495,7 +499,7 @@ impl Bucket {
     /// the state of a key without a row can be rebuilt.
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
         let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
-        let Books { listed, ledger, ban, .. } = &self.books;
+        let BucketAccounting { listed, ledger, ban, .. } = &self.books;
         self.is_settled() && listed.is_empty() && ledger.is_empty() && ban.is_none() && is_at_capacity()
     }
 }

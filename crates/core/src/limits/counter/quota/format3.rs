@@ -34,7 +34,7 @@ impl Quota {
             let Some(zone) = zone()? else { return Ok(false) };
             let revision = schedule.of.chain.revision();
             self.history = Some(History { revision, set_backs: set_back.count, ..History::default() });
-            self.begin_books(schedule, schedule.calendar.unit, revision);
+            self.init_accounting(schedule, schedule.calendar.unit, revision);
             let reached_s = self.follow_edits(schedule, set_back, &zone);
             self.move_to_date(schedule, &zone, reached_s, true);
         }
@@ -76,14 +76,14 @@ impl Quota {
         let fits = own.number.abs_diff(near) <= 1 && is_near(unit.numbered(&utc, anchor, own.number));
         self.history = fits.then(History::default);
         if fits {
-            self.begin_books(schedule, unit, first_edit.map_or(of.chain.revision(), |edit| edit.revision - 1));
+            self.init_accounting(schedule, unit, first_edit.map_or(of.chain.revision(), |edit| edit.revision - 1));
         }
         fits
     }
 
     /// Starts the tally of an upgraded row, with the format 3 count as its period's first charge. The row doesn't know
     /// all leases that can still be settled, so the tally stays open for late ones.
-    fn begin_books(&mut self, Schedule { of, anchor, now, .. }: Schedule<'_>, unit: PeriodUnit, revision: u64) {
+    fn init_accounting(&mut self, Schedule { of, anchor, now, .. }: Schedule<'_>, unit: PeriodUnit, revision: u64) {
         let (charged, limit) = (self.taken, of.chain.limit_under(of.key, self.plan.as_deref(), revision));
         let settled_by = self.ledger.reserved.last_end().unwrap_or(now).plus_us(LATE_SETTLE_US);
         self.note_told(self.told, limit);

@@ -99,7 +99,7 @@ pub(crate) struct Quota {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<History>,
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub(crate) books: QuotaBooks,
+    pub(crate) books: QuotaAccounting,
     #[serde(skip)]
     read: Reading,
 }
@@ -118,7 +118,7 @@ pub(super) struct History {
 /// The accounting state that survives the end of a period: credits, tallies and the journal. It is empty in a row of
 /// format 3.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct QuotaBooks {
+pub(crate) struct QuotaAccounting {
     credits: Credits,
     /// The totals of the periods that are not final yet, oldest first.
     pub(crate) tallies: Vec<Tally>,
@@ -136,7 +136,7 @@ struct Prepaid {
     journal: Journal,
 }
 
-impl QuotaBooks {
+impl QuotaAccounting {
     fn present(&mut self) -> Option<&mut Tally> {
         self.tallies.last_mut().filter(|tally| !tally.has_ended)
     }
