@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use crate::{
-    aside::aside,
+    blocking::spawn_blocking_or_inline,
     frames::{SnapshotChunk, Transfer},
     state::ReplicaState,
 };
@@ -90,7 +90,7 @@ impl Receiving {
             let this = Arc::clone(&self);
             tokio::spawn(async move {
                 let finishing = Arc::clone(&this);
-                let outcome = match aside(move || finishing.finish()).await {
+                let outcome = match spawn_blocking_or_inline(move || finishing.finish()).await {
                     Ok(Ok(loaded)) => install(loaded).await,
                     Ok(Err(error)) => Err(error),
                     Err(error) => Err(error.to_string()),
@@ -114,7 +114,9 @@ impl Incoming {
             expected => expected?,
         };
         // Loading may block on the disk, and it continues if the leader stops waiting.
-        aside(move || receiving.take(chunk.offset, &chunk.bytes)).await.map_err(|error| error.to_string())?
+        spawn_blocking_or_inline(move || receiving.take(chunk.offset, &chunk.bytes))
+            .await
+            .map_err(|error| error.to_string())?
     }
 
     /// Drops the transfer in progress, if there is one.

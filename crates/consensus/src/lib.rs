@@ -7,7 +7,7 @@
 //! knows neither what the commands mean (`core`'s `Machine` does) nor where they come from.
 
 mod applied;
-mod aside;
+mod blocking;
 mod campaigns;
 mod clock;
 mod commits;
@@ -34,7 +34,7 @@ mod state;
 mod tests;
 mod types;
 
-pub use aside::aside;
+pub use blocking::spawn_blocking_or_inline;
 pub use config::{GroupConfig, KEEP_BYTES, KEEP_ENTRIES, SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_ENTRIES, Timing};
 pub use error::{ConsensusError, ProposeError, ReadError};
 pub use frames::METHODS;

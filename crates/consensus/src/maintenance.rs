@@ -12,7 +12,7 @@ use tokio::{
 };
 
 use crate::{
-    aside::aside,
+    blocking::spawn_blocking_or_inline,
     config::{GroupConfig, HELD_BACK_MAX, KEEP_BYTES_LOW, LOG_RESTS_AFTER, SMALL_STATE_BYTES},
     lagging::Lagging,
     log::{Extent, Log},
@@ -28,7 +28,7 @@ pub(crate) async fn write_behind(state: Arc<ReplicaState>, after: Duration) -> S
         // The rows are flushed in either case: when the overlay is full, and when the time is up.
         let _ = timeout(after, state.full()).await;
         let flushing = Arc::clone(&state);
-        match aside(move || flushing.flush()).await {
+        match spawn_blocking_or_inline(move || flushing.flush()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return error.to_string(),
             Err(error) => return format!("writing rows behind was cut short: {error}"),
@@ -54,7 +54,8 @@ async fn outgrown(log: &Log, state: &Arc<ReplicaState>) -> u64 {
         sleep(LOG_RESTS_AFTER).await;
         if (2 * KEEP_BYTES_LOW..before + KEEP_BYTES_LOW).contains(&log.bytes()) {
             let state = Arc::clone(state);
-            let worth_bytes = aside(move || state.bytes_on_disk()).await.unwrap_or(u64::MAX).max(KEEP_BYTES_LOW);
+            let worth_bytes =
+                spawn_blocking_or_inline(move || state.bytes_on_disk()).await.unwrap_or(u64::MAX).max(KEEP_BYTES_LOW);
             if log.bytes() / 2 > worth_bytes {
                 return worth_bytes;
             }
@@ -98,7 +99,10 @@ pub(crate) async fn bound_log(
         let through = {
             let (log, state) = (log.clone(), Arc::clone(&state));
             let (lagging, config) = (Arc::clone(&lagging), config.clone());
-            aside(move || purge_through(&log, &state, &lagging, &config, keep_bytes, written, &matched)).await
+            spawn_blocking_or_inline(move || {
+                purge_through(&log, &state, &lagging, &config, keep_bytes, written, &matched)
+            })
+            .await
         };
         match through {
             Ok(Ok(Some(through))) => raft.trigger().purge_log(through).await.ok()?,

@@ -22,7 +22,7 @@ use openraft::{
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
-    aside::in_place,
+    blocking::in_place,
     campaigns::Campaigns,
     clock::GroupClock,
     commits,

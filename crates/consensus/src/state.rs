@@ -469,12 +469,12 @@ fn decode_applied(shard: ShardId, applied: &[u8]) -> Result<Applied, ConsensusEr
 }
 
 /// Runs long blocking work on the blocking pool, so that it delays no other group.
-async fn aside<T: Send + 'static>(
+async fn run_blocking_on_state<T: Send + 'static>(
     state: &Arc<ReplicaState>,
     work: impl FnOnce(&ReplicaState) -> Result<T, ConsensusError> + Send + 'static,
 ) -> io::Result<T> {
     let state = Arc::clone(state);
-    match crate::aside(move || work(&state)).await {
+    match crate::spawn_blocking_or_inline(move || work(&state)).await {
         Ok(done) => done.map_err(|error| io::Error::other(error.to_string())),
         Err(error) => Err(io::Error::other(format!("the work was cut short: {error}"))),
     }
@@ -529,7 +529,7 @@ impl RaftStateMachine<Types> for StateMachine {
             self.log.flushed(entry.log_id.index).await?;
             let applied = if self.is_slow {
                 let state = Arc::clone(&self.state);
-                crate::aside(move || state.apply(entry)).await.map_err(io::Error::other)??
+                crate::spawn_blocking_or_inline(move || state.apply(entry)).await.map_err(io::Error::other)??
             } else {
                 self.state.apply(entry)?
             };
@@ -538,7 +538,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 port.send(applied.replies);
             }
             if applied.is_too_full {
-                aside(&self.state, |state| Ok(state.flush()?)).await?;
+                run_blocking_on_state(&self.state, |state| Ok(state.flush()?)).await?;
             }
             // Yield, so that a long catch-up doesn't starve the other groups' heartbeats on this thread.
             yield_now().await;
@@ -559,7 +559,7 @@ impl RaftStateMachine<Types> for StateMachine {
         // The stored clock pair may be ahead of the snapshot's time. If both were on disk, the clock would be fast
         // after a restart, so the pair is deleted first.
         self.log.forget_pair().await.map_err(failed)?;
-        aside(&self.state, move |state| {
+        run_blocking_on_state(&self.state, move |state| {
             let loaded = match snapshot {
                 SnapshotRows::Loaded(loaded) => loaded,
                 SnapshotRows::In(other) => state.load(&other)?,
@@ -587,7 +587,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 
     /// Builds a snapshot by flushing the applied rows. That is cheap, because all other rows are already in the engine.
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let meta = aside(&self.state, |state| Ok(state.checkpoint()?)).await?;
+        let meta = run_blocking_on_state(&self.state, |state| Ok(state.checkpoint()?)).await?;
         Ok(Snapshot { meta, snapshot: SnapshotRows::In(Arc::clone(&self.state)) })
     }
 }

@@ -5,7 +5,7 @@ use std::{future::pending, time::Duration};
 use onceward_core::cluster::NodeId;
 use onceward_settings::Settings;
 use onceward_shard::await_order;
-use onceward_storage::{Integrity, RocksStore, StorageError, set_aside};
+use onceward_storage::{Integrity, RocksStore, StorageError, quarantine};
 use onceward_transport::Security;
 use tokio::time::sleep;
 use tracing::{error, warn};
@@ -21,7 +21,7 @@ const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Opens the store. If it is damaged and the cluster permits healing, this returns an empty one instead. If it is too
 /// damaged to open, this waits for the permit indefinitely.
 pub async fn open_store(settings: &Settings, security: &Security, budget: &Budget) -> Result<RocksStore, String> {
-    let check_free_space = || set_aside::check_space(&settings.node.data_dir, settings.storage.min_free_bytes);
+    let check_free_space = || quarantine::check_space(&settings.node.data_dir, settings.storage.min_free_bytes);
     let can_run = match node::open_store(settings, budget).await {
         Ok(store) if store.damaged_file().is_none() || check_free_space().is_err() => return Ok(store),
         Ok(_) => true,
@@ -39,7 +39,7 @@ pub async fn open_store(settings: &Settings, security: &Security, budget: &Budge
     let network = node::network(settings, security.clone());
     let ordered = await_order(&network, NodeId(settings.node.id), node::max_format(settings), give_up).await;
     if ordered.map_err(|error| error.to_string())? {
-        set_aside::begin(&settings.node.data_dir).map_err(|error| error.to_string())?;
+        quarantine::begin(&settings.node.data_dir).map_err(|error| error.to_string())?;
     }
     node::open_store(settings, budget).await.map_err(|error| error.to_string())
 }

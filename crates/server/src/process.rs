@@ -155,7 +155,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
             Some(what) = died.recv() => return Err(Failure::Fatal(what)),
             compared = &mut keys => compared.map_err(Failure::Start)?,
             () = stop_signals.next() => break Stopped::BySignal,
-            () = node.has_set_aside() => break Stopped::ToHeal,
+            () = node.wait_for_quarantine() => break Stopped::ToHeal,
             _ = hangup.recv() => {
                 hung_up.notify_one();
                 reload(&sources, &doors.frontend);

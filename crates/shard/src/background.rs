@@ -2,7 +2,7 @@
 
 use std::{future::pending, panic::resume_unwind};
 
-use onceward_consensus::aside;
+use onceward_consensus::spawn_blocking_or_inline;
 use onceward_tasks::vital;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
@@ -26,7 +26,7 @@ impl Background {
 
 /// Runs `work` on the pool of blocking threads. If it panics, the panic is propagated to the caller.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match aside(work).await {
+    match spawn_blocking_or_inline(work).await {
         Ok(value) => value,
         Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
         // The runtime is shutting down, and is about to drop the caller.

@@ -49,7 +49,7 @@ pub use actor::{
 };
 pub use calls::{ClusterCalls, GateCalls, IdempotencyCalls, LimitCalls, ResponseFuture, Service, WebhookCalls};
 pub use cluster::common_settings::CommonSettings;
-pub use cluster::healing::setting_aside::await_order;
+pub use cluster::healing::quarantine::await_order;
 pub use cluster::membership::founding::{FoundError, found};
 pub use cluster::membership::{formats::Upgrade, founding::Founded};
 pub use cluster::membership::{

@@ -102,8 +102,8 @@ impl Node {
 
     /// Waits until the node has decided to quarantine its damaged store. The caller must then stop the node and start
     /// it again.
-    pub async fn has_set_aside(&self) {
-        self.local.has_set_aside.wait().await;
+    pub async fn wait_for_quarantine(&self) {
+        self.local.quarantined.wait().await;
     }
 
     /// Sets the handler with which this node responds to [`crate::ClusterCalls::query_all_nodes`]. Only the first call

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use onceward_consensus::aside;
+use onceward_consensus::spawn_blocking_or_inline;
 use onceward_core::cluster::NodeId;
 use onceward_storage::{StorageError, Store};
 use onceward_transport::Links;
@@ -54,7 +54,7 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
 
 async fn look(store: &Arc<dyn Store>) -> Option<u64> {
     let store = store.clone();
-    let looked = aside(move || {
+    let looked = spawn_blocking_or_inline(move || {
         if let Err(error) = store.keep_reserve() {
             debug!(%error, "there is no room kept for a start on a full disk");
         }

@@ -16,8 +16,8 @@ pub trait Integrity: Send + Sync {
     fn check_space_for_copy(&self) -> Result<(), StorageError>;
 
     /// Durably marks the store's files for quarantine. The next open moves them away, and starts with an empty store.
-    fn set_aside(&self) -> Result<(), StorageError>;
+    fn quarantine(&self) -> Result<(), StorageError>;
 
     /// Deletes all quarantined files.
-    fn delete_set_aside(&self) -> Result<(), StorageError>;
+    fn delete_quarantined(&self) -> Result<(), StorageError>;
 }

@@ -37,7 +37,7 @@ struct Disk {
     operations_left: Option<u64>,
     fail_sync: bool,
     is_damaged: bool,
-    is_set_aside: bool,
+    is_quarantined: bool,
     writes: u64,
     syncs: u64,
     bytes_written: u64,
@@ -58,8 +58,8 @@ impl MemoryStore {
         let disk = self.lock();
         let mut rows = disk.durable.clone();
         disk.unsynced.iter().take(kept).for_each(|set| rows.apply(set));
-        let Disk { is_damaged, is_set_aside, .. } = *disk;
-        let survivor = Disk { durable: rows.clone(), rows, is_damaged, is_set_aside, ..Disk::default() };
+        let Disk { is_damaged, is_quarantined, .. } = *disk;
+        let survivor = Disk { durable: rows.clone(), rows, is_damaged, is_quarantined, ..Disk::default() };
         MemoryStore { disk: Arc::new(Mutex::new(survivor)) }
     }
 
@@ -75,8 +75,8 @@ impl MemoryStore {
     }
 
     /// Returns whether the disk is marked for quarantine, so that the next process should get an empty one.
-    pub fn is_set_aside(&self) -> bool {
-        self.lock().is_set_aside
+    pub fn is_quarantined(&self) -> bool {
+        self.lock().is_quarantined
     }
 
     /// Returns the number of writes since the last sync.
@@ -116,12 +116,12 @@ impl Integrity for MemoryStore {
         Ok(())
     }
 
-    fn set_aside(&self) -> Result<(), StorageError> {
-        self.lock().is_set_aside = true;
+    fn quarantine(&self) -> Result<(), StorageError> {
+        self.lock().is_quarantined = true;
         Ok(())
     }
 
-    fn delete_set_aside(&self) -> Result<(), StorageError> {
+    fn delete_quarantined(&self) -> Result<(), StorageError> {
         Ok(())
     }
 }

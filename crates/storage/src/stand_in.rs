@@ -14,9 +14,9 @@ use std::{
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::{
-    RocksStore, StorageError, StoreOptions, private,
+    RocksStore, StorageError, StoreOptions, private, quarantine,
     rocks::{copy_with_new_frame, is_data_file},
-    set_aside, unfinished,
+    unfinished,
     wal::{mark, opening::LOSS_FILE},
 };
 
@@ -80,7 +80,7 @@ fn manifest(dir: &Path) -> io::Result<Option<String>> {
 
 /// Lists a data directory, including the files that an interrupted quarantine has already moved.
 fn entries(dir: &Path) -> io::Result<Vec<fs::DirEntry>> {
-    fs::read_dir(dir)?.chain(fs::read_dir(dir.join(set_aside::MOVING)).into_iter().flatten()).collect()
+    fs::read_dir(dir)?.chain(fs::read_dir(dir.join(quarantine::MOVING)).into_iter().flatten()).collect()
 }
 
 /// Populates `dir` as a working copy of the store in `original`.

@@ -207,7 +207,7 @@ impl Machine {
 
     /// Returns whether the process has quarantined its disk to heal itself, and is about to restart.
     pub fn restarts_to_heal(&self) -> bool {
-        self.is_up() && self.frozen_ms.is_none() && self.disk.is_set_aside()
+        self.is_up() && self.frozen_ms.is_none() && self.disk.is_quarantined()
     }
 
     /// Starts a process.
@@ -215,7 +215,7 @@ impl Machine {
         if self.process.is_some() {
             return;
         }
-        if self.disk.is_set_aside() {
+        if self.disk.is_quarantined() {
             self.disk = MemoryStore::new();
         }
         self.starts += 1;

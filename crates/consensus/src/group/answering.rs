@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{Group, Inner, Operation};
 use crate::{
-    aside::in_place,
+    blocking::in_place,
     frames::{self, AppendResponse, Method},
     leadership,
     types::{AppendRequest, LogId, Vote, member},

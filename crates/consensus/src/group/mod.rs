@@ -64,7 +64,7 @@ use tokio::{
 };
 
 use crate::{
-    aside::aside,
+    blocking::spawn_blocking_or_inline,
     clock::{GroupClock, StoredPair},
     config::GroupConfig,
     error::{ConsensusError, ProposeError, ReadError},
@@ -219,7 +219,7 @@ impl Group {
             // While starting, openraft has replayed the committed entries, and it assumes that their effects are on
             // disk. So write the changed rows now.
             let written = Arc::clone(&state);
-            aside(move || written.flush()).await.map_err(|error| opening(error.to_string()))??;
+            spawn_blocking_or_inline(move || written.flush()).await.map_err(|error| opening(error.to_string()))??;
             clock.seen(state.clock().map_err(|error| opening(error.to_string()))?);
             let inner = Inner {
                 shard,
@@ -664,7 +664,7 @@ impl Group {
     /// which it was taken.
     pub async fn state_hash(&self) -> Result<StateHash, ConsensusError> {
         let state = Arc::clone(&self.inner.state);
-        let hashed = aside(move || state.hash()).await;
+        let hashed = spawn_blocking_or_inline(move || state.hash()).await;
         let (applied_index, hash) = hashed.map_err(|error| ConsensusError::Stopped(error.to_string()))??;
         Ok(StateHash { applied_index, hash })
     }
@@ -728,7 +728,7 @@ impl Group {
             inner.abort_tasks();
             inner.incoming.abandon();
             let state = Arc::clone(&inner.state);
-            match aside(move || state.flush()).await {
+            match spawn_blocking_or_inline(move || state.flush()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
                     tracing::warn!(shard = %inner.shard, %error, "applied rows are not written; the log has them")

@@ -8,7 +8,7 @@ use onceward_cli::{EXIT_NO, output::table};
 use onceward_core::{cluster::NodeId, restore::Restored};
 use onceward_settings::Settings;
 use onceward_shard::{LostRows, OldDirectory, Remains, Restoration, RestoreError, ShardRemains};
-use onceward_storage::{StorageError, Store, StoreOptions, Unfinished, open_sound_tables, open_stand_in, set_aside};
+use onceward_storage::{StorageError, Store, StoreOptions, Unfinished, open_sound_tables, open_stand_in, quarantine};
 
 use super::{begin, check_secrets, claim, cluster_id, failed, finish, now_ms};
 use crate::{
@@ -63,9 +63,11 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
     };
     let (mut directories, mut locks, mut damage) = (Vec::new(), Vec::new(), Vec::new());
     for (number, old) in from.iter().enumerate() {
-        for aside in set_aside::directories(old) {
-            let [old, aside] = [old, &aside].map(|dir| dir.display());
-            eprintln!("{old} began to heal itself. If it didn't finish, name its former files instead: --from {aside}");
+        for quarantined in quarantine::directories(old) {
+            let [old, quarantined] = [old, &quarantined].map(|dir| dir.display());
+            eprintln!(
+                "{old} began to heal itself. If it didn't finish, name its former files instead: --from {quarantined}"
+            );
         }
         let (name, options) =
             (old.display().to_string(), StoreOptions { accepts_loss: true, ..StoreOptions::default() });

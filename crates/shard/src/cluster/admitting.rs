@@ -9,7 +9,7 @@ use onceward_transport::Hello;
 
 use crate::{
     cluster::{
-        healing::setting_aside::UNOPENED,
+        healing::quarantine::UNOPENED,
         membership::{known_layout, local_node::LocalNode},
     },
     routing::router::Router,

@@ -30,7 +30,7 @@ use self::{
 use crate::{
     actor::clock,
     cluster::{
-        healing::{setting_aside, witnesses},
+        healing::{quarantine, witnesses},
         layout::survey,
         membership::{formats, local_node::LocalNode, replacing, serving::Serving},
         mesh::detours,
@@ -107,7 +107,7 @@ impl Handler for PeerPort {
                     Ok(question) => Ok(wire::encode(&witnesses::answer(&node, &question))),
                     Err(why) => Err(Refusal::new(RefusalCode::Invalid, why)),
                 },
-                Some(Method::SetAside) => setting_aside::obey(node, request).await,
+                Some(Method::Quarantine) => quarantine::obey(node, request).await,
                 Some(Method::Adopt) => adopt(&node, request).await,
                 Some(Method::Ask) => match node.answer.get() {
                     Some(answer) => Ok(answer(&request.body)),

@@ -89,7 +89,7 @@ pub(crate) enum Method {
     /// Needs format 7.
     Witness,
     /// Orders the receiver to quarantine its damaged data directory: `QuarantineOrder` → no body. Needs format 7.
-    SetAside,
+    Quarantine,
 }
 
 impl Method {
@@ -125,7 +125,7 @@ impl Method {
             Method::Relay,
             Method::Relayed,
             Method::Witness,
-            Method::SetAside,
+            Method::Quarantine,
         ];
         ALL.into_iter().find(|method| method.code() == code)
     }
@@ -510,11 +510,11 @@ mod tests {
 
     #[test]
     fn format_7_adds_healing() {
-        use crate::cluster::healing::{setting_aside::SetAside, witnesses};
+        use crate::cluster::healing::{quarantine::QuarantineOrder, witnesses};
         let named = [
             ("question", encode(&witnesses::Question { about: NodeId(2), verify_for: Some(3) })),
             ("answer", encode(&witnesses::Answer { hears_it: true, is_damaged: false, has_verified: true })),
-            ("set-aside", encode(&SetAside { incarnation: 3, is_dry_run: true })),
+            ("set-aside", encode(&QuarantineOrder { incarnation: 3, is_dry_run: true })),
         ];
         assert_golden("golden/format-7/healing.txt", named.map(|(name, body)| (name.to_owned(), body)).into());
     }

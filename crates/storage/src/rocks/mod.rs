@@ -51,7 +51,7 @@ use crate::wal::{
     opening,
 };
 use crate::{
-    Family, FamilyStats, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet, private, set_aside,
+    Family, FamilyStats, Integrity, StorageError, Store, StoreStats, StoreView, WriteSet, private, quarantine,
     unfinished, version,
 };
 
@@ -81,7 +81,7 @@ impl RocksStore {
     /// is an error.
     pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, StorageError> {
         unfinished::refuse(dir)?;
-        set_aside::finish(dir)?;
+        quarantine::finish(dir)?;
         RocksStore::open_unguarded(dir, options)
     }
 
@@ -220,15 +220,15 @@ impl Integrity for RocksStore {
     }
 
     fn check_space_for_copy(&self) -> Result<(), StorageError> {
-        set_aside::check_space(&self.engine.dir, self.space.watermark_bytes)
+        quarantine::check_space(&self.engine.dir, self.space.watermark_bytes)
     }
 
-    fn set_aside(&self) -> Result<(), StorageError> {
-        set_aside::begin(&self.engine.dir)
+    fn quarantine(&self) -> Result<(), StorageError> {
+        quarantine::begin(&self.engine.dir)
     }
 
-    fn delete_set_aside(&self) -> Result<(), StorageError> {
-        set_aside::delete(&self.engine.dir)
+    fn delete_quarantined(&self) -> Result<(), StorageError> {
+        quarantine::delete(&self.engine.dir)
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use onceward_core::format::Format;
 use onceward_storage::{
-    Family, Integrity, RocksStore, StorageError, Store, StoreOptions, WriteSet, open_stand_in, set_aside,
+    Family, Integrity, RocksStore, StorageError, Store, StoreOptions, WriteSet, open_stand_in, quarantine,
 };
 use tempfile::tempdir;
 
@@ -349,7 +349,7 @@ fn wherever_a_crash_interrupts_setting_the_files_aside_all_rows_can_be_recovered
         let dir = dir.path();
         names.iter().for_each(|name| _ = fs::copy(original.path().join(name), dir.join(name)).unwrap());
         fs::write(dir.join("notes.txt"), "").unwrap();
-        set_aside::begin(dir).unwrap();
+        quarantine::begin(dir).unwrap();
         names[..moved]
             .iter()
             .for_each(|name| fs::rename(dir.join(name), dir.join("damaged.moving").join(name)).unwrap());
@@ -357,7 +357,7 @@ fn wherever_a_crash_interrupts_setting_the_files_aside_all_rows_can_be_recovered
         assert_eq!(open(dir).and_then(count_all), Ok(0), "{moved}");
         assert_eq!(rows_in(&dir.join("damaged-1")), Ok(600), "{moved}");
         assert_eq!(fs::read_dir(dir.join("damaged-1")).unwrap().count(), names.len(), "{names:?}");
-        open(dir).unwrap().delete_set_aside().unwrap();
+        open(dir).unwrap().delete_quarantined().unwrap();
         assert!(!dir.join("damaged-1").exists() && dir.join("notes.txt").exists());
     }
 }

@@ -282,7 +282,7 @@ impl<'a> Assessment<'a> {
             let (Ok(counted), cost @ 1..) = (standing, *cost) else { continue };
             let (counter, terms, purpose) = (&mut counted.counter.value, &counted.terms, Purpose::Lease);
             let claim = |(_, ends_at)| Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
-            let lease = counted.lease.map(claim).inspect(|lease| counter.set_aside(terms, lease));
+            let lease = counted.lease.map(claim).inspect(|lease| counter.reserve(terms, lease));
             take(Taking {
                 item_index: *item_index,
                 counter,

@@ -55,7 +55,7 @@ impl HoldCommand {
         let set_aside = |Taking { item_index, counter, terms, cost, created_revision, lease }: Taking<'_>| {
             let (purpose, is_listed) = lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
             let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
-            counter.set_aside(terms, &claim);
+            counter.reserve(terms, &claim);
             claims.push(HeldClaim { place: item_index, created_revision, claim });
         };
         let decision = assessment.take(tx, TakenBy::Hold, set_aside)?;

@@ -82,9 +82,9 @@ impl Counter {
     }
 
     /// Reserves the cost of a new claim. The caller has checked that it fits.
-    pub(crate) fn set_aside(&mut self, terms: &Terms, claim: &Claim) {
+    pub(crate) fn reserve(&mut self, terms: &Terms, claim: &Claim) {
         match self {
-            Counter::Bucket(bucket) => bucket.set_aside(terms, claim),
+            Counter::Bucket(bucket) => bucket.reserve(terms, claim),
             _ => self.take(terms, claim.tokens()),
         }
         self.list(claim);

@@ -159,7 +159,7 @@ impl LimitsTx<'_> {
     }
 
     /// Moves the review of a policy that is being deleted to a key of its own, so that it continues.
-    pub(super) fn set_review_aside(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+    pub(super) fn move_review_to_deleted(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         if !self.view().ignores_namesakes()?
             && let Some(after) = self.rows.get(Table::State, &keys::review(policy))?
         {

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::{
     now,
-    setting_aside::{self, SetAside, UNOPENED},
+    quarantine::{self, QuarantineOrder, UNOPENED},
     witnesses::{self, Question},
 };
 use crate::{
@@ -105,11 +105,11 @@ impl Case<'_> {
             return Err("the nodes run different versions".to_owned());
         }
         if matches!(self.cause, Cause::Damaged(_)) {
-            self.tell_to_set_aside(true).await?;
+            self.order_quarantine(true).await?;
         }
         self.ask_witnesses(&live).await?;
         self.grant().await?;
-        if self.cause == Cause::Empty { Ok(()) } else { self.tell_to_set_aside(false).await }
+        if self.cause == Cause::Empty { Ok(()) } else { self.order_quarantine(false).await }
     }
 
     /// Checks with the other members that the healing is safe. A damaged node's files may hold the last good copy of
@@ -173,8 +173,8 @@ impl Case<'_> {
         Ok(())
     }
 
-    async fn tell_to_set_aside(&self, is_dry_run: bool) -> Result<(), String> {
-        let order = SetAside { incarnation: self.hello.incarnation, is_dry_run };
-        setting_aside::order(self.router.context.links.as_ref(), self.hello.node, &order).await
+    async fn order_quarantine(&self, is_dry_run: bool) -> Result<(), String> {
+        let order = QuarantineOrder { incarnation: self.hello.incarnation, is_dry_run };
+        quarantine::order(self.router.context.links.as_ref(), self.hello.node, &order).await
     }
 }

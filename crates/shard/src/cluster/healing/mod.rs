@@ -6,7 +6,7 @@
 //! directory.
 
 pub(crate) mod granting;
-pub(crate) mod setting_aside;
+pub(crate) mod quarantine;
 pub(crate) mod witnesses;
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
         if may_have_old_files && is_whole(&router) {
             may_have_old_files = false;
             let store = node.config.store.clone();
-            if let Err(error) = blocking(move || store.integrity().delete_set_aside()).await {
+            if let Err(error) = blocking(move || store.integrity().delete_quarantined()).await {
                 warn!(%error, "the damaged files are no longer needed, but could not be deleted");
             }
         }

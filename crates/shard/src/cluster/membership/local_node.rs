@@ -54,7 +54,7 @@ pub(crate) struct LocalNode {
     pub handshakes: Handshakes,
     pub verifications: Verifications,
     /// Set once the damaged store is marked for quarantine, so that the node starts with an empty one next time.
-    pub has_set_aside: SetOnce<()>,
+    pub quarantined: SetOnce<()>,
     pub background: Arc<Background>,
     /// The reason why this node can't bootstrap its cluster yet.
     pub founding_waits: Mutex<Option<String>>,
@@ -82,7 +82,7 @@ impl LocalNode {
             hashing: Hashing::default(),
             handshakes: Handshakes::default(),
             verifications: Verifications::default(),
-            has_set_aside: SetOnce::new(),
+            quarantined: SetOnce::new(),
             background: Arc::default(),
             founding_waits: Mutex::default(),
             answer: OnceLock::new(),

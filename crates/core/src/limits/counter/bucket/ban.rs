@@ -24,8 +24,8 @@ impl Bucket {
     /// cost above the capacity never qualifies.
     pub(crate) fn is_used_up_for(&self, terms: &Terms, cost: u64) -> bool {
         let mut fill = self.fill.clone();
-        if let set_aside @ 1.. = self.outstanding() {
-            fill.put_back(set_aside, 0);
+        if let reserved @ 1.. = self.outstanding() {
+            fill.put_back(reserved, 0);
         }
         cost <= terms.burst() && cost > fill.left(terms, self.as_of, 0)
     }

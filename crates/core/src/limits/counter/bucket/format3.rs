@@ -56,7 +56,7 @@ impl Bucket {
     pub(super) fn refill_but_for_grants(&mut self, terms: &Terms) {
         self.fill = Fill::Full;
         if let granted @ 1.. = self.granted() {
-            self.fill.set_aside(terms, self.as_of, granted);
+            self.fill.reserve(terms, self.as_of, granted);
         }
     }
 
@@ -77,16 +77,16 @@ impl Bucket {
     pub(super) fn lapse_grants(&mut self) {
         let ended = self.grants.iter().take_while(|grant| grant.ends_at <= self.as_of).count();
         for grant in self.grants.drain(..ended) {
-            self.fill.spend_aside(self.as_of, self.as_of, grant.outstanding());
+            self.fill.spend_reserved(self.as_of, self.as_of, grant.outstanding());
         }
     }
 
     /// Reserves `cost` for a multi-shard check. Unless it is released before `ends_at`, it counts as spent.
     pub(crate) fn grant(&mut self, terms: &Terms, id: HoldId, holder: u128, cost: u64, ends_at: ShardTime) {
-        self.fill.set_aside(terms, self.as_of, cost);
+        self.fill.reserve(terms, self.as_of, cost);
         if self.grants.len() >= GRANTS_MAX {
             let soonest = self.grants.remove(0);
-            self.fill.spend_aside(self.as_of, self.as_of, soonest.outstanding());
+            self.fill.spend_reserved(self.as_of, self.as_of, soonest.outstanding());
         }
         self.insert(Grant { id, holder, granted: cost, spent_total: 0, ends_at });
     }
@@ -110,7 +110,7 @@ impl Bucket {
         let Some(at) = self.grants.iter().position(|grant| grant.id == id && grant.holder == holder) else { return };
         let grant = self.grants.remove(at);
         if spent {
-            self.fill.spend_aside(self.as_of, self.as_of, grant.outstanding());
+            self.fill.spend_reserved(self.as_of, self.as_of, grant.outstanding());
         } else {
             let reserved = self.outstanding();
             let times = if faults::active(Fault::AbortTwice) { 2 } else { 1 };

@@ -358,7 +358,7 @@ impl Bucket {
             if !self.books.ledger.is_empty() {
                 let before = self.books.ledger.total();
                 self.books.ledger.lapse(next);
-                self.fill.spend_aside(next, next, before - self.books.ledger.total());
+                self.fill.spend_reserved(next, next, before - self.books.ledger.total());
             }
             if next >= until {
                 return;
@@ -427,12 +427,12 @@ impl Bucket {
     }
 
     /// Takes a new reservation's tokens out of the available level. The caller adds the reservation to the ledger.
-    pub(super) fn set_aside(&mut self, terms: &Terms, claim: &Claim) {
+    pub(super) fn reserve(&mut self, terms: &Terms, claim: &Claim) {
         if claim.is_listed {
             return self.take(terms, claim.tokens());
         }
         self.books.claims_since.get_or_insert(self.as_of);
-        self.fill.set_aside(terms, self.as_of, claim.tokens());
+        self.fill.reserve(terms, self.as_of, claim.tokens());
     }
 
     /// Settles a reservation at its real `cost`: unused tokens return to the bucket, and any excess is charged. The
@@ -447,7 +447,7 @@ impl Bucket {
             // A sliding window needs the time of spending. A multi-shard check spends when it commits, and a lease when
             // it began.
             let taken_at = if claim.purpose == Purpose::Hold { self.as_of } else { claim.taken_at };
-            self.fill.spend_aside(self.as_of, taken_at, claim.cost - unused);
+            self.fill.spend_reserved(self.as_of, taken_at, claim.cost - unused);
             self.fill.put_back(if faults::active(Fault::AbortTwice) { 2 * unused } else { unused }, reserved);
         } else if is_own {
             // The reservation has expired and has counted as spent since. Refund only the unused tokens that the refill

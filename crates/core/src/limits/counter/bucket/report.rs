@@ -40,7 +40,7 @@ impl Bucket {
         }
         let mut spent = self.fill.clone();
         if reserved > 0 {
-            spent.spend_aside(self.as_of, self.as_of, reserved);
+            spent.spend_reserved(self.as_of, self.as_of, reserved);
         }
         spent.wait_us(terms, self.as_of, tokens, 0)
     }

@@ -142,7 +142,7 @@ impl Fill {
 
     /// Reserves tokens. A token bucket subtracts them from its level. The caller must add them to the `reserved` that
     /// it passes from now on.
-    pub(crate) fn set_aside(&mut self, terms: &Terms, at: ShardTime, granted: u64) {
+    pub(crate) fn reserve(&mut self, terms: &Terms, at: ShardTime, granted: u64) {
         self.materialize(terms, at);
         if let Fill::Tokens(tokens) = self {
             tokens.level = tokens.level.saturating_sub(tokens.units(granted));
@@ -151,7 +151,7 @@ impl Fill {
 
     /// Turns reserved tokens into tokens spent at `taken_at`. Only a sliding window has to record that, because a token
     /// bucket subtracted them when they were reserved.
-    pub(crate) fn spend_aside(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) {
+    pub(crate) fn spend_reserved(&mut self, at: ShardTime, taken_at: ShardTime, tokens: u64) {
         if let Fill::Window(window) = self {
             window.count_since(at, taken_at, tokens);
         }

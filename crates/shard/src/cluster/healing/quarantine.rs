@@ -27,7 +27,7 @@ use crate::{
 pub(crate) const UNOPENED: u128 = 0;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SetAside {
+pub(crate) struct QuarantineOrder {
     /// The incarnation of the data directory that the healing permit is for.
     pub incarnation: u128,
     /// If true, the node only checks whether it could quarantine its files.
@@ -35,8 +35,8 @@ pub(crate) struct SetAside {
 }
 
 /// Orders a node to quarantine its files. If the node refuses, the error is its reason.
-pub(super) async fn order(links: &dyn Links, to: NodeId, order: &SetAside) -> Result<(), String> {
-    match wire::call_with(links, to, Method::SetAside, wire::encode(order)).await {
+pub(super) async fn order(links: &dyn Links, to: NodeId, order: &QuarantineOrder) -> Result<(), String> {
+    match wire::call_with(links, to, Method::Quarantine, wire::encode(order)).await {
         Ok(_) => Ok(()),
         Err(CallError::Refused { message, .. }) => Err(message),
         Err(_) => Err("it doesn't answer".to_owned()),
@@ -44,8 +44,8 @@ pub(super) async fn order(links: &dyn Links, to: NodeId, order: &SetAside) -> Re
 }
 
 /// Decodes a quarantine order. Fails unless it comes from a member and names this data directory.
-fn read_order(request: &Inbound, incarnation: u128) -> Result<SetAside, String> {
-    let order: SetAside = wire::decode(&request.body)?;
+fn read_order(request: &Inbound, incarnation: u128) -> Result<QuarantineOrder, String> {
+    let order: QuarantineOrder = wire::decode(&request.body)?;
     let is_meant = request.from.hello.cluster_id.is_some() && order.incarnation == incarnation;
     is_meant.then_some(order).ok_or_else(|| "it has another data directory by now".to_owned())
 }
@@ -64,8 +64,8 @@ pub(crate) async fn obey(node: Arc<LocalNode>, request: Inbound) -> Result<Bytes
         integrity.damaged_file().ok_or("it is no longer damaged")?;
         integrity.check_space_for_copy().map_err(|error| error.to_string())?;
         if !order.is_dry_run {
-            integrity.set_aside().map_err(|error| error.to_string())?;
-            if node.has_set_aside.set(()).is_ok() {
+            integrity.quarantine().map_err(|error| error.to_string())?;
+            if node.quarantined.set(()).is_ok() {
                 warn!("the node restarts with an empty data directory, to heal itself");
             }
         }
@@ -124,8 +124,11 @@ impl Doorkeeper for UnopenedPort {
 
 impl Handler for UnopenedPort {
     fn handle(&self, request: Inbound) -> BoxFuture<'static, Result<Bytes, Refusal>> {
-        let order =
-            if request.method == Method::SetAside.code() { read_order(&request, UNOPENED) } else { Err(self.waits()) };
+        let order = if request.method == Method::Quarantine.code() {
+            read_order(&request, UNOPENED)
+        } else {
+            Err(self.waits())
+        };
         if order.as_ref().is_ok_and(|order| !order.is_dry_run) {
             // The order may arrive twice.
             let _ = self.ordered.set(());

@@ -7,7 +7,9 @@ use tokio::{
 
 /// Runs `work` on Tokio's blocking pool, so that it delays no other task. A single-threaded runtime belongs to a
 /// simulation, which must not use a second thread, so there the work runs inline.
-pub async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
+pub async fn spawn_blocking_or_inline<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => Ok(work()),
         _ => spawn_blocking(work).await,
