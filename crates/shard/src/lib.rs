@@ -54,8 +54,8 @@ pub use cluster::membership::founding::{FoundError, found};
 pub use cluster::membership::{formats::Upgrade, founding::Founded};
 pub use cluster::membership::{
     patchwork::LostRows,
-    remains::{BestReplica, OldDirectory, Remains, ShardRemains},
     restoring::{Loading, NewCluster, Restoration, RestoreError},
+    survivors::{BestReplica, OldDirectory, ShardSurvivors, Survivors},
 };
 pub use config::{NodeConfig, PeerConfig, StartError, Tuning};
 #[cfg(feature = "faults")]

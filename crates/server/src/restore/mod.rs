@@ -2,13 +2,13 @@
 //! directories of an old cluster. [`verify`] does a trial restore.
 
 mod from_backup;
-mod from_remains;
+mod from_survivors;
 mod loading;
 
 use std::{fmt::Display, path::Path, process::ExitCode, sync::Arc};
 
 pub use from_backup::{RestoreArgs, VerifyArgs, restore, verify};
-pub use from_remains::{RecoverArgs, recover};
+pub use from_survivors::{RecoverArgs, recover};
 use onceward_api::instant::Instant;
 use onceward_core::{
     cluster::{NodeId, ShardId},

@@ -22,11 +22,11 @@ use crate::cluster::membership::{
 };
 
 /// The surviving data directories of a cluster, and what can be recovered from them.
-pub struct Remains {
+pub struct Survivors {
     pub cluster_id: u128,
     pub data_shards: u16,
     /// The surviving replicas of each shard, indexed by shard id.
-    pub shards: Vec<ShardRemains>,
+    pub shards: Vec<ShardSurvivors>,
     /// A message for each damaged file or replica.
     pub damage: Vec<String>,
     directories: Vec<Directory>,
@@ -42,7 +42,7 @@ pub struct OldDirectory {
 
 /// The best surviving replicas of one shard, and whether they have all its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ShardRemains {
+pub struct ShardSurvivors {
     /// The replica to recover from, or `None` if no directory has a usable one.
     pub best: Option<BestReplica>,
     /// A replica that is newer than `best`, but has lost limits or webhooks. The idempotency keys are taken from it.
@@ -88,9 +88,9 @@ struct Directory {
     layout: Layout,
 }
 
-impl Remains {
+impl Survivors {
     /// Examines the old data directories. `damage` has a message for each further directory that couldn't be opened.
-    pub fn read(old: Vec<OldDirectory>, mut damage: Vec<String>) -> Result<Remains, RestoreError> {
+    pub fn read(old: Vec<OldDirectory>, mut damage: Vec<String>) -> Result<Survivors, RestoreError> {
         let mut directories: Vec<Directory> = Vec::new();
         for OldDirectory { name, store, loss } in old {
             let has_lost_writes = loss.is_some();
@@ -117,8 +117,14 @@ impl Remains {
         let nothing = || RestoreError::Refused(format!("{} Nothing is left: restore a backup", damage.join(" ")));
         let Directory { manifest, layout, .. } = newest.ok_or_else(nothing)?;
         let shards =
-            manifest.shards().map(|shard| ShardRemains::find(&directories, layout, shard, &mut damage)).collect();
-        Ok(Remains { cluster_id: manifest.cluster_id, data_shards: manifest.data_shards, shards, damage, directories })
+            manifest.shards().map(|shard| ShardSurvivors::find(&directories, layout, shard, &mut damage)).collect();
+        Ok(Survivors {
+            cluster_id: manifest.cluster_id,
+            data_shards: manifest.data_shards,
+            shards,
+            damage,
+            directories,
+        })
     }
 
     /// Loads the best replica of a shard into the new cluster, and replays its whole log. The stores in `intact_tables`
@@ -129,7 +135,7 @@ impl Remains {
         into: &Restoration,
         sound_tables: &[Arc<dyn Store>],
     ) -> Result<(), RestoreError> {
-        let ShardRemains { best: Some(best), newer_keys, .. } = self.shards[usize::from(shard.0)] else {
+        let ShardSurvivors { best: Some(best), newer_keys, .. } = self.shards[usize::from(shard.0)] else {
             return Ok(());
         };
         let mut replicas: Vec<Replica> = self.directories.iter().filter_map(|it| it.replica(shard).ok()?).collect();
@@ -168,8 +174,8 @@ impl Remains {
     }
 }
 
-impl ShardRemains {
-    fn find(directories: &[Directory], layout: &Layout, shard: ShardId, damage: &mut Vec<String>) -> ShardRemains {
+impl ShardSurvivors {
+    fn find(directories: &[Directory], layout: &Layout, shard: ShardId, damage: &mut Vec<String>) -> ShardSurvivors {
         let mut replicas = Vec::new();
         for directory in directories {
             let mut note = |error| damage.push(format!("Shard {shard} is damaged in {}: {error}.", directory.name));
@@ -195,7 +201,7 @@ impl ShardRemains {
             sound.extend((lost_rows == LostRows::None && !has_lost_writes).then_some(*member));
         }
         let is_missing = |voter: &&MemberId| !sound.contains(*voter);
-        let remains = left.into_iter().map(|(best, voters)| ShardRemains {
+        let candidates = left.into_iter().map(|(best, voters)| ShardSurvivors {
             best: Some(best),
             newer_keys: None,
             missing: voters.iter().flatten().filter(is_missing).map(|voter| voter.node).collect(),
@@ -203,7 +209,7 @@ impl ShardRemains {
                 && voters.iter().all(|set| set.iter().filter(is_missing).count() <= set.len() / 2),
         });
         let newest_with = |lost_max| {
-            let fit = remains.clone().filter(|it| it.best.is_some_and(|best| best.lost_rows <= lost_max));
+            let fit = candidates.clone().filter(|it| it.best.is_some_and(|best| best.lost_rows <= lost_max));
             fit.max_by_key(|it| it.best.map(|it| (it.term, it.index, Reverse(it.lost_rows), !it.is_damaged)))
         };
         newest_with(LostRows::None)
@@ -211,10 +217,10 @@ impl ShardRemains {
             .or_else(|| {
                 let newest = newest_with(LostRows::LimitsAndWebhooks)?.best;
                 newest_with(LostRows::SomeKeys)
-                    .map(|it| ShardRemains { newer_keys: newest.filter(|_| newest != it.best), ..it })
+                    .map(|it| ShardSurvivors { newer_keys: newest.filter(|_| newest != it.best), ..it })
             })
             .or_else(|| newest_with(LostRows::LimitsAndWebhooks))
-            .unwrap_or_else(|| ShardRemains {
+            .unwrap_or_else(|| ShardSurvivors {
                 best: None,
                 newer_keys: None,
                 missing: layout.voters(shard).into_iter().collect(),

@@ -7,7 +7,7 @@ use onceward_api::instant::Instant;
 use onceward_cli::{EXIT_NO, output::table};
 use onceward_core::{cluster::NodeId, restore::Restored};
 use onceward_settings::Settings;
-use onceward_shard::{LostRows, OldDirectory, Remains, Restoration, RestoreError, ShardRemains};
+use onceward_shard::{LostRows, OldDirectory, Restoration, RestoreError, ShardSurvivors, Survivors};
 use onceward_storage::{StorageError, Store, StoreOptions, Unfinished, open_sound_tables, open_stand_in, quarantine};
 
 use super::{begin, check_secrets, claim, cluster_id, failed, finish, now_ms};
@@ -82,27 +82,27 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
         directories.push(OldDirectory { name, loss: store.loss().cloned(), store: Arc::new(store) });
         locks.push((number, lock));
     }
-    let remains = Remains::read(directories, damage).map_err(|error| failed(for_operator(error.to_string())))?;
-    remains.damage.iter().for_each(|sentence| eprintln!("{}", for_operator(sentence.clone())));
-    eprintln!("{}", report(&remains));
-    expect_shards(&remains, accept_lost_shards)?;
+    let survivors = Survivors::read(directories, damage).map_err(|error| failed(for_operator(error.to_string())))?;
+    survivors.damage.iter().for_each(|sentence| eprintln!("{}", for_operator(sentence.clone())));
+    eprintln!("{}", report(&survivors));
+    expect_shards(&survivors, accept_lost_shards)?;
     match confirm {
-        Some(id) if id == remains.cluster_id => {}
+        Some(id) if id == survivors.cluster_id => {}
         Some(id) => {
             return Err(failed(format!(
                 "the directories are of the cluster {:032x}, not {id:032x}",
-                remains.cluster_id
+                survivors.cluster_id
             )));
         }
         None => {
-            let id = remains.cluster_id;
+            let id = survivors.cluster_id;
             eprintln!(
                 "Nothing was changed. If no node of the old cluster will run again, repeat this with --confirm {id:032x}"
             );
             return Ok(ExitCode::from(EXIT_NO));
         }
     }
-    let has_holes = remains
+    let has_holes = survivors
         .shards
         .iter()
         .any(|shard| shard.newer_keys.or(shard.best).is_some_and(|best| best.lost_rows != LostRows::None));
@@ -113,32 +113,35 @@ pub fn recover(args: RecoverArgs) -> Result<ExitCode, Failure> {
             Err(error) => eprintln!("The sound table files of {} can't be read alone: {error}", from[number].display()),
         }
     }
-    let (restoration, restored) = load(remains, sound_tables, &dir, &settings)?;
+    let (restoration, restored) = load(survivors, sound_tables, &dir, &settings)?;
     finish(restoration, dir, &settings, Restored { doubts_keys: doubt_unknown_keys, ..restored })
 }
 
 /// Loads the best replica of each shard, and closes the stand-ins through which the old directories were opened.
 fn load(
-    remains: Remains,
+    survivors: Survivors,
     sound_tables: Vec<Arc<dyn Store>>,
     dir: &Unfinished,
     settings: &Settings,
 ) -> Result<(Restoration, Restored), Failure> {
-    let written_ms = |shard: &ShardRemains| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);
-    let restored_wall_ms = now_ms(remains.shards.iter().map(written_ms).max().unwrap_or(0))?;
-    let restoration = begin(dir, settings, remains.data_shards)?;
+    let written_ms = |shard: &ShardSurvivors| shard.best.and_then(|best| best.wall_ms).unwrap_or(0);
+    let restored_wall_ms = now_ms(survivors.shards.iter().map(written_ms).max().unwrap_or(0))?;
+    let restoration = begin(dir, settings, survivors.data_shards)?;
     for shard in restoration.shards() {
-        remains.load(shard, &restoration, &sound_tables).map_err(|error| failed(format!("shard {shard}: {error}")))?;
+        survivors
+            .load(shard, &restoration, &sound_tables)
+            .map_err(|error| failed(format!("shard {shard}: {error}")))?;
         check_secrets(&restoration, shard, settings)?;
-        eprintln!("shard {shard} of {} is loaded", remains.data_shards);
+        eprintln!("shard {shard} of {} is loaded", survivors.data_shards);
     }
-    let nodes: BTreeSet<NodeId> = remains.shards.iter().filter_map(|shard| Some(shard.best?.node)).collect();
-    let lossy = remains.shards.iter().filter(|shard| !shard.is_whole);
-    let lost_from_ms =
-        |shard: &ShardRemains| shard.best.filter(|it| it.lost_rows == LostRows::None).map_or(0, |_| written_ms(shard));
+    let nodes: BTreeSet<NodeId> = survivors.shards.iter().filter_map(|shard| Some(shard.best?.node)).collect();
+    let lossy = survivors.shards.iter().filter(|shard| !shard.is_whole);
+    let lost_from_ms = |shard: &ShardSurvivors| {
+        shard.best.filter(|it| it.lost_rows == LostRows::None).map_or(0, |_| written_ms(shard))
+    };
     let restored = Restored {
         source: format!("the replicas of the old {}", named(&nodes)),
-        former_cluster_id: remains.cluster_id,
+        former_cluster_id: survivors.cluster_id,
         lost_from_wall_ms: lossy.map(lost_from_ms).min().unwrap_or(restored_wall_ms),
         restored_wall_ms,
         indeterminate: 0,
@@ -148,11 +151,11 @@ fn load(
     Ok((restoration, restored))
 }
 
-fn expect_shards(remains: &Remains, accepts_lost: bool) -> Result<(), Failure> {
-    if remains.shards[0].best.is_none() {
+fn expect_shards(survivors: &Survivors, accepts_lost: bool) -> Result<(), Failure> {
+    if survivors.shards[0].best.is_none() {
         return Err(failed("no directory has the system shard: add another with --from, or restore a backup"));
     }
-    let lost = remains
+    let lost = survivors
         .shards
         .iter()
         .filter(|shard| shard.best.is_none_or(|best| best.lost_rows == LostRows::LimitsAndWebhooks))
@@ -166,8 +169,8 @@ fn expect_shards(remains: &Remains, accepts_lost: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn report(remains: &Remains) -> String {
-    let row = |(id, shard): (usize, &ShardRemains)| {
+fn report(survivors: &Survivors) -> String {
+    let row = |(id, shard): (usize, &ShardSurvivors)| {
         let may_lack = match shard.best {
             None => "everything".to_owned(),
             Some(best) if best.lost_rows == LostRows::SomeKeys => {
@@ -186,10 +189,10 @@ fn report(remains: &Remains) -> String {
         [id.to_string(), best.unwrap_or_else(|| "none".to_owned()), named(&shard.missing), may_lack]
     };
     let shards =
-        table(["SHARD", "BEST REPLICA", "MISSING VOTERS", "MAY LACK"], remains.shards.iter().enumerate().map(row));
+        table(["SHARD", "BEST REPLICA", "MISSING VOTERS", "MAY LACK"], survivors.shards.iter().enumerate().map(row));
     format!(
         "This is left of the cluster {:032x}. Shard 0 has the policies, gates and event types.\n{shards}",
-        remains.cluster_id
+        survivors.cluster_id
     )
 }
 
