@@ -53,8 +53,8 @@ pub use cluster::healing::quarantine::await_order;
 pub use cluster::membership::founding::{FoundError, found};
 pub use cluster::membership::{formats::Upgrade, founding::Founded};
 pub use cluster::membership::{
-    patchwork::LostRows,
     restoring::{Loading, NewCluster, Restoration, RestoreError},
+    salvage::LostRows,
     survivors::{BestReplica, OldDirectory, ShardSurvivors, Survivors},
 };
 pub use config::{NodeConfig, PeerConfig, StartError, Tuning};

@@ -17,8 +17,8 @@ use onceward_storage::{Family, ShardState, StorageError, Store, keys};
 use crate::cluster::membership::{
     identity::{Identity, Membership},
     known_layout,
-    patchwork::{LostRows, Patchwork, fill},
     restoring::{Restoration, RestoreError},
+    salvage::{LostRows, Salvager, fill},
 };
 
 /// The surviving data directories of a cluster, and what can be recovered from them.
@@ -148,7 +148,7 @@ impl Survivors {
         let old = find(base.node)?;
         if base.is_damaged {
             let mut new = into.open(shard)?;
-            let holes = Patchwork::new(&old.state, states.clone()).copy(&mut new, base.lost_rows)?;
+            let holes = Salvager::new(&old.state, states.clone()).copy(&mut new, base.lost_rows)?;
             let older: Vec<_> =
                 sound_tables.iter().flat_map(|it| ShardState::open_to_read(it.clone(), shard)).collect();
             if base.lost_rows != LostRows::None {
@@ -168,7 +168,7 @@ impl Survivors {
         }
         restore::replay(old.state.rows().store(), &mut into.open(shard)?, into.data_shards, old.log_damage.is_some())?;
         if newer_keys.is_some() {
-            Patchwork::new(&find(best.node)?.state, states).lend_limits_and_webhooks(&mut into.open(shard)?)?;
+            Salvager::new(&find(best.node)?.state, states).lend_limits_and_webhooks(&mut into.open(shard)?)?;
         }
         Ok(())
     }
@@ -187,8 +187,8 @@ impl ShardSurvivors {
         }
         let (mut left, mut sound) = (Vec::new(), BTreeSet::new());
         for (Replica { member, state, reached, .. }, is_damaged, has_lost_writes) in &replicas {
-            let patchwork = Patchwork::new(state, replicas.iter().map(|(other, ..)| &other.state));
-            let Ok(lost_rows) = (if *is_damaged { patchwork.lost_rows() } else { Ok(LostRows::None) }) else {
+            let salvager = Salvager::new(state, replicas.iter().map(|(other, ..)| &other.state));
+            let Ok(lost_rows) = (if *is_damaged { salvager.lost_rows() } else { Ok(LostRows::None) }) else {
                 continue;
             };
             let (&Reached { last: (term, index), wall_ms, .. }, is_damaged) = (reached, *is_damaged);

@@ -22,12 +22,12 @@ pub enum LostRows {
 
 /// A replica to salvage, followed by the replicas that have applied exactly the same entries, and so can supply its
 /// unreadable rows.
-pub(super) struct Patchwork<'s>(Vec<&'s ShardState>);
+pub(super) struct Salvager<'s>(Vec<&'s ShardState>);
 
-impl<'s> Patchwork<'s> {
-    pub(super) fn new(base: &'s ShardState, all: impl Iterator<Item = &'s ShardState>) -> Patchwork<'s> {
+impl<'s> Salvager<'s> {
+    pub(super) fn new(base: &'s ShardState, all: impl Iterator<Item = &'s ShardState>) -> Salvager<'s> {
         let equal = all.filter(|other| !std::ptr::eq(*other, base) && other.applied() == base.applied());
-        Patchwork([base].into_iter().chain(equal).collect())
+        Salvager([base].into_iter().chain(equal).collect())
     }
 
     pub(super) fn lost_rows(&self) -> Result<LostRows, RestoreError> {
