@@ -121,7 +121,7 @@ pub enum Query {
         section: String,
     },
     /// Lists the generations of a policy name on a data shard. Requires format 6.
-    Namesakes(limits::NamesakesQuery),
+    Namesakes(limits::OtherGenerationsQuery),
     /// Lists banned keys on a data shard. Requires format 8.
     Bans(limits::BansQuery),
 }
@@ -242,7 +242,7 @@ pub enum Answer {
     Holdings(Holdings),
     DeletedPolicies(Vec<DeletedPolicy>),
     Owners(BTreeMap<String, String>),
-    Namesakes(limits::Namesakes),
+    Namesakes(limits::OtherGenerations),
     Bans(limits::BansPage),
 }
 
@@ -272,7 +272,7 @@ answers! {
     Holdings { Answer::Holdings(holdings) => holdings }
     Vec<DeletedPolicy> { Answer::DeletedPolicies(deleted) => deleted }
     BTreeMap<String, String> { Answer::Owners(owners) => owners }
-    limits::Namesakes { Answer::Namesakes(found) => found }
+    limits::OtherGenerations { Answer::Namesakes(found) => found }
     limits::BansPage { Answer::Bans(page) => page }
     AuditPage { Answer::Audit(page) => page }
     Backups { Answer::Backups(backups) => *backups }

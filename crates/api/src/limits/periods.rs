@@ -12,8 +12,8 @@ use onceward_core::{
     cluster::ShardId,
     format::Capability,
     limits::{
-        ListedPeriod, Namesakes, NamesakesQuery, PeriodCount, PeriodsPage, PeriodsQuery, Policy, PolicyName,
-        ResetCommand, Span, WhichPeriods,
+        ListedPeriod, OtherGenerations, OtherGenerationsQuery, PeriodCount, PeriodsPage, PeriodsQuery, Policy,
+        PolicyName, ResetCommand, Span, WhichPeriods,
     },
     query,
 };
@@ -157,16 +157,25 @@ async fn with_id(app: &App, policy: &str, id: u64, deadline: Instant) -> Result<
 
 /// Queries all shards for charges in `span` under other generations of the policy, that is, other policies that have
 /// had its name.
-async fn namesakes(app: &App, policy: &Source, span: Span, deadline: Instant) -> Result<Namesakes, ServiceError> {
+async fn query_other_generations(
+    app: &App,
+    policy: &Source,
+    span: Span,
+    deadline: Instant,
+) -> Result<OtherGenerations, ServiceError> {
     if !app.service.format().has(Capability::Namesakes) {
-        return Ok(Namesakes::default());
+        return Ok(OtherGenerations::default());
     }
     let ask = async |shard| {
-        let query = query::Query::Namesakes(NamesakesQuery { policy: policy.name.clone(), except: policy.id, span });
-        Namesakes::try_from(app.service.query(ShardId(shard), query, deadline).await?)
+        let query =
+            query::Query::Namesakes(OtherGenerationsQuery { policy: policy.name.clone(), except: policy.id, span });
+        OtherGenerations::try_from(app.service.query(ShardId(shard), query, deadline).await?)
             .map_err(|_| ServiceError::Unknown)
     };
-    Ok(try_join_all((1..=data_shards(app)).map(ask)).await?.into_iter().fold(Namesakes::default(), Namesakes::and))
+    Ok(try_join_all((1..=data_shards(app)).map(ask))
+        .await?
+        .into_iter()
+        .fold(OtherGenerations::default(), OtherGenerations::and))
 }
 
 async fn read(
@@ -313,8 +322,11 @@ pub async fn list_periods(
         shard += 1;
     }
     let next = (shard <= last_shard).then(|| [&shard.to_be_bytes()[..], &after.unwrap_or_default()].concat().into());
-    let Namesakes { restorable, has_purged } =
-        if id.is_some() { Namesakes::default() } else { namesakes(&app, policy, span, deadline).await? };
+    let OtherGenerations { restorable, has_purged } = if id.is_some() {
+        OtherGenerations::default()
+    } else {
+        query_other_generations(&app, policy, span, deadline).await?
+    };
     Ok(Json(PeriodsBody {
         complete: Some(is_complete && restorable.is_empty() && (accepts_purged || !has_purged)),
         truncated,

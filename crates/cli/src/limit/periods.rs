@@ -72,13 +72,13 @@ struct Page {
     #[serde(default)]
     truncated: bool,
     #[serde(flatten)]
-    namesakes: Namesakes,
+    namesakes: EarlierGenerations,
 }
 
 /// The earlier generations of this policy name that charged something in the requested month or day.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Namesakes {
+struct EarlierGenerations {
     policy_id: u64,
     deleted: Vec<u64>,
     purged: bool,
@@ -199,8 +199,8 @@ impl Selection {
     }
 
     /// If the export is permanently incomplete, returns the reason and advice.
-    fn lack(&self, is_truncated: bool, namesakes: &Namesakes) -> Option<(String, String)> {
-        let (Namesakes { policy_id, deleted, purged }, period) = (namesakes, escape::line(&self.period));
+    fn lack(&self, is_truncated: bool, namesakes: &EarlierGenerations) -> Option<(String, String)> {
+        let (EarlierGenerations { policy_id, deleted, purged }, period) = (namesakes, escape::line(&self.period));
         if !deleted.is_empty() {
             let commands = self.commands(deleted.iter().copied().chain([*policy_id]));
             let and_purged = if *purged { ", and so had one that is purged" } else { "" };

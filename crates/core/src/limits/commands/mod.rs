@@ -10,11 +10,11 @@ mod credits;
 mod decide;
 mod format2;
 mod format3;
+mod generations;
 mod hold;
 mod holdings;
 mod lease;
 mod list_bans;
-mod namesakes;
 mod peek;
 mod periods;
 mod purchases;
@@ -23,7 +23,7 @@ mod reset;
 mod set_date;
 
 pub use self::{
-    ahead::*, assign::*, ban::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*, hold::*,
-    holdings::*, lease::*, list_bans::*, namesakes::*, peek::*, periods::*, purchases::*, refund::*, reset::*,
-    set_date::*,
+    ahead::*, assign::*, ban::*, check::*, copy_policies::*, credits::*, decide::*, format2::*, format3::*,
+    generations::*, hold::*, holdings::*, lease::*, list_bans::*, peek::*, periods::*, purchases::*, refund::*,
+    reset::*, set_date::*,
 };

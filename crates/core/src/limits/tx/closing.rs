@@ -88,7 +88,7 @@ impl LimitsTx<'_> {
                 self.put(of_key, &tally.last_day);
                 self.put(row.clone(), &Some(&count));
                 self.file(count.kept_until_ms(keep_periods), &row)?;
-                let policy_id = (!self.view().ignores_namesakes()?).then_some(of.chain.created_revision);
+                let policy_id = (!self.view().ignores_earlier_generations()?).then_some(of.chain.created_revision);
                 self.state.notices.push(date.notice(date_ms, of, LimitEvent::PeriodClosed(count, policy_id)));
             }
         }
@@ -160,7 +160,7 @@ impl LimitsTx<'_> {
 
     /// Moves the review of a policy that is being deleted to a key of its own, so that it continues.
     pub(super) fn move_review_to_deleted(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
-        if !self.view().ignores_namesakes()?
+        if !self.view().ignores_earlier_generations()?
             && let Some(after) = self.rows.get(Table::State, &keys::review(policy))?
         {
             self.rows.delete(Table::State, keys::review(policy));

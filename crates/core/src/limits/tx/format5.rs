@@ -20,7 +20,7 @@ impl View<'_> {
 
     /// Returns whether the format ignores earlier generations of a policy's name, so that settlements, refunds and
     /// events only concern the live policy.
-    pub(crate) fn ignores_namesakes(&self) -> Result<bool, RowsError> {
+    pub(crate) fn ignores_earlier_generations(&self) -> Result<bool, RowsError> {
         Ok(!self.format()?.has(Capability::Namesakes))
     }
 

@@ -114,7 +114,7 @@ impl LimitsTx<'_> {
         let live = match self.own_subject(policy, key) {
             Ok(of) if has_admitted(self.view(), &of)? => return Ok(of),
             Err(Stop::Rows(error)) => return Err(error.into()),
-            live if self.view().ignores_namesakes()? => return live,
+            live if self.view().ignores_earlier_generations()? => return live,
             live => live,
         };
         let deleted = read_deleted_chains(self.rows, policy)?.into_iter();

@@ -146,7 +146,9 @@ fn format_6_adds_journals_namesakes_and_ranges() {
         created_revision: Some(1),
     };
     let span = Span { year: 2026, month: 1, day: None };
-    for query in [Query::Periods(periods), Query::Namesakes(NamesakesQuery { policy: name.clone(), except: 3, span })] {
+    for query in
+        [Query::Periods(periods), Query::Namesakes(OtherGenerationsQuery { policy: name.clone(), except: 3, span })]
+    {
         assert_eq!([query.needs(), purge.needs()], [Format::SIX; 2]);
         lines.extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.ask(query)))]);
     }

@@ -133,8 +133,8 @@ impl Trial {
                 let has_all = listed == charges.map(|it| it.units).sum::<u64>();
                 assert!(succeeds == has_all || !succeeds && (!is_quiet || day == self.today()), "{span:?}: {succeeds}");
             };
-            let query = Query::Namesakes(NamesakesQuery { policy: name(), except: live, span });
-            let others = Namesakes::try_from(self.both.data.ask(query)).unwrap();
+            let query = Query::Namesakes(OtherGenerationsQuery { policy: name(), except: live, span });
+            let others = OtherGenerations::try_from(self.both.data.ask(query)).unwrap();
             let (listed, is_final) = self.list(live, span);
             let accepting = is_final && others.restorable.is_empty();
             judge((listed, accepting && !others.has_purged), &|_| true);

@@ -51,7 +51,7 @@ impl Placing<'_> {
     /// Returns the other shard on which this key's bucket may have been under a deleted policy of the same name. A
     /// refund or a settlement may have to go there.
     pub(super) fn other_shard(&mut self, policy: &str, key: &str) -> Option<ShardId> {
-        if !self.router.cluster_format().has(Capability::Namesakes) || !self.has_deleted_namesake(policy) {
+        if !self.router.cluster_format().has(Capability::Namesakes) || !self.has_deleted_generation(policy) {
             return None;
         }
         let (own, shards) = (self.shard(policy, key), self.router.context.manifest.data_shards);
@@ -63,7 +63,7 @@ impl Placing<'_> {
 
     /// Returns whether a deleted policy of this name can still be restored. It returns true if that can't be read,
     /// which at worst costs an extra call.
-    fn has_deleted_namesake(&self, policy: &str) -> bool {
+    fn has_deleted_generation(&self, policy: &str) -> bool {
         let system = self.router.local(ShardId::SYSTEM);
         let deleted = system.and_then(|system| system.group.read(|rows| deleted_policies(rows, policy)).ok());
         deleted.is_none_or(|deleted| !deleted.is_empty())

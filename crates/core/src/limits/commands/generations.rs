@@ -16,7 +16,7 @@ use crate::{
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NamesakesQuery {
+pub struct OtherGenerationsQuery {
     pub policy: PolicyName,
     /// The creating revision of the generation to leave out.
     pub except: u64,
@@ -24,19 +24,19 @@ pub struct NamesakesQuery {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Namesakes {
+pub struct OtherGenerations {
     /// The creating revisions of the matching generations that can still be restored.
     pub restorable: BTreeSet<u64>,
     /// Whether a generation that has been purged also matches.
     pub has_purged: bool,
 }
 
-impl NamesakesQuery {
-    pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<Namesakes, RowsError> {
+impl OtherGenerationsQuery {
+    pub(crate) fn answer(&self, rows: &dyn ReadRows) -> Result<OtherGenerations, RowsError> {
         let (policy, span, succession) = (self.policy.as_str(), self.span, &read_succession(rows)?);
         let now = read_clock(rows)?;
         let view = View { rows, now, seat: Seat::default(), succession, held: &BTreeMap::new(), memory: None };
-        let mut found = Namesakes { restorable: BTreeSet::new(), has_purged: view.purged(policy)?.touch(span) };
+        let mut found = OtherGenerations { restorable: BTreeSet::new(), has_purged: view.purged(policy)?.touch(span) };
         let chains = read_chain(rows, policy)?.into_iter().chain(read_deleted_chains(rows, policy)?);
         for chain in chains.filter(|chain| chain.created_revision != self.except) {
             let periods = keys::periods_in(policy, chain.created_revision, span.year, span.month, span.day);
@@ -48,10 +48,10 @@ impl NamesakesQuery {
     }
 }
 
-impl Namesakes {
+impl OtherGenerations {
     /// Merges in another shard's result.
-    pub fn and(mut self, other: Namesakes) -> Namesakes {
+    pub fn and(mut self, other: OtherGenerations) -> OtherGenerations {
         self.restorable.extend(other.restorable);
-        Namesakes { has_purged: self.has_purged || other.has_purged, ..self }
+        OtherGenerations { has_purged: self.has_purged || other.has_purged, ..self }
     }
 }
