@@ -34,7 +34,7 @@ const ENTRIES_MAX: usize = 1_000;
 static COMPARING: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone)]
-pub struct Doors {
+pub struct DiffState {
     pub app: App,
     pub gateway: Arc<Gateway>,
 }
@@ -98,7 +98,7 @@ object!(DiffBody { policies, gates, event_types, envoy_domains, operational_endp
     )
 )]
 pub async fn diff_configuration(
-    State(Doors { app, gateway }): State<Doors>,
+    State(DiffState { app, gateway }): State<DiffState>,
     caller: Caller,
     request: Request,
 ) -> Result<Json<DiffOut>, Problem> {

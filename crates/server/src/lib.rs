@@ -11,9 +11,9 @@ mod certificates;
 pub mod cli;
 mod descriptors;
 pub mod dispatch;
-mod doors;
 #[cfg(feature = "faults")]
 pub mod failpoints;
+mod frontends;
 mod healing;
 pub mod logging;
 pub mod node;
@@ -21,4 +21,4 @@ pub mod process;
 mod restore;
 pub mod traces;
 
-pub use doors::Doors;
+pub use frontends::Frontends;

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use crate::{
-    Doors,
+    Frontends,
     backup::schedule::Schedule,
     certificates::{self, Watched},
     descriptors::Budget,
@@ -125,16 +125,17 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     let resolver = Box::new(SystemResolver);
     let (guard, timeout) = (deliveries.guard.clone(), deliveries.timeout);
     let sender = Sender::new(guard, timeout, &deliveries.transport, resolver, node::clock());
-    let doors = Doors::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(at_start)?)).map_err(at_start)?;
-    deliveries.upstreams = Some(Arc::new(GateUpstreams::new(&doors.gateway)));
-    let deliveries = Deliveries::begin(node.clone(), deliveries, doors.api.dispatch.clone(), on_fatal);
-    node.answer_with(doors.console.answer());
+    let frontends =
+        Frontends::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(at_start)?)).map_err(at_start)?;
+    deliveries.upstreams = Some(Arc::new(GateUpstreams::new(&frontends.gateway)));
+    let deliveries = Deliveries::begin(node.clone(), deliveries, frontends.api.dispatch.clone(), on_fatal);
+    node.answer_with(frontends.console.answer());
     let hung_up = Arc::new(Notify::new());
-    tokio::spawn(vital(certificates::watch(watched, doors.frontend.clone(), hung_up.clone())));
+    tokio::spawn(vital(certificates::watch(watched, frontends.frontend.clone(), hung_up.clone())));
     let address = listener.address().map_err(at_start)?;
     let stop = CancellationToken::new();
-    let mut serving = vec![doors.edge().serve(listener, stop.clone())];
-    let proxy = Proxy::new(doors.gateway.clone());
+    let mut serving = vec![frontends.edge().serve(listener, stop.clone())];
+    let proxy = Proxy::new(frontends.gateway.clone());
     if let Some(listener) = gate_listener {
         let gates = listener.address().map_err(at_start)?;
         serving.push(proxy.clone().serve(listener, stop.clone()));
@@ -142,11 +143,11 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
     }
     if let Some(listener) = envoy_listener {
         let envoy = listener.address().map_err(at_start)?;
-        let limiter = RateLimiter::new(doors.api.clone(), domains, settings.envoy.calendar_months);
+        let limiter = RateLimiter::new(frontends.api.clone(), domains, settings.envoy.calendar_months);
         serving.push(limiter.serve(listener, stop.clone()));
         info!(%envoy, "Envoys may ask about limits");
     }
-    serving.extend(schedule.map(|schedule| schedule.begin(Arc::new(node.clone()), doors.frontend.clone())));
+    serving.extend(schedule.map(|schedule| schedule.begin(Arc::new(node.clone()), frontends.frontend.clone())));
     info!(node = settings.node.id, http = %address, peers = %settings.peers.listen, version = env!("CARGO_PKG_VERSION"), "the node has started");
 
     let mut keys = Box::pin(node.expect_keys().fuse());
@@ -158,13 +159,13 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
             () = node.wait_for_quarantine() => break Stopped::ToHeal,
             _ = hangup.recv() => {
                 hung_up.notify_one();
-                reload(&sources, &doors.frontend);
+                reload(&sources, &frontends.frontend);
             }
         }
     };
     drop(keys);
     let ending = async {
-        end(&doors.frontend, &node, &deliveries, &proxy, stop, serving).await;
+        end(&frontends.frontend, &node, &deliveries, &proxy, stop, serving).await;
         traces.stop().await;
     };
     tokio::select! {

@@ -26,13 +26,13 @@ use tokio::time::Instant;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// An authorizer that admits peers with the same cluster id, unless `also` holds a refusal.
-struct Door {
+struct TestAuthorizer {
     hello: Hello,
     also: Mutex<Result<(), String>>,
 }
 
-impl Door {
-    fn new(node: u16, cluster: u128, incarnation: u128) -> Arc<Door> {
+impl TestAuthorizer {
+    fn new(node: u16, cluster: u128, incarnation: u128) -> Arc<TestAuthorizer> {
         let (node, generation) = (NodeId(node), Generation(1));
         let hello = Hello {
             version: PROTOCOL_VERSION,
@@ -42,11 +42,11 @@ impl Door {
             generation,
             incarnation,
         };
-        Arc::new(Door { hello, also: Mutex::new(Ok(())) })
+        Arc::new(TestAuthorizer { hello, also: Mutex::new(Ok(())) })
     }
 }
 
-impl Doorkeeper for Door {
+impl Doorkeeper for TestAuthorizer {
     fn hello(&self) -> Hello {
         self.hello
     }
@@ -64,7 +64,7 @@ struct Changing(Mutex<Hello>);
 
 impl Changing {
     fn new(node: u16) -> Arc<Changing> {
-        Arc::new(Changing(Mutex::new(Door::new(node, 9, 7).hello)))
+        Arc::new(Changing(Mutex::new(TestAuthorizer::new(node, 9, 7).hello)))
     }
 }
 
@@ -134,7 +134,7 @@ fn secret(text: &str) -> Security {
 const SECRET: &str = "a secret of the cluster";
 
 async fn start<D: Doorkeeper>(
-    door: &Arc<D>,
+    authorizer: &Arc<D>,
     methods: &Arc<Methods>,
     security: Security,
     listen: SocketAddr,
@@ -142,7 +142,7 @@ async fn start<D: Doorkeeper>(
 ) -> Arc<TcpLinks> {
     let peers: BTreeMap<_, _> = peers.iter().map(|(node, address)| (NodeId(*node), address.to_string())).collect();
     let config = TcpConfig { listen, peers, security, timing: Timing::default() };
-    TcpLinks::start(config, door.clone(), Arc::new(Answering(methods.clone()))).await.unwrap()
+    TcpLinks::start(config, authorizer.clone(), Arc::new(Answering(methods.clone()))).await.unwrap()
 }
 
 fn any_port() -> SocketAddr {
@@ -153,19 +153,25 @@ fn any_port() -> SocketAddr {
 struct Pair {
     one: Arc<TcpLinks>,
     two: Arc<TcpLinks>,
-    door_two: Arc<Door>,
+    authorizer_two: Arc<TestAuthorizer>,
     methods: Arc<Methods>,
 }
 
-async fn pair_of(door_one: Arc<Door>, door_two: Arc<Door>, security_one: Security, security_two: Security) -> Pair {
+async fn pair_of(
+    authorizer_one: Arc<TestAuthorizer>,
+    authorizer_two: Arc<TestAuthorizer>,
+    security_one: Security,
+    security_two: Security,
+) -> Pair {
     let methods = Arc::new(Methods::default());
-    let two = start(&door_two, &methods, security_two, any_port(), &[]).await;
-    let one = start(&door_one, &Arc::default(), security_one, any_port(), &[(2, two.local_addr())]).await;
-    Pair { one, two, door_two, methods }
+    let two = start(&authorizer_two, &methods, security_two, any_port(), &[]).await;
+    let one = start(&authorizer_one, &Arc::default(), security_one, any_port(), &[(2, two.local_addr())]).await;
+    Pair { one, two, authorizer_two, methods }
 }
 
 async fn connected_pair() -> Pair {
-    let pair = pair_of(Door::new(1, 9, 1), Door::new(2, 9, 2), secret(SECRET), secret(SECRET)).await;
+    let pair =
+        pair_of(TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2), secret(SECRET), secret(SECRET)).await;
     eventually("connected", || pair.one.connected(NodeId(2))).await;
     pair
 }
@@ -203,7 +209,7 @@ async fn a_call_is_answered_on_every_lane_and_the_handler_knows_who_called() {
         assert_eq!((seen.class, seen.method, seen.shard), (class, ECHO, ShardId(7)));
         assert_eq!((seen.from.hello.node, seen.from.hello.incarnation), (NodeId(1), 1));
     }
-    assert_eq!(pair.one.peer_hello(NodeId(2)), Some(pair.door_two.hello));
+    assert_eq!(pair.one.peer_hello(NodeId(2)), Some(pair.authorizer_two.hello));
     assert!(matches!(
         pair.one.call(NodeId(5), request(TrafficClass::Data, ECHO, b"", WAIT_MAX)).await,
         Err(CallError::NotSent(_))
@@ -286,7 +292,7 @@ async fn a_part_comes_before_the_rest_and_what_waits_without_a_place_refuses_nob
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_secret_keeps_a_node_out_and_it_is_told_so() {
-    let (one, two) = (Door::new(1, 9, 1), Door::new(2, 9, 2));
+    let (one, two) = (TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2));
     let pair = pair_of(one, two, secret(SECRET), secret("a secret of somebody else")).await;
     eventually("refused", || pair.one.last_refusal(NodeId(2)).is_some()).await;
     assert!(pair.one.last_refusal(NodeId(2)).unwrap().contains("secrets of the two nodes differ"));
@@ -300,13 +306,14 @@ async fn a_wrong_secret_keeps_a_node_out_and_it_is_told_so() {
 async fn a_secret_that_could_be_guessed_is_refused_at_the_start() {
     let (listen, peers, security) = (any_port(), BTreeMap::new(), secret("short"));
     let config = TcpConfig { listen, peers, security, timing: Timing::default() };
-    let started = TcpLinks::start(config, Door::new(1, 9, 1), Arc::new(Answering(Arc::default()))).await;
+    let started = TcpLinks::start(config, TestAuthorizer::new(1, 9, 1), Arc::new(Answering(Arc::default()))).await;
     assert!(matches!(started, Err(TransportError::SecretTooShort { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_another_cluster_is_told_why_it_is_kept_out() {
-    let pair = pair_of(Door::new(1, 8, 1), Door::new(2, 9, 2), secret(SECRET), secret(SECRET)).await;
+    let pair =
+        pair_of(TestAuthorizer::new(1, 8, 1), TestAuthorizer::new(2, 9, 2), secret(SECRET), secret(SECRET)).await;
     let reason = || pair.one.last_refusal(NodeId(2));
     eventually("refused", || reason().is_some()).await;
     assert_eq!(reason().unwrap(), "it belongs to another cluster");
@@ -319,12 +326,12 @@ async fn a_doorkeeper_may_change_its_mind_in_both_directions() {
     let pair = connected_pair().await;
     // The listener consults its authorizer once more before it serves, and a response shows that it has.
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
-    *pair.door_two.also.lock().unwrap() = Err("replaced".to_owned());
+    *pair.authorizer_two.also.lock().unwrap() = Err("replaced".to_owned());
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()), "who is in stays in until dropped");
     pair.two.drop_connections_of(NodeId(1));
     eventually("kept out", || pair.one.last_refusal(NodeId(2)).as_deref() == Some("replaced")).await;
     eventually("all lanes down", || !pair.one.connected(NodeId(2))).await;
-    *pair.door_two.also.lock().unwrap() = Ok(());
+    *pair.authorizer_two.also.lock().unwrap() = Ok(());
     eventually("back", || pair.one.connected(NodeId(2))).await;
     assert_eq!(pair.one.last_refusal(NodeId(2)), None);
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"").await, Ok(Bytes::new()));
@@ -341,12 +348,12 @@ async fn calls_resume_when_a_peer_restarts_and_when_it_moves() {
     let gone = pair.call(TrafficClass::Data, ECHO, b"").await;
     assert!(matches!(gone, Err(CallError::NotSent(_))), "{gone:?}");
 
-    let again = start(&Door::new(2, 9, 22), &Arc::default(), secret(SECRET), address, &[]).await;
+    let again = start(&TestAuthorizer::new(2, 9, 22), &Arc::default(), secret(SECRET), address, &[]).await;
     eventually("back", || pair.one.connected(NodeId(2))).await;
     assert_eq!(pair.one.peer_hello(NodeId(2)).unwrap().incarnation, 22);
     assert_eq!(pair.call(TrafficClass::Data, ECHO, b"a").await, Ok(Bytes::from_static(b"a")));
 
-    let elsewhere = start(&Door::new(2, 9, 222), &Arc::default(), secret(SECRET), any_port(), &[]).await;
+    let elsewhere = start(&TestAuthorizer::new(2, 9, 222), &Arc::default(), secret(SECRET), any_port(), &[]).await;
     pair.one.set_peer(NodeId(2), elsewhere.local_addr().to_string());
     let moved = || pair.one.peer_hello(NodeId(2)).is_some_and(|hello| hello.incarnation == 222);
     eventually("moved", || moved() && pair.one.connected(NodeId(2))).await;
@@ -381,7 +388,7 @@ impl Authority {
 async fn certificates_of_one_authority_connect() {
     let authority = Authority::new("ours");
     let (first, second) = (authority.node(1, &authority), authority.node(2, &authority));
-    let pair = pair_of(Door::new(1, 9, 1), Door::new(2, 9, 2), first, second).await;
+    let pair = pair_of(TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2), first, second).await;
     eventually("connected", || pair.one.connected(NodeId(2))).await;
     let mut call = request(TrafficClass::Data, ECHO, b"", WAIT_MAX);
     call.body = vec![3; 4 << 20].into();
@@ -400,7 +407,7 @@ async fn a_certificate_of_another_authority_or_node_keeps_its_bearer_out() {
         ("secret meets TLS", secret(SECRET), authority.node(2, &authority), "another kind of peer security"),
     ];
     for (case, one, two, reason) in cases {
-        let pair = pair_of(Door::new(1, 9, 1), Door::new(2, 9, 2), one, two).await;
+        let pair = pair_of(TestAuthorizer::new(1, 9, 1), TestAuthorizer::new(2, 9, 2), one, two).await;
         let outcome = pair.call(TrafficClass::Snapshot, ECHO, b"").await;
         let Err(CallError::NotSent(text)) = outcome else { panic!("{case}: {outcome:?}") };
         assert!(text.contains(reason), "{case}: {text}");
@@ -415,7 +422,7 @@ async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
         let methods = Arc::new(Methods::default());
         let (changing_one, changing_two) = (Changing::new(1), Changing::new(2));
         let two = if dialler_changes {
-            start(&Door::new(2, 9, 7), &methods, secret(SECRET), any_port(), &[]).await
+            start(&TestAuthorizer::new(2, 9, 7), &methods, secret(SECRET), any_port(), &[]).await
         } else {
             start(&changing_two, &methods, secret(SECRET), any_port(), &[]).await
         };
@@ -423,7 +430,7 @@ async fn a_node_that_changes_during_a_handshake_is_known_by_what_it_became() {
         let one = if dialler_changes {
             start(&changing_one, &Arc::default(), secret(SECRET), any_port(), &peers).await
         } else {
-            start(&Door::new(1, 9, 7), &Arc::default(), secret(SECRET), any_port(), &peers).await
+            start(&TestAuthorizer::new(1, 9, 7), &Arc::default(), secret(SECRET), any_port(), &peers).await
         };
         let deadline = tokio::time::Instant::now() + WAIT_MAX;
         loop {
@@ -468,9 +475,9 @@ async fn proxy(target: SocketAddr) -> (SocketAddr, Arc<RwLock<()>>) {
 #[tokio::test]
 async fn a_delay_counts_against_the_timeout_of_a_call_but_not_on_the_lanes_of_raft() {
     let (methods, began) = (Arc::new(Methods::default()), Instant::now());
-    let two = start(&Door::new(2, 9, 2), &methods, secret(SECRET), any_port(), &[]).await;
+    let two = start(&TestAuthorizer::new(2, 9, 2), &methods, secret(SECRET), any_port(), &[]).await;
     let (address, hold) = proxy(two.local_addr()).await;
-    let one = start(&Door::new(1, 9, 1), &Arc::default(), secret(SECRET), any_port(), &[(2, address)]).await;
+    let one = start(&TestAuthorizer::new(1, 9, 1), &Arc::default(), secret(SECRET), any_port(), &[(2, address)]).await;
     eventually("connected", || one.connected(NodeId(2))).await;
     // The listener can't detect a delay that is shorter than its handshake took.
     let unseen = began.elapsed();

@@ -19,7 +19,7 @@ use onceward_api::webhooks::UrlGuard;
 use onceward_core::cluster::NodeId;
 use onceward_dispatch::{Dispatch, DispatchConfig};
 use onceward_http::Edge;
-use onceward_server::{Doors, dispatch::feeds};
+use onceward_server::{Frontends, dispatch::feeds};
 use onceward_settings as settings;
 use onceward_settings::Settings;
 use onceward_shard::{ClusterCalls, ClusterStatus, Node, NodeConfig, PeerConfig, ShardPort, Tuning, found};
@@ -335,7 +335,7 @@ async fn serve(
         Ok(node) => node,
         Err(error) => return on_fatal(format!("it does not start: {error}")),
     };
-    let doors = Doors::new(&settings(id, &context), Arc::new(node.clone()), Arc::new(AnyUrl));
+    let doors = Frontends::new(&settings(id, &context), Arc::new(node.clone()), Arc::new(AnyUrl));
     let doors = doors.expect("the settings name no file");
     // Only this task sets these two, and each only once.
     drop(live.set(Live { node: node.clone(), edge: doors.edge(), ports: OnceLock::new() }));

@@ -336,7 +336,7 @@ async fn health_follows_the_node() {
 #[tokio::test]
 async fn a_stopping_node_is_not_ready() {
     let api = api();
-    api.doors.frontend.stopping.cancel();
+    api.frontends.frontend.stopping.cancel();
     let answer = api.call("GET", "/readyz", "").await;
     answer.assert_problem(503, "unavailable");
     assert!(answer.detail().contains("stopping"));
@@ -465,7 +465,7 @@ async fn openapi_describes_every_operation_and_no_other() {
     assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
     let (access, audited) = (Access::AnyToken, Audited::Unaudited);
     let itself = Operation { method: "GET", path: "/openapi.json", access, audited, body_bytes_max: 0 };
-    let operations: Vec<_> = api.doors.routes().operations().chain([itself]).collect();
+    let operations: Vec<_> = api.frontends.routes().operations().chain([itself]).collect();
     for operation in &operations {
         let what = format!("{} {}", operation.method, operation.path);
         let described = &document["paths"][operation.path][operation.method.to_lowercase()];

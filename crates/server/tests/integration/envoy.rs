@@ -47,7 +47,7 @@ impl Service {
         let listener = Listener::bind_envoy(&settings).await.unwrap().unwrap();
         let (api, domains) = (api_with(&settings), Arc::<Domains>::default());
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
-        let limiter = RateLimiter::new(api.doors.api.clone(), domains.clone(), false);
+        let limiter = RateLimiter::new(api.frontends.api.clone(), domains.clone(), false);
         limiter.serve(listener, stop.clone());
         Service { api, domains, address, stop }
     }
@@ -296,7 +296,7 @@ async fn only_tokens_with_the_right_may_ask_and_each_for_its_own_account() {
     let mut health = HealthClient::with_origin(service.connect().await, "http://ratelimit".parse().unwrap());
     let mut status = async || health.check(HealthCheckRequest::default()).await.unwrap().into_inner().status();
     assert_eq!(status().await, ServingStatus::Serving);
-    service.api.doors.frontend.stopping.cancel();
+    service.api.frontends.frontend.stopping.cancel();
     assert_eq!(status().await, ServingStatus::NotServing);
 }
 

@@ -141,7 +141,7 @@ impl Gate {
         api.fake.asked();
         let listener = Listener::bind_gates(settings).await.unwrap().unwrap();
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
-        Proxy::new(api.doors.gateway.clone()).serve(listener, stop.clone());
+        Proxy::new(api.frontends.gateway.clone()).serve(listener, stop.clone());
         Gate { api, address, behind, stop }
     }
 

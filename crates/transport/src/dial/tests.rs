@@ -16,9 +16,9 @@ use crate::tcp::{TcpConfig, TcpLinks};
 const SECRET: &[u8] = b"a secret of the cluster";
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-struct Door(u16);
+struct AdmitAll(u16);
 
-impl Doorkeeper for Door {
+impl Doorkeeper for AdmitAll {
     fn hello(&self) -> Hello {
         let (node, generation) = (NodeId(self.0), Generation(1));
         Hello { version: PROTOCOL_VERSION, introduction: None, cluster_id: Some(1), node, generation, incarnation: 1 }
@@ -45,7 +45,7 @@ async fn node(number: u16, peers: &[(u16, String)], timing: Timing) -> Arc<TcpLi
         security: Security::Hmac { secret: SECRET.to_vec(), accepted: None },
         timing,
     };
-    TcpLinks::start(config, Arc::new(Door(number)), Arc::new(Echo)).await.unwrap()
+    TcpLinks::start(config, Arc::new(AdmitAll(number)), Arc::new(Echo)).await.unwrap()
 }
 
 /// Starts a fake peer (node 2) that performs only the handshake. It yields the connection of each traffic class as soon
@@ -59,7 +59,7 @@ async fn fake_peer() -> (String, mpsc::Receiver<(TrafficClass, TcpStream)>) {
         while let Ok((mut stream, _)) = listener.accept().await {
             handshake::preamble_listening(&mut stream, &security).await.unwrap();
             let (_, class) =
-                handshake::accept(&mut stream, &Proofs::Secret { secret: SECRET, accepted: None }, &Door(2))
+                handshake::accept(&mut stream, &Proofs::Secret { secret: SECRET, accepted: None }, &AdmitAll(2))
                     .await
                     .unwrap();
             if sender.send((class, stream)).await.is_err() {
@@ -212,7 +212,7 @@ async fn garbage_before_and_after_the_handshake_harms_nobody_else() {
                 let security = Security::Hmac { secret: SECRET.to_vec(), accepted: None };
                 handshake::preamble_dialling(&mut stream, &security).await.unwrap();
                 let proofs = Proofs::Secret { secret: SECRET, accepted: None };
-                handshake::dial(&mut stream, &proofs, &Door(3), NodeId(1), TrafficClass::Data).await.unwrap();
+                handshake::dial(&mut stream, &proofs, &AdmitAll(3), NodeId(1), TrafficClass::Data).await.unwrap();
             }
         }
         // Either side may hang up first.

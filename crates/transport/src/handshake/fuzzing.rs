@@ -10,9 +10,9 @@ use onceward_core::cluster::Generation;
 use super::*;
 
 /// Admits every authenticated peer.
-struct OpenDoor;
+struct AdmitAll;
 
-impl Doorkeeper for OpenDoor {
+impl Doorkeeper for AdmitAll {
     fn hello(&self) -> Hello {
         Hello {
             version: PROTOCOL_VERSION,
@@ -39,7 +39,7 @@ pub fn stranger_dials(mut said: &[u8]) {
     let stream = &mut tokio::io::join(&mut said, tokio::io::sink());
     let admitted = block_on(async {
         preamble_listening(stream, &Security::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
-        accept(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &OpenDoor).await
+        accept(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &AdmitAll).await
     });
     assert_refused(admitted);
 }
@@ -52,7 +52,7 @@ pub fn stranger_answers(mut said: &[u8]) {
     let stream = &mut tokio::io::join(&mut said, tokio::io::sink());
     let admitted = block_on(async {
         preamble_dialling(stream, &Security::Hmac { secret: SECRET.to_vec(), accepted: None }).await?;
-        dial(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &OpenDoor, NodeId(2), TrafficClass::Data).await
+        dial(stream, &Proofs::Secret { secret: SECRET, accepted: None }, &AdmitAll, NodeId(2), TrafficClass::Data).await
     });
     assert_refused(admitted);
 }
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn a_stranger_that_keeps_to_the_protocol_is_refused_for_its_proof_alone() {
         let preamble = preamble(&Security::Hmac { secret: Vec::new(), accepted: None });
-        let hello = Hello { node: NodeId(2), ..OpenDoor.hello() };
+        let hello = Hello { node: NodeId(2), ..AdmitAll.hello() };
         let opening = Opening { hello, to: NodeId(1), lane: TrafficClass::Data, nonce: [0; 32] };
         let proof = Proof { mac: Some([0; 32]) };
         stranger_dials(&[&preamble[..], &framed(&opening), &framed(&proof)].concat());

@@ -6,19 +6,19 @@ use tokio::io::{DuplexStream, duplex};
 use super::*;
 use crate::golden::assert_wire;
 
-struct Door {
+struct TestAuthorizer {
     hello: Hello,
     verdict: Result<(), String>,
     seen: Mutex<Option<Hello>>,
 }
 
-impl Door {
-    fn of(node: u16) -> Door {
-        Door { hello: hello(node), verdict: Ok(()), seen: Mutex::new(None) }
+impl TestAuthorizer {
+    fn of(node: u16) -> TestAuthorizer {
+        TestAuthorizer { hello: hello(node), verdict: Ok(()), seen: Mutex::new(None) }
     }
 }
 
-impl Doorkeeper for Door {
+impl Doorkeeper for TestAuthorizer {
     fn hello(&self) -> Hello {
         self.hello
     }
@@ -46,7 +46,12 @@ const OTHER: Proofs<'static> = Proofs::Secret { secret: b"a secret of another on
 type Dialled = Result<Hello, HandshakeError>;
 type Accepted = Result<(Hello, TrafficClass), HandshakeError>;
 
-async fn shake(dialler: &Door, listener: &Door, to: u16, secrets: (&Proofs<'_>, &Proofs<'_>)) -> (Dialled, Accepted) {
+async fn shake(
+    dialler: &TestAuthorizer,
+    listener: &TestAuthorizer,
+    to: u16,
+    secrets: (&Proofs<'_>, &Proofs<'_>),
+) -> (Dialled, Accepted) {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     tokio::join!(
         dial(&mut left, secrets.0, dialler, NodeId(to), TrafficClass::Control),
@@ -75,7 +80,7 @@ fn proofs_keep_their_bytes_and_differ_by_role_and_refusal() {
 
 #[tokio::test]
 async fn both_sides_learn_who_the_other_is() {
-    let (one, two) = (Door::of(1), Door::of(2));
+    let (one, two) = (TestAuthorizer::of(1), TestAuthorizer::of(2));
     let (dialled, accepted) = shake(&one, &two, 2, (&SECRET, &SECRET)).await;
     assert_eq!(dialled.unwrap(), hello(2));
     assert_eq!(accepted.unwrap(), (hello(1), TrafficClass::Control));
@@ -85,7 +90,7 @@ async fn both_sides_learn_who_the_other_is() {
 
 #[tokio::test]
 async fn a_wrong_secret_is_refused_by_both_before_the_doorkeepers_are_asked() {
-    let (one, two) = (Door::of(1), Door::of(2));
+    let (one, two) = (TestAuthorizer::of(1), TestAuthorizer::of(2));
     let (dialled, accepted) = shake(&one, &two, 2, (&SECRET, &OTHER)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("secrets")));
     assert!(matches!(accepted, Err(HandshakeError::Unproven(_))));
@@ -94,26 +99,26 @@ async fn a_wrong_secret_is_refused_by_both_before_the_doorkeepers_are_asked() {
 
 #[tokio::test]
 async fn a_doorkeepers_refusal_is_told_to_the_other_side_whichever_side_it_is() {
-    let refusing = |node| Door { verdict: Err("another cluster\n".to_owned()), ..Door::of(node) };
-    let (dialled, accepted) = shake(&Door::of(1), &refusing(2), 2, (&SECRET, &SECRET)).await;
+    let refusing = |node| TestAuthorizer { verdict: Err("another cluster\n".to_owned()), ..TestAuthorizer::of(node) };
+    let (dialled, accepted) = shake(&TestAuthorizer::of(1), &refusing(2), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text == "another cluster "));
     assert!(matches!(accepted, Err(HandshakeError::RefusedHere { node: NodeId(1), .. })));
 
-    let (dialled, accepted) = shake(&refusing(1), &Door::of(2), 2, (&SECRET, &SECRET)).await;
+    let (dialled, accepted) = shake(&refusing(1), &TestAuthorizer::of(2), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedHere { node: NodeId(2), .. })));
     assert!(matches!(accepted, Err(HandshakeError::RefusedByPeer(text)) if text == "another cluster "));
 }
 
 #[tokio::test]
 async fn a_node_that_was_not_meant_or_has_the_same_number_or_another_version_is_refused() {
-    let (dialled, _) = shake(&Door::of(1), &Door::of(3), 2, (&SECRET, &SECRET)).await;
+    let (dialled, _) = shake(&TestAuthorizer::of(1), &TestAuthorizer::of(3), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("this is node 3, not node 2")));
 
-    let (dialled, _) = shake(&Door::of(2), &Door::of(2), 2, (&SECRET, &SECRET)).await;
+    let (dialled, _) = shake(&TestAuthorizer::of(2), &TestAuthorizer::of(2), 2, (&SECRET, &SECRET)).await;
     assert!(matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains("calls itself node 2")));
 
-    let newer = Door { hello: Hello { version: PROTOCOL_VERSION + 1, ..hello(1) }, ..Door::of(1) };
-    let (dialled, _) = shake(&newer, &Door::of(2), 2, (&SECRET, &SECRET)).await;
+    let newer = TestAuthorizer { hello: Hello { version: PROTOCOL_VERSION + 1, ..hello(1) }, ..TestAuthorizer::of(1) };
+    let (dialled, _) = shake(&newer, &TestAuthorizer::of(2), 2, (&SECRET, &SECRET)).await;
     assert!(
         matches!(dialled, Err(HandshakeError::RefusedByPeer(text)) if text.contains(&format!("version {}", newer.hello.version)))
     );
@@ -123,7 +128,7 @@ async fn a_node_that_was_not_meant_or_has_the_same_number_or_another_version_is_
 #[tokio::test]
 async fn a_reflected_proof_proves_nothing() {
     let (mut left, mut right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
-    let one = Door::of(1);
+    let one = TestAuthorizer::of(1);
     let attacker = async {
         let opening: Opening = decode(&receive(&mut right).await.unwrap()).unwrap();
         send(&mut right, &encode(&Challenge { hello: hello(2), nonce: opening.nonce })).await.unwrap();
@@ -140,7 +145,7 @@ async fn a_reflected_proof_proves_nothing() {
 async fn a_replayed_handshake_proves_nothing() {
     let (mut left, mut heard_left) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
     let (mut right, mut heard_right) = duplex(HANDSHAKE_FRAME_BYTES_MAX);
-    let (one, two) = (Door::of(1), Door::of(2));
+    let (one, two) = (TestAuthorizer::of(1), TestAuthorizer::of(2));
     let relay = async {
         let opening = pass(&mut heard_left, &mut heard_right).await;
         pass(&mut heard_right, &mut heard_left).await;
@@ -179,7 +184,7 @@ async fn pass(from: &mut DuplexStream, to: &mut DuplexStream) -> Vec<u8> {
 async fn a_frame_too_long_for_a_handshake_is_refused_unread() {
     let (mut left, mut right) = duplex(16);
     left.write_u32(HANDSHAKE_FRAME_BYTES_MAX as u32 + 1).await.unwrap();
-    let accepted = accept(&mut right, &SECRET, &Door::of(2)).await;
+    let accepted = accept(&mut right, &SECRET, &TestAuthorizer::of(2)).await;
     assert!(matches!(accepted, Err(HandshakeError::Foreign(_))));
 }
 
@@ -187,7 +192,7 @@ async fn a_frame_too_long_for_a_handshake_is_refused_unread() {
 async fn an_introduction_reaches_the_peer_and_a_reader_of_format_2_ignores_it() {
     let build = crate::Build { version: [0, 2, 0], max_format: onceward_core::format::Format::THREE };
     let newer = Hello { introduction: Some(Introduction { build, start: 7, start_seen: None }), ..hello(1) };
-    let (one, two) = (Door { hello: newer, ..Door::of(1) }, Door::of(2));
+    let (one, two) = (TestAuthorizer { hello: newer, ..TestAuthorizer::of(1) }, TestAuthorizer::of(2));
     assert_eq!(shake(&one, &two, 2, (&SECRET, &SECRET)).await.1.unwrap().0, newer);
     let (dialled, accepted) = shake(&two, &one, 1, (&SECRET, &SECRET)).await;
     assert_eq!(dialled.unwrap().build(), build);

@@ -29,7 +29,7 @@ permission `metrics`. Each node counts its own work, and a metric with labels ma
 async fn the_reference_of_metrics_is_up_to_date() {
     let api = api();
     // A metric with labels appears only once it has a value.
-    let metrics = &api.doors.frontend.metrics;
+    let metrics = &api.frontends.frontend.metrics;
     metrics.shadowed("api", "allowed");
     metrics.checked(&CheckAnswer { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });
     metrics.begun("started");
@@ -45,7 +45,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     api.call("GET", "/livez", "").await;
     let backlogs = vec![Backlog { inbox: Inbox::of_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];
     let build = Some(Build::own(Format::NEWEST));
-    let stats = NodeStats { build, disk_free_bytes: Some(0), ..api.doors.api.service.stats() };
+    let stats = NodeStats { build, disk_free_bytes: Some(0), ..api.frontends.api.service.stats() };
     let text = metrics.render(&stats, &DispatchStats { backlogs, ..DispatchStats::default() });
 
     let mut rows = BTreeMap::new();

@@ -36,7 +36,7 @@ use onceward_core::{
 };
 use onceward_dispatch::Guard;
 use onceward_http::Edge;
-use onceward_server::Doors;
+use onceward_server::Frontends;
 use onceward_settings::{List, Right, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
     BeginAnswer, BeginRequest, Build, CheckAnswer, CheckError, CheckRequest, ClusterCalls, ClusterStatus, Cursor,
@@ -643,7 +643,7 @@ pub fn answer(results: Vec<ItemResult>) -> CheckAnswer {
 
 /// The HTTP API on top of a fake service.
 pub struct Api {
-    pub doors: Doors,
+    pub frontends: Frontends,
     pub edge: Edge,
     pub fake: Fake,
 }
@@ -699,8 +699,8 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
         asked: Vec::new(),
         time_left_ms: 0,
     })));
-    let doors = Doors::new(settings, Arc::new(fake.clone()), guard).unwrap();
-    Api { edge: doors.edge(), doors, fake }
+    let frontends = Frontends::new(settings, Arc::new(fake.clone()), guard).unwrap();
+    Api { edge: frontends.edge(), frontends, fake }
 }
 
 /// A URL guard that checks URLs without DNS lookups.

@@ -129,6 +129,6 @@ async fn a_bound_token_reaches_its_own_application_and_learns_of_no_other() {
     }
     // An application with a uid belongs to the account named by its uid, not to the one named by its id.
     settings.auth.tokens[3].account = Some(others.clone());
-    assert!(api.doors.frontend.authenticator.reload(&settings.auth));
+    assert!(api.frontends.frontend.authenticator.reload(&settings.auth));
     send("acme", "GET", &format!("/app/{others}"), "").await.assert_error(403, "forbidden");
 }

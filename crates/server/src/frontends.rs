@@ -11,19 +11,23 @@ use onceward_web::Console;
 
 use crate::node;
 
-pub struct Doors {
+pub struct Frontends {
     pub frontend: Arc<Frontend>,
     pub api: App,
     pub gateway: Arc<Gateway>,
     pub console: Arc<Console>,
 }
 
-impl Doors {
-    pub fn new(settings: &Settings, service: Arc<dyn Service>, url_guard: Arc<dyn UrlGuard>) -> Result<Doors, String> {
+impl Frontends {
+    pub fn new(
+        settings: &Settings,
+        service: Arc<dyn Service>,
+        url_guard: Arc<dyn UrlGuard>,
+    ) -> Result<Frontends, String> {
         let frontend = Frontend::new(settings, service.clone());
         let api = App::new(settings, frontend.clone(), service, url_guard, node::clock());
         let gateway = Gateway::new(settings, api.clone())?;
-        Ok(Doors { console: Console::new(api.clone(), gateway.clone()), frontend, api, gateway })
+        Ok(Frontends { console: Console::new(api.clone(), gateway.clone()), frontend, api, gateway })
     }
 
     /// Returns the routes that the front ends serve on the node's HTTP port.
