@@ -166,7 +166,7 @@ impl Machine {
                 Reply::CopyOperational { revision: command.apply(&mut self.webhook_tx(rows, now))? }
             }
             Command::Resume(command) => Reply::Resume(command.apply(rows, &mut self.moved)?.map(Box::new)),
-            Command::RaiseFormat(command) => Reply::RaiseFormat(self.limits_tx(rows, now).raise_format(command)?),
+            Command::RaiseFormat(command) => Reply::RaiseFormat(self.limits_tx(rows, now).upgrade_format(command)?),
             Command::Reencrypt(command) => Reply::Reencrypt(command.apply(&mut self.webhook_tx(rows, now))?),
             Command::Lease(command) => Reply::Lease(command.apply(&mut self.limits_tx(rows, now))?),
             Command::Assign(command) => Reply::Assign(command.apply(&mut self.limits_tx(rows, now))?),

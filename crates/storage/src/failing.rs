@@ -89,8 +89,8 @@ impl Store for FailingStore {
         self.store.format()
     }
 
-    fn raise_format(&self, to: Format) -> Result<(), StorageError> {
-        self.store.raise_format(to)
+    fn upgrade_format(&self, to: Format) -> Result<(), StorageError> {
+        self.store.upgrade_format(to)
     }
 
     fn location(&self) -> String {

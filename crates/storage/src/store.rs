@@ -119,7 +119,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Durably upgrades the store's format, so that builds that don't support it refuse to open the store. It never
     /// lowers the format.
-    fn raise_format(&self, _to: Format) -> Result<(), StorageError> {
+    fn upgrade_format(&self, _to: Format) -> Result<(), StorageError> {
         Ok(())
     }
 

@@ -709,8 +709,8 @@ impl History {
     /// Returns whether a call began before the cluster was upgraded to format 4. Its holds may then expire and count as
     /// spent.
     pub(crate) fn is_of_older_format(&self, operation: &Operation) -> bool {
-        let has_risen = |it: &Nemesis| it.name == "finish-upgrade" && it.until_us < operation.invoked_us;
-        self.began_below_format(4) && !self.nemeses.iter().any(has_risen)
+        let is_upgraded = |it: &Nemesis| it.name == "finish-upgrade" && it.until_us < operation.invoked_us;
+        self.began_below_format(4) && !self.nemeses.iter().any(is_upgraded)
     }
 
     /// Reads `history.jsonl`. If the last line is incomplete, the recorder died while it wrote it, and the line is

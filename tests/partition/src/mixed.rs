@@ -6,7 +6,7 @@ use std::fmt;
 use onceward_checkers::history::{History, Run};
 
 use crate::nemesis::upgrade::{
-    AFTER_KILL, DATA_STATES_COMPARED, REPLICAS_RISEN, STEPS_BACK, SYSTEM_STATES_COMPARED, UPGRADES,
+    AFTER_KILL, DATA_STATES_COMPARED, REPLICAS_UPGRADED, STEPS_BACK, SYSTEM_STATES_COMPARED, UPGRADES,
 };
 
 pub struct Mixed<'h>(&'h History);
@@ -29,7 +29,7 @@ impl Mixed<'_> {
             (STEPS_BACK, "no node was stepped back"),
             (SYSTEM_STATES_COMPARED, "the system shard was not compared between the builds"),
             (DATA_STATES_COMPARED, "no data shard was compared between the builds"),
-            (REPLICAS_RISEN, "the upgrade was not finished"),
+            (REPLICAS_UPGRADED, "the upgrade was not finished"),
         ];
         required.into_iter().filter(|(name, _)| self.count(name) == 0).map(|(_, lack)| lack.to_owned()).collect()
     }
@@ -45,7 +45,7 @@ impl fmt::Display for Mixed<'_> {
             self.count(STEPS_BACK),
             self.count(AFTER_KILL),
             self.count(SYSTEM_STATES_COMPARED) + self.count(DATA_STATES_COMPARED),
-            self.count(REPLICAS_RISEN),
+            self.count(REPLICAS_UPGRADED),
         )
     }
 }

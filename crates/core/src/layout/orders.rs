@@ -20,7 +20,7 @@ pub enum Order {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OrderRefusal {
     #[error("the nodes and replicas can change from format {} on: `onceward upgrade finish` raises it", Capability::MovingReplicas.format())]
-    NotRisen,
+    FormatTooOld,
     #[error("there is no node {0}")]
     NoSuchNode(NodeId),
     #[error("there is no node {0} any more: it was drained")]

@@ -391,7 +391,7 @@ fn the_advance_in_a_row_is_paid_once_and_none_is_given_after_the_shard_was_opene
     let mut shard = Shard::led(token_bucket("1/day", 80));
     shard.checks(&[("api", "k", 1), ("api", "idle", 5)]);
     shard.change_leader();
-    shard.rise();
+    shard.upgrade_to_format_3();
     shard.ahead(Open);
     assert_eq!((shard.check(1).remaining, row_advance(&shard, "k")), (77, Some((1, 1))));
     shard.now += 2 * SECOND;

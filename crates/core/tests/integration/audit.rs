@@ -17,7 +17,7 @@ use crate::{
     kit::Shard,
 };
 
-fn risen() -> Shard {
+fn shard_with_audit_log() -> Shard {
     let mut shard = Shard::system();
     shard.apply(RaiseFormat { to: Capability::AuditLog.format() }.into());
     shard
@@ -63,7 +63,7 @@ fn nothing_is_stored_before_the_rise() {
 
 #[test]
 fn an_outcome_replaces_its_start_and_a_resent_event_is_stored_once() {
-    let mut shard = risen();
+    let mut shard = shard_with_audit_log();
     let started = append(&mut shard, command(Section::Cluster, "/a", None));
     append(&mut shard, command(Section::Cluster, "/killed", None));
     let ended = AuditCommand { replaces: started, is_resent: true, ..command(Section::Cluster, "/a", Some(200)) };
@@ -75,7 +75,7 @@ fn an_outcome_replaces_its_start_and_a_resent_event_is_stored_once() {
 
 #[test]
 fn pages_merge_the_sections_in_both_directions() {
-    let mut shard = risen();
+    let mut shard = shard_with_audit_log();
     for section in Section::ALL.into_iter().cycle().take(300) {
         append(&mut shard, command(section, "/a", Some(200)));
     }
@@ -88,7 +88,7 @@ fn pages_merge_the_sections_in_both_directions() {
 
 #[test]
 fn a_full_section_drops_its_own_oldest_events_and_no_others() {
-    let mut shard = risen();
+    let mut shard = shard_with_audit_log();
     append(&mut shard, command(Section::Cluster, "/first", Some(200)));
     // A call counts once, although it has two events. Each flood of calls is one log entry, because the test kit checks
     // all rows after each entry.
@@ -108,7 +108,7 @@ fn a_full_section_drops_its_own_oldest_events_and_no_others() {
 
 #[test]
 fn a_restore_is_recorded_above_all_numbers_of_the_old_cluster() {
-    let mut shard = risen();
+    let mut shard = shard_with_audit_log();
     append(&mut shard, command(Section::Tenants, "/before", Some(200)));
     let restored = Restored {
         source: "backup 7".into(),
@@ -133,7 +133,7 @@ fn the_bytes_of_format_3_are_pinned() {
         Actor::Token { name: "shop".into(), account: Some("shop".into()) },
         Actor::Customer { link: "7".into(), account: "shop".into() },
     ];
-    let (mut shard, mut lines) = (risen(), Vec::new());
+    let (mut shard, mut lines) = (shard_with_audit_log(), Vec::new());
     for (section, actor) in Section::ALL.into_iter().zip(actors) {
         let mut append = AuditCommand { replaces: Some(9), is_resent: true, ..command(section, "/a", Some(201)) };
         append.event.actor = actor;

@@ -123,7 +123,7 @@ fn a_leader_only_denies_from_memory_until_it_can_open_its_shard() {
     leader.check_in_log(75);
     assert_eq!([6, 5].map(|cost| leader.admits("k", cost)), [Some(false), None]);
     assert_eq!(leader.memory.entry_due(), None);
-    leader.shard.rise();
+    leader.shard.upgrade_to_format_3();
     leader.entry(Vec::new());
     leader.wait(0);
     assert_eq!(leader.admits("k", 5), Some(true));

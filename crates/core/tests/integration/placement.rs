@@ -23,7 +23,7 @@ fn a_policy_keeps_the_placement_of_the_format_at_which_it_was_created() {
     };
     let mut shard = Shard::system();
     assert_eq!(put(&mut shard, "old", 1), Placement::PolicyAndKey);
-    shard.rise();
+    shard.upgrade_to_format_3();
     for burst in [1, 2] {
         assert_eq!(put(&mut shard, "old", burst), Placement::PolicyAndKey);
         assert_eq!(put(&mut shard, "new", burst), Placement::Key);
@@ -38,7 +38,7 @@ fn a_shard_refuses_a_bucket_that_only_the_other_placement_puts_on_it() {
         let mut shard = Shard { term: 1, ..Shard::data() };
         let seat = Seat { shard: shard.id, data_shards: 8 };
         shard.machine = Machine::new(seat.shard).among(seat.data_shards);
-        shard.rise();
+        shard.upgrade_to_format_3();
         shard.ahead(AheadCommand::Open);
         for spec in [token_bucket("2/s", 80), usual()] {
             shard.copy("api", Some(Policy { placement, ..shard.next_policy("api", spec) }));

@@ -60,7 +60,7 @@ fn begin(dir: &Unfinished, settings: &Settings, data_shards: u16) -> Result<Rest
     new_cluster(settings).expect_support(Capability::Backups.format()).map_err(failed)?;
     let store = dir.open(&node::store_options(&settings.storage)).map_err(failed)?;
     // Set the format first, because it determines how the store keeps large values.
-    store.raise_format(new_cluster(settings).format).map_err(failed)?;
+    store.upgrade_format(new_cluster(settings).format).map_err(failed)?;
     Restoration::begin(Arc::new(store), data_shards, settings.storage.min_free_bytes).map_err(failed)
 }
 

@@ -148,8 +148,8 @@ impl Router {
     /// Returns the cluster's storage format as far as this node knows. During an upgrade, some data shards may not have
     /// it yet.
     pub(crate) fn cluster_format(&self) -> Format {
-        let risen = self.local(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
-        risen.max(Some(self.context.manifest.format)).unwrap_or_default()
+        let upgraded = self.local(ShardId::SYSTEM).and_then(|system| system.group.format().ok());
+        upgraded.max(Some(self.context.manifest.format)).unwrap_or_default()
     }
 
     /// Returns whether the cluster has been upgraded to the storage format `needed`, as far as this node knows.
@@ -167,8 +167,8 @@ impl Router {
     pub(crate) fn expect_format(&self, needed: Format) -> Result<(), NotApplied> {
         // The system shard is upgraded first, so an upgraded data shard proves the new format, even if this node's
         // replica of the system shard lags.
-        let has_risen = |shard: Arc<Shard>| shard.group.format().is_ok_and(|format| format >= needed);
-        if self.has_format(needed) || self.local_shards().any(has_risen) {
+        let is_upgraded = |shard: Arc<Shard>| shard.group.format().is_ok_and(|format| format >= needed);
+        if self.has_format(needed) || self.local_shards().any(is_upgraded) {
             return Ok(());
         }
         let is_up_to_date = |it: Arc<Shard>| it.live_leader().is_some() && it.recovery.is_reached(&it.group.status());

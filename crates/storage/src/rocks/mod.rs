@@ -292,7 +292,7 @@ impl Store for RocksStore {
         *self.format.lock()
     }
 
-    fn raise_format(&self, to: Format) -> Result<(), StorageError> {
+    fn upgrade_format(&self, to: Format) -> Result<(), StorageError> {
         let mut format = self.format.lock();
         if to > *format {
             version::write(&self.engine.dir, to)?;

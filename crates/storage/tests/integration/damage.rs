@@ -19,7 +19,7 @@ use crate::space::noise;
 pub fn write_and_close(dir: &Path) {
     for indexes in [0..100, 100..300] {
         let store = open(dir).unwrap();
-        store.raise_format(Format::NEWEST).unwrap();
+        store.upgrade_format(Format::NEWEST).unwrap();
         for index in indexes {
             let (mut set, value) = (WriteSet::new(), value_of(index));
             set.put(Family::RaftLog, index.to_be_bytes(), &value);
@@ -220,7 +220,7 @@ fn value_of(index: u64) -> Vec<u8> {
 fn damage_at_either_end_of_a_blob_file_costs_a_recovery_only_the_rows_there() {
     let (dir, mut set) = (tempdir().unwrap(), WriteSet::new());
     let (store, value) = (open(dir.path()).unwrap(), |key: u8| noise(key.into(), 4_096));
-    store.raise_format(Format::SIX).unwrap();
+    store.upgrade_format(Format::SIX).unwrap();
     (0..10).for_each(|key| set.put(Family::State, [key], value(key)));
     store.write(&set).unwrap();
     store.compact(Family::State);
@@ -316,7 +316,7 @@ fn damage_that_a_copy_meets_marks_the_store_and_is_not_fatal() {
 fn verification_goes_on_after_a_restart() {
     let dir = tempdir().unwrap();
     let (store, mut set) = (open(dir.path()).unwrap(), WriteSet::new());
-    store.raise_format(Format::NEWEST).unwrap();
+    store.upgrade_format(Format::NEWEST).unwrap();
     (0..4_000_u32).for_each(|index| set.put(Family::State, index.to_be_bytes(), noise(index.into(), 8_000)));
     store.write(&set).unwrap();
     store.compact(Family::State);

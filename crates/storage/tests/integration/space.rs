@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 
 fn open(dir: &Path, format: Format) -> RocksStore {
     let store = RocksStore::open(dir, &StoreOptions { memtable_bytes: 8 << 20, ..StoreOptions::default() }).unwrap();
-    store.raise_format(format).unwrap();
+    store.upgrade_format(format).unwrap();
     store
 }
 
@@ -219,7 +219,7 @@ fn values_of_an_older_format_stay_compressed_when_a_compaction_moves_them() {
             families.into_iter().for_each(|family| store.compact(family));
         };
         put_and_compact(&store, &mut (0..200));
-        store.raise_format(Format::SIX).unwrap();
+        store.upgrade_format(Format::SIX).unwrap();
         if restarts {
             drop(store);
             store = open(dir.path(), Format::SIX);

@@ -13,7 +13,7 @@ use crate::arena::Build;
 pub const UPGRADES: &str = "upgrades";
 pub const STEPS_BACK: &str = "steps_back";
 pub const AFTER_KILL: &str = "after_kill";
-pub const REPLICAS_RISEN: &str = "replicas_risen";
+pub const REPLICAS_UPGRADED: &str = "replicas_risen";
 pub const SYSTEM_STATES_COMPARED: &str = "system_states_compared";
 pub const DATA_STATES_COMPARED: &str = "data_states_compared";
 
@@ -110,11 +110,11 @@ pub async fn finish_upgrade(turn: &mut Turn) -> Bite {
         }
         changes.make(turn, Build::New).await;
     }
-    let risen = rise(turn).await.unwrap_or_else(|wrong| {
+    let upgraded_replicas = upgrade_format(turn).await.unwrap_or_else(|wrong| {
         turn.arena.note_wrong(wrong);
         0
     });
-    changes.effects.insert(REPLICAS_RISEN, risen);
+    changes.effects.insert(REPLICAS_UPGRADED, upgraded_replicas);
     changes.bite(turn)
 }
 
@@ -125,7 +125,7 @@ async fn have_same_format(turn: &Turn, one: u16, other: u16) -> bool {
 }
 
 /// Finishes the upgrade, and waits until all replicas have the newest format. Returns their number.
-async fn rise(turn: &mut Turn) -> Result<u64, String> {
+async fn upgrade_format(turn: &mut Turn) -> Result<u64, String> {
     let deadline = Instant::now() + FINISH_MAX;
     let wait_or = async |wrong: String| {
         sleep(ASK_EVERY).await;
@@ -135,19 +135,19 @@ async fn rise(turn: &mut Turn) -> Result<u64, String> {
     while !finish(turn, asked).await {
         wait_or(format!("node {asked} did not finish the upgrade")).await?;
     }
-    let mut risen = 0;
+    let mut upgraded_replicas = 0;
     for node in turn.arena.nodes() {
         loop {
             match turn.arena.formats(node).await {
                 Some(formats) if formats.replicas.iter().all(|format| *format == formats.supported) => {
-                    risen += formats.replicas.len() as u64;
+                    upgraded_replicas += formats.replicas.len() as u64;
                     break;
                 }
                 _ => wait_or(format!("the replicas of node {node} did not rise to the newest format")).await?,
             }
         }
     }
-    Ok(risen)
+    Ok(upgraded_replicas)
 }
 
 /// Asks a node once to finish the upgrade. Returns whether it did.

@@ -36,7 +36,7 @@ impl View<'_> {
 
 impl LimitsTx<'_> {
     /// Upgrades the shard's format. If the shard supported bans but had no ban index, this starts the index's backfill.
-    pub(crate) fn raise_format(&mut self, command: &RaiseFormat) -> Result<Format, RowsError> {
+    pub(crate) fn upgrade_format(&mut self, command: &RaiseFormat) -> Result<Format, RowsError> {
         let (before, after) = (self.view().format()?, command.apply(self.rows)?);
         let gets_index = !before.has(Capability::ListedBans) && after.has(Capability::ListedBans);
         if gets_index && before.has(Capability::Bans) {

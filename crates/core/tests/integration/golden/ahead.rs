@@ -55,7 +55,7 @@ fn format_3_adds_debits_and_the_commands_of_a_leader() {
 fn format_3_adds_the_placement_by_key() {
     let policy = Policy { placement: Placement::Key, ..policy() };
     let mut shard = Shard::data();
-    shard.rise();
+    shard.upgrade_to_format_3();
     shard.copy("api", Some(policy.clone()));
     let misplaced = || Refusal::Misplaced { policy: "api".into() };
     let added = [

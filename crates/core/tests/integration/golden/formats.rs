@@ -188,7 +188,7 @@ fn a_result_says_when_more_is_left_only_at_format_3() {
 #[test]
 fn format_3_adds_to_deliveries_jobs_and_refusals() {
     let mut shard = Shard::with_acme();
-    shard.rise();
+    shard.upgrade_to_format_3();
     let (endpoint, id) = (shard.endpoint(everything()), shard.publish(message("{}")));
     let (message, named) = (MessageRef::Id(id), EndpointRef::Id(endpoint.endpoint));
     shard.act(Action::Resend(Resend { app: acme(), message, endpoint: named }));

@@ -26,7 +26,7 @@ fn format_6_compresses_large_payloads() {
 /// and whether its node compresses the payload.
 fn observe(calls: impl Iterator<Item = (u8, u8, String, bool)>) -> Vec<String> {
     let mut shard = Shard::data();
-    shard.rise();
+    shard.upgrade_to_format_3();
     shard.app("acme");
     shard.endpoint(everything());
     let (token, mut seen) = (shard.start(shard.beginning("a")), Vec::new());

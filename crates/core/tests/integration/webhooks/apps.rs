@@ -139,7 +139,7 @@ fn put_makes_what_its_path_names_by_a_uid_and_never_by_an_id() {
     // An id of another kind of object is treated as a uid. Like other unusual account names, it needs format 3.
     let accounts = [other_id.to_string(), "auth0|123".to_owned()];
     accounts.iter().for_each(|account| assert_eq!(shard.refused(put(account)), Refusal::NotRisen));
-    shard.rise();
+    shard.upgrade_to_format_3();
     for account in accounts {
         let WebhookReply::App { app, created: true } = shard.act(put(&account)) else { panic!("{account}") };
         assert_eq!(app.account(), account);

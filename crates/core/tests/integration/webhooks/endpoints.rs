@@ -212,7 +212,7 @@ fn an_endpoint_that_was_stored_with_two_credentials_stays_usable_but_gets_no_new
         Action::SetHeaders(SetHeaders { app: acme(), endpoint: named.clone(), patch: true, headers })
     };
     assert_eq!(shard.act(set("Authorization")), WebhookReply::Done);
-    shard.rise();
+    shard.upgrade_to_format_3();
     shard.set_disabled(endpoint, true);
     assert_eq!(shard.act(set("x-other")), WebhookReply::Done);
     assert_eq!(shard.refused(set("authorization")), Refusal::TwoCredentials);

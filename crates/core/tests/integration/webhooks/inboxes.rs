@@ -13,7 +13,7 @@ use onceward_core::{
 use super::{RETRY, expire_all};
 use crate::kit::{Shard, webhooks::*};
 
-fn risen() -> Shard {
+fn shard_with_inboxes() -> Shard {
     let mut shard = Shard::with_acme();
     shard.apply(RaiseFormat { to: Format::FOUR }.into());
     shard
@@ -36,7 +36,7 @@ fn inboxes(shard: &Shard, gate: &str) -> Vec<InboxView> {
 
 #[test]
 fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_is_none() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     let (first, _) = receive(&mut shard, "evt", "first", 1);
     for (body, nonce, duplicates) in [("first", 1, 0), ("other", 2, 1), ("other", 2, 1), ("first", 3, 2)] {
         let (again, is_duplicate) = receive(&mut shard, "evt", body, nonce);
@@ -64,7 +64,7 @@ fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_
 
 #[test]
 fn each_subscriber_has_its_copy_also_of_an_event_that_format_4_has_stored() {
-    let (mut shard, long) = (risen(), "x".repeat(256));
+    let (mut shard, long) = (shard_with_inboxes(), "x".repeat(256));
     receive(&mut shard, "old", "", 0);
     assert_eq!(shard.refused(receiving_for("old", 1, "/hooks")), Refusal::NotRisen);
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
@@ -86,7 +86,7 @@ fn each_subscriber_has_its_copy_also_of_an_event_that_format_4_has_stored() {
 
 #[test]
 fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outlives_its_event() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     // Secret number 2 has verified this event.
     let (old, _) = arrive(&mut shard, receiving_for("old", 1, "/hooks"), 0);
@@ -126,7 +126,7 @@ fn a_secret_tells_subscribers_apart_also_from_those_of_format_5_and_no_mark_outl
 
 #[test]
 fn each_subscriber_has_its_queue_through_a_rotation_and_behind_the_events_of_format_5() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     let Action::Receive(mut old) = receiving_for("old", 1, "/hooks") else { panic!("it receives") };
     old.message.ordering_key = Some("bob".to_owned());
@@ -149,7 +149,7 @@ fn each_subscriber_has_its_queue_through_a_rotation_and_behind_the_events_of_for
 
 #[test]
 fn a_failed_probe_is_listed_once_and_leaves_the_schedule_alone() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     shard.apply(RaiseFormat { to: Format::SIX }.into());
     let (event, endpoint) = (receive(&mut shard, "evt", "", 1).0.id, inboxes(&shard, "api")[0].endpoint);
     shard.report_one(endpoint, event, 0, Verdict::Retry { after_us: DAY_US });
@@ -165,7 +165,7 @@ fn a_failed_probe_is_listed_once_and_leaves_the_schedule_alone() {
 #[test]
 fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
     let wakes_in_ten_minutes = |format| {
-        let (mut shard, late) = (risen(), Verdict::Retry { after_us: DAY_US });
+        let (mut shard, late) = (shard_with_inboxes(), Verdict::Retry { after_us: DAY_US });
         shard.apply(RaiseFormat { to: format }.into());
         let (fatal, endpoint) = (receive(&mut shard, "fatal", "", 1).0.id, inboxes(&shard, "api")[0].endpoint);
         shard.report_one(endpoint, fatal, 0, late);
@@ -189,7 +189,7 @@ fn an_event_that_fails_after_each_wake_is_woken_by_fewer_and_fewer_probes() {
 
 #[test]
 fn a_redelivery_starts_an_attempt_unless_the_upstream_has_the_event_or_is_getting_it() {
-    let (mut shard, late) = (risen(), Verdict::Retry { after_us: DAY_US });
+    let (mut shard, late) = (shard_with_inboxes(), Verdict::Retry { after_us: DAY_US });
     shard.apply(RaiseFormat { to: Format::FIVE }.into());
     let ids = ["delivered", "running", "waiting", "failed", "without-payload"];
     let [delivered, running, waiting, failed, emptied] = ids.map(|id| receive(&mut shard, id, "", 1).0.id);
@@ -213,7 +213,7 @@ fn a_redelivery_starts_an_attempt_unless_the_upstream_has_the_event_or_is_gettin
 
 #[test]
 fn the_events_behind_a_blocked_one_count_as_waiting() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     let [first, queued, due] = [("1", Some("key")), ("2", Some("key")), ("3", None)].map(|(id, key)| {
         let Action::Receive(mut event) = receiving(id, "") else { panic!("it receives") };
         event.message.ordering_key = key.map(str::to_owned);
@@ -227,7 +227,7 @@ fn the_events_behind_a_blocked_one_count_as_waiting() {
 
 #[test]
 fn an_id_is_kept_for_30_days_however_short_the_retention_is() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     let Action::Receive(event) = receiving("evt", "") else { panic!("it receives") };
     shard.act(Action::Receive(Receive { retention_us: DAY_US, ..event }));
     let endpoint = inboxes(&shard, "api")[0].endpoint;
@@ -239,7 +239,7 @@ fn an_id_is_kept_for_30_days_however_short_the_retention_is() {
 
 #[test]
 fn a_job_resends_the_failed_events_of_an_inbox() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     let [failed, delivered] = ["1", "2"].map(|id| receive(&mut shard, id, "", 1).0.id);
     let endpoint = inboxes(&shard, "api")[0].endpoint;
     shard.report_one(endpoint, failed, 0, Verdict::Exhausted);
@@ -253,13 +253,13 @@ fn a_job_resends_the_failed_events_of_an_inbox() {
 #[test]
 fn an_older_format_has_no_inboxes() {
     let mut shard = Shard::data();
-    shard.rise();
+    shard.upgrade_to_format_3();
     assert_eq!(shard.refused(receiving("evt", "")), Refusal::NotRisen);
 }
 
 #[test]
 fn nobody_publishes_to_an_inbox_redirects_it_or_opens_its_portal() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     receive(&mut shard, "evt", "", 1);
     let key = inboxes(&shard, "api")[0].endpoint;
     let (app, endpoint) = (AppRef::Id(key.app), EndpointRef::Id(key.endpoint));
@@ -289,7 +289,7 @@ fn nobody_publishes_to_an_inbox_redirects_it_or_opens_its_portal() {
 
 #[test]
 fn a_restart_of_the_upstream_is_not_told_and_no_failure_disables_an_inbox() {
-    let mut shard = risen();
+    let mut shard = shard_with_inboxes();
     shard.copy_operational(1, operational_ids(1).into_iter().map(operational).collect());
     let [first, second] = ["1", "2"].map(|id| receive(&mut shard, id, "", 1).0.id);
     let endpoint = inboxes(&shard, "api")[0].endpoint;

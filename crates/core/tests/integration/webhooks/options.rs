@@ -11,7 +11,7 @@ fn filtered(filter: &str) -> EndpointSpec {
     EndpointSpec { options: EndpointOptions { filter: Some(filter.to_owned()), ..Default::default() }, ..everything() }
 }
 
-fn risen() -> Shard {
+fn shard_with_endpoint_options() -> Shard {
     let mut shard = Shard::with_acme();
     shard.apply(RaiseFormat { to: Format::SEVEN }.into());
     shard
@@ -69,7 +69,7 @@ fn a_filter_that_could_never_work_is_refused_with_what_is_allowed() {
 
 #[test]
 fn a_filter_decides_at_publishing_and_for_a_job_and_leaves_no_gap() {
-    let mut shard = risen();
+    let mut shard = shard_with_endpoint_options();
     let large = |n: u32| json!({ "text": "x".repeat(400_000), "n": n }).to_string();
     let earlier = [1, 2, 3, 4, 5, 6].map(|n| shard.publish(message(&large(n))));
     let endpoint = shard.endpoint(filtered(r#"{"n": {"$in": [2, 6]}}"#));
@@ -85,7 +85,8 @@ fn a_filter_decides_at_publishing_and_for_a_job_and_leaves_no_gap() {
 
 #[test]
 fn the_filters_of_an_application_have_a_bound() {
-    let (mut shard, full) = (risen(), filtered(&json!({ "a": { "$in": vec![1; 98] } }).to_string()));
+    let (mut shard, full) =
+        (shard_with_endpoint_options(), filtered(&json!({ "a": { "$in": vec![1; 98] } }).to_string()));
     let endpoints = [(); 20].map(|()| shard.endpoint(full.clone()));
     let one_more = creating(acme(), None, filtered(r#"{"a": 1}"#));
     assert_eq!(shard.refused(one_more.clone()), Refusal::Options(OptionsRefusal::TooManyTerms));

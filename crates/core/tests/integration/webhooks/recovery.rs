@@ -76,7 +76,7 @@ fn an_attempt_that_a_person_asked_for_is_made_although_an_earlier_one_ends_meanw
 fn from_format_3_on_a_resend_leaves_the_schedule_alone_also_if_it_overtakes_a_running_attempt() {
     for (overtakes, failure) in [false, true].into_iter().flat_map(|it| [(it, RETRY), (it, Verdict::Exhausted)]) {
         let mut shard = Shard::with_acme();
-        shard.rise();
+        shard.upgrade_to_format_3();
         let (endpoint, id) = (shard.endpoint(everything()), shard.publish(message("{}")));
         let pending = |shard: &Shard| pending_delivery(&shard.rows, endpoint, id).unwrap().unwrap();
         for step in 0..3 {
@@ -103,7 +103,7 @@ fn from_format_3_on_a_resend_leaves_the_schedule_alone_also_if_it_overtakes_a_ru
 #[test]
 fn a_job_finds_the_last_answer_of_its_endpoint_behind_more_attempts_than_a_piece_reads() {
     let mut shard = Shard::with_acme();
-    shard.rise();
+    shard.upgrade_to_format_3();
     let (endpoint, noisy) = (shard.endpoint(everything()), shard.endpoint(everything()));
     let ids = [Verdict::Exhausted, Verdict::Succeeded, Verdict::Exhausted].map(|last| {
         let id = shard.publish(message("{}"));

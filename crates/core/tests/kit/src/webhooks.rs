@@ -164,7 +164,7 @@ impl Shard {
     }
 
     /// Upgrades the shard to format 3.
-    pub fn rise(&mut self) {
+    pub fn upgrade_to_format_3(&mut self) {
         self.apply(RaiseFormat { to: Format::THREE }.into());
     }
 

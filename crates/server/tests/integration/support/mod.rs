@@ -526,7 +526,7 @@ impl ClusterCalls for Fake {
     fn order(&self, order: Order, deadline: Instant) -> ResponseFuture<'_, Result<Layout, OrderRefusal>> {
         self.call(format!("order {order:?}"), deadline, |script| {
             script.policies.clone()?;
-            Ok(Err(OrderRefusal::NotRisen))
+            Ok(Err(OrderRefusal::FormatTooOld))
         })
     }
 

@@ -87,7 +87,7 @@ async fn read(router: &Router, deadline: Instant) -> Result<Layout, ServiceError
 async fn put(router: &Router, mut changed: Layout, deadline: Instant) -> Result<bool, ServiceError> {
     if !changed.is_stored() {
         // Once a layout is stored, no node bootstraps a shard any more. So make sure that all shards exist.
-        formats::raise_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;
+        formats::upgrade_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;
     }
     changed.revision += 1;
     router.submit(ShardId::SYSTEM, SystemCommand::PutLayout(Box::new(changed)), deadline).await.answer().into_result()

@@ -24,7 +24,7 @@ pub(crate) async fn give(
     deadline: Instant,
 ) -> Result<Result<Layout, OrderRefusal>, ServiceError> {
     if !router.cluster_format().has(Capability::MovingReplicas) {
-        return Ok(Err(OrderRefusal::NotRisen));
+        return Ok(Err(OrderRefusal::FormatTooOld));
     }
     let layout = read(router, deadline).await?;
     let healthy = survey::of(&layout, &survey::ask(node, layout.nodes.keys().copied()).await).healthy;

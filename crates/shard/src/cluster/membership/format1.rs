@@ -32,9 +32,9 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
         return Err(StartError::Config(format!("format 1 is converted to format {TARGET}: remove node.max_format")));
     }
     let Some(mut identity) = Identity::load(store.as_ref(), config.node)? else {
-        return Ok(store.raise_format(TARGET)?);
+        return Ok(store.upgrade_format(TARGET)?);
     };
-    let Membership::Member { manifest } = &mut identity.membership else { return Ok(store.raise_format(TARGET)?) };
+    let Membership::Member { manifest } = &mut identity.membership else { return Ok(store.upgrade_format(TARGET)?) };
     let shards: Vec<ShardId> =
         manifest.shards().filter(|shard| manifest.holders(*shard).contains(&config.node)).collect();
 
@@ -69,7 +69,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
         state.flush()?;
     }
     store.sync()?;
-    store.raise_format(TARGET)?;
+    store.upgrade_format(TARGET)?;
     info!(format = %TARGET, "the data directory is converted");
     Ok(())
 }

@@ -69,7 +69,9 @@ pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
             if lags(&shard, Format::TWO) && !shard.group.equalize().await {
                 continue;
             }
-            if let Outcome::Applied(format) = raise(&router, shard.id, target, Instant::now() + STEP_TIMEOUT).await {
+            if let Outcome::Applied(format) =
+                upgrade_shard(&router, shard.id, target, Instant::now() + STEP_TIMEOUT).await
+            {
                 info!(shard = %shard.id, %format, "the shard has risen");
             }
         }
@@ -77,12 +79,12 @@ pub(crate) async fn follow(router: Arc<Router>, store: Arc<dyn Store>) {
         sleep(if is_rising { RISING_INTERVAL } else { IDLE_INTERVAL }).await;
     }
     // Mark the directory here too, because a node that joined during the upgrade got no request to do so.
-    if let Err(error) = blocking(move || store.raise_format(newest)).await {
+    if let Err(error) = blocking(move || store.upgrade_format(newest)).await {
         (router.context.on_fatal)(error.to_string());
     }
 }
 
-async fn raise(router: &Router, shard: ShardId, to: Format, deadline: Instant) -> Outcome<Format> {
+async fn upgrade_shard(router: &Router, shard: ShardId, to: Format, deadline: Instant) -> Outcome<Format> {
     router.submit_until_known(shard, RaiseFormat { to }, deadline).await.0
 }
 
@@ -112,17 +114,17 @@ pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant)
     if !blocking.is_empty() {
         return Ok(Upgrade::Blocked { to, members: blocking });
     }
-    raise(router, ShardId::SYSTEM, to, deadline).await.into_result()?;
+    upgrade_shard(router, ShardId::SYSTEM, to, deadline).await.into_result()?;
     // The leaders would do this by themselves in a moment. Doing it here makes the new features available when the call
     // returns.
-    raise_data_shards(router, to, deadline).await.map_err(|_| ServiceError::Unknown)?;
+    upgrade_data_shards(router, to, deadline).await.map_err(|_| ServiceError::Unknown)?;
     Ok(Upgrade::Finished { from, to })
 }
 
 /// Upgrades all data shards to the format `to`, and returns when they have it. The system shard must already have it.
-pub(crate) async fn raise_data_shards(router: &Router, to: Format, deadline: Instant) -> Result<(), ServiceError> {
+pub(crate) async fn upgrade_data_shards(router: &Router, to: Format, deadline: Instant) -> Result<(), ServiceError> {
     let data_shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
-    let raised = join_all(data_shards.map(|shard| raise(router, shard, to, deadline))).await;
+    let raised = join_all(data_shards.map(|shard| upgrade_shard(router, shard, to, deadline))).await;
     raised.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
 }
 
@@ -141,5 +143,5 @@ pub(crate) async fn mark(node: &LocalNode, format: Format) -> Result<(), String>
     if format > max_format {
         return Err(format!("this node supports formats up to {max_format}, not {format}"));
     }
-    blocking(move || store.raise_format(format)).await.map_err(|error| error.to_string())
+    blocking(move || store.upgrade_format(format)).await.map_err(|error| error.to_string())
 }

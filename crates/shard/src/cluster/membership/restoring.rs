@@ -96,7 +96,7 @@ impl Loading {
 
 impl Restoration {
     pub fn begin(store: Arc<dyn Store>, data_shards: u16, min_free_bytes: u64) -> Result<Restoration, RestoreError> {
-        store.raise_format(Capability::Backups.format())?;
+        store.upgrade_format(Capability::Backups.format())?;
         Ok(Restoration { free_space: DiskSpace::new(store.clone(), min_free_bytes), store, data_shards })
     }
 
@@ -130,7 +130,7 @@ impl Restoration {
         for shard in self.shards() {
             let format = Format::of(&self.open(shard)?)?;
             cluster.expect_support(format)?;
-            self.store.raise_format(format)?;
+            self.store.upgrade_format(format)?;
         }
         let mut system = self.open(ShardId::SYSTEM)?;
         follow_earlier(&mut restored, Restored::of(&system)?)?;

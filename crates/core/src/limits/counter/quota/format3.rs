@@ -23,14 +23,14 @@ impl Quota {
         set_back: SetBack,
         zone: impl Fn() -> Result<Option<Zone>, RowsError>,
     ) -> Result<bool, RowsError> {
-        let has_risen = !Format::of(schedule.rows)?.has_undated_edits();
-        if has_risen && self.adopt(schedule) {
+        let is_upgraded = !Format::of(schedule.rows)?.has_undated_edits();
+        if is_upgraded && self.adopt(schedule) {
             return Ok(true);
         }
         if !self.renew_undated(schedule, date_ms, &zone)? {
             return Ok(false);
         }
-        if has_risen {
+        if is_upgraded {
             let Some(zone) = zone()? else { return Ok(false) };
             let revision = schedule.of.chain.revision();
             self.history = Some(History { revision, set_backs: set_back.count, ..History::default() });
