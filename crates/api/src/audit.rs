@@ -22,14 +22,14 @@ use onceward_http::{
     problem::Problem,
     routes,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::{App, instant::Instant};
 
 pub(crate) fn routes(app: &App) -> Routes {
-    routes! { app; export_audit_log => Unbound(Right::Cluster), Unaudited; }
+    routes! { app; export_audit_log => Unbound(Permission::Cluster), Unaudited; }
 }
 
 /// One line of the audit log.

@@ -28,7 +28,7 @@ use onceward_http::{
     problem::Problem,
     routes,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use onceward_shard::{BackupStatus, Export};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
@@ -40,9 +40,9 @@ const ID_BYTES_MAX: usize = 64;
 
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app;
-        backup_status => Unbound(Right::Backups), Unaudited;
-        export_shard => Unbound(Right::Backups), Secret(Section::Cluster);
-        note_backup => Unbound(Right::Backups), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
+        backup_status => Unbound(Permission::Backups), Unaudited;
+        export_shard => Unbound(Permission::Backups), Secret(Section::Cluster);
+        note_backup => Unbound(Permission::Backups), Change(Section::Cluster), LIMITS_BODY_BYTES_MAX;
     }
 }
 

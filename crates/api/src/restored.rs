@@ -22,7 +22,7 @@ use onceward_http::{
     problem::{Code, Problem},
     routes,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use onceward_shard::ServiceError;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -31,9 +31,9 @@ use crate::{App, instant::Instant};
 
 pub(crate) fn routes(app: &App) -> Routes {
     routes! { app;
-        get_restored => Unbound(Right::Cluster), Unaudited;
-        release_deliveries => Unbound(Right::Cluster), Change(Section::Cluster);
-        trust_unknown_keys => Unbound(Right::Cluster), Change(Section::Cluster);
+        get_restored => Unbound(Permission::Cluster), Unaudited;
+        release_deliveries => Unbound(Permission::Cluster), Change(Section::Cluster);
+        trust_unknown_keys => Unbound(Permission::Cluster), Change(Section::Cluster);
     }
 }
 

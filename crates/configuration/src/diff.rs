@@ -15,7 +15,7 @@ use onceward_http::{
     openapi::NoQuorum,
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde::de::{IgnoredAny, MapAccess, SeqAccess, Visitor};
 use tokio::{sync::Mutex, time::Instant};
 use utoipa::ToSchema;
@@ -104,9 +104,9 @@ pub async fn diff_configuration(
 ) -> Result<Json<DiffOut>, Problem> {
     let only_reads = request.uri().query().is_some_and(|query| query.split('&').any(|it| it == "read_only=true"));
     let has = |right| caller.check_access(Access::Unbound(right));
-    let may_compare = |section: Section| match section.right() {
-        _ if only_reads && has(Right::Diff).is_ok() => Ok(()),
-        Right::Policies if only_reads && has(Right::Limits).is_ok() => Ok(()),
+    let may_compare = |section: Section| match section.permission() {
+        _ if only_reads && has(Permission::Diff).is_ok() => Ok(()),
+        Permission::Policies if only_reads && has(Permission::Limits).is_ok() => Ok(()),
         right => has(right),
     };
     // Check permissions before reading the body, so that a tenant's API token can't make the node read a large one.

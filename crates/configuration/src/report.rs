@@ -11,7 +11,7 @@ use onceward_http::{
     json::{RawObject, Validator, shown},
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use utoipa::ToSchema;
 
@@ -48,12 +48,12 @@ impl Section {
     }
 
     /// Returns the permission that is needed to change this section.
-    pub fn right(self) -> Right {
+    pub fn permission(self) -> Permission {
         match self {
-            Section::Policies | Section::EnvoyDomains => Right::Policies,
-            Section::EventTypes => Right::Webhooks,
-            Section::Gates => Right::Gates,
-            Section::OperationalEndpoints => Right::Cluster,
+            Section::Policies | Section::EnvoyDomains => Permission::Policies,
+            Section::EventTypes => Permission::Webhooks,
+            Section::Gates => Permission::Gates,
+            Section::OperationalEndpoints => Permission::Cluster,
         }
     }
 

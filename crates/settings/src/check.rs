@@ -13,7 +13,7 @@ use onceward_dispatch::Proxy;
 use url::Url;
 
 use crate::{
-    MOVE_BYTES_PER_S, PeerSecurity, Right, Role, Secret, Settings, TokenSettings, backup::check_backup,
+    MOVE_BYTES_PER_S, PeerSecurity, Permission, Role, Secret, Settings, TokenSettings, backup::check_backup,
     gates::is_link_local, schema::InvalidSetting, webhooks::HEADER_PREFIXES_MAX,
 };
 
@@ -239,7 +239,7 @@ fn check_token(path: &str, token: &mut TokenSettings, errors: &mut Vec<InvalidSe
     if token.name.is_empty() {
         errors.push(InvalidSetting(format!("{path}.name is missing")));
     }
-    check_rights(path, token, errors);
+    check_permissions(path, token, errors);
     if let Some(account) = &token.account
         && let Err(error) = Account::parse(account)
     {
@@ -265,31 +265,31 @@ fn check_token(path: &str, token: &mut TokenSettings, errors: &mut Vec<InvalidSe
     }
 }
 
-fn check_rights(path: &str, token: &TokenSettings, errors: &mut Vec<InvalidSetting>) {
+fn check_permissions(path: &str, token: &TokenSettings, errors: &mut Vec<InvalidSetting>) {
     match (&token.rights, token.role) {
         (Some(_), Some(_)) => {
             errors.push(InvalidSetting(format!("{path}.rights and {path}.role are both set: choose one")));
         }
         (None, None) => errors.push(InvalidSetting(format!(
             "{path}.rights is missing: a list of {}; or {path}.role, which is {}",
-            names(Right::ALL, Right::as_str),
+            names(Permission::ALL, Permission::as_str),
             names(Role::ALL, Role::as_str)
         ))),
         (Some(rights), None) if rights.0.is_empty() => {
             errors.push(InvalidSetting(format!(
                 "{path}.rights is empty; expected at least one of {}",
-                names(Right::ALL, Right::as_str)
+                names(Permission::ALL, Permission::as_str)
             )));
         }
         _ => {}
     }
-    let (never, allowed): (Vec<Right>, Vec<Right>) =
-        Right::ALL.iter().partition(|right| Right::NEVER_BOUND.contains(right));
+    let (never, allowed): (Vec<Permission>, Vec<Permission>) =
+        Permission::ALL.iter().partition(|right| Permission::NEVER_BOUND.contains(right));
     if token.account.is_some() && token.rights().iter().any(|right| never.contains(right)) {
         errors.push(InvalidSetting(format!(
             "{path}.account: a token for one account never has the rights {}; it may have {}",
-            names(&never, Right::as_str),
-            names(&allowed, Right::as_str)
+            names(&never, Permission::as_str),
+            names(&allowed, Permission::as_str)
         )));
     }
 }

@@ -23,7 +23,7 @@ use onceward_core::cluster::{DATA_SHARDS_DEFAULT, DATA_SHARDS_MAX, REPLICATION_F
 use onceward_dispatch::Cidr;
 pub use schema::{Declared, List, Secret, Setting};
 use schema::{choice, section};
-pub use tokens::{AuthSettings, Expiry, Right, Role, SecretHash, TokenSettings};
+pub use tokens::{AuthSettings, Expiry, Permission, Role, SecretHash, TokenSettings};
 pub use webhooks::{KeySettings, WebhookSettings};
 
 section! {

@@ -28,7 +28,7 @@ section! {
         secret_file: Option<PathBuf> = None;
         /// Instead of the secret: whoever reads the hash can't use it.
         secret_sha256: Option<SecretHash> = None;
-        rights: Option<List<Right>> = None;
+        rights: Option<List<Permission>> = None;
         /// Instead of `rights`.
         role: Option<Role> = None;
         /// Binds the token to this account: its rights are for that account only.
@@ -40,7 +40,7 @@ section! {
 
 choice! {
     /// What a token may do.
-    Right {
+    Permission {
         /// Checking limits, refunding, reading policies.
         Limits = "limits",
         /// Idempotency keys: all calls of an attempt, and reading records.
@@ -78,25 +78,31 @@ choice! {
     }
 }
 
-impl Right {
+impl Permission {
     /// The permissions that a token bound to one account can't have, because they affect all accounts.
-    pub const NEVER_BOUND: [Right; 6] =
-        [Right::Policies, Right::Gates, Right::Cluster, Right::Backups, Right::Diff, Right::Support];
+    pub const NEVER_BOUND: [Permission; 6] = [
+        Permission::Policies,
+        Permission::Gates,
+        Permission::Cluster,
+        Permission::Backups,
+        Permission::Diff,
+        Permission::Support,
+    ];
 }
 
 impl Role {
-    pub const fn rights(self) -> &'static [Right] {
+    pub const fn rights(self) -> &'static [Permission] {
         match self {
-            Role::Admin => Right::ALL,
-            Role::Service => &[Right::Limits, Right::Keys, Right::Publish],
-            Role::Metrics => &[Right::Metrics],
+            Role::Admin => Permission::ALL,
+            Role::Service => &[Permission::Limits, Permission::Keys, Permission::Publish],
+            Role::Metrics => &[Permission::Metrics],
         }
     }
 }
 
 impl TokenSettings {
     /// Returns the token's permissions, whether they are listed or come from its role.
-    pub fn rights(&self) -> &[Right] {
+    pub fn rights(&self) -> &[Permission] {
         match (&self.rights, self.role) {
             (Some(List(rights)), _) => rights,
             (None, Some(role)) => role.rights(),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::{WAIT_MAX, fixed, until};
 
-const RIGHTS: [&str; 11] =
+const PERMISSIONS: [&str; 11] =
     ["limits", "keys", "publish", "webhooks", "policies", "gates", "cluster", "metrics", "backups", "diff", "support"];
 
 /// The authorization that an operation requires.
@@ -23,20 +23,20 @@ enum Asks {
     /// Any token.
     Token,
     /// A permission, which a token that is bound to an account may also have.
-    Right(&'static str),
+    Permission(&'static str),
     /// A permission for something that concerns all accounts.
     Unbound(&'static str),
     /// One of these permissions or roles, for all accounts.
     OneOf(&'static [&'static str]),
 }
-use Asks::{Nothing, OneOf, Right, Token, Unbound};
+use Asks::{Nothing, OneOf, Permission, Token, Unbound};
 
 /// Every operation with its required authorization, as in the table of the API contract. The requests are for the
 /// account `acme`.
 const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("GET", "/livez", Nothing),
     ("GET", "/readyz", Nothing),
-    ("GET", "/metrics", Right("metrics")),
+    ("GET", "/metrics", Permission("metrics")),
     ("GET", "/openapi.json", Token),
     ("GET", "/v1/cluster", Unbound("cluster")),
     ("POST", "/v1/cluster/nodes/{id}/replace", Unbound("cluster")),
@@ -65,7 +65,7 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("POST", "/v1/gates/{gate}/explain", Unbound("gates")),
     ("POST", "/v1/gates/{gate}/account", OneOf(&["limits", "gates", "service"])),
     ("GET", "/v1/gates/{gate}/inboxes", Unbound("gates")),
-    ("GET", "/v1/gates/{gate}/auth/{proxy}", Right("limits")),
+    ("GET", "/v1/gates/{gate}/auth/{proxy}", Permission("limits")),
     ("GET", "/v1/envoy/domains", OneOf(&["limits", "policies", "service"])),
     ("GET", "/v1/envoy/domains/{domain}", OneOf(&["limits", "policies", "service"])),
     ("PUT", "/v1/envoy/domains/{domain}", Unbound("policies")),
@@ -78,87 +78,87 @@ const OPERATIONS: &[(&str, &str, Asks)] = &[
     ("DELETE", "/v1/policies/{policy}/deleted", Unbound("policies")),
     ("DELETE", "/v1/policies/{policy}/deleted/{id}", Unbound("policies")),
     ("POST", "/v1/policies/{policy}/deleted/{id}/restore", Unbound("policies")),
-    ("POST", "/v1/limits/check", Right("limits")),
-    ("POST", "/v1/limits/batch", Right("limits")),
-    ("POST", "/v1/limits/refund", Right("limits")),
-    ("POST", "/v1/limits/extend", Right("limits")),
+    ("POST", "/v1/limits/check", Permission("limits")),
+    ("POST", "/v1/limits/batch", Permission("limits")),
+    ("POST", "/v1/limits/refund", Permission("limits")),
+    ("POST", "/v1/limits/extend", Permission("limits")),
     ("POST", "/v1/limits/reset", Unbound("limits")),
-    ("POST", "/v1/limits/settle", Right("limits")),
-    ("GET", "/v1/limits/{policy}/{key}", Right("limits")),
+    ("POST", "/v1/limits/settle", Permission("limits")),
+    ("GET", "/v1/limits/{policy}/{key}", Permission("limits")),
     ("PUT", "/v1/limits/{policy}/{key}", Unbound("policies")),
     ("DELETE", "/v1/limits/{policy}/{key}", OneOf(&["policies", "support"])),
     ("PUT", "/v1/limits/{policy}/{key}/ban", Unbound("policies")),
     ("GET", "/v1/bans", OneOf(&["policies", "support"])),
     ("GET", "/v1/refusals", Unbound("support")),
-    ("GET", "/v1/limits/{policy}/{key}/periods", Right("limits")),
+    ("GET", "/v1/limits/{policy}/{key}/periods", Permission("limits")),
     ("POST", "/v1/limits/{policy}/{key}/credits", Unbound("policies")),
-    ("GET", "/v1/limits/{policy}/{key}/credits", Right("limits")),
+    ("GET", "/v1/limits/{policy}/{key}/credits", Permission("limits")),
     ("DELETE", "/v1/limits/{policy}/{key}/credits/{id}", Unbound("policies")),
     ("GET", "/v1/policies/{policy}/periods", Unbound("limits")),
     ("GET", "/v1/policies/{policy}/assignments", Unbound("limits")),
     ("POST", "/v1/policies/{policy}/assignments", Unbound("policies")),
-    ("POST", "/v1/idempotency/begin", Right("keys")),
-    ("POST", "/v1/idempotency/complete", Right("keys")),
-    ("POST", "/v1/idempotency-batch", Right("keys")),
-    ("POST", "/v1/idempotency/abandon", Right("keys")),
-    ("POST", "/v1/idempotency/extend", Right("keys")),
+    ("POST", "/v1/idempotency/begin", Permission("keys")),
+    ("POST", "/v1/idempotency/complete", Permission("keys")),
+    ("POST", "/v1/idempotency-batch", Permission("keys")),
+    ("POST", "/v1/idempotency/abandon", Permission("keys")),
+    ("POST", "/v1/idempotency/extend", Permission("keys")),
     ("POST", "/v1/idempotency/settle", Unbound("policies")),
     ("GET", "/v1/idempotency", Unbound("keys")),
-    ("GET", "/v1/idempotency/{account}", Right("keys")),
-    ("GET", "/v1/idempotency/{account}/{key}", Right("keys")),
+    ("GET", "/v1/idempotency/{account}", Permission("keys")),
+    ("GET", "/v1/idempotency/{account}/{key}", Permission("keys")),
     ("DELETE", "/v1/idempotency/{account}/{key}", Unbound("policies")),
     ("GET", "/api/v1/health", Nothing),
     ("GET", "/api/v1/health/ping", Nothing),
     ("GET", "/api/v1/app", Unbound("webhooks")),
-    ("POST", "/api/v1/app", Right("webhooks")),
-    ("GET", "/api/v1/app/{app_id}", Right("webhooks")),
-    ("PUT", "/api/v1/app/{app_id}", Right("webhooks")),
-    ("PATCH", "/api/v1/app/{app_id}", Right("webhooks")),
-    ("DELETE", "/api/v1/app/{app_id}", Right("webhooks")),
-    ("GET", "/api/v1/app/{app_id}/endpoint", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/endpoint", Right("webhooks")),
-    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Right("webhooks")),
-    ("PUT", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Right("webhooks")),
-    ("PATCH", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Right("webhooks")),
-    ("DELETE", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Right("webhooks")),
-    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/secret", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/secret/rotate", Right("webhooks")),
-    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/headers", Right("webhooks")),
-    ("PUT", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/headers", Right("webhooks")),
-    ("PATCH", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/headers", Right("webhooks")),
-    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/msg", Right("publish")),
-    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/stats", Right("publish")),
-    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/send-example", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/recover", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/replay-missing", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/wake", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/bulk-replay", Right("webhooks")),
-    ("POST", "/api/v1/auth/app-portal-access/{app_id}", Right("webhooks")),
-    ("POST", "/api/v1/auth/dashboard-access/{app_id}", Right("webhooks")),
+    ("POST", "/api/v1/app", Permission("webhooks")),
+    ("GET", "/api/v1/app/{app_id}", Permission("webhooks")),
+    ("PUT", "/api/v1/app/{app_id}", Permission("webhooks")),
+    ("PATCH", "/api/v1/app/{app_id}", Permission("webhooks")),
+    ("DELETE", "/api/v1/app/{app_id}", Permission("webhooks")),
+    ("GET", "/api/v1/app/{app_id}/endpoint", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/endpoint", Permission("webhooks")),
+    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Permission("webhooks")),
+    ("PUT", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Permission("webhooks")),
+    ("PATCH", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Permission("webhooks")),
+    ("DELETE", "/api/v1/app/{app_id}/endpoint/{endpoint_id}", Permission("webhooks")),
+    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/secret", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/secret/rotate", Permission("webhooks")),
+    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/headers", Permission("webhooks")),
+    ("PUT", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/headers", Permission("webhooks")),
+    ("PATCH", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/headers", Permission("webhooks")),
+    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/msg", Permission("publish")),
+    ("GET", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/stats", Permission("publish")),
+    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/send-example", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/recover", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/replay-missing", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/wake", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/endpoint/{endpoint_id}/bulk-replay", Permission("webhooks")),
+    ("POST", "/api/v1/auth/app-portal-access/{app_id}", Permission("webhooks")),
+    ("POST", "/api/v1/auth/dashboard-access/{app_id}", Permission("webhooks")),
     ("POST", "/api/v1/auth/logout", Token),
-    ("GET", "/api/v1/app/{app_id}/msg", Right("publish")),
-    ("DELETE", "/api/v1/app/{app_id}/msg/{msg_id}/content", Right("webhooks")),
-    ("DELETE", "/api/v1/app/{app_id}/msg/{msg_id}/attempt/{attempt_id}/content", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/resend", Right("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/skip", Right("webhooks")),
-    ("GET", "/api/v1/app/{app_id}/poller/{endpoint_id}", Right("publish")),
-    ("GET", "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}", Right("publish")),
-    ("POST", "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/commit", Right("publish")),
-    ("POST", "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/seek", Right("publish")),
+    ("GET", "/api/v1/app/{app_id}/msg", Permission("publish")),
+    ("DELETE", "/api/v1/app/{app_id}/msg/{msg_id}/content", Permission("webhooks")),
+    ("DELETE", "/api/v1/app/{app_id}/msg/{msg_id}/attempt/{attempt_id}/content", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/resend", Permission("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/msg/{msg_id}/endpoint/{endpoint_id}/skip", Permission("webhooks")),
+    ("GET", "/api/v1/app/{app_id}/poller/{endpoint_id}", Permission("publish")),
+    ("GET", "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}", Permission("publish")),
+    ("POST", "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/commit", Permission("publish")),
+    ("POST", "/api/v1/app/{app_id}/poller/{endpoint_id}/consumer/{consumer_id}/seek", Permission("publish")),
     ("GET", "/api/v1/background-task", Unbound("webhooks")),
     ("GET", "/api/v1/background-task/{task_id}", Unbound("webhooks")),
     ("POST", "/api/v1/background-task/{task_id}/cancel", Unbound("webhooks")),
     ("POST", "/api/v1/background-task/{task_id}/resume", Unbound("webhooks")),
     ("POST", "/api/v1/event-type/import/openapi", Unbound("webhooks")),
-    ("POST", "/api/v1/app/{app_id}/msg", Right("publish")),
-    ("GET", "/api/v1/app/{app_id}/msg/{msg_id}", Right("publish")),
-    ("GET", "/api/v1/app/{app_id}/msg/{msg_id}/endpoint", Right("publish")),
-    ("GET", "/api/v1/app/{app_id}/msg/{msg_id}/attempt/{attempt_id}", Right("publish")),
-    ("GET", "/api/v1/app/{app_id}/attempt/msg/{msg_id}", Right("publish")),
-    ("GET", "/api/v1/app/{app_id}/attempt/endpoint/{endpoint_id}", Right("publish")),
-    ("GET", "/api/v1/event-type", Right("webhooks")),
+    ("POST", "/api/v1/app/{app_id}/msg", Permission("publish")),
+    ("GET", "/api/v1/app/{app_id}/msg/{msg_id}", Permission("publish")),
+    ("GET", "/api/v1/app/{app_id}/msg/{msg_id}/endpoint", Permission("publish")),
+    ("GET", "/api/v1/app/{app_id}/msg/{msg_id}/attempt/{attempt_id}", Permission("publish")),
+    ("GET", "/api/v1/app/{app_id}/attempt/msg/{msg_id}", Permission("publish")),
+    ("GET", "/api/v1/app/{app_id}/attempt/endpoint/{endpoint_id}", Permission("publish")),
+    ("GET", "/api/v1/event-type", Permission("webhooks")),
     ("POST", "/api/v1/event-type", Unbound("webhooks")),
-    ("GET", "/api/v1/event-type/{event_type_name}", Right("webhooks")),
+    ("GET", "/api/v1/event-type/{event_type_name}", Permission("webhooks")),
     ("PUT", "/api/v1/event-type/{event_type_name}", Unbound("webhooks")),
     ("PATCH", "/api/v1/event-type/{event_type_name}", Unbound("webhooks")),
     ("DELETE", "/api/v1/event-type/{event_type_name}", Unbound("webhooks")),
@@ -283,7 +283,8 @@ fn expect(answer: &Answer, what: &str, status: u16, code: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_own_account() {
-    let mut tokens: Vec<toml::Value> = RIGHTS.iter().map(|right| token(right, json!({ "rights": [right] }))).collect();
+    let mut tokens: Vec<toml::Value> =
+        PERMISSIONS.iter().map(|right| token(right, json!({ "rights": [right] }))).collect();
     tokens.push(token("admin", json!({ "role": "admin" })));
     tokens.push(token("service", json!({ "role": "service" })));
     let bound = ["limits", "keys", "publish", "webhooks", "metrics"];
@@ -301,7 +302,7 @@ async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_o
     for (method, path, asks) in OPERATIONS {
         let (target, body) = request(method, path, "acme");
         let needed = match asks {
-            Right(right) | Unbound(right) => Some(*right),
+            Permission(right) | Unbound(right) => Some(*right),
             Nothing | Token | OneOf(_) => None,
         };
         let nobody = call(&api, "", method, &target, body.clone()).await;
@@ -310,7 +311,7 @@ async fn each_operation_opens_to_its_right_alone_and_to_bound_tokens_for_their_o
             _ => expect(&nobody, path, 401, "unauthorized"),
         }
         let of_service = ["limits", "keys", "publish"];
-        for name in RIGHTS.iter().chain(&["admin", "service", "acme"]) {
+        for name in PERMISSIONS.iter().chain(&["admin", "service", "acme"]) {
             let allowed = match (*name, needed) {
                 ("admin", _) => true,
                 ("support", _) if (*method, *path) == ("GET", "/v1/limits/{policy}/{key}") => true,

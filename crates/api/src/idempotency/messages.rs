@@ -13,7 +13,7 @@ use onceward_http::{
     json::{Elements, Field, Object, Validator},
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -61,7 +61,7 @@ pub(super) fn read(
     retention_us: u64,
 ) -> Result<(Publishing, Option<Application>), Problem> {
     if matches!(&field, Field::Given(messages) if messages.count > 0) {
-        caller.check_right(Right::Publish)?;
+        caller.check_permission(Permission::Publish)?;
     }
     let mut application = None;
     let messages = messages(validator, field, retention_us, &mut application);

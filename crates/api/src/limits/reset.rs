@@ -9,7 +9,7 @@ use onceward_http::{
     openapi::NotApplied,
     problem::{Code, Problem, policy_is_replaced, policy_not_found},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use tokio::time::Instant;
 use utoipa::ToSchema;
 
@@ -84,7 +84,8 @@ pub async fn fill(app: &App, caller: &Caller, policy: String, key: String, deadl
         expect_plans(app, "a calendar month")?;
     }
     let command = command(policy, key)?;
-    if caller.check_right(Right::Policies).is_err() && !named(app, &command.policy, deadline).await?.spec.kind.is_rate()
+    if caller.check_permission(Permission::Policies).is_err()
+        && !named(app, &command.policy, deadline).await?.spec.kind.is_rate()
     {
         let detail = "the right \"support\" resets only rates; a quota or slots need the right \"policies\"";
         return Err(Problem::new(Code::Forbidden, detail));

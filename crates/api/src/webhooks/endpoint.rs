@@ -406,7 +406,7 @@ fn names_second_signature(body: &[u8]) -> Result<bool, Problem> {
     Ok(!matches!(read_tolerantly::<EndpointBody>(body, &mut Validator::default())?.second_signature, Field::Absent))
 }
 
-fn check_rights(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
+fn check_permissions(caller: &Caller, body: &[u8]) -> Result<(), Problem> {
     if caller.portal_token().is_some() && names_second_signature(body)? {
         return Err(Problem::new(Code::Forbidden, "a portal's token can't change secondSignature"));
     }
@@ -491,7 +491,7 @@ pub async fn create_endpoint(
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
-    check_rights(&caller, &call.body)?;
+    check_permissions(&caller, &call.body)?;
     let described = parse(&call.body)?;
     let request = call.request(owner.scope());
     let made = create(&app, Owner(owner.0.clone()), described, request, deadline).await?;
@@ -588,7 +588,7 @@ pub async fn put_endpoint(
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
-    check_rights(&caller, &call.body)?;
+    check_permissions(&caller, &call.body)?;
     let query = WebhookQuery::Endpoint { app: owner.0.clone(), endpoint: endpoint.clone() };
     let kept: Option<EndpointView> = call.kept(&app, query.clone(), deadline).await?;
     let Described { uid, mut spec, secret, .. } = parse_keeping(&call.body, kept.as_ref().map(|kept| &kept.spec))?;
@@ -642,7 +642,7 @@ pub async fn patch_endpoint(
     Deadline(deadline): Deadline,
     call: Call,
 ) -> Result<Response, Problem> {
-    check_rights(&caller, &call.body)?;
+    check_permissions(&caller, &call.body)?;
     let made = patch(&app, Owner(owner.0.clone()), endpoint, parse_patch(&call.body)?, deadline).await?;
     let warnings = warnings::of_write(&app, &owner.0, (Write::Change, &call.body), &made.0.spec, deadline).await;
     Ok(stored(&caller, made, warnings))

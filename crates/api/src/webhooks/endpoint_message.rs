@@ -15,7 +15,7 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied},
     problem::{Problem, RequestPart},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant as Until;
@@ -248,7 +248,7 @@ pub async fn send_example(
     let event_type = validator.finish(event_type)?;
     let message = match payload {
         Some(payload) => {
-            caller.check_right(Right::Publish)?;
+            caller.check_permission(Permission::Publish)?;
             let message = new_message(event_type, payload);
             let checked = app.schemas.check(app.service.as_ref(), &message);
             checked.map_err(|why| unprocessable(RequestPart::Body, "payload", why))?;

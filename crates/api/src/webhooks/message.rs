@@ -21,7 +21,7 @@ use onceward_http::{
     openapi::{NoQuorum, NotApplied, SafeToRepeat},
     problem::{Problem, RequestPart},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use onceward_shard::WebhookCall;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -365,7 +365,7 @@ pub(crate) async fn create_application(
     create: CreateApp,
     deadline: Until,
 ) -> Result<(), Problem> {
-    caller.check_right(Right::Webhooks)?;
+    caller.check_permission(Permission::Webhooks)?;
     caller.check_account(create.uid.as_ref().map_or("", Name::as_str))?;
     change::<(AppView, bool)>(app, Action::CreateApp(create), None, deadline).await.map(drop)
 }

@@ -9,7 +9,7 @@ use onceward_http::{
     auth::Access::{self, AnyToken, Customer, Open, Unbound},
     routes,
 };
-use onceward_settings::Right::{Cluster, Publish, Webhooks};
+use onceward_settings::Permission::{Cluster, Publish, Webhooks};
 use utoipa::{
     Modify,
     openapi::{

@@ -16,26 +16,26 @@ use onceward_http::{
     auth::Access::{Either, Proxy, Unbound},
     routes,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 
 use crate::{Gateway, bounds::EXPLAIN_BODY_BYTES_MAX};
 
 pub fn routes(gateway: &Arc<Gateway>) -> Routes {
     let gates = routes! { gateway;
-        gates::list_gates => Unbound(Right::Gates), Unaudited;
-        gates::get_gate => Unbound(Right::Gates), Unaudited;
-        gates::put_gate => Unbound(Right::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
-        gates::delete_gate => Unbound(Right::Gates), Change(Section::Cluster);
-        gates::explain::explain => Unbound(Right::Gates), Unaudited, EXPLAIN_BODY_BYTES_MAX;
-        gates::account::name_account => Either(Right::Limits, Right::Gates), Unaudited, LIMITS_BODY_BYTES_MAX;
-        gates::inboxes::list_inboxes => Unbound(Right::Gates), Unaudited;
-        gates::auth::auth => Proxy(Right::Limits), Unaudited;
+        gates::list_gates => Unbound(Permission::Gates), Unaudited;
+        gates::get_gate => Unbound(Permission::Gates), Unaudited;
+        gates::put_gate => Unbound(Permission::Gates), Change(Section::Cluster), POLICY_BODY_BYTES_MAX;
+        gates::delete_gate => Unbound(Permission::Gates), Change(Section::Cluster);
+        gates::explain::explain => Unbound(Permission::Gates), Unaudited, EXPLAIN_BODY_BYTES_MAX;
+        gates::account::name_account => Either(Permission::Limits, Permission::Gates), Unaudited, LIMITS_BODY_BYTES_MAX;
+        gates::inboxes::list_inboxes => Unbound(Permission::Gates), Unaudited;
+        gates::auth::auth => Proxy(Permission::Limits), Unaudited;
     };
     gates.merge(routes! { gateway.api;
-        domains::list_domains => Either(Right::Limits, Right::Policies), Unaudited;
-        domains::get_domain => Either(Right::Limits, Right::Policies), Unaudited;
-        domains::put_domain => Unbound(Right::Policies), Change(Section::Cluster), domains::DOMAIN_BODY_BYTES_MAX;
-        domains::delete_domain => Unbound(Right::Policies), Change(Section::Cluster);
+        domains::list_domains => Either(Permission::Limits, Permission::Policies), Unaudited;
+        domains::get_domain => Either(Permission::Limits, Permission::Policies), Unaudited;
+        domains::put_domain => Unbound(Permission::Policies), Change(Section::Cluster), domains::DOMAIN_BODY_BYTES_MAX;
+        domains::delete_domain => Unbound(Permission::Policies), Change(Section::Cluster);
     })
 }
 

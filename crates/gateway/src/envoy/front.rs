@@ -14,7 +14,7 @@ use onceward_http::{
     metrics::Metrics,
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use onceward_tasks::vital;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
@@ -84,7 +84,7 @@ impl RateLimiter {
         let at = Instant::now();
         // The host is not checked: Envoy makes up the host name, and no web page can speak gRPC.
         let caller = self.app.frontend.authenticator.identify(request.headers(), peer).map_err(status_of)?;
-        caller.check_right(Right::Limits).map_err(status_of)?;
+        caller.check_permission(Permission::Limits).map_err(status_of)?;
         let slot = self.in_flight.try_acquire();
         if slot.is_err() {
             self.app.frontend.metrics.refused_in_flight.inc();

@@ -125,19 +125,19 @@ pub(crate) async fn page(State(audited): State<Audited>, request: Request, next:
 
 /// Records who makes the call, and whether they have the permission. Await this before changing anything. It does
 /// nothing if the call is not audited.
-pub async fn identified(caller: &Caller, has_right: bool) {
+pub async fn identified(caller: &Caller, has_permission: bool) {
     let Ok(call) = CALL.try_with(Arc::clone) else { return };
     let (Audited::Change(usual) | Audited::Secret(usual)) = call.audited else { return };
     let section = match caller.bound_to() {
         Some(_) => Section::Tenants,
-        None if has_right => usual,
+        None if has_permission => usual,
         None => Section::Forbidden,
     };
     {
         let mut draft = call.draft();
         (draft.section, draft.event.actor) = (Some(section), caller.actor());
     }
-    if has_right && matches!(call.audited, Audited::Change(_)) {
+    if has_permission && matches!(call.audited, Audited::Change(_)) {
         call.record(None).await;
     }
 }

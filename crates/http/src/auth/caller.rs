@@ -8,7 +8,7 @@ use onceward_core::{
     limits::Policy,
     webhooks::{EventTypeSpec, Name, PortalTokenId, PortalTokenView},
 };
-use onceward_settings::{Expiry, Right, SecretHash, TokenSettings};
+use onceward_settings::{Expiry, Permission, SecretHash, TokenSettings};
 
 use super::customer::link_name;
 use crate::problem::{Code, Problem};
@@ -22,23 +22,23 @@ pub enum Access {
     AnyToken,
     /// A token with this permission. It may be bound to an account, so the handler must check whose data the request is
     /// about.
-    Right(Right),
+    Permission(Permission),
     /// Like [`Access::Permission`], but customers with a portal token may also call it, for their own endpoints.
-    Customer(Right),
+    Customer(Permission),
     /// Like [`Access::Permission`], for a proxy that asks whether its client's request may pass. See
     /// [`super::PROXY_TOKEN_HEADER`].
-    Proxy(Right),
+    Proxy(Permission),
     /// A token with this permission that is not bound to an account, because the operation concerns all accounts.
-    Unbound(Right),
+    Unbound(Permission),
     /// Like [`Access::Unbound`], with either of these permissions.
-    Either(Right, Right),
+    Either(Permission, Permission),
     /// A token with this permission or with `support`. Unlike with [`Access::Either`], it may be bound to an account.
-    OrSupport(Right),
+    OrSupport(Permission),
 }
 
-impl From<Right> for Access {
-    fn from(right: Right) -> Access {
-        Access::Right(right)
+impl From<Permission> for Access {
+    fn from(permission: Permission) -> Access {
+        Access::Permission(permission)
     }
 }
 
@@ -47,7 +47,7 @@ impl From<Right> for Access {
 pub(super) struct Token {
     pub(super) name: String,
     pub(super) hash: SecretHash,
-    rights: Vec<Right>,
+    permissions: Vec<Permission>,
     /// If set, the token is for this account only.
     account: Option<Account>,
     pub(super) expires_at: Option<Expiry>,
@@ -68,7 +68,7 @@ impl From<&TokenSettings> for Token {
         Token {
             name: settings.name.clone(),
             hash: settings.hash().expect("checked settings have a secret for each token"),
-            rights: settings.rights().to_vec(),
+            permissions: settings.rights().to_vec(),
             account: account.map(|name| Account::parse(name).expect("checked settings have valid accounts")),
             expires_at: settings.expires_at,
             portal: None,
@@ -91,7 +91,7 @@ impl Caller {
         Caller::with(Arc::new(Token {
             name: "portal".to_owned(),
             hash: SecretHash(token.hash),
-            rights: vec![Right::Webhooks, Right::Publish],
+            permissions: vec![Permission::Webhooks, Permission::Publish],
             account: Some(Account::parse(&account).expect("an application's name is an account's name")),
             expires_at: None,
             portal: Some(Portal { id, feature_flags: token.feature_flags }),
@@ -127,15 +127,17 @@ impl Caller {
     pub fn check_access(&self, access: Access) -> Result<(), Problem> {
         match access {
             Access::Open | Access::AnyToken => Ok(()),
-            Access::Customer(right) => self.check_right(right),
+            Access::Customer(permission) => self.check_permission(permission),
             _ if self.portal().is_some() => {
                 Err(Problem::new(Code::Forbidden, "this token is for the endpoints of one application"))
             }
-            Access::Right(right) | Access::Proxy(right) => self.check_right(right),
-            Access::Unbound(right) => self.check_right(right).and_then(|()| self.check_unbound()),
-            Access::OrSupport(right) => self.check_right(Right::Support).or_else(|_| self.check_right(right)),
+            Access::Permission(permission) | Access::Proxy(permission) => self.check_permission(permission),
+            Access::Unbound(permission) => self.check_permission(permission).and_then(|()| self.check_unbound()),
+            Access::OrSupport(permission) => {
+                self.check_permission(Permission::Support).or_else(|_| self.check_permission(permission))
+            }
             Access::Either(one, other) => {
-                self.check_access(Access::Unbound(if self.check_right(other).is_ok() { other } else { one }))
+                self.check_access(Access::Unbound(if self.check_permission(other).is_ok() { other } else { one }))
             }
         }
     }
@@ -145,10 +147,10 @@ impl Caller {
         self.0.as_ref()?.account.as_ref()
     }
 
-    pub fn check_right(&self, right: Right) -> Result<(), Problem> {
+    pub fn check_permission(&self, permission: Permission) -> Result<(), Problem> {
         match &self.0 {
-            Some(token) if !token.rights.contains(&right) => {
-                Err(Problem::new(Code::Forbidden, format!("this token lacks the right {:?}", right.as_str())))
+            Some(token) if !token.permissions.contains(&permission) => {
+                Err(Problem::new(Code::Forbidden, format!("this token lacks the right {:?}", permission.as_str())))
             }
             _ => Ok(()),
         }

@@ -121,7 +121,7 @@ fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
 
 #[cfg(test)]
 mod tests {
-    use onceward_settings::{Right, Role, Secret, TokenSettings};
+    use onceward_settings::{Permission, Role, Secret, TokenSettings};
 
     use super::*;
 
@@ -190,7 +190,7 @@ mod tests {
     fn without_tokens_everything_is_allowed_and_a_reload_changes_that() {
         let authenticator = Authenticator::new(&AuthSettings::default());
         let anybody = authenticator.identify(&HeaderMap::new(), CLIENT).expect("no token is asked for");
-        assert!(Right::ALL.iter().all(|right| anybody.check_access(Access::Unbound(*right)).is_ok()));
+        assert!(Permission::ALL.iter().all(|right| anybody.check_access(Access::Unbound(*right)).is_ok()));
         assert!(authenticator.reload(&AuthSettings { tokens: vec![token("admin", Role::Admin)] }));
         assert_eq!(code(authenticator.identify(&HeaderMap::new(), CLIENT)), Some(Code::Unauthorized));
         // A reload without tokens changes nothing.

@@ -15,7 +15,7 @@ use axum::{
     response::IntoResponse,
 };
 use bytes::Bytes;
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde_json::{Value, json};
 use utoipa::{
     IntoResponses, Modify, OpenApi, PartialSchema, ToSchema,
@@ -192,28 +192,30 @@ const WEB_PAGES: &str = "the node has no API tokens, and the caller may be a web
 /// Documents which tokens may call an operation. The permission goes where OpenAPI lists roles, and into the
 /// description of the 403.
 fn state_access(operation: &mut Operation, access: Access) {
-    let (right, lacks) = match access {
+    let (permission, lacks) = match access {
         Access::Open => return operation.security = Some(vec![SecurityRequirement::default()]),
         Access::AnyToken => (None, String::new()),
-        Access::Right(right) | Access::Proxy(right) | Access::Customer(right) => {
-            (Some(right), format!("the API token lacks the permission `{}`, or ", right.as_str()))
+        Access::Permission(permission) | Access::Proxy(permission) | Access::Customer(permission) => {
+            (Some(permission), format!("the API token lacks the permission `{}`, or ", permission.as_str()))
         }
-        Access::Unbound(right) => (
-            Some(right),
-            format!("the API token lacks the permission `{}` or is bound to an account, or ", right.as_str()),
+        Access::Unbound(permission) => (
+            Some(permission),
+            format!("the API token lacks the permission `{}` or is bound to an account, or ", permission.as_str()),
         ),
-        Access::OrSupport(right) => {
-            (Some(right), format!("the API token lacks both permissions `{}` and `support`, or ", right.as_str()))
-        }
+        Access::OrSupport(permission) => (
+            Some(permission),
+            format!("the API token lacks both permissions `{}` and `support`, or ", permission.as_str()),
+        ),
         Access::Either(one, other) => {
-            let rights = format!("`{}` and `{}`", one.as_str(), other.as_str());
-            (Some(one), format!("the API token lacks both permissions {rights} or is bound to an account, or "))
+            let permissions = format!("`{}` and `{}`", one.as_str(), other.as_str());
+            (Some(one), format!("the API token lacks both permissions {permissions} or is bound to an account, or "))
         }
     };
-    let security = operation.security.insert(vec![SecurityRequirement::new("token", right.map(Right::as_str))]);
+    let security =
+        operation.security.insert(vec![SecurityRequirement::new("token", permission.map(Permission::as_str))]);
     let other = match access {
         Access::Either(_, other) => Some(other),
-        Access::OrSupport(_) => Some(Right::Support),
+        Access::OrSupport(_) => Some(Permission::Support),
         _ => None,
     };
     security.extend(other.map(|other| SecurityRequirement::new("token", [other.as_str()])));

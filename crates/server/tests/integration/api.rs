@@ -476,7 +476,7 @@ async fn openapi_describes_every_operation_and_no_other() {
             Access::Either(one, other) => json!([{ "token": [one.as_str()] }, { "token": [other.as_str()] }]),
             Access::OrSupport(right) => json!([{ "token": [right.as_str()] }, { "token": ["support"] }]),
             Access::AnyToken => json!([{ "token": [] }]),
-            Access::Right(right) | Access::Proxy(right) | Access::Customer(right) | Access::Unbound(right) => {
+            Access::Permission(right) | Access::Proxy(right) | Access::Customer(right) | Access::Unbound(right) => {
                 json!([{ "token": [right.as_str()] }])
             }
         };

@@ -18,7 +18,7 @@ use onceward_http::{
     call::Deadline,
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use tokio::time::Instant;
 
 use super::{
@@ -55,7 +55,7 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Right::Webhooks))?;
+    session.check(Unbound(Permission::Webhooks))?;
     let (mut items, older) = search(&console.api, &shown.q, AppId::parse(&shown.before), deadline).await?;
     // An exact id or uid finds its application even if the search didn't read that far back.
     let named = find(&console.api, shown.q.trim(), deadline).await?;
@@ -121,7 +121,7 @@ pub async fn open(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Response, ErrorPage> {
-    session.check(Unbound(Right::Webhooks))?;
+    session.check(Unbound(Permission::Webhooks))?;
     let owner = AppRef::parse(form.one("app").trim()).map_err(|error| Problem::invalid(error.to_string()))?;
     audit::about("application", form.one("app").trim());
     let flags = Vec::new();

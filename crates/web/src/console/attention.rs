@@ -6,7 +6,7 @@ use onceward_api::now_ms;
 use onceward_core::webhooks::Inbox;
 use onceward_gateway::proxy::receiving::inboxes::{Cause, Refused, Verifications};
 use onceward_http::auth::Access::Unbound;
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use onceward_shard::ClusterStatus;
 use tokio::time::Instant;
 
@@ -57,7 +57,7 @@ pub async fn findings(console: &Console, session: &Session, status: &ClusterStat
 /// Returns the time of the last backup if the session may see it. The API reveals it in the backup status and as a
 /// metric, so either permission is enough.
 fn last_backup_ms(console: &Console, session: &Session) -> Option<u64> {
-    let may_see = session.may(Right::Backups) || session.may(Right::Metrics);
+    let may_see = session.may(Permission::Backups) || session.may(Permission::Metrics);
     console.api.service.stats().last_backup_ms.filter(|_| may_see)
 }
 
@@ -71,7 +71,7 @@ fn of_backup(began_ms: u64, now_ms: u64) -> Option<Finding> {
 }
 
 async fn of_keys(console: &Console, session: &Session) -> Option<Finding> {
-    session.check(Right::Keys).ok()?;
+    session.check(Permission::Keys).ok()?;
     let text =
         match console.api.service.unsettled(UNSETTLED_MAX, Instant::now() + KEYS_TIMEOUT).await.map(|all| all.len()) {
             Ok(0) => return None,
@@ -84,7 +84,7 @@ async fn of_keys(console: &Console, session: &Session) -> Option<Finding> {
 }
 
 async fn of_inboxes(console: &Console, session: &Session) -> Vec<Finding> {
-    if session.check(Unbound(Right::Webhooks)).is_err() {
+    if session.check(Unbound(Permission::Webhooks)).is_err() {
         return Vec::new();
     }
     let (reports, gates) = (nodes::gates(console).await, console.api.service.gates_here().unwrap_or_default());
@@ -125,7 +125,7 @@ fn worrying_refusal<'v>(of_nodes: &[&'v Verifications], now_ms: u64) -> Option<&
 }
 
 async fn of_endpoints(console: &Console, session: &Session) -> Vec<Finding> {
-    if !session.may(Right::Webhooks) {
+    if !session.may(Permission::Webhooks) {
         return Vec::new();
     }
     let list = failing::list(console).await;

@@ -6,7 +6,7 @@ use axum::extract::{Query, State};
 use maud::Markup;
 use onceward_core::audit::{AuditQuery, Cursor, Event, PAGE_MAX, Section};
 use onceward_http::call::Deadline;
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Right::Cluster)?;
+    session.check(Permission::Cluster)?;
     let (app, text, section) = (&console.api, shown.q.trim(), Section::parse(&shown.section));
     // An audit event may refer to an application by its id or by its uid, so search for both.
     let application = applications::find(app, text, deadline).await.ok().flatten();

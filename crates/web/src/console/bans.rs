@@ -22,7 +22,7 @@ use onceward_http::{
     call::Deadline,
     problem::Problem,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use onceward_traffic::Search;
 use tokio::time::Instant;
 
@@ -43,7 +43,7 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Either(Right::Policies, Right::Support))?;
+    session.check(Either(Permission::Policies, Permission::Support))?;
     let given = [("q", shown.q.trim()), ("policy", &shown.policy), ("iterator", &shown.after)].into_iter();
     let parameters = given.filter(|(_, value)| !value.is_empty()).map(|(name, it)| (name.to_owned(), it.to_owned()));
     let found = ban_list::page(&console.api, parameters.collect(), deadline).await?;
@@ -54,7 +54,7 @@ pub async fn list(
 
 /// Finds the active bans for a customer page, with the best matches first.
 pub async fn find(app: &App, session: &Session, searches: &[Search], deadline: Instant) -> FoundBans {
-    if !session.may(Right::Policies) && !session.may(Right::Support) {
+    if !session.may(Permission::Policies) && !session.may(Permission::Support) {
         return FoundBans::default();
     }
     let texts = searches.iter().flat_map(Search::texts).collect();
@@ -79,7 +79,7 @@ pub async fn ban(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Unbound(Right::Policies))?;
+    session.check(Unbound(Permission::Policies))?;
     let key = if form.has("key") { form.one("key") } else { form.one("typed_key").trim() };
     audit::about("policy", form.one("policy"));
     audit::about("key", key);

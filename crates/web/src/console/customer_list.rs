@@ -23,7 +23,7 @@ use onceward_http::{
     call::Deadline,
     problem::Problem,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use tokio::time::Instant;
 
 use super::{
@@ -64,9 +64,9 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(OrSupport(Right::Limits))?;
+    session.check(OrSupport(Permission::Limits))?;
     let (app, typed, text) = (&console.api, shown.q.trim(), shown.q.trim().to_lowercase());
-    let sees_names = session.may(Right::Webhooks) || session.may(Right::Support);
+    let sees_names = session.may(Permission::Webhooks) || session.may(Permission::Support);
     let mut policies = app.service.policies(deadline).await.map_err(Problem::from)?;
     policies.retain(|policy| !policy.spec.plans.is_empty());
     let count = if text.is_empty() && shown.plan.is_empty() { CUSTOMERS_SHOWN } else { ASSIGNMENTS_READ };
@@ -92,7 +92,7 @@ pub async fn list(
         let (bans, used, refused) = tokio::join!(
             bans::find(app, &session, searches, deadline),
             try_join_all(keys.iter().map(|key| most_used(app, key, deadline))),
-            session.with(Right::Support, refusals::find(app, &session, searches, deadline))
+            session.with(Permission::Support, refusals::find(app, &session, searches, deadline))
         );
         (found.bans, found.refusals) = (bans, refused.transpose()?);
         if let Some(table) = found.refusals.as_mut().filter(|_| !left_out.is_empty()) {
@@ -131,7 +131,7 @@ pub async fn find_by_credential(
     session: Session,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Either(Right::Limits, Right::Support))?;
+    session.check(Either(Permission::Limits, Permission::Support))?;
     let gate = gates(&console.api).into_iter().find(|gate| gate.name.as_str() == form.one("gate"));
     let gate = gate.ok_or_else(|| Problem::not_found("there is no such gate that knows customers by API keys"))?;
     let account = account_of(&console.gateway, gate.name.as_str(), form.one("credential").trim()).await?;

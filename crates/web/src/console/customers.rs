@@ -25,7 +25,7 @@ use onceward_http::{
     call::Deadline,
     problem::Problem,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 
@@ -52,8 +52,8 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    if !session.may(Right::Keys) && !session.may(Right::Webhooks) {
-        session.check(OrSupport(Right::Limits))?;
+    if !session.may(Permission::Keys) && !session.may(Permission::Webhooks) {
+        session.check(OrSupport(Permission::Limits))?;
     }
     let (app, key) = (&console.api, shown.key.as_str());
     if key.is_empty() {
@@ -62,10 +62,10 @@ pub async fn show(
     let searches = &refusals::searches(None, &[key]);
     let (bans, refusals, usage, keys, application) = tokio::join!(
         bans::find(app, &session, searches, deadline),
-        session.with(Right::Support, refusals::find(app, &session, searches, deadline)),
-        session.about_customer(Right::Limits, meters(app, key, deadline)),
-        session.about_customer(Right::Keys, records(app, key, deadline)),
-        session.about_customer(Right::Webhooks, applications::with_endpoints(app, key, deadline)),
+        session.with(Permission::Support, refusals::find(app, &session, searches, deadline)),
+        session.about_customer(Permission::Limits, meters(app, key, deadline)),
+        session.about_customer(Permission::Keys, records(app, key, deadline)),
+        session.about_customer(Permission::Webhooks, applications::with_endpoints(app, key, deadline)),
     );
     let page = CustomerPage { key, bans, refusals, usage, keys, application, session: &session };
     Ok(session.page_in(pages::CUSTOMERS, key, page.content(&shown.done)))
@@ -113,7 +113,7 @@ pub async fn assign(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Unbound(Right::Policies))?;
+    session.check(Unbound(Permission::Policies))?;
     let [key, plan, anchor, only] = ["key", "plan", "anchor", "policy"].map(|name| form.one(name));
     for (name, value) in [("key", key), ("plan", plan), ("anchor", anchor), ("policy", only)] {
         if !value.is_empty() {

@@ -13,7 +13,7 @@ use onceward_core::webhooks::{
     Action, AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookQuery,
 };
 use onceward_http::{audit, auth::Access::Either, call::Deadline, problem::Problem};
-use onceward_settings::Right;
+use onceward_settings::Permission;
 
 use super::{
     Console, Shown,
@@ -35,7 +35,7 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Either(Right::Webhooks, Right::Support))?;
+    session.check(Either(Permission::Webhooks, Permission::Support))?;
     let (app, (owner, endpoint)) = (&console.api, names(&shown.app, &shown.endpoint)?);
     let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
         ask(app, WebhookQuery::App { app: owner.clone() }, deadline),
@@ -48,7 +48,7 @@ pub async fn show(
         deliveries.attempts_before(&shown.after, ATTEMPTS_SHOWN),
         deliveries.health(),
     )?;
-    let sees_urls = session.may(Right::Webhooks);
+    let sees_urls = session.may(Permission::Webhooks);
     let page =
         EndpointPage { owner: &owner, endpoint: &endpoint, messages, attempts, health, shown: &shown, sees_urls };
     Ok(session.page_in(pages::CUSTOMERS, "Endpoint", page.content()))
@@ -60,7 +60,7 @@ pub async fn resend(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Either(Right::Webhooks, Right::Support))?;
+    session.check(Either(Permission::Webhooks, Permission::Support))?;
     let [owner, endpoint, message] = ["app", "endpoint", "message"].map(|name| form.one(name));
     for (name, value) in [("application", owner), ("endpoint", endpoint), ("message", message)] {
         audit::about(name, value);

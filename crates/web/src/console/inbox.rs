@@ -22,7 +22,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::Problem,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use tokio::time::Instant;
 
 use super::{
@@ -71,7 +71,7 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Right::Webhooks))?;
+    session.check(Unbound(Permission::Webhooks))?;
     let ((inbox, stored), api) = (find(&console, &gate, &name, deadline).await?, &console.api);
     let gates = api.service.gates_here().unwrap_or_default();
     let route = gates.named(&gate).and_then(|gate| gate.spec.route_of_inbox(&name));
@@ -99,7 +99,7 @@ pub async fn show_event(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Right::Webhooks))?;
+    session.check(Unbound(Permission::Webhooks))?;
     let (inbox, endpoint, event) = find_event(&console, &names, deadline).await?;
     let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(event));
     let attempts = attempts_of_message(&console.api, (endpoint, event), &shown.before, deadline).await?;
@@ -117,7 +117,7 @@ pub async fn act(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    session.check(Unbound(Right::Webhooks))?;
+    session.check(Unbound(Permission::Webhooks))?;
     let (inbox, EndpointKey { app, endpoint }, event) = find_event(&console, &names, deadline).await?;
     let (app, message, endpoint) = (AppRef::Id(app), MessageRef::Id(event), EndpointRef::Id(endpoint));
     let (action, done) = match form.one("action") {

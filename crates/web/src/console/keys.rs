@@ -14,7 +14,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde_json::json;
 
 use super::{
@@ -33,9 +33,9 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(OrSupport(Right::Keys))?;
+    session.check(OrSupport(Permission::Keys))?;
     let found = console.api.service.unsettled(UNSETTLED_MAX, deadline).await.map_err(Problem::from)?;
-    Ok(session.page(pages::KEYS, pages::keys::content(&found, &shown.done, session.may(Right::Policies))))
+    Ok(session.page(pages::KEYS, pages::keys::content(&found, &shown.done, session.may(Permission::Policies))))
 }
 
 pub async fn show(
@@ -44,12 +44,12 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(Shown { account, key, .. }): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    let caller = session.check(OrSupport(Right::Keys))?;
+    let caller = session.check(OrSupport(Permission::Keys))?;
     let found = match idempotency::read::read(&console.api, &caller, account.clone(), key.clone(), deadline).await {
         Err(problem) if problem.code == Code::NotFound => None,
         found => Some(found?),
     };
-    let content = pages::key::content(&account, &key, found.as_ref(), session.may(Right::Keys));
+    let content = pages::key::content(&account, &key, found.as_ref(), session.may(Permission::Keys));
     Ok(session.page_in(pages::KEYS, "Idempotency key", content))
 }
 
@@ -61,7 +61,7 @@ pub async fn settle(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    let caller = session.check(Unbound(Right::Policies))?;
+    let caller = session.check(Unbound(Permission::Policies))?;
     let (account, key) = (form.one("account").to_owned(), form.one("key").to_owned());
     audit::about("account", &account);
     audit::about("key", &key);

@@ -41,7 +41,7 @@ use onceward_http::{
     call::Deadline,
     problem::Problem,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use pages::ErrorPage;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -158,34 +158,34 @@ pub struct Shown {
 }
 
 async fn overview_page(State(console): State<Arc<Console>>, session: Session) -> Response {
-    if !session.may(Right::Cluster) {
+    if !session.may(Permission::Cluster) {
         return Redirect::to(pages::CUSTOMERS.address).into_response();
     }
     session.page(pages::OVERVIEW, pages::overview::content(&overview_now(&console, &session).await)).into_response()
 }
 
 async fn overview_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Right::Cluster)?;
+    session.check(Permission::Cluster)?;
     Ok(overview_now(&console, &session).await)
 }
 
 async fn overview_now(console: &Console, session: &Session) -> Markup {
     let (status, checks, activity) = tokio::join!(
         console.api.service.cluster(false),
-        session.with(Right::Limits, nodes::now(console)),
-        session.with(Right::Webhooks, nodes::activity(console)),
+        session.with(Permission::Limits, nodes::now(console)),
+        session.with(Permission::Webhooks, nodes::activity(console)),
     );
     let findings = attention::findings(console, session, &status).await;
     pages::overview::now(&findings, &status, checks.as_ref(), activity.as_ref())
 }
 
 async fn limits_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Right::Limits)?;
+    session.check(Permission::Limits)?;
     Ok(session.page(pages::TRAFFIC, pages::limits::content(&pages::limits::now(&nodes::now(&console).await))))
 }
 
 async fn limits_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Right::Limits)?;
+    session.check(Permission::Limits)?;
     Ok(pages::limits::now(&nodes::now(&console).await))
 }
 
@@ -194,7 +194,7 @@ async fn gates_page(
     session: Session,
     Deadline(deadline): Deadline,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Right::Gates))?;
+    session.check(Unbound(Permission::Gates))?;
     let gates = console.api.service.gates(deadline).await.map_err(Problem::from)?;
     Ok(session.page(pages::GATES, pages::gates::content(&gates, &nodes::gates(&console).await, &Form::default(), None)))
 }
@@ -205,7 +205,7 @@ async fn explain_request(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Right::Gates))?;
+    session.check(Unbound(Permission::Gates))?;
     let gates = console.api.service.gates(deadline).await.map_err(Problem::from)?;
     let headers = form.one("headers").lines().filter_map(|line| line.split_once(':'));
     let headers: serde_json::Map<String, Value> =
@@ -220,12 +220,12 @@ async fn explain_request(
 }
 
 async fn webhooks_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Right::Webhooks)?;
+    session.check(Permission::Webhooks)?;
     Ok(session.page(pages::DELIVERIES, pages::webhooks::content(&webhooks_now(&console).await)))
 }
 
 async fn webhooks_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Right::Webhooks)?;
+    session.check(Permission::Webhooks)?;
     Ok(webhooks_now(&console).await)
 }
 
@@ -236,12 +236,12 @@ async fn webhooks_now(console: &Console) -> Markup {
 }
 
 async fn cluster_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Right::Cluster)?;
+    session.check(Permission::Cluster)?;
     Ok(session.page(pages::CLUSTER, pages::cluster::content(&cluster_now(&console).await)))
 }
 
 async fn cluster_part(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Right::Cluster)?;
+    session.check(Permission::Cluster)?;
     Ok(cluster_now(&console).await)
 }
 

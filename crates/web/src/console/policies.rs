@@ -20,7 +20,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -50,15 +50,15 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Right::Limits)?;
+    session.check(Permission::Limits)?;
     let mut found = console.api.service.policies(deadline).await.map_err(Problem::from)?;
     found.retain(|policy| policy.name.as_str().contains(shown.q.trim()));
-    let (checks, may_create) = (nodes::policies(&console).await, session.may(Right::Policies));
+    let (checks, may_create) = (nodes::policies(&console).await, session.may(Permission::Policies));
     Ok(session.page(pages::POLICIES, pages::policies::content(&found, &checks, &shown.q, may_create)))
 }
 
 pub async fn new(session: Session) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Right::Policies))?;
+    session.check(Unbound(Permission::Policies))?;
     let form = Form(vec![("algorithm".to_owned(), "token_bucket".to_owned())]);
     Ok(session.page_in(pages::POLICIES, "Create policy", pages::policy_form::new(&form, None)))
 }
@@ -69,7 +69,7 @@ pub async fn create(
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
-    session.check(Unbound(Right::Policies))?;
+    session.check(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let name = form.one("name").trim();
     audit::about("policy", name);
@@ -107,7 +107,7 @@ pub async fn show(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Right::Limits)?;
+    session.check(Permission::Limits)?;
     let policy = policies::stored(&console.api, &policy, deadline).await?;
     let form = policy_form::of_policy(&as_json(&policy));
     Ok(render(&console, &session, &policy, &form, &shown, None, deadline).await)
@@ -131,19 +131,19 @@ async fn render(
         }
     };
     let assignments = async {
-        if policy.spec.plans.is_empty() || !session.may(Right::Limits) {
+        if policy.spec.plans.is_empty() || !session.may(Permission::Limits) {
             return None;
         }
         Some(limits::assignments::page(&console.api, policy, None, ASSIGNMENTS_SHOWN, deadline).await)
     };
     let (hour, refusals, warnings, meter, assignments) = tokio::join!(
         nodes::hour(console, policy.name.as_str()),
-        session.with(Right::Support, refusals::of_policy(&console.api, session, policy, deadline)),
+        session.with(Permission::Support, refusals::of_policy(&console.api, session, policy, deadline)),
         policy_warnings::all(&console.api, policy),
         meter,
         assignments
     );
-    let may_change = session.may(Right::Policies);
+    let may_change = session.may(Permission::Policies);
     let may_reset = session.may_reset(policy);
     let (minutes, original) = (&hour.minutes, &policy_form::of_policy(&as_json(policy)));
     let page = PolicyPage {
@@ -171,7 +171,7 @@ pub async fn change(
     Deadline(deadline): Deadline,
     request: Request,
 ) -> Result<Response, ErrorPage> {
-    session.check(Unbound(Right::Policies))?;
+    session.check(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
     let (policy, merged, told, refused) = loop {
         let before = policies::stored(&console.api, &name, deadline).await?;
@@ -198,7 +198,7 @@ pub async fn change(
         // Without a fragment, the browser would keep the form's, and scroll past the confirmation.
         return Ok(Redirect::to(&format!("{back}#main")).into_response());
     };
-    let key = if session.may(Right::Limits) { form.one("key") } else { "" };
+    let key = if session.may(Permission::Limits) { form.one("key") } else { "" };
     let (shown, form) = (Shown { key: key.to_owned(), ..Shown::default() }, merged.as_ref().unwrap_or(&form));
     Ok((refused, render(&console, &session, &policy, form, &shown, Some(told), deadline).await).into_response())
 }

@@ -23,7 +23,7 @@ use onceward_http::{
     call::{Deadline, PathSegments},
     problem::Problem,
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 use onceward_traffic::{Search, Selection};
 use tokio::time::Instant;
 
@@ -46,7 +46,7 @@ pub async fn list(
     Deadline(deadline): Deadline,
     Query(shown): Query<Shown>,
 ) -> Result<Markup, ErrorPage> {
-    session.check(Unbound(Right::Support))?;
+    session.check(Unbound(Permission::Support))?;
     let selection = refused::selection(&shown.policy, &shown.order)?;
     let search = Search { text: shown.q.trim().to_owned(), only_parts: false, selection };
     let table = table(&console.api, &session, refused::list(&console.api, &search).await?, deadline).await;
@@ -133,7 +133,7 @@ pub async fn reset(
     Deadline(deadline): Deadline,
     form: Form,
 ) -> Result<Redirect, ErrorPage> {
-    let caller = session.check(Either(Right::Policies, Right::Support))?;
+    let caller = session.check(Either(Permission::Policies, Permission::Support))?;
     let key = form.one("key");
     audit::about("key", key);
     reset::fill(&console.api, &caller, policy, key.to_owned(), deadline).await?;

@@ -20,7 +20,7 @@ use onceward_http::{
     call::context,
     problem::{Code, Problem},
 };
-use onceward_settings::Right;
+use onceward_settings::Permission;
 
 use super::{Console, pages, pages::ErrorPage};
 use crate::page::{self, Form, Frame, Link};
@@ -41,26 +41,26 @@ impl Session {
         Ok(self.caller.clone())
     }
 
-    pub fn may(&self, right: Right) -> bool {
+    pub fn may(&self, right: Permission) -> bool {
         self.caller.check_access(Access::Unbound(right)).is_ok()
     }
 
     pub fn may_reset(&self, policy: &Policy) -> bool {
-        self.may(Right::Policies) || (self.may(Right::Support) && policy.spec.kind.is_rate())
+        self.may(Permission::Policies) || (self.may(Permission::Support) && policy.spec.kind.is_rate())
     }
 
     pub fn may_ban(&self, policy: &Policy) -> bool {
-        self.may(Right::Policies) && policy.spec.kind.is_rate() && !policy.spec.is_shadow
+        self.may(Permission::Policies) && policy.spec.kind.is_rate() && !policy.spec.is_shadow
     }
 
     /// Like [`ConsoleSession::if_permitted`], for a section of a customer's page, which the permission `support` may
     /// also see.
-    pub async fn about_customer<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
-        self.with(if self.may(right) { right } else { Right::Support }, read).await
+    pub async fn about_customer<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
+        self.with(if self.may(right) { right } else { Permission::Support }, read).await
     }
 
     /// Runs `read` only if the session has the permission, and otherwise returns `None`.
-    pub async fn with<T>(&self, right: Right, read: impl Future<Output = T>) -> Option<T> {
+    pub async fn with<T>(&self, right: Permission, read: impl Future<Output = T>) -> Option<T> {
         if self.may(right) { Some(read.await) } else { None }
     }
 
@@ -96,7 +96,7 @@ impl FromRequestParts<Arc<Console>> for Session {
         }
         let caller = match console.api.frontend.authenticator.identify(&headers, client) {
             Ok(caller) => {
-                let access = caller.check_access(Access::Either(Right::Cluster, Right::Support));
+                let access = caller.check_access(Access::Either(Permission::Cluster, Permission::Support));
                 audit::identified(&caller, access.is_ok()).await;
                 access.map(|()| caller)
             }

@@ -37,7 +37,7 @@ use onceward_core::{
 use onceward_dispatch::Guard;
 use onceward_http::Edge;
 use onceward_server::Frontends;
-use onceward_settings::{List, Right, Role, Secret, Settings, TokenSettings};
+use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
     BeginAnswer, BeginRequest, Build, CheckAnswer, CheckError, CheckRequest, ClusterCalls, ClusterStatus, Cursor,
     DomainWrite, Encrypt, GateCalls, GateWrite, Gates, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus,
@@ -817,7 +817,7 @@ impl Api {
 /// Returns settings with four API tokens: for an admin, a service, the metrics, and one that is bound to the account
 /// `acme`.
 pub fn with_tokens() -> Settings {
-    let token = |name: &str, role, rights: &[Right], account: Option<&str>| TokenSettings {
+    let token = |name: &str, role, rights: &[Permission], account: Option<&str>| TokenSettings {
         name: name.to_owned(),
         secret: Some(Secret::new(format!("{name}-secret"))),
         role,
@@ -825,12 +825,12 @@ pub fn with_tokens() -> Settings {
         account: account.map(str::to_owned),
         ..TokenSettings::default()
     };
-    let bound = [Right::Limits, Right::Keys, Right::Publish, Right::Webhooks];
+    let bound = [Permission::Limits, Permission::Keys, Permission::Publish, Permission::Webhooks];
     let mut settings = Settings::default();
     settings.auth.tokens = vec![
         token("admin", Some(Role::Admin), &[], None),
         token("service", Some(Role::Service), &[], None),
-        token("metrics", None, &[Right::Metrics], None),
+        token("metrics", None, &[Permission::Metrics], None),
         token("acme", None, &bound, Some("acme")),
     ];
     settings

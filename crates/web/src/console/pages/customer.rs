@@ -9,7 +9,7 @@ use onceward_core::{
     webhooks::EndpointView,
 };
 use onceward_http::problem::Problem;
-use onceward_settings::Right;
+use onceward_settings::Permission;
 
 use super::{
     CUSTOMERS, KEYS, bans::FoundBans, customer_path, done, endpoint, key, key_actions, keys::key_of, open_portal,
@@ -77,7 +77,7 @@ impl CustomerPage<'_> {
             @for plan in plans { (badge(Tone::Info, plan)) " " }
         };
         let actions = html! {
-            @if self.session.may(Right::Policies) && !assignable.is_empty() { (self.assign(&assignable)) }
+            @if self.session.may(Permission::Policies) && !assignable.is_empty() { (self.assign(&assignable)) }
             (key_actions::ban("ban", &bannable, Some(self.key), &here))
         };
         html! {
@@ -95,7 +95,7 @@ impl CustomerPage<'_> {
             (part("Refusals in the last 24 hours", &self.refusals, |table| (self.similar_keys(), table.show(&here))))
             (part("Usage", &self.usage, |usage| (html! {}, self.usage(usage))))
             (history::cards(self.usage.iter().flatten().flat_map(|usage| &usage.policies).flat_map(|(_, meter)| meter)))
-            (part("Endpoints", &self.application, |found| endpoints(found.as_ref(), self.session.may(Right::Webhooks))))
+            (part("Endpoints", &self.application, |found| endpoints(found.as_ref(), self.session.may(Permission::Webhooks))))
             (part("Idempotency keys", &self.keys, |(records, has_more)| keys(self.key, records, *has_more)))
         }
     }
@@ -126,7 +126,7 @@ impl CustomerPage<'_> {
             is_listed || !meter.as_ref().is_ok_and(|meter| !meter.is_used() && !meter.usage.exempt)
         };
         let (shown, unused): (Vec<_>, Vec<_>) = usage.policies.iter().partition(concerns);
-        let link = |policy: &Policy| match self.session.may(Right::Limits) {
+        let link = |policy: &Policy| match self.session.may(Permission::Limits) {
             true => html! { a href=(policy_path(policy.name.as_str(), &[("key", self.key)])) { (policy.name) } },
             false => html! { (policy.name) },
         };

@@ -25,7 +25,7 @@ pub mod webhooks;
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, Render, html};
 use onceward_http::problem::Problem;
-use onceward_settings::Right;
+use onceward_settings::Permission;
 
 use crate::page::{
     self, Frame, Link,
@@ -52,19 +52,19 @@ pub const AUDIT: Link = link("Operations", "Audit log", "/console/audit", icon::
 pub const REFERENCE: Link = link("Operations", "API reference", "/docs", icon::CODE);
 
 /// The navigation links. A session needs one of the listed permissions to see a link.
-pub const LINKS: [(Link, &[Right]); 12] = [
-    (OVERVIEW, &[Right::Cluster]),
-    (TRAFFIC, &[Right::Limits]),
-    (POLICIES, &[Right::Limits]),
-    (CUSTOMERS, &[Right::Limits, Right::Support]),
-    (REFUSALS, &[Right::Support]),
-    (BANS, &[Right::Policies, Right::Support]),
-    (GATES, &[Right::Gates]),
-    (KEYS, &[Right::Keys, Right::Support]),
-    (APPLICATIONS, &[Right::Webhooks]),
-    (DELIVERIES, &[Right::Webhooks]),
-    (CLUSTER, &[Right::Cluster]),
-    (AUDIT, &[Right::Cluster]),
+pub const LINKS: [(Link, &[Permission]); 12] = [
+    (OVERVIEW, &[Permission::Cluster]),
+    (TRAFFIC, &[Permission::Limits]),
+    (POLICIES, &[Permission::Limits]),
+    (CUSTOMERS, &[Permission::Limits, Permission::Support]),
+    (REFUSALS, &[Permission::Support]),
+    (BANS, &[Permission::Policies, Permission::Support]),
+    (GATES, &[Permission::Gates]),
+    (KEYS, &[Permission::Keys, Permission::Support]),
+    (APPLICATIONS, &[Permission::Webhooks]),
+    (DELIVERIES, &[Permission::Webhooks]),
+    (CLUSTER, &[Permission::Cluster]),
+    (AUDIT, &[Permission::Cluster]),
 ];
 
 /// An error that is rendered as an HTML page.
