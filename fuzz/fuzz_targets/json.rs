@@ -22,7 +22,7 @@ use onceward_core::{
         },
     },
     limits::{
-        Algorithm, Allowance, CheckItem, Mode, Override, Policy, PolicyName, PolicySpec, Rate, Terms,
+        Algorithm, Allowance, CheckItem, EffectiveLimit, Mode, Override, Policy, PolicyName, PolicySpec, Rate,
         bounds::{
             BURST_MAX, CHECKS_MAX, EXEMPT_MAX, KEY_BYTES_MAX, OVERRIDES_MAX, REQUEST_ID_BYTES_MAX, SPEC_BYTES_MAX,
             TIMEOUT_MS_MAX, TIMEOUT_MS_MIN, TOKENS_PER_US_MAX, WINDOW_US_MAX,
@@ -339,8 +339,11 @@ fn assert_limit(algorithm: Algorithm, rate: Rate, burst: u64) {
     assert!((1..=BURST_MAX).contains(&burst));
     assert!(algorithm == Algorithm::TokenBucket || burst == rate.amount);
     // The effective limit clamps values that are out of range. A validated policy must have none.
-    let terms = Terms::new(algorithm, rate, burst);
-    assert_eq!((terms.amount(), terms.window_us(), terms.burst()), (rate.amount, rate.window_us(), burst));
+    let effective_limit = EffectiveLimit::new(algorithm, rate, burst);
+    assert_eq!(
+        (effective_limit.amount(), effective_limit.window_us(), effective_limit.burst()),
+        (rate.amount, rate.window_us(), burst)
+    );
 }
 
 fn assert_rate(rate: Rate) {

@@ -16,7 +16,7 @@ use crate::{
     Answer, Error, Onceward,
     leaders::Leaders,
     lock,
-    transport::{BEGIN, CHECK, COMPLETE, Failed, Failure, Kind, Request, Route, Terms, TrafficClass, Tried},
+    transport::{BEGIN, CHECK, COMPLETE, CallOptions, Failed, Failure, Kind, Request, Route, TrafficClass, Tried},
 };
 
 /// The content type of a completion that has JSON in its first line, followed by the raw response body.
@@ -120,7 +120,7 @@ pub(crate) struct Overloaded;
 impl Onceward {
     pub(crate) async fn call(&self, call: &Call<'_>) -> Result<Answer, Error> {
         // Fail at once if the request can't be built, for example because its token has a line break.
-        self.transport.request(0, call.method.clone(), call.path, &self.terms(TRY_MAX)).build()?;
+        self.transport.request(0, call.method.clone(), call.path, &self.call_options(TRY_MAX)).build()?;
         let mut tries =
             Tries::new(self.deadline.saturating_add(call.wait), NODE_BACKOFF_MAX, self.transport.node_count());
         let mut last_node = None;
@@ -158,7 +158,7 @@ impl Onceward {
         call: &Call<'_>,
         timeout: Duration,
     ) -> Result<Result<Answer, Failure>, Overloaded> {
-        let (nodes, terms) = (self.transport.node_count(), self.terms(timeout));
+        let (nodes, terms) = (self.transport.node_count(), self.call_options(timeout));
         let route = match *last_node {
             None => Route::Preferably(self.leaders().first(call.about, nodes)),
             Some(last) => Route::Exactly((last + 1) % nodes),
@@ -167,8 +167,14 @@ impl Onceward {
         let tried = match (call.kind(), &call.body) {
             (Some(kind), Some(body)) => {
                 let _in_flight = call.doubt.map(|doubt| doubt.in_flight.subscribe());
-                let request =
-                    Request { kind, body: body.clone(), route, terms, skips_silent: call.skips_silent, _in_flight };
+                let request = Request {
+                    kind,
+                    body: body.clone(),
+                    route,
+                    call_options: terms,
+                    skips_silent: call.skips_silent,
+                    _in_flight,
+                };
                 match self.transport.enqueue(request).await {
                     // A large stored response doesn't fit into a line of a batch, so fetch it with a single call.
                     Some((node, Ok(Answer { status: 413, .. }))) if kind == Kind::Begin => {
@@ -191,15 +197,15 @@ impl Onceward {
     }
 
     async fn send_alone(&self, node: usize, call: &Call<'_>, timeout: Duration) -> Tried {
-        let mut request = self.transport.request(node, call.method.clone(), call.path, &self.terms(timeout));
+        let mut request = self.transport.request(node, call.method.clone(), call.path, &self.call_options(timeout));
         if let Some(body) = call.body.clone() {
             request = request.header(CONTENT_TYPE, call.content_type).body(body);
         }
         (node, self.transport.call(node, request, timeout + call.wait, call.traffic_class()).await)
     }
 
-    fn terms(&self, timeout: Duration) -> Terms {
-        Terms { token: self.token.clone(), timeout }
+    fn call_options(&self, timeout: Duration) -> CallOptions {
+        CallOptions { token: self.token.clone(), timeout }
     }
 
     fn leaders(&self) -> MutexGuard<'_, Leaders> {

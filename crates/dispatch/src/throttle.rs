@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use onceward_core::limits::{Algorithm, LocalBucket, Rate, RateUnit, Terms};
+use onceward_core::limits::{Algorithm, EffectiveLimit, LocalBucket, Rate, RateUnit};
 use tokio::time::Instant;
 
 /// A sliding-window limiter that admits at most `rate` messages in any second.
@@ -18,23 +18,23 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Creates a limiter that has no tokens at `since`, because the traffic before that time is unknown.
     pub(crate) fn new(rate: u32, since: Instant) -> Throttle {
-        Throttle { bucket: LocalBucket::new(&terms(rate), 0), since }
+        Throttle { bucket: LocalBucket::new(&per_second_limit(rate), 0), since }
     }
 
     /// Admits one message, or returns how long to wait.
     pub(crate) fn take(&mut self, rate: u32, now: Instant) -> Result<(), Duration> {
         let now_us = now.saturating_duration_since(self.since).as_micros() as u64;
-        let taken = self.bucket.take(&terms(rate), 1, now_us);
+        let taken = self.bucket.take(&per_second_limit(rate), 1, now_us);
         // The window is one second, so the wait is always finite.
         let wait_us = taken.retry_after_us.unwrap_or(1_000_000).max(1_000);
         if taken.allowed { Ok(()) } else { Err(Duration::from_micros(wait_us)) }
     }
 }
 
-fn terms(rate: u32) -> Terms {
+fn per_second_limit(rate: u32) -> EffectiveLimit {
     let rate = u64::from(rate.max(1));
     let a_second = Rate { amount: rate, every: 1, unit: RateUnit::Second };
-    Terms::new(Algorithm::SlidingWindow, a_second, rate)
+    EffectiveLimit::new(Algorithm::SlidingWindow, a_second, rate)
 }
 
 /// Takes one token from every throttle. If any has none, it takes nothing and returns how long to wait.

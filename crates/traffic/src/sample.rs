@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, mem::size_of};
 
-use onceward_core::limits::{Allowance, LocalBucket, PolicySpec, Terms};
+use onceward_core::limits::{Allowance, EffectiveLimit, LocalBucket, PolicySpec};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -129,7 +129,7 @@ impl Sample {
             estimate.refused += match policy.resolve(&requests.key, None) {
                 Allowance::Exempt => 0,
                 Allowance::Deny => checks,
-                Allowance::Limit(terms) => refused(&terms, &recent),
+                Allowance::Limit(effective_limit) => refused(&effective_limit, &recent),
             };
         }
         let part = self.up_to as f64 / u64::MAX as f64;
@@ -139,11 +139,11 @@ impl Sample {
 }
 
 /// Simulates these requests against a bucket that starts full, and returns how many it would have denied.
-fn refused(terms: &Terms, seconds: &[Second]) -> u64 {
+fn refused(effective_limit: &EffectiveLimit, seconds: &[Second]) -> u64 {
     let Some(first) = seconds.first() else { return 0 };
-    let mut bucket = LocalBucket::new(terms, 0);
+    let mut bucket = LocalBucket::new(effective_limit, 0);
     // A new bucket starts empty, so begin the simulation after it has had time to fill.
-    let full_at_us = terms.fill_us().saturating_mul(2);
+    let full_at_us = effective_limit.fill_us().saturating_mul(2);
     let mut refused = 0;
     for second in seconds {
         let (checks, cost) = (u64::from(second.checks), (second.cost / u64::from(second.checks)).max(1));
@@ -151,9 +151,9 @@ fn refused(terms: &Terms, seconds: &[Second]) -> u64 {
         for step in 0..steps {
             let now_us = full_at_us + (second.at_s - first.at_s) * 1_000_000 + step * 1_000_000 / steps;
             let asked = checks * (step + 1) / steps - checks * step / steps;
-            let allowed = asked.min(bucket.peek(terms, cost, now_us).remaining / cost);
+            let allowed = asked.min(bucket.peek(effective_limit, cost, now_us).remaining / cost);
             if allowed > 0 {
-                bucket.take(terms, allowed * cost, now_us);
+                bucket.take(effective_limit, allowed * cost, now_us);
             }
             refused += asked - allowed;
         }

@@ -1,6 +1,6 @@
 //! The limits and tolerances that the checkers use.
 
-use crate::history::{Algorithm, History, Meter, MeterKind, Terms};
+use crate::history::{Algorithm, History, Meter, MeterKind, PolicyLimit};
 
 /// ρ: how much faster or slower than real time a node's monotonic clock may run, in percent.
 pub const DRIFT_PERCENT: u64 = 1;
@@ -65,7 +65,7 @@ pub(crate) fn least_passed_us(us: u64) -> u64 {
 
 /// Returns the most tokens that a bucket can lose without any client taking them: one advance for each recent leader
 /// crash, and one for the holds in a leader's memory. Returns `None` if no bound is guaranteed.
-pub(crate) fn may_lack(terms: &Terms, history: &History) -> Option<u64> {
+pub(crate) fn may_lack(terms: &PolicyLimit, history: &History) -> Option<u64> {
     if !terms.escrow {
         return Some(0);
     }

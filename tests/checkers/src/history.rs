@@ -168,7 +168,7 @@ pub enum Call {
     },
     PutPolicy {
         policy: String,
-        terms: Terms,
+        terms: PolicyLimit,
     },
     GetPolicy {
         policy: String,
@@ -345,7 +345,7 @@ pub enum Mode {
 
 /// The limit of a rate-limit policy: its algorithm, rate, burst and options.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Terms {
+pub struct PolicyLimit {
     pub algorithm: Algorithm,
     /// How many tokens are refilled or admitted per window.
     pub amount: u64,
@@ -374,34 +374,34 @@ pub struct Override {
     pub burst: u64,
 }
 
-impl Terms {
+impl PolicyLimit {
     /// Returns a token bucket that is never answered from memory, and that refuses while its shard is unavailable.
-    pub fn bucket(amount: u64, window_us: u64, burst: u64) -> Terms {
+    pub fn bucket(amount: u64, window_us: u64, burst: u64) -> PolicyLimit {
         let (algorithm, on_unavailable, overrides) = (Algorithm::TokenBucket, "deny".to_owned(), BTreeMap::new());
-        Terms { algorithm, amount, window_us, burst, on_unavailable, escrow: false, overrides, ban_ms: None }
+        PolicyLimit { algorithm, amount, window_us, burst, on_unavailable, escrow: false, overrides, ban_ms: None }
     }
 
     /// Returns a sliding window that is otherwise like [`PolicyLimit::bucket`].
-    pub fn window(amount: u64, window_us: u64) -> Terms {
-        Terms { algorithm: Algorithm::SlidingWindow, ..Terms::bucket(amount, window_us, amount) }
+    pub fn window(amount: u64, window_us: u64) -> PolicyLimit {
+        PolicyLimit { algorithm: Algorithm::SlidingWindow, ..PolicyLimit::bucket(amount, window_us, amount) }
     }
 
     /// Returns this limit with `escrow: "auto"`, so that checks may be answered from memory.
-    pub fn ahead(self) -> Terms {
-        Terms { escrow: true, ..self }
+    pub fn ahead(self) -> PolicyLimit {
+        PolicyLimit { escrow: true, ..self }
     }
 
     /// Returns this limit with the defaults of a policy: `escrow: "auto"` and `on_unavailable: "local"`.
-    pub fn with_defaults(self) -> Terms {
-        Terms { on_unavailable: "local".to_owned(), ..self.ahead() }
+    pub fn with_defaults(self) -> PolicyLimit {
+        PolicyLimit { on_unavailable: "local".to_owned(), ..self.ahead() }
     }
 
     /// Returns the effective limit of a key, with its override applied and the list of overrides emptied. `None` stands
     /// for a key that has no override.
-    pub fn of_key(&self, key: Option<&str>) -> Terms {
-        let terms = Terms { overrides: BTreeMap::new(), ..self.clone() };
+    pub fn of_key(&self, key: Option<&str>) -> PolicyLimit {
+        let terms = PolicyLimit { overrides: BTreeMap::new(), ..self.clone() };
         match key.and_then(|key| self.overrides.get(key)) {
-            Some(&Override { amount, window_us, burst }) => Terms { amount, window_us, burst, ..terms },
+            Some(&Override { amount, window_us, burst }) => PolicyLimit { amount, window_us, burst, ..terms },
             None => terms,
         }
     }
@@ -440,7 +440,7 @@ pub enum Reply {
     Banned,
     /// `revision` is that of the stored policy. `pending` means 202: some shard doesn't have the policy yet.
     Policy {
-        terms: Terms,
+        terms: PolicyLimit,
         revision: u64,
         pending: bool,
     },

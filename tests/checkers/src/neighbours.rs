@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     bounds::{HEALING_MAX_US, may_lack},
-    history::{Algorithm, Call, History, Item, Mode, Operation, Outcome, Reply, Terms},
+    history::{Algorithm, Call, History, Item, Mode, Operation, Outcome, PolicyLimit, Reply},
     meters,
     time::seconds,
     verdict::{Checker, Verdict},
@@ -71,13 +71,13 @@ impl Checker for Neighbours {
 /// Returns the guaranteed capacity of each policy's buckets: the burst less the tokens that leader changes can cost.
 /// Only token buckets without overrides are included, and only if their limit never changed.
 fn capacities(history: &History) -> BTreeMap<&str, u64> {
-    let mut only: BTreeMap<&str, Option<&Terms>> = BTreeMap::new();
+    let mut only: BTreeMap<&str, Option<&PolicyLimit>> = BTreeMap::new();
     for operation in &history.operations {
         if let Call::PutPolicy { policy, terms } = &operation.call {
             only.entry(policy).or_insert(Some(terms)).take_if(|known| *known != terms);
         }
     }
-    let certain = |terms: Option<&Terms>| {
+    let certain = |terms: Option<&PolicyLimit>| {
         let terms = terms.filter(|terms| terms.algorithm == Algorithm::TokenBucket && terms.overrides.is_empty())?;
         terms.burst.checked_sub(may_lack(terms, history)?)
     };

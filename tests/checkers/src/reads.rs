@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    history::{Call, History, Operation, Reply, Terms},
+    history::{Call, History, Operation, PolicyLimit, Reply},
     linear::{self, Judgement, Model, Span},
     messages::{self, Event},
     owner::unexplained,
@@ -33,7 +33,7 @@ impl Checker for Reads {
 /// The value of a register: the limit of a policy, or the fields of an endpoint that only API calls change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Value<'a> {
-    Terms(&'a Terms),
+    Terms(&'a PolicyLimit),
     Endpoint { description: &'a str, disabled: bool },
 }
 
@@ -115,7 +115,7 @@ fn access(operation: &Operation) -> Option<(String, Access<'_>)> {
     })
 }
 
-struct Register<'a>(std::marker::PhantomData<&'a Terms>);
+struct Register<'a>(std::marker::PhantomData<&'a PolicyLimit>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Held<'a> {

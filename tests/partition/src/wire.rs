@@ -13,7 +13,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use onceward_checkers::history::{
-    Algorithm, Call, Item, ItemResult, Message, Mode, ORDERED, Outcome, Override, Reply, Terms, parse_rate,
+    Algorithm, Call, Item, ItemResult, Message, Mode, ORDERED, Outcome, Override, PolicyLimit, Reply, parse_rate,
 };
 use onceward_tests::{
     client::{Answer, Api, NoAnswer},
@@ -267,7 +267,7 @@ fn check(items: &[Item], mode: Mode, request_id: Option<&str>) -> Value {
     body
 }
 
-fn policy_body(terms: &Terms) -> Value {
+fn policy_body(terms: &PolicyLimit) -> Value {
     let rate = |amount: u64, window_us: u64| format!("{amount}/{}ms", window_us / 1_000);
     let mut body = json!({
         "rate": rate(terms.amount, terms.window_us), "on_unavailable": terms.on_unavailable,
@@ -347,7 +347,7 @@ fn limits_reply(call: &Call, status: u16, body: &Value) -> Option<Reply> {
         (Call::Ban { .. }, 200) => Some(Reply::Banned),
         (Call::PutPolicy { .. }, 200..=202) | (Call::GetPolicy { .. }, 200) => {
             let revision = body["revision"].as_u64()?;
-            Some(Reply::Policy { terms: terms(body)?, revision, pending: status == 202 })
+            Some(Reply::Policy { terms: parse_limit(body)?, revision, pending: status == 202 })
         }
         (Call::DeletePolicy { .. }, 202 | 204) => Some(Reply::Deleted),
         (_, 404) if !matches!(call, Call::PutPolicy { .. }) => Some(Reply::NotFound),
@@ -370,7 +370,7 @@ fn checked(body: &Value) -> Option<Reply> {
     Some(Reply::Checked { allowed: body["allowed"].as_bool()?, results })
 }
 
-fn terms(body: &Value) -> Option<Terms> {
+fn parse_limit(body: &Value) -> Option<PolicyLimit> {
     let (amount, window_us) = rate(body)?;
     let algorithm = match body["algorithm"].as_str()? {
         "token_bucket" => Algorithm::TokenBucket,
@@ -389,7 +389,7 @@ fn terms(body: &Value) -> Option<Terms> {
     };
     let overrides = body["overrides"].as_object().into_iter().flatten().map(own).collect::<Option<_>>()?;
     let ban_ms = body["ban_ms"].as_u64().filter(|ms| *ms > 0);
-    Some(Terms { algorithm, amount, window_us, burst, on_unavailable, escrow, overrides, ban_ms })
+    Some(PolicyLimit { algorithm, amount, window_us, burst, on_unavailable, escrow, overrides, ban_ms })
 }
 
 /// Reads the amount and the window of a policy or an override.
@@ -492,7 +492,7 @@ mod tests {
         let policy = Call::GetPolicy { policy: "p".into() };
         let stored = r#"{"revision":3,"algorithm":"token_bucket","rate":"5/15min","burst":9,"on_unavailable":"deny","escrow":"auto",
             "overrides":{"k":{"rate":"2/s","burst":7}}}"#;
-        let mut terms = Terms::bucket(5, 900_000_000, 9).ahead();
+        let mut terms = PolicyLimit::bucket(5, 900_000_000, 9).ahead();
         terms.overrides.insert("k".into(), Override { amount: 2, window_us: 1_000_000, burst: 7 });
         for (call, status, body, expected) in [
             (&policy, 200, stored, answered(Reply::Policy { terms, revision: 3, pending: false })),

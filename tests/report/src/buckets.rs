@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use onceward_checkers::bounds::DRIFT_PERCENT;
-use onceward_checkers::history::{Algorithm, Call, History, Item, Mode, Operation, Outcome, Reply, Terms};
+use onceward_checkers::history::{Algorithm, Call, History, Item, Mode, Operation, Outcome, PolicyLimit, Reply};
 
 /// The number of points of a curve. A small plot doesn't have more pixels.
 const CURVE_POINTS_MAX: usize = 240;
@@ -14,7 +14,7 @@ const CURVE_POINTS_MAX: usize = 240;
 pub struct Bucket {
     pub policy: String,
     pub key: String,
-    pub terms: Terms,
+    pub terms: PolicyLimit,
     pub checks: u64,
     pub denied: u64,
     /// The cost that was certainly admitted, minus refunds.
@@ -58,7 +58,7 @@ struct Events<'a> {
 
 /// Returns the buckets whose policy is in the history, with the busiest first.
 pub fn buckets(history: &History) -> Vec<Bucket> {
-    let terms = most_generous_terms(history);
+    let terms = most_generous_limits(history);
     let mut events: BTreeMap<(&str, &str), Events> = BTreeMap::new();
     let mut operations: Vec<&Operation> = history.operations.iter().collect();
     operations.sort_by_key(|operation| operation.invoked_us);
@@ -72,8 +72,8 @@ pub fn buckets(history: &History) -> Vec<Bucket> {
     buckets
 }
 
-fn most_generous_terms(history: &History) -> HashMap<&str, Terms> {
-    let mut most: HashMap<&str, Terms> = HashMap::new();
+fn most_generous_limits(history: &History) -> HashMap<&str, PolicyLimit> {
+    let mut most: HashMap<&str, PolicyLimit> = HashMap::new();
     for operation in &history.operations {
         let Call::PutPolicy { policy, terms } = &operation.call else { continue };
         if operation.outcome == Outcome::Refused {
@@ -90,7 +90,7 @@ fn most_generous_terms(history: &History) -> HashMap<&str, Terms> {
     most
 }
 
-fn rate_per_us(terms: &Terms) -> f64 {
+fn rate_per_us(terms: &PolicyLimit) -> f64 {
     terms.amount as f64 / terms.window_us.max(1) as f64
 }
 
@@ -133,7 +133,7 @@ fn note_check<'a>(
     }
 }
 
-fn bucket(policy: &str, key: &str, terms: Terms, mut events: Events) -> Bucket {
+fn bucket(policy: &str, key: &str, terms: PolicyLimit, mut events: Events) -> Bucket {
     let capacity = terms.burst as f64;
     events.charges.extend(events.resets.iter().map(|&at_us| Charge {
         invoked_us: at_us,
@@ -250,7 +250,7 @@ impl Suffixes {
 }
 
 /// What was admitted and what was allowed since the first charge.
-fn curve(charges: &[Charge], gifts: &[Charge], terms: &Terms) -> Vec<Point> {
+fn curve(charges: &[Charge], gifts: &[Charge], terms: &PolicyLimit) -> Vec<Point> {
     let times = charges.iter().map(|charge| charge.returned_us);
     let (Some(from_us), Some(until_us)) = (charges.iter().map(|charge| charge.invoked_us).min(), times.max()) else {
         return Vec::new();

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use onceward_checkers::{
-    history::{Call, History, Nemesis, Outcome, Record, Reply, Run, StateHash, Terms},
+    history::{Call, History, Nemesis, Outcome, PolicyLimit, Record, Reply, Run, StateHash},
     verdict::Verdict,
 };
 use onceward_partition::{
@@ -270,7 +270,7 @@ async fn all_commit(load: &Arc<Load>) -> Result<(), String> {
     let mut client = load.client("writes after the healing", 1.0);
     let committed = async {
         loop {
-            let call = Call::PutPolicy { policy: client.unique("healed"), terms: Terms::bucket(1, 1_000_000, 1) };
+            let call = Call::PutPolicy { policy: client.unique("healed"), terms: PolicyLimit::bucket(1, 1_000_000, 1) };
             if let Outcome::Answered { reply: Reply::Policy { pending: false, .. } } = client.call(call).await {
                 return;
             }

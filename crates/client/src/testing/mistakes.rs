@@ -62,7 +62,7 @@ pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value)
                 ["", "token_bucket", "sliding_window", "calendar", "concurrency"].contains(&text(&body["algorithm"])),
                 "the algorithm is one of token_bucket, sliding_window, calendar, concurrency",
             ),
-            (has_terms(body), "a policy, a plan and an override need a rate, or for slots a limit"),
+            (has_limits(body), "a policy, a plan and an override need a rate, or for slots a limit"),
             (
                 !["calendar", "concurrency"].contains(&text(&body["algorithm"]))
                     || (body["shadow"] != true && number(&body["ban_ms"]) == 0),
@@ -92,13 +92,13 @@ pub(super) fn find(state: &FakeState, method: &str, path: &[&str], body: &Value)
     }
 }
 
-fn has_terms(policy: &Value) -> bool {
+fn has_limits(policy: &Value) -> bool {
     let named =
         ["plans", "overrides"].into_iter().filter_map(|field| policy[field].as_object()).flat_map(|it| it.values());
-    named.chain([policy.get("default").unwrap_or(policy)]).all(|terms| match text(&policy["algorithm"]) {
-        _ if terms == "deny" => true,
-        "concurrency" => terms["limit"].is_u64(),
-        _ => rate(text(&terms["rate"])).is_some(),
+    named.chain([policy.get("default").unwrap_or(policy)]).all(|limit| match text(&policy["algorithm"]) {
+        _ if limit == "deny" => true,
+        "concurrency" => limit["limit"].is_u64(),
+        _ => rate(text(&limit["rate"])).is_some(),
     })
 }
 

@@ -40,9 +40,12 @@ impl Policies {
         let plan = item["plan"].as_str().or(assignment.as_ref().and_then(|it| it["plan"].as_str()));
         let own = spec["overrides"].get(key);
         let plan = plan.filter(|plan| own.is_none() && spec["plans"].get(plan).is_some()).map(str::to_owned);
-        let terms = own.or(plan.as_ref().map(|plan| &spec["plans"][plan])).unwrap_or(spec);
-        let limit = terms["burst"].as_u64().or(terms["limit"].as_u64()).or(rate(text(&terms["rate"])).map(|it| it.0));
-        let limit = limit.or((terms != "deny" && terms["default"] != "deny").then_some(u64::MAX));
+        let effective_limit = own.or(plan.as_ref().map(|plan| &spec["plans"][plan])).unwrap_or(spec);
+        let limit = effective_limit["burst"]
+            .as_u64()
+            .or(effective_limit["limit"].as_u64())
+            .or(rate(text(&effective_limit["rate"])).map(|it| it.0));
+        let limit = limit.or((effective_limit != "deny" && effective_limit["default"] != "deny").then_some(u64::MAX));
         let fits = |it: &Value| text(it).strip_suffix('*').map_or(it == key, |start| key.starts_with(start));
         let is_exempt = own.is_none_or(|own| own != "deny") && list(&spec["exempt"]).iter().any(fits);
         let algorithm = spec["algorithm"].as_str().unwrap_or("token_bucket").to_owned();

@@ -73,11 +73,11 @@ struct Line {
 /// Sends requests that have the same kind and options, and passes each response to its caller. If the node rejects the
 /// whole batch, returns it instead.
 pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Waiting>) -> Option<Refusal> {
-    let (terms, is_single) = (batch[0].request.terms.clone(), batch.len() == 1);
+    let (call_options, is_single) = (batch[0].request.call_options.clone(), batch.len() == 1);
     let bodies: Vec<_> = batch.iter().map(|waiting| waiting.request.body.as_str()).collect();
     let (path, body) = batch[0].request.kind.call(&bodies);
     let request =
-        transport.request(node, Method::POST, path, &terms).header(CONTENT_TYPE, "application/json").body(body);
+        transport.request(node, Method::POST, path, &call_options).header(CONTENT_TYPE, "application/json").body(body);
     let mut open: Vec<_> = batch.into_iter().map(Some).collect();
     let exchange = async {
         if is_single {
@@ -86,7 +86,7 @@ pub(super) async fn send(transport: Arc<Transport>, node: usize, batch: Vec<Wait
             hand_out(&transport, node, request, &mut open).await
         }
     };
-    let outcome = transport.nodes[node].supervise(terms.timeout, exchange).await;
+    let outcome = transport.nodes[node].supervise(call_options.timeout, exchange).await;
     let batch = open.into_iter().flatten();
     match outcome {
         Ok(Answer { status: status @ ..500, .. }) if !is_single && status != 200 => {

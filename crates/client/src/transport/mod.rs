@@ -45,7 +45,7 @@ pub(crate) struct Transport {
 
 /// The API token and the timeout of a call. Only requests with equal options share a batch.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct CallOptions {
     pub token: Option<Arc<str>>,
     pub timeout: Duration,
 }
@@ -76,8 +76,14 @@ impl Transport {
         self.nodes.len()
     }
 
-    pub(crate) fn request(&self, node: usize, method: Method, path: &str, terms: &Terms) -> RequestBuilder {
-        self.nodes[node].request(method, path, terms)
+    pub(crate) fn request(
+        &self,
+        node: usize,
+        method: Method,
+        path: &str,
+        call_options: &CallOptions,
+    ) -> RequestBuilder {
+        self.nodes[node].request(method, path, call_options)
     }
 
     /// Sends an unbatched request. Dropping the future cancels it.

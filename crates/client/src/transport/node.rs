@@ -14,7 +14,7 @@ use reqwest::{
 use tokio::sync::Semaphore;
 
 use super::{
-    Cause, Failure, Terms,
+    CallOptions, Cause, Failure,
     connections::Connections,
     health::{Health, listen},
 };
@@ -74,13 +74,13 @@ impl Node {
         Arc::new(Node { url: url.to_owned(), name, health: Mutex::default(), connections, class_permits })
     }
 
-    pub(super) fn request(&self, method: Method, path: &str, terms: &Terms) -> RequestBuilder {
+    pub(super) fn request(&self, method: Method, path: &str, call_options: &CallOptions) -> RequestBuilder {
         // Disable any timeout of the user's HTTP client, because `supervise` enforces ours.
         let request = self.connections.fresh.request(method, format!("{}{path}", self.url)).timeout(Duration::MAX);
         // Give the node a shorter timeout than ours, because its 503 or 504 says more than no response.
-        let timeout_ms = u32::try_from((terms.timeout / 5 * 4).as_millis()).unwrap_or(u32::MAX);
+        let timeout_ms = u32::try_from((call_options.timeout / 5 * 4).as_millis()).unwrap_or(u32::MAX);
         let request = request.header("onceward-timeout-ms", timeout_ms.max(1));
-        let Some(token) = &terms.token else { return request };
+        let Some(token) = &call_options.token else { return request };
         // `bearer_auth` accepts only ASCII, so use it just to produce the error for a token that isn't a valid header
         // value.
         let Ok(mut value) = HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()) else {
@@ -121,7 +121,7 @@ impl Node {
     /// Calls `/livez` on a new connection, to find out whether any node behind the URL is alive.
     pub(super) async fn probe(self: Arc<Self>, timeout: Duration) -> Result<(), Failure> {
         let asking = async {
-            let response = self.request(Method::GET, "/livez", &Terms { token: None, timeout }).send().await?;
+            let response = self.request(Method::GET, "/livez", &CallOptions { token: None, timeout }).send().await?;
             self.connections.prefer(self.hear(response).await?.remote_addr());
             Ok(())
         };

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    Cause, Failure, Terms, Transport,
+    CallOptions, Cause, Failure, Transport,
     batch::{self, Kind, Refusal},
 };
 use crate::Answer;
@@ -33,7 +33,7 @@ pub(crate) struct Request {
     /// The body that the request would have as a single call.
     pub body: String,
     pub route: Route,
-    pub terms: Terms,
+    pub call_options: CallOptions,
     /// Whether to fail at once at a node that has already been silent for the whole timeout.
     pub skips_silent: bool,
     /// A guard that is dropped when the node has responded to this request, or its call has failed. The call continues
@@ -147,7 +147,7 @@ impl Dispatcher {
             }
             let node = transport.node_of(first.request.route);
             if first.request.skips_silent
-                && let Some(failure) = transport.nodes[node].known_silence(first.request.terms.timeout)
+                && let Some(failure) = transport.nodes[node].known_silence(first.request.call_options.timeout)
             {
                 let _ = first.caller.send((node, Err(failure)));
                 continue;
@@ -187,7 +187,7 @@ impl Dispatcher {
             let fits = bytes + item_bytes(request) <= batch::ITEMS_BYTES_MAX;
             if next.caller.is_closed() {
                 continue;
-            } else if is_on_the_way && fits && first.terms == request.terms && !next.goes_alone {
+            } else if is_on_the_way && fits && first.call_options == request.call_options && !next.goes_alone {
                 bytes += item_bytes(request);
                 batch.push(next);
             } else {

@@ -80,7 +80,7 @@ pub const QUOTED_CHARS_MAX: usize = 64;
 
 /// How many changes of a policy's rate, burst or algorithm a data shard remembers. An idle bucket is brought up to date
 /// once every [`BUCKET_RECHECK_US`], so this has to cover about one day's changes.
-pub const TERMS_CHANGES_MAX: usize = 32;
+pub const LIMIT_CHANGES_MAX: usize = 32;
 /// How many edits of a quota a data shard remembers, with their dates. An idle key's row is brought up to date as often
 /// as a bucket.
 pub const QUOTA_EDITS_MAX: usize = 256;

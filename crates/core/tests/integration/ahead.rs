@@ -11,7 +11,7 @@ use onceward_core::{
     command::{Command, Reply},
     limits::{
         AheadCommand::{Close, Open, SetFills},
-        bounds::{BURST_MAX, DEBITS_MAX, TERMS_CHANGES_MAX},
+        bounds::{BURST_MAX, DEBITS_MAX, LIMIT_CHANGES_MAX},
         *,
     },
     placement::Seat,
@@ -202,7 +202,7 @@ fn a_row_older_than_a_forgotten_debit_was_empty_then_unless_it_had_no_advance() 
 #[test]
 fn a_debit_under_forgotten_terms_empties_a_row() {
     for (command, changes, tokens) in
-        [(Open, TERMS_CHANGES_MAX - 1, 32), (Open, TERMS_CHANGES_MAX, 0), (Close, TERMS_CHANGES_MAX, 40)]
+        [(Open, LIMIT_CHANGES_MAX - 1, 32), (Open, LIMIT_CHANGES_MAX, 0), (Close, LIMIT_CHANGES_MAX, 40)]
     {
         let mut shard = Shard::opened(usual());
         shard.check(40);

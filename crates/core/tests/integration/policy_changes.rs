@@ -146,20 +146,20 @@ fn overrides_of_other_keys_cost_a_bucket_nothing() {
 fn more_changes_than_are_remembered_take_nothing_away_and_give_nothing_for_the_time_before() {
     let mut shard = Shard::with("1/s", 1000);
     shard.check(900);
-    for number in 0..=bounds::TERMS_CHANGES_MAX as u64 {
+    for number in 0..=bounds::LIMIT_CHANGES_MAX as u64 {
         shard.now += SECOND_US;
         shard.policy("api", token_bucket("1/s", 2000 + number));
     }
-    assert_eq!(shard.peek(0).remaining, 100 + bounds::TERMS_CHANGES_MAX as u64 - 1);
+    assert_eq!(shard.peek(0).remaining, 100 + bounds::LIMIT_CHANGES_MAX as u64 - 1);
     // A bucket that is accessed between the changes, as every bucket is once a day, misses none of them.
     let mut shard = Shard::with("1/d", 1000);
     shard.check(900);
-    for number in 0..3 * bounds::TERMS_CHANGES_MAX as u64 {
+    for number in 0..3 * bounds::LIMIT_CHANGES_MAX as u64 {
         shard.now += bounds::BUCKET_RECHECK_US / 10;
         shard.expire();
         shard.policy("api", token_bucket("1/d", 2000 + number));
     }
-    assert_eq!(shard.peek(0).remaining, 100 + 3 * bounds::TERMS_CHANGES_MAX as u64 / 10);
+    assert_eq!(shard.peek(0).remaining, 100 + 3 * bounds::LIMIT_CHANGES_MAX as u64 / 10);
 }
 
 #[test]

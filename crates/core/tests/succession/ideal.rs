@@ -1,7 +1,7 @@
 //! An ideal bucket, for the checker. It runs on true time, sees every event immediately, and shares no arithmetic with
 //! the product.
 
-use onceward_core::limits::{Algorithm, Terms};
+use onceward_core::limits::{Algorithm, EffectiveLimit};
 
 /// The number of parts in a token. It equals the microseconds in a day, so every rate refills a whole number of parts
 /// per microsecond.
@@ -20,7 +20,7 @@ pub enum Bound {
 pub struct Ideal {
     bound: Bound,
     /// The latest effective limit. It is kept while the key is denied.
-    terms: Option<Terms>,
+    terms: Option<EffectiveLimit>,
     is_denied: bool,
     now_us: u64,
     /// The parts of tokens missing from a token bucket.
@@ -110,7 +110,7 @@ impl Ideal {
     }
 
     /// Applies a new effective limit. `None` denies the key.
-    pub fn change(&mut self, to: Option<Terms>) {
+    pub fn change(&mut self, to: Option<EffectiveLimit>) {
         self.is_denied = to.is_none();
         let Some(to) = to else { return };
         let Some(from) = self.terms.replace(to) else { return };
@@ -144,14 +144,17 @@ impl Ideal {
     /// full.
     pub fn change_plans(
         &mut self,
-        plans: impl Iterator<Item = (Option<Terms>, Option<Terms>)>,
-        greatest: Option<Terms>,
+        plans: impl Iterator<Item = (Option<EffectiveLimit>, Option<EffectiveLimit>)>,
+        greatest: Option<EffectiveLimit>,
     ) {
-        let fall = |(from, to): (Option<Terms>, Option<Terms>)| match (from?.algorithm(), to?.algorithm()) {
-            (Algorithm::TokenBucket, Algorithm::TokenBucket) => Some(from?.burst().saturating_sub(to?.burst())),
-            (Algorithm::SlidingWindow, Algorithm::SlidingWindow) => (from?.window_us() == to?.window_us()).then_some(0),
-            _ => None,
-        };
+        let fall =
+            |(from, to): (Option<EffectiveLimit>, Option<EffectiveLimit>)| match (from?.algorithm(), to?.algorithm()) {
+                (Algorithm::TokenBucket, Algorithm::TokenBucket) => Some(from?.burst().saturating_sub(to?.burst())),
+                (Algorithm::SlidingWindow, Algorithm::SlidingWindow) => {
+                    (from?.window_us() == to?.window_us()).then_some(0)
+                }
+                _ => None,
+            };
         match plans.map(fall).try_fold(0, |most, fall| Some(fall?.max(most))) {
             Some(fall) => self.missing = (self.missing - parts(fall)).max(0),
             None => self.reset(),
@@ -172,6 +175,6 @@ fn whole(parts: i128) -> u64 {
     (parts.max(0) / PARTS) as u64
 }
 
-fn refill(terms: Terms, us: u64) -> i128 {
+fn refill(terms: EffectiveLimit, us: u64) -> i128 {
     parts(terms.amount()) / i128::from(terms.window_us()) * i128::from(us)
 }

@@ -41,24 +41,24 @@ impl Plans {
     }
 
     /// Returns the limit that the checker enforces for a bucket, or `None` if the key is denied.
-    pub fn terms(self, spec: &PolicySpec, bucket: usize) -> Option<Terms> {
+    pub fn effective_limit(self, spec: &PolicySpec, bucket: usize) -> Option<EffectiveLimit> {
         if self != Plans::Switching {
-            return terms_under(spec, bucket, self.of(bucket));
+            return limit_under(spec, bucket, self.of(bucket));
         }
-        let all = || terms_by_plan(spec, bucket).into_iter().flatten();
+        let all = || limits_by_plan(spec, bucket).into_iter().flatten();
         let fastest = all().max_by_key(|terms| terms.amount() * (86_400 * SECOND_US / terms.window_us()))?;
         let rate =
             Rate { amount: fastest.amount(), every: (fastest.window_us() / SECOND_US) as u32, unit: RateUnit::Second };
-        Some(Terms::new(fastest.algorithm(), rate, all().map(|terms| terms.burst()).max()?))
+        Some(EffectiveLimit::new(fastest.algorithm(), rate, all().map(|terms| terms.burst()).max()?))
     }
 }
 
 /// Returns a bucket's effective limit under the default and under each plan. `None` means denied.
-pub fn terms_by_plan(spec: &PolicySpec, bucket: usize) -> [Option<Terms>; 3] {
-    [None, Some(PLANS[0]), Some(PLANS[1])].map(|plan| terms_under(spec, bucket, plan))
+pub fn limits_by_plan(spec: &PolicySpec, bucket: usize) -> [Option<EffectiveLimit>; 3] {
+    [None, Some(PLANS[0]), Some(PLANS[1])].map(|plan| limit_under(spec, bucket, plan))
 }
 
-fn terms_under(spec: &PolicySpec, bucket: usize, plan: Option<&str>) -> Option<Terms> {
+fn limit_under(spec: &PolicySpec, bucket: usize, plan: Option<&str>) -> Option<EffectiveLimit> {
     let counted = PolicySpec { exempt: Exemptions::default(), ..spec.clone() };
     if let Allowance::Limit(terms) = counted.resolve(BUCKETS[bucket].1, plan) { Some(terms) } else { None }
 }

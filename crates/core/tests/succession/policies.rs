@@ -82,7 +82,7 @@ impl Policies {
     }
 
     /// Changes a policy's rate or burst for the keys without an override.
-    pub fn change_terms(&mut self, name: &'static str, dice: &mut Dice) {
+    pub fn change_limit(&mut self, name: &'static str, dice: &mut Dice) {
         let Some(mut spec) = self.spec(name) else { return self.create(name, dice) };
         let before = (spec.rate, spec.burst);
         while (spec.rate, spec.burst) == before {

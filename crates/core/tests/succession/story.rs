@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use onceward_core::limits::{Allowance, CheckItem, Decision, Escrow, Policy, Terms};
+use onceward_core::limits::{Allowance, CheckItem, Decision, EffectiveLimit, Escrow, Policy};
 
 use crate::{
-    plans::{Plans, terms_by_plan},
+    plans::{Plans, limits_by_plan},
     policies::{BUCKETS, bucket_of},
 };
 
@@ -24,9 +24,9 @@ pub struct Moment {
 pub struct Rule {
     pub created_revision: u64,
     /// The effective limit, or `None` if the key is denied.
-    pub terms: Option<Terms>,
+    pub terms: Option<EffectiveLimit>,
     /// The possible limits of a key that switches plans.
-    pub by_plan: Option<[Option<Terms>; 3]>,
+    pub by_plan: Option<[Option<EffectiveLimit>; 3]>,
     pub is_exempt: bool,
     pub escrow: Escrow,
 }
@@ -103,8 +103,8 @@ impl Rule {
     pub fn of(policy: &Policy, bucket: usize, plans: Plans) -> Rule {
         Rule {
             created_revision: policy.created_revision,
-            terms: plans.terms(&policy.spec, bucket),
-            by_plan: (plans == Plans::Switching).then(|| terms_by_plan(&policy.spec, bucket)),
+            terms: plans.effective_limit(&policy.spec, bucket),
+            by_plan: (plans == Plans::Switching).then(|| limits_by_plan(&policy.spec, bucket)),
             is_exempt: policy.spec.resolve(BUCKETS[bucket].1, None) == Allowance::Exempt,
             escrow: policy.spec.escrow,
         }

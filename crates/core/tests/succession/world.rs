@@ -296,14 +296,14 @@ impl World {
     /// Changes a policy's limit more often than the shard remembers.
     fn change_storm(&mut self) {
         let mut applied = 0;
-        for _ in 0..TERMS_CHANGES_MAX + 2 {
+        for _ in 0..LIMIT_CHANGES_MAX + 2 {
             let before = self.log.synced_revision;
-            self.policies.change_terms("api", &mut self.dice);
+            self.policies.change_limit("api", &mut self.dice);
             self.send_upkeep();
             self.flush();
             applied += usize::from(self.log.synced_revision > before);
         }
-        self.story.tally.add(Seen::ForgottenTerms, (applied > TERMS_CHANGES_MAX).into());
+        self.story.tally.add(Seen::ForgottenTerms, (applied > LIMIT_CHANGES_MAX).into());
     }
 
     /// Checks that, after any schedule, an undisturbed leader flushes everything and closes its shard.

@@ -12,7 +12,7 @@ use std::{
 
 use onceward_core::{
     faults::{self, Fault},
-    limits::{Allowance, CheckItem, ItemResult, LocalBucket, OnUnavailable, Policy, Terms},
+    limits::{Allowance, CheckItem, EffectiveLimit, ItemResult, LocalBucket, OnUnavailable, Policy},
     seams::Clock,
 };
 use parking_lot::Mutex;
@@ -54,7 +54,7 @@ impl Seed {
 /// items on it.
 struct BucketInCheck {
     bucket: LocalBucket,
-    share: Terms,
+    share: EffectiveLimit,
     cost: u64,
 }
 
@@ -114,18 +114,22 @@ impl LocalBuckets {
         let mut results = Vec::with_capacity(items.len());
         for (item, policy) in items.iter().zip(policies) {
             results.push(match (policy.spec.guess(&item.key, &item.options.plan), policy.spec.on_unavailable) {
-                (Allowance::Exempt, _) => ItemResult { exempt: true, ..untouched(&policy.spec.terms(), true) },
+                (Allowance::Exempt, _) => {
+                    ItemResult { exempt: true, ..untouched(&policy.spec.effective_limit(), true) }
+                }
                 (Allowance::Deny, _) => {
-                    let result = untouched(&policy.spec.terms(), false);
+                    let result = untouched(&policy.spec.effective_limit(), false);
                     ItemResult { limit: 0, retry_after_us: None, reset_after_us: 0, ..result }
                 }
-                (Allowance::Limit(terms), OnUnavailable::Allow) => untouched(&terms, true),
-                (Allowance::Limit(terms), OnUnavailable::Deny) => untouched(&terms, false),
+                (Allowance::Limit(effective_limit), OnUnavailable::Allow) => untouched(&effective_limit, true),
+                (Allowance::Limit(effective_limit), OnUnavailable::Deny) => untouched(&effective_limit, false),
                 // A plan that includes no units leaves nothing to share among the nodes, so deny.
-                (Allowance::Limit(terms), OnUnavailable::Local) if terms.limit() == 0 => untouched(&terms, false),
-                (Allowance::Limit(terms), OnUnavailable::Local) => {
+                (Allowance::Limit(effective_limit), OnUnavailable::Local) if effective_limit.limit() == 0 => {
+                    untouched(&effective_limit, false)
+                }
+                (Allowance::Limit(effective_limit), OnUnavailable::Local) => {
                     let draft = drafts.entry(bucket_key(item)).or_insert_with_key(|key| {
-                        let share = terms.share(nodes);
+                        let share = effective_limit.share(nodes);
                         if let Some(at_us) = self.exhausted.take(self.seed.hash(&item.policy, &item.key)) {
                             buckets.keep(key, LocalBucket::new(&share, at_us), now_us);
                         }
@@ -171,7 +175,7 @@ fn bucket_key(item: &CheckItem) -> BucketKey {
 impl Buckets {
     /// Returns a copy of the key's bucket. If there is none, it creates one, less the tokens that its eviction summary
     /// says are missing.
-    fn find(&self, key: &BucketKey, share: &Terms, now_us: u64) -> LocalBucket {
+    fn find(&self, key: &BucketKey, share: &EffectiveLimit, now_us: u64) -> LocalBucket {
         if let Some(mut bucket) = self.by_key.get(key).cloned() {
             bucket.switch(share, now_us);
             return bucket;
@@ -215,15 +219,15 @@ impl Buckets {
 }
 
 /// Returns the result for an item that is allowed or denied without using a bucket.
-fn untouched(terms: &Terms, allowed: bool) -> ItemResult {
+fn untouched(effective_limit: &EffectiveLimit, allowed: bool) -> ItemResult {
     ItemResult {
         allowed,
         exempt: false,
-        limit: terms.burst(),
-        remaining: if allowed { terms.burst() } else { 0 },
+        limit: effective_limit.burst(),
+        remaining: if allowed { effective_limit.burst() } else { 0 },
         retry_after_us: Some(if allowed { 0 } else { RETRY_AFTER_US }),
         reset_after_us: if allowed { 0 } else { RETRY_AFTER_US },
-        window_us: terms.fill_us(),
+        window_us: effective_limit.fill_us(),
         ..ItemResult::default()
     }
 }
@@ -323,11 +327,11 @@ mod tests {
     #[test]
     fn a_key_that_its_shard_has_refused_gets_no_share_unless_the_shard_had_tokens_again() {
         let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default()), 7), hourly());
-        let terms = policy.spec.terms();
+        let effective_limit = policy.spec.effective_limit();
         for key in ["over", "reset"] {
-            local.note(&item(key, 1), &untouched(&terms, false));
+            local.note(&item(key, 1), &untouched(&effective_limit, false));
         }
-        local.note(&item("reset", 1), &untouched(&terms, true));
+        local.note(&item("reset", 1), &untouched(&effective_limit, true));
         let allowed = ["over", "over", "reset", "other"].map(|key| take(&local, &policy, item(key, 1)).allowed);
         assert_eq!(allowed, [false, false, true, true]);
     }

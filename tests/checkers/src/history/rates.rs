@@ -1,6 +1,6 @@
 //! Parses rates as the API writes them, and handles checks that carry an inline rate instead of naming a policy.
 
-use super::{Item, Terms};
+use super::{Item, PolicyLimit};
 
 impl Item {
     /// Returns the rate of an item that names no stored policy. Its policy is written as answers name it, like
@@ -10,9 +10,9 @@ impl Item {
     }
 
     /// Returns the limit that the item's inline rate stands for, if it has one.
-    pub(crate) fn own_terms(&self) -> Option<Terms> {
+    pub(crate) fn inline_limit(&self) -> Option<PolicyLimit> {
         let (amount, window_us) = parse_rate(self.rate()?)?;
-        Some(Terms::window(amount, window_us).with_defaults())
+        Some(PolicyLimit::window(amount, window_us).with_defaults())
     }
 }
 

@@ -3,7 +3,7 @@
 //! A ban can't have begun before the first call on its bucket. So it lasts at least from that call for the shortest ban
 //! duration that the bucket has, unless a reset may have lifted it.
 
-use super::{Bucket, BucketName, terms::Policy};
+use super::{Bucket, BucketName, policy_timeline::Policy};
 use crate::{
     bounds::at_least_us,
     history::{Call, Operation, Reply},
@@ -26,7 +26,7 @@ fn certainly_banned(name: BucketName<'_>, policy: &Policy, bucket: &Bucket<'_>) 
     let all = || bucket.operations.iter().chain(&bucket.bans);
     let from_us = all().filter(|it| tells_of_ban(name, it)).map(|it| it.returned_us).min()?;
     let by_people = all().filter_map(|it| if let Call::Ban { ban_ms, .. } = it.call { Some(ban_ms) } else { None });
-    let shortest_ms = by_people.chain(policy.only_terms()?.ban_ms).min()?;
+    let shortest_ms = by_people.chain(policy.constant_limit()?.ban_ms).min()?;
     let ends_us = all().map(|it| it.invoked_us).min()? + at_least_us(shortest_ms * 1_000);
     let resets = all().filter(|it| matches!(it.call, Call::Reset { .. }));
     Some((from_us, resets.map(|it| it.invoked_us).fold(ends_us, u64::min)))

@@ -4,7 +4,7 @@
 //! from it. So this check needs no clock. If a policy is answered from memory, the bucket may also lack the tokens that
 //! recent leader crashes have cost. A ban through the API is a valid reason for a denial.
 
-use super::{Bucket, terms::Policy};
+use super::{Bucket, policy_timeline::Policy};
 use crate::{
     history::{Call, History, Mode, Operation, Reply},
     time::seconds,

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, marker::PhantomData};
 
 use super::{
     Bucket,
-    terms::{Policy, TOKEN},
+    policy_timeline::{Policy, TOKEN},
 };
 use crate::{
     bounds::{REQUEST_ID_US, at_least_us},
@@ -16,7 +16,7 @@ use crate::{
 
 /// Judges the bucket if its level can be known. Also returns the call that is to blame, if there is one.
 pub(super) fn judge<'a>(policy: &Policy, bucket: &Bucket<'a>) -> Option<(Judgement, &'a Operation)> {
-    let terms = policy.only_terms().filter(|terms| terms.algorithm == Algorithm::TokenBucket && !terms.escrow)?;
+    let terms = policy.constant_limit().filter(|terms| terms.algorithm == Algorithm::TokenBucket && !terms.escrow)?;
     let first = bucket.operations.iter().map(|operation| operation.invoked_us).min()?;
     let last = bucket.operations.iter().map(|operation| operation.returned_us).max()?;
     let stands_still = policy.refilled(last) - policy.refilled(first) + policy.rounding() < TOKEN;

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use super::{
     BucketName,
     most::{self, Admission},
-    terms::{Policies, Policy},
+    policy_timeline::{Policies, Policy},
 };
 use crate::{
     bounds::{DEGRADED_WAIT_MS_MAX, STEP_US, SUB_WINDOWS, least_passed_us},
-    history::{Algorithm, Call, History, ItemResult, Members, Mode, Operation, Reply, Start, Terms},
+    history::{Algorithm, Call, History, ItemResult, Members, Mode, Operation, PolicyLimit, Reply, Start},
     time::seconds,
     verdict::Verdict,
 };
@@ -52,7 +52,7 @@ pub(super) fn judge(history: &History, policies: &Policies<'_>, verdict: &mut Ve
         let refusals = || uses.iter().filter(|it| it.is_refusal() && !it.may_be_old(history));
         waits += refusals().count();
         refusals().find_map(Use::long_wait).into_iter().for_each(&mut violated);
-        let Some((least, greatest)) = policies.of(policy, key).and_then(Policy::local_terms) else { continue };
+        let Some((least, greatest)) = policies.of(policy, key).and_then(Policy::local_limit_range) else { continue };
         for (epoch, answered) in by_epoch(history, &uses) {
             let admissions: Vec<Admission> = answered.iter().filter_map(|it| it.admission()).collect();
             admitted += admissions.len();
@@ -125,17 +125,17 @@ fn by_epoch<'u, 'a>(history: &History, uses: &'u [Use<'a>]) -> BTreeMap<Epoch, V
 }
 
 /// Returns the part of a limit that one of this many members admits.
-fn share(terms: &Terms, members: u16) -> Terms {
+fn share(terms: &PolicyLimit, members: u16) -> PolicyLimit {
     let burst = (terms.burst / u64::from(members)).max(1);
     match terms.algorithm {
-        Algorithm::TokenBucket => Terms::bucket(terms.amount, terms.window_us * u64::from(members), burst),
-        Algorithm::SlidingWindow => Terms::window(burst, terms.window_us),
+        Algorithm::TokenBucket => PolicyLimit::bucket(terms.amount, terms.window_us * u64::from(members), burst),
+        Algorithm::SlidingWindow => PolicyLimit::window(burst, terms.window_us),
     }
 }
 
 /// Returns the most tokens that a share can be missing, given costs that were taken at least this long ago. The most
 /// recent cost comes first.
-fn missing_max(share: &Terms, costs_by_age_us: &[(u64, u64)]) -> u64 {
+fn missing_max(share: &PolicyLimit, costs_by_age_us: &[(u64, u64)]) -> u64 {
     let (mut taken, mut missing) = (0_u64, 0);
     for &(age_us, cost) in costs_by_age_us {
         taken += cost;
@@ -175,7 +175,7 @@ impl Use<'_> {
 
     /// If the cost certainly fits into the share, returns the most tokens that the other checks may have left the share
     /// short of.
-    fn fits_beside(&self, uses: &[Use<'_>], share: &Terms, epoch: Epoch) -> Option<u64> {
+    fn fits_beside(&self, uses: &[Use<'_>], share: &PolicyLimit, epoch: Epoch) -> Option<u64> {
         let mut costs_by_age_us = Vec::new();
         for other in uses.iter().filter(|other| (other.may_take || other.may_empty) && !std::ptr::eq(*other, self)) {
             let (from_us, until_us) = (other.operation.invoked_us, other.operation.effective_until_us());

@@ -14,7 +14,7 @@ mod identified;
 mod level;
 mod local;
 mod most;
-mod terms;
+mod policy_timeline;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -28,7 +28,7 @@ use crate::{
 use identified::Identified;
 pub use local::SHARES_USED_UP;
 use most::{Admission, Gift};
-use terms::{Policies, Policy};
+use policy_timeline::{Policies, Policy};
 
 pub struct Limits;
 

@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use super::terms::{Policy, TOKEN};
+use super::policy_timeline::{Policy, TOKEN};
 use crate::{bounds::at_least_us, time::seconds};
 
 /// A cost that was certainly admitted at some moment between these times.

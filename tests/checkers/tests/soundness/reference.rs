@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use onceward_checkers::history::{Algorithm, Call, Item, ItemResult, Message, Mode, Reply, Terms};
+use onceward_checkers::history::{Algorithm, Call, Item, ItemResult, Message, Mode, PolicyLimit, Reply};
 
 /// How many units of a bucket's level make one token.
 const TOKEN: u128 = 1_000_000_000;
@@ -30,7 +30,7 @@ pub struct Reference {
 pub type Due = (String, String, String, u64, String);
 
 struct Policy {
-    terms: Terms,
+    terms: PolicyLimit,
     revision: u64,
     life: u64,
 }
@@ -79,7 +79,7 @@ struct Published {
 
 /// Returns one of the limits that a policy of the test can get. The last policy's limit never changes, and refills
 /// nothing.
-pub fn terms(policy: usize, choice: usize) -> Terms {
+pub fn terms(policy: usize, choice: usize) -> PolicyLimit {
     let (algorithm, amount, window_us, burst) = match (policy, choice) {
         (0, 0) => (Algorithm::TokenBucket, 10, 1_000_000, 5),
         (0, 1) => (Algorithm::TokenBucket, 2, 1_000_000, 12),
@@ -89,7 +89,7 @@ pub fn terms(policy: usize, choice: usize) -> Terms {
         (1, _) => (Algorithm::SlidingWindow, 4, 900_000, 4),
         _ => (Algorithm::TokenBucket, 1, 31_536_000_000_000, 8),
     };
-    Terms { algorithm, ..Terms::bucket(amount, window_us, burst) }
+    PolicyLimit { algorithm, ..PolicyLimit::bucket(amount, window_us, burst) }
 }
 
 impl Reference {
@@ -233,7 +233,7 @@ impl Reference {
         }
     }
 
-    fn put_policy(&mut self, name: &str, terms: &Terms) -> Reply {
+    fn put_policy(&mut self, name: &str, terms: &PolicyLimit) -> Reply {
         // Writing the same limit again keeps the revision.
         if let Some(policy) = self.policies.get(name).filter(|policy| policy.terms == *terms) {
             return Reply::Policy { terms: terms.clone(), revision: policy.revision, pending: false };
@@ -257,7 +257,7 @@ impl Reference {
     }
 
     /// The current state of the bucket.
-    fn bucket(&mut self, policy: &str, key: &str) -> Option<(Terms, Bucket)> {
+    fn bucket(&mut self, policy: &str, key: &str) -> Option<(PolicyLimit, Bucket)> {
         let Policy { terms, life, .. } = self.policies.get(policy)?;
         let full =
             || Bucket { life: *life, resets: 0, level: capacity(terms), as_of_us: self.now_us, counted: Vec::new() };
@@ -457,12 +457,12 @@ impl Reference {
     }
 }
 
-fn capacity(terms: &Terms) -> u128 {
+fn capacity(terms: &PolicyLimit) -> u128 {
     u128::from(terms.burst) * TOKEN
 }
 
 /// How many whole tokens can be taken.
-fn left(terms: &Terms, bucket: &Bucket) -> u64 {
+fn left(terms: &PolicyLimit, bucket: &Bucket) -> u64 {
     match terms.algorithm {
         Algorithm::TokenBucket => u64::try_from(bucket.level / TOKEN).expect("a level is at most a capacity"),
         Algorithm::SlidingWindow => {
@@ -471,6 +471,6 @@ fn left(terms: &Terms, bucket: &Bucket) -> u64 {
     }
 }
 
-fn result(allowed: bool, terms: &Terms, remaining: u64) -> ItemResult {
+fn result(allowed: bool, terms: &PolicyLimit, remaining: u64) -> ItemResult {
     ItemResult { allowed, limit: terms.burst, remaining, retry_after_ms: None, degraded: false, banned: false }
 }

@@ -7,7 +7,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use onceward_checkers::history::{Call, Item, Mode, Outcome, Override, Reply, Terms};
+use onceward_checkers::history::{Call, Item, Mode, Outcome, Override, PolicyLimit, Reply};
 use tokio::task::JoinSet;
 
 use super::{set_up, spawn};
@@ -36,18 +36,18 @@ const WINDOW: &str = "ahead-window";
 const CHANGES: u64 = 10;
 const CHANGES_PER_SECOND: f64 = 1.0;
 
-fn slow() -> Terms {
-    Terms::bucket(1, REFILL_US, TOKENS).ahead()
+fn slow() -> PolicyLimit {
+    PolicyLimit::bucket(1, REFILL_US, TOKENS).ahead()
 }
 
-fn policies() -> [(String, Terms); 7] {
+fn policies() -> [(String, PolicyLimit); 7] {
     [
         (SLOW.to_owned(), slow()),
-        (WIDE.to_owned(), Terms::bucket(2, REFILL_US, 2 * TOKENS).ahead()),
-        (HOURLY.to_owned(), Terms::bucket(TOKENS, 3_600_000_000, TOKENS).ahead()),
-        (STEADY.to_owned(), Terms::bucket(1, 6_000_000, TOKENS).ahead()),
-        (FAST.to_owned(), Terms::bucket(20, 1_000_000, 80).ahead()),
-        (WINDOW.to_owned(), Terms::window(16, 30_000_000).ahead()),
+        (WIDE.to_owned(), PolicyLimit::bucket(2, REFILL_US, 2 * TOKENS).ahead()),
+        (HOURLY.to_owned(), PolicyLimit::bucket(TOKENS, 3_600_000_000, TOKENS).ahead()),
+        (STEADY.to_owned(), PolicyLimit::bucket(1, 6_000_000, TOKENS).ahead()),
+        (FAST.to_owned(), PolicyLimit::bucket(20, 1_000_000, 80).ahead()),
+        (WINDOW.to_owned(), PolicyLimit::window(16, 30_000_000).ahead()),
         (changing(0), slow()),
     ]
 }
@@ -128,7 +128,7 @@ async fn change(mut client: Client, shared: Arc<Shared>) {
         if !client.turn().await {
             return;
         }
-        let mut terms = Terms { window_us: *client.draw.pick(&[REFILL_US, 14_000_000]), ..slow() };
+        let mut terms = PolicyLimit { window_us: *client.draw.pick(&[REFILL_US, 14_000_000]), ..slow() };
         if client.draw.chance(70) {
             let own = Override { amount: 1, window_us: 13_000_000, burst: client.draw.between(TOKENS - 1, TOKENS) };
             terms.overrides.insert(shared.changed.take(&mut client.draw, 0), own);

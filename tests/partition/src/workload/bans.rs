@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Item, Mode, Terms};
+use onceward_checkers::history::{Call, Item, Mode, PolicyLimit};
 use tokio::task::JoinSet;
 
 use super::{set_up, spawn};
@@ -17,9 +17,9 @@ const DAY_MS: u64 = 86_400_000;
 
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     let mut first = load.client("bans", 10.0);
-    let terms = Terms::bucket(TOKENS, 1_000_000, TOKENS).ahead();
+    let terms = PolicyLimit::bucket(TOKENS, 1_000_000, TOKENS).ahead();
     for (policy, ban_ms) in [(BY_POLICY, Some(DAY_MS)), (BY_PERSON, None)] {
-        let terms = Terms { ban_ms, ..terms.clone() };
+        let terms = PolicyLimit { ban_ms, ..terms.clone() };
         set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms }).await;
     }
     spawn(load, "bans", CLIENTS, rate, clients, ask);

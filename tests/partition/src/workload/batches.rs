@@ -4,7 +4,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use onceward_checkers::history::{Call, Item, Mode, Terms};
+use onceward_checkers::history::{Call, Item, Mode, PolicyLimit};
 use tokio::task::JoinSet;
 
 use super::{meters, set_up, spawn};
@@ -41,10 +41,10 @@ struct Keys {
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_format_3: bool) {
     let mut first = load.client("batches", 10.0);
     for (policy, terms) in [
-        (EXACT, Terms::bucket(1, HOUR_US, 16)),
-        (AHEAD, Terms::bucket(1, 15_000_000, 8).with_defaults()),
-        (HELD, Terms::bucket(1, HOUR_US, 12)),
-        (DRY, Terms::bucket(1, HOUR_US, 1)),
+        (EXACT, PolicyLimit::bucket(1, HOUR_US, 16)),
+        (AHEAD, PolicyLimit::bucket(1, 15_000_000, 8).with_defaults()),
+        (HELD, PolicyLimit::bucket(1, HOUR_US, 12)),
+        (DRY, PolicyLimit::bucket(1, HOUR_US, 1)),
     ] {
         set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms }).await;
     }

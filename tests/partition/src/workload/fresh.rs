@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use onceward_checkers::history::{Call, Item, Mode, Outcome, Reply, Terms};
+use onceward_checkers::history::{Call, Item, Mode, Outcome, PolicyLimit, Reply};
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{set_up, spawn};
@@ -23,7 +23,7 @@ const CALLS_MAX: usize = 6;
 
 struct Policy {
     name: &'static str,
-    terms: Terms,
+    terms: PolicyLimit,
     /// The most that a leader may admit from memory.
     advance: u64,
     /// The longest time between the first use of a key and the others.
@@ -32,14 +32,14 @@ struct Policy {
 
 fn policies() -> [Policy; 4] {
     let policy =
-        |name, terms: Terms, advance, pause_ms_max| Policy { name, terms: terms.ahead(), advance, pause_ms_max };
+        |name, terms: PolicyLimit, advance, pause_ms_max| Policy { name, terms: terms.ahead(), advance, pause_ms_max };
     [
         // These two have the lowest rate that allows their advance, so a single token too many is noticed.
-        policy("fresh-small", Terms::bucket(1, 15_000_000, 5), 1, PAUSE_MS_MAX),
-        policy("fresh-large", Terms::bucket(2, 15_000_000, 16), 2, PAUSE_MS_MAX),
-        policy("fresh-window", Terms::window(16, 15_000_000), 1, PAUSE_MS_MAX),
+        policy("fresh-small", PolicyLimit::bucket(1, 15_000_000, 5), 1, PAUSE_MS_MAX),
+        policy("fresh-large", PolicyLimit::bucket(2, 15_000_000, 16), 2, PAUSE_MS_MAX),
+        policy("fresh-window", PolicyLimit::window(16, 15_000_000), 1, PAUSE_MS_MAX),
         // This policy soon refills what a crash has cost. A previous leader that still answers then admits too much.
-        policy("fresh-brisk", Terms::bucket(2, 1_000_000, 8), 1, 0),
+        policy("fresh-brisk", PolicyLimit::bucket(2, 1_000_000, 8), 1, 0),
     ]
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Item, Mode, Terms};
+use onceward_checkers::history::{Call, Item, Mode, PolicyLimit};
 use tokio::task::JoinSet;
 
 use super::{set_up, spawn};
@@ -19,7 +19,7 @@ const USED_UP: &str = "used-up";
 
 struct Policy {
     name: &'static str,
-    terms: Terms,
+    terms: PolicyLimit,
     /// The cost that hostile clients try to take from an owner's bucket.
     cost: u64,
     buckets: Rotation,
@@ -36,9 +36,9 @@ impl Policy {
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     let policy = |name, terms, cost| Policy { name, terms, cost, buckets: Rotation::new("b", 2, USES) };
     let policies = Arc::new([
-        policy("owned", Terms::bucket(1, 3_600_000_000, 2 * USES), USES),
+        policy("owned", PolicyLimit::bucket(1, 3_600_000_000, 2 * USES), USES),
         // The cost is the whole advance, so the leader holds it in memory.
-        policy("owned-ahead", Terms::bucket(1, 3_000_000, 40).ahead(), 5),
+        policy("owned-ahead", PolicyLimit::bucket(1, 3_000_000, 40).ahead(), 5),
     ]);
     let mut first = load.client("hostile", 10.0);
     for policy in policies.iter() {

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use onceward_checkers::history::{Call, Item, Mode, Outcome, Reply, Terms};
+use onceward_checkers::history::{Call, Item, Mode, Outcome, PolicyLimit, Reply};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
@@ -27,38 +27,38 @@ const ID_USES: u64 = 4;
 const CHANGES: usize = 10;
 const HOUR_US: u64 = 3_600_000_000;
 
-fn policies() -> Vec<(&'static str, Terms)> {
+fn policies() -> Vec<(&'static str, PolicyLimit)> {
     vec![
-        ("fast", Terms::bucket(10, 1_000_000, 5)),
+        ("fast", PolicyLimit::bucket(10, 1_000_000, 5)),
         // This refills so slowly that tokens that come back too early are noticed.
-        ("hourly", Terms::bucket(20, HOUR_US, 20)),
-        ("exact", Terms::bucket(1, HOUR_US, 24)),
-        ("dry", Terms::bucket(1, HOUR_US, 1)),
-        ("window-short", Terms::window(10, 1_000_000)),
-        ("window-long", Terms::window(60, 20_000_000)),
-        (CHANGING_WINDOW, Terms::window(20, 20_000_000)),
-        ("local", Terms { on_unavailable: "local".to_owned(), ..Terms::bucket(10, 1_000_000, 10) }),
-        ("changing-0", Terms::bucket(1, 1_000_000, 6)),
-        ("ids", Terms::bucket(20, 60_000_000, 40)),
+        ("hourly", PolicyLimit::bucket(20, HOUR_US, 20)),
+        ("exact", PolicyLimit::bucket(1, HOUR_US, 24)),
+        ("dry", PolicyLimit::bucket(1, HOUR_US, 1)),
+        ("window-short", PolicyLimit::window(10, 1_000_000)),
+        ("window-long", PolicyLimit::window(60, 20_000_000)),
+        (CHANGING_WINDOW, PolicyLimit::window(20, 20_000_000)),
+        ("local", PolicyLimit { on_unavailable: "local".to_owned(), ..PolicyLimit::bucket(10, 1_000_000, 10) }),
+        ("changing-0", PolicyLimit::bucket(1, 1_000_000, 6)),
+        ("ids", PolicyLimit::bucket(20, 60_000_000, 40)),
     ]
 }
 
 /// Returns the limits that a changing policy gets, one after the other. All admit far less than is requested, because
 /// only empty buckets show whether a change fills them, or leaves the old limit in force.
-fn changes() -> [Terms; 4] {
+fn changes() -> [PolicyLimit; 4] {
     [
-        Terms::bucket(2, HOUR_US, 6),
-        Terms::bucket(1, 2_000_000, 3),
-        Terms::bucket(4, HOUR_US, 5),
-        Terms::bucket(1, 1_000_000, 5),
+        PolicyLimit::bucket(2, HOUR_US, 6),
+        PolicyLimit::bucket(1, 2_000_000, 3),
+        PolicyLimit::bucket(4, HOUR_US, 5),
+        PolicyLimit::bucket(1, 1_000_000, 5),
     ]
 }
 
 /// A sliding window whose limit is raised and restored. Its counts must stay unchanged.
 const CHANGING_WINDOW: &str = "window-changing";
 
-fn window_changes() -> [Terms; 4] {
-    [40, 20, 10, 20].map(|limit| Terms::window(limit, 20_000_000))
+fn window_changes() -> [PolicyLimit; 4] {
+    [40, 20, 10, 20].map(|limit| PolicyLimit::window(limit, 20_000_000))
 }
 
 fn changing(number: usize) -> String {

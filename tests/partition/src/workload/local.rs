@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Item, Mode, Outcome, Reply, Terms};
+use onceward_checkers::history::{Call, Item, Mode, Outcome, PolicyLimit, Reply};
 use tokio::task::JoinSet;
 
 use super::{set_up, spawn};
@@ -22,12 +22,12 @@ const CHANGES_PER_SECOND: f64 = 0.25;
 /// A share that is not used up after this many calls refills faster than the node answers.
 const CALLS_MAX: usize = 5;
 
-fn policies() -> [(&'static str, Terms); 4] {
+fn policies() -> [(&'static str, PolicyLimit); 4] {
     [
-        ("local-window", Terms::window(1_000, HOUR_US)),
-        ("local-slow", Terms::bucket(1_000, HOUR_US, 1_000)),
-        ("local-fast", Terms::bucket(10, 1_000_000, 20)),
-        (CHANGING, Terms::window(CHANGING_LIMITS[1], HOUR_US)),
+        ("local-window", PolicyLimit::window(1_000, HOUR_US)),
+        ("local-slow", PolicyLimit::bucket(1_000, HOUR_US, 1_000)),
+        ("local-fast", PolicyLimit::bucket(10, 1_000_000, 20)),
+        (CHANGING, PolicyLimit::window(CHANGING_LIMITS[1], HOUR_US)),
     ]
 }
 
@@ -69,7 +69,7 @@ async fn change(mut client: Client) {
         if !client.turn().await {
             return;
         }
-        let terms = Terms::window(limit, HOUR_US).with_defaults();
+        let terms = PolicyLimit::window(limit, HOUR_US).with_defaults();
         client.call(Call::PutPolicy { policy: CHANGING.to_owned(), terms }).await;
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use onceward_checkers::history::{Call, Terms};
+use onceward_checkers::history::{Call, PolicyLimit};
 use tokio::task::JoinSet;
 
 use super::{create_app, spawn};
@@ -48,9 +48,9 @@ fn policy(client: &mut Client, policy: String) -> Call {
     }
 }
 
-fn unique_terms(client: &mut Client) -> Terms {
+fn unique_terms(client: &mut Client) -> PolicyLimit {
     let amount = client.draw.between(1, 1_000_000_000);
-    Terms::bucket(amount, 3_600_000_000, client.draw.between(1, 1_000_000_000))
+    PolicyLimit::bucket(amount, 3_600_000_000, client.draw.between(1, 1_000_000_000))
 }
 
 fn endpoint(client: &mut Client, app: String, endpoint: String) -> Call {

@@ -1,7 +1,7 @@
 //! The page is small, needs nothing from outside, and shows the result at its top.
 
 use onceward_checkers::history::{
-    Call, Effect, History, Item, ItemResult, Mode, Nemesis, Operation, Outcome, Reply, Run, Terms,
+    Call, Effect, History, Item, ItemResult, Mode, Nemesis, Operation, Outcome, PolicyLimit, Reply, Run,
 };
 use onceward_checkers::verdict::Verdict;
 
@@ -105,7 +105,7 @@ fn a_time_that_a_violation_names_leads_to_the_plots() {
 
 /// A bucket that refills nothing during a run.
 fn bucket_of_ten(admits: u64, extra: impl IntoIterator<Item = Operation>) -> History {
-    let terms = Terms::bucket(1, 86_400 * SECOND, 10);
+    let terms = PolicyLimit::bucket(1, 86_400 * SECOND, 10);
     let put = Call::PutPolicy { policy: "p".to_owned(), terms: terms.clone() };
     let mut operations = vec![answered(0, put, Reply::Policy { terms, revision: 1, pending: false })];
     let item = Item { policy: "p".to_owned(), key: "k".to_owned(), cost: 1 };

@@ -3,7 +3,7 @@
 
 use onceward_checkers::history::{
     Algorithm, Call, Delivery, Effect, History, Item, ItemResult, Leader, Message, Mode, Nemesis, Operation, Outcome,
-    Recovery, RecoveryFrom, Reply, Run, Terms,
+    PolicyLimit, Recovery, RecoveryFrom, Reply, Run,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -61,7 +61,7 @@ fn about(seed: u64, seconds: u64) -> Run {
 fn put_policies(history: &mut History) {
     for (policy, algorithm, burst) in [("small", Algorithm::TokenBucket, 20), ("window", Algorithm::SlidingWindow, 40)]
     {
-        let terms = Terms { algorithm, ..Terms::bucket(40, SECOND, burst) };
+        let terms = PolicyLimit { algorithm, ..PolicyLimit::bucket(40, SECOND, burst) };
         let call = Call::PutPolicy { policy: policy.to_owned(), terms: terms.clone() };
         let outcome = Outcome::Answered { reply: Reply::Policy { terms, revision: 1, pending: false } };
         let (process, node) = (1_000_000 + burst, 1);

@@ -4,7 +4,7 @@ use crate::format::Format;
 use crate::limits::bounds::LEASES_OF_ID_MAX;
 use crate::limits::counter::{Claim, Counter, Ending, Purpose, Subject};
 use crate::limits::items::{CheckItem, first_items};
-use crate::limits::policy::{PlanChoice, PolicyKind, Terms};
+use crate::limits::policy::{EffectiveLimit, PlanChoice, PolicyKind};
 use crate::limits::results::{Beyond, CheckReply, Decision, ItemResult, Mark, Refusal, Usage, Verdict};
 use crate::limits::tx::{AdmittedId, Chains, Expiry, Found, Lease, Leases, LimitsState, LimitsTx, Stop, View};
 use crate::{rows::RowsError, time::ShardTime};
@@ -37,7 +37,7 @@ struct Assessed<'a> {
 }
 
 pub(super) struct Counted {
-    terms: Terms,
+    effective_limit: EffectiveLimit,
     verdict: Verdict,
     counter: Found<Counter>,
     /// Whether the check has moved the counter to another plan.
@@ -60,7 +60,7 @@ pub(crate) struct Taking<'a> {
     /// The index of the first item that uses the counter.
     pub(crate) item_index: usize,
     pub(crate) counter: &'a mut Counter,
-    pub(crate) terms: &'a Terms,
+    pub(crate) effective_limit: &'a EffectiveLimit,
     pub(crate) cost: u64,
     pub(crate) created_revision: u64,
     /// The lease that has already reserved the cost, if the item asked for one.
@@ -134,9 +134,9 @@ impl<'a> Demand<'a> {
             let counter = view.counter(of)?.value;
             plan = spec.known_plan(counter.plan()).filter(|_| !counter.has_lost_plan()).or(plan);
         }
-        let terms = match ItemResult::unless_counted(spec, of.key, plan) {
+        let effective_limit = match ItemResult::unless_counted(spec, of.key, plan) {
             Err(result) if result.exempt => return Ok(Err(result)),
-            terms => terms,
+            effective_limit => effective_limit,
         };
         let (mut admitted_id, mut lease) = (None, None);
         let earlier = match (request_id, self.lease_us) {
@@ -156,19 +156,19 @@ impl<'a> Demand<'a> {
             (None, _) => None,
         };
         let (policy, key) = (|| of.policy.to_owned(), || of.key.to_owned());
-        let terms = match (earlier, terms) {
+        let effective_limit = match (earlier, effective_limit) {
             (Some((cost, result)), _) if cost == self.cost => return Ok(Err(result)),
             (Some((admitted_cost, _)), _) => {
                 return Err(Refusal::RequestIdReused { policy: policy(), key: key(), admitted_cost }.into());
             }
             (None, Err(denied)) if self.cost == 0 => return Ok(Err(self.with_usage(denied, view, plan)?)),
             (None, Err(denied)) => return Ok(Err(denied)),
-            (None, Ok(terms)) => terms,
+            (None, Ok(effective_limit)) => effective_limit,
         };
         let mut counter = view.counter_under(of, plan, assignment.anchor)?;
         let has_credits = counter.value.quota().is_some_and(|quota| quota.books.has_credits());
-        if spec.never_admits(&terms, self.cost) && !has_credits {
-            let (cost, burst) = (self.cost, terms.burst());
+        if spec.never_admits(&effective_limit, self.cost) && !has_credits {
+            let (cost, burst) = (self.cost, effective_limit.burst());
             return Err(Refusal::CostExceedsBurst { policy: policy(), key: key(), cost, burst }.into());
         }
         counter.value.expect_current(of)?;
@@ -176,8 +176,8 @@ impl<'a> Demand<'a> {
         if is_switched {
             view.switch(of, &mut counter.value, plan)?;
         }
-        let verdict = counter.value.verdict(&terms, self.cost);
-        Ok(Ok(Box::new(Counted { terms, verdict, counter, is_switched, admitted_id, lease })))
+        let verdict = counter.value.verdict(&effective_limit, self.cost);
+        Ok(Ok(Box::new(Counted { effective_limit, verdict, counter, is_switched, admitted_id, lease })))
     }
 
     /// Adds the key's usage to the result of a denied key. A peek without a cost asks for the usage, which a key keeps
@@ -185,8 +185,9 @@ impl<'a> Demand<'a> {
     fn with_usage(&self, denied: ItemResult, view: View<'_>, plan: Option<&str>) -> Result<ItemResult, Stop> {
         let counter = view.counter(&self.of)?.value;
         counter.expect_current(&self.of)?;
-        let usage =
-            counter.report(&self.of.terms(counter.plan()), 0, true, (view.now, view.format()?)).usage_or_plain();
+        let usage = counter
+            .report(&self.of.effective_limit(counter.plan()), 0, true, (view.now, view.format()?))
+            .usage_or_plain();
         let beyond = usage.beyond.map(|beyond| Beyond { allowance: None, overage_cap: 0, ..beyond });
         Ok(ItemResult { usage: Some(Box::new(Usage { plan: plan.map(str::to_owned), beyond, ..usage })), ..denied })
     }
@@ -204,10 +205,10 @@ impl<'a> Demand<'a> {
 
 impl Counted {
     fn result(&self, Demand { of, cost, .. }: &Demand<'_>, at: (ShardTime, Format)) -> ItemResult {
-        let mut result = self.counter.value.report(&self.terms, *cost, self.verdict == Verdict::Fits, at);
+        let mut result = self.counter.value.report(&self.effective_limit, *cost, self.verdict == Verdict::Fits, at);
         if of.spec().begins_bans()
             && (self.verdict, result.mark) == (Verdict::Denied, Mark::None)
-            && matches!(&self.counter.value, Counter::Bucket(bucket) if bucket.is_used_up_for(&self.terms, *cost))
+            && matches!(&self.counter.value, Counter::Bucket(bucket) if bucket.is_used_up_for(&self.effective_limit, *cost))
         {
             result.mark = Mark::OwesBan;
         }
@@ -280,13 +281,14 @@ impl<'a> Assessment<'a> {
         let (taken_at, is_listed) = (tx.now, self.at.1.lists_claims());
         for Assessed { demand: Demand { of, item_index, cost, .. }, standing } in &mut self.counters {
             let (Ok(counted), cost @ 1..) = (standing, *cost) else { continue };
-            let (counter, terms, purpose) = (&mut counted.counter.value, &counted.terms, Purpose::Lease);
+            let (counter, effective_limit, purpose) =
+                (&mut counted.counter.value, &counted.effective_limit, Purpose::Lease);
             let claim = |(_, ends_at)| Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
-            let lease = counted.lease.map(claim).inspect(|lease| counter.reserve(terms, lease));
+            let lease = counted.lease.map(claim).inspect(|lease| counter.reserve(effective_limit, lease));
             take(Taking {
                 item_index: *item_index,
                 counter,
-                terms,
+                effective_limit,
                 cost,
                 created_revision: of.chain.created_revision,
                 lease,
@@ -325,7 +327,7 @@ impl<'a> Assessment<'a> {
     pub(crate) fn store_refusal(self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         for Assessed { demand, standing } in self.counters {
             let Ok(mut counted) = standing else { continue };
-            let (counter, limit) = (&mut counted.counter.value, counted.terms.limit());
+            let (counter, limit) = (&mut counted.counter.value, counted.effective_limit.limit());
             let owes_notice = matches!(counter, Counter::Quota(quota) if quota.owes_notice(limit, demand.cost));
             if let Some(quota) = counter.quota().filter(|_| owes_notice) {
                 tx.tell(&demand.of, quota, Some(demand.cost));

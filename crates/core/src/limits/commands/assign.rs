@@ -98,9 +98,9 @@ impl AssignmentChange {
             Counter::Quota(quota) => tx.view().date(of, quota, after.anchor, true)?,
             Counter::Bucket(_) | Counter::Slots(_) => {}
         }
-        let terms = of.terms(plan.as_deref());
+        let effective_limit = of.effective_limit(plan.as_deref());
         tx.note_switch(&found.row);
-        if found.exists || found.value.left(&terms) < terms.limit() {
+        if found.exists || found.value.left(&effective_limit) < effective_limit.limit() {
             tx.put_counter(of, found)?;
         }
         Ok(())

@@ -26,9 +26,9 @@ pub struct NoteRefusal {
 
 impl CheckCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<CheckReply, RowsError> {
-        let take = |Taking { counter, terms, cost, lease, .. }: Taking<'_>| {
+        let take = |Taking { counter, effective_limit, cost, lease, .. }: Taking<'_>| {
             if lease.is_none() {
-                counter.take(terms, cost);
+                counter.take(effective_limit, cost);
             }
         };
         Ok(match tx.admit(&self.items, self.request_id.as_deref())? {

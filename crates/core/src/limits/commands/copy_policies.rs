@@ -176,8 +176,8 @@ fn keep_debit_of_key(tx: &mut LimitsTx<'_>, of: &Subject<'_>, next: &PolicySpec)
     for &plan in &plans {
         let bucket = view.bucket_without_row(of, plan)?;
         if !bucket.is_full(of.counted(plan)) {
-            let terms = next.counted(of.key, plan).terms().unwrap_or(next.terms());
-            owing.push((bucket.left_under(&terms), Reverse(bucket.deficit(&of.terms(plan))), plan));
+            let effective_limit = next.counted(of.key, plan).effective_limit().unwrap_or(next.effective_limit());
+            owing.push((bucket.left_under(&effective_limit), Reverse(bucket.deficit(&of.effective_limit(plan))), plan));
         }
     }
     let Some((_, _, plan)) = owing.into_iter().min() else { return Ok(()) };

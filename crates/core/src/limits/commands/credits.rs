@@ -62,7 +62,7 @@ impl AddCredits {
         let of = &tx.own_subject(&self.policy, &self.key)?;
         let mut found = tx.view().counter(of)?;
         found.value.expect_current(of)?;
-        let limit = of.terms(found.value.plan()).limit();
+        let limit = of.effective_limit(found.value.plan()).limit();
         let (Some(quota), Some(calendar)) = (found.value.quota(), of.spec().kind.calendar()) else {
             return Ok(CreditsReply::NotAdded(CreditsRefusal::NoQuota));
         };

@@ -21,8 +21,8 @@ impl SpendCommand {
             // If the policy was deleted, the bucket is gone too.
             let Some(of) = &tx.subject(&item.policy, &item.key)? else { continue };
             let mut bucket = tx.view().bucket(of)?;
-            if let Allowance::Limit(terms) = of.counted(None) {
-                bucket.value.take(&terms, item.cost);
+            if let Allowance::Limit(effective_limit) = of.counted(None) {
+                bucket.value.take(&effective_limit, item.cost);
                 tx.put_bucket(of, bucket);
             }
         }

@@ -61,15 +61,15 @@ impl LapsingHold {
     /// Reserves one cost. Without a lease, a bucket records it as a grant. Any other cost is taken as for a check, and
     /// returned as a tentative charge that an abort undoes.
     fn take(&self, taking: Taking<'_>, now: ShardTime) -> Option<Tentative> {
-        let Taking { item_index, counter, terms, cost, lease, .. } = taking;
+        let Taking { item_index, counter, effective_limit, cost, lease, .. } = taking;
         let is_leased = lease.is_some();
         match counter {
             _ if is_leased => {}
             Counter::Bucket(bucket) => {
-                bucket.grant(terms, self.id, self.attempt, cost, now.plus_us(self.lease_us));
+                bucket.grant(effective_limit, self.id, self.attempt, cost, now.plus_us(self.lease_us));
                 return None;
             }
-            _ => counter.take(terms, cost),
+            _ => counter.take(effective_limit, cost),
         }
         let until = Ending::end(now, self.lease_us);
         let tentative = Tentative { place: item_index as u32, epoch: counter.epoch(), taken_at: now, until, is_leased };
@@ -194,7 +194,7 @@ impl EndLapsingHold {
                     counter.unlist(&lease.claim());
                     counter.give_back(tentative.epoch, tentative.taken_at, cost);
                 }
-                Some(lease) => counter.close(&of.terms(counter.plan()), &lease.claim(), 0),
+                Some(lease) => counter.close(&of.effective_limit(counter.plan()), &lease.claim(), 0),
                 None => {}
             },
             None => _ = counter.give_back(tentative.epoch, tentative.taken_at, cost),

@@ -52,10 +52,10 @@ impl HoldCommand {
 
     fn take(&self, tx: &mut LimitsTx<'_>, assessment: Assessment<'_>) -> Result<Hold, RowsError> {
         let (mut claims, taken_at, ends_at) = (Vec::new(), tx.now, Ending::end(tx.now, HOLD_CLAIM_US));
-        let set_aside = |Taking { item_index, counter, terms, cost, created_revision, lease }: Taking<'_>| {
+        let set_aside = |Taking { item_index, counter, effective_limit, cost, created_revision, lease }: Taking<'_>| {
             let (purpose, is_listed) = lease.map_or((Purpose::Hold, false), |it| (Purpose::HeldLease, it.is_listed));
             let claim = Claim { purpose, epoch: counter.epoch(), taken_at, ends_at, cost, is_listed };
-            counter.reserve(terms, &claim);
+            counter.reserve(effective_limit, &claim);
             claims.push(HeldClaim { place: item_index, created_revision, claim });
         };
         let decision = assessment.take(tx, TakenBy::Hold, set_aside)?;
@@ -115,12 +115,12 @@ impl EndHold {
         let of = tx.subject_of_creation((policy, held.created_revision), key)?;
         let Some(of) = &of else { return Ok(()) };
         let mut found = tx.view().counter(of)?;
-        let (terms, counter) = (of.terms(found.value.plan()), &mut found.value);
+        let (effective_limit, counter) = (of.effective_limit(found.value.plan()), &mut found.value);
         if is_leased {
             counter.unlist(claim);
-            cancelled.iter().for_each(|lease| counter.close(&terms, &lease.claim(), 0));
+            cancelled.iter().for_each(|lease| counter.close(&effective_limit, &lease.claim(), 0));
         } else {
-            counter.close(&terms, claim, if self.is_admitted { claim.cost } else { 0 });
+            counter.close(&effective_limit, claim, if self.is_admitted { claim.cost } else { 0 });
             if let Some(request_id) = request_id.filter(|_| self.is_admitted) {
                 let earlier = tx.view().admitted_id(item, request_id)?;
                 tx.remember(earlier, (of, item), (claim.epoch, claim.cost), hold.decision.results[held.place].clone());

@@ -66,7 +66,7 @@ impl LeaseItem {
         let of = &tx.subject_of_call((&self.policy, &self.key), has_lease)?;
         let lease = leases.value.position(of).map(|at| &mut leases.value.0[at]);
         let Some(lease) = lease.filter(|lease| !(lease.is_guarded && command.by_tenant)) else {
-            let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().terms()));
+            let exempt = of.spec().exempt.contains(of.key).then(|| ItemResult::exempt(&of.spec().effective_limit()));
             return Ok(exempt.map_or(LeaseOutcome::NoLease, LeaseOutcome::Done));
         };
         if let (LeaseAction::Settle { cost }, Some(settled)) = (self.action, lease.settled) {
@@ -74,7 +74,8 @@ impl LeaseItem {
             return Ok(same.map_or(LeaseOutcome::SettledAt(settled), LeaseOutcome::Done));
         }
         let mut found = tx.view().counter(of)?;
-        let (terms, counter, claim, now) = (of.terms(found.value.plan()), &mut found.value, lease.claim(), tx.now);
+        let (effective_limit, counter, claim, now) =
+            (of.effective_limit(found.value.plan()), &mut found.value, lease.claim(), tx.now);
         counter.expect_current(of)?;
         match self.action {
             LeaseAction::Extend { lease_us } | LeaseAction::Reprice { lease_us, .. } => {
@@ -90,14 +91,14 @@ impl LeaseItem {
             }
             LeaseAction::Settle { cost } => {
                 let cost = cost.unwrap_or(lease.cost);
-                if matches!(counter, Counter::Bucket(bucket) if bucket.delays_close(&terms, &claim, cost)) {
+                if matches!(counter, Counter::Bucket(bucket) if bucket.delays_close(&effective_limit, &claim, cost)) {
                     return Err(Refusal::DebtWaits.into());
                 }
-                counter.close(&terms, &claim, cost);
+                counter.close(&effective_limit, &claim, cost);
                 (lease.settled, lease.ends_at) = (Some(cost), now);
             }
         }
-        let result = counter.report(&terms, 0, true, (now, tx.view().format()?));
+        let result = counter.report(&effective_limit, 0, true, (now, tx.view().format()?));
         if lease.settled.is_some() {
             lease.result = result.clone();
         }

@@ -85,12 +85,12 @@ impl GiveBackCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<RefundReply, RowsError> {
         tx.own_subject(&self.policy, &self.key).map_or_else(refused, |of| {
             let counter = tx.view().counter(&of)?;
-            let Allowance::Limit(terms) = of.counted(counter.value.plan()) else {
+            let Allowance::Limit(effective_limit) = of.counted(counter.value.plan()) else {
                 return Ok(RefundReply::Refunded { credited: 0, limit: 0, remaining: 0 });
             };
             // Anything that still counts can be given back: for a rate the oldest tokens first, and for a quota the
             // latest.
-            let age_us = if of.spec().kind.is_rate() { terms.window_us() } else { 0 };
+            let age_us = if of.spec().kind.is_rate() { effective_limit.window_us() } else { 0 };
             let taken = (counter.value.epoch(), ShardTime(tx.now.0.saturating_sub(age_us)));
             Ok(give_back(tx, &of, counter, taken, self.cost)?.reply())
         })
@@ -113,8 +113,9 @@ fn give_back(
     cost: u64,
 ) -> Result<Refunded, RowsError> {
     let credited = counter.value.give_back(taken.0, taken.1, cost);
-    let (at, terms) = ((tx.now, tx.view().format()?), of.counted(counter.value.plan()).terms());
-    let result = terms.map(|terms| counter.value.report(&terms, 0, true, at)).unwrap_or_default();
+    let (at, effective_limit) = ((tx.now, tx.view().format()?), of.counted(counter.value.plan()).effective_limit());
+    let result =
+        effective_limit.map(|effective_limit| counter.value.report(&effective_limit, 0, true, at)).unwrap_or_default();
     // The refund may lower the charge of an ended period even if nothing reaches the current one.
     if credited > 0 || counter.value.quota().is_some_and(|quota| !quota.books.tallies.is_empty()) {
         tx.put_counter(of, counter)?;

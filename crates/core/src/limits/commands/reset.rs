@@ -44,7 +44,7 @@ impl ResetCommand {
             Counter::Bucket(bucket) => bucket.books.ban.filter(|ban| ban.is_by_person && self.only_rates),
             Counter::Quota(_) | Counter::Slots(_) => None,
         };
-        counter.value.reset(of.terms(counter.value.plan()), tx.now);
+        counter.value.reset(of.effective_limit(counter.value.plan()), tx.now);
         if let Counter::Bucket(bucket) = &mut counter.value {
             bucket.books.ban = kept;
         }

@@ -1,26 +1,26 @@
 //! A bucket that one process keeps by itself, such as a node's share of a limit while the shard has no quorum.
 
 use super::Fill;
-use crate::limits::policy::Terms;
+use crate::limits::policy::EffectiveLimit;
 use crate::limits::results::ItemResult;
 use crate::time::ShardTime;
 
 /// An unreplicated bucket in one process. Its times come from the process's monotonic clock.
 #[derive(Debug, Clone)]
 pub struct LocalBucket {
-    share: Terms,
+    share: EffectiveLimit,
     fill: Fill,
     as_of: ShardTime,
 }
 
 impl LocalBucket {
     /// Returns an empty bucket.
-    pub fn new(share: &Terms, now_us: u64) -> LocalBucket {
+    pub fn new(share: &EffectiveLimit, now_us: u64) -> LocalBucket {
         LocalBucket::after(share, share.burst(), now_us)
     }
 
     /// Returns a bucket that was full until `taken` tokens were taken at `at_us`.
-    pub fn after(share: &Terms, taken: u64, at_us: u64) -> LocalBucket {
+    pub fn after(share: &EffectiveLimit, taken: u64, at_us: u64) -> LocalBucket {
         let as_of = ShardTime(at_us);
         LocalBucket { share: *share, fill: Fill::full_minus(share, as_of, taken), as_of }
     }
@@ -32,7 +32,7 @@ impl LocalBucket {
     }
 
     /// Changes the limit, and keeps the number of used tokens. So switching back and forth gains nothing.
-    pub fn switch(&mut self, share: &Terms, now_us: u64) {
+    pub fn switch(&mut self, share: &EffectiveLimit, now_us: u64) {
         if *share != self.share {
             self.level(now_us);
             self.fill.switch(share, self.as_of, 0);
@@ -42,7 +42,7 @@ impl LocalBucket {
 
     /// Takes `cost` if it fits. `share` is the node's current share of the limit; if it has changed, the remaining
     /// tokens carry over as in any bucket. A cost above its burst is never admitted, so `retry_after_us` is `None`.
-    pub fn take(&mut self, share: &Terms, cost: u64, now_us: u64) -> ItemResult {
+    pub fn take(&mut self, share: &EffectiveLimit, cost: u64, now_us: u64) -> ItemResult {
         let allowed = self.peek(share, cost, now_us).allowed;
         if allowed {
             self.fill.take(share, self.as_of, cost);
@@ -51,7 +51,7 @@ impl LocalBucket {
     }
 
     /// Returns whether `cost` would be admitted, with the current level, and takes nothing.
-    pub fn peek(&mut self, share: &Terms, cost: u64, now_us: u64) -> ItemResult {
+    pub fn peek(&mut self, share: &EffectiveLimit, cost: u64, now_us: u64) -> ItemResult {
         let now = self.as_of.max(ShardTime(now_us));
         self.fill.refill(&self.share, (self.as_of, now), 0);
         self.as_of = now;

@@ -15,7 +15,7 @@ pub use self::{bucket::format2::*, bucket::format3::*, bucket::*, date::*, fill:
 pub(crate) use self::{ledger::*, quota::periods::*, quota::*, slots::*};
 use crate::faults::{self, Fault};
 use crate::limits::bounds::{FULL_BUCKET_SLACK_US, QUOTA_SLACK_US};
-use crate::limits::policy::{Allowance, PolicyChain, PolicySpec, Terms};
+use crate::limits::policy::{Allowance, EffectiveLimit, PolicyChain, PolicySpec};
 use crate::limits::results::{ItemResult, Refusal, Verdict};
 use crate::{format::Format, time::ShardTime};
 
@@ -45,8 +45,8 @@ impl Subject<'_> {
 
     /// Returns the key's effective limit under this plan. A denied key has none of its own, so it gets the policy's
     /// default.
-    pub(crate) fn terms(&self, plan: Option<&str>) -> Terms {
-        self.counted(plan).terms().unwrap_or_else(|| self.spec().terms())
+    pub(crate) fn effective_limit(&self, plan: Option<&str>) -> EffectiveLimit {
+        self.counted(plan).effective_limit().unwrap_or_else(|| self.spec().effective_limit())
     }
 }
 
@@ -82,7 +82,7 @@ impl Counter {
     }
 
     /// Reserves the cost of a new claim. The caller has checked that it fits.
-    pub(crate) fn reserve(&mut self, terms: &Terms, claim: &Claim) {
+    pub(crate) fn reserve(&mut self, terms: &EffectiveLimit, claim: &Claim) {
         match self {
             Counter::Bucket(bucket) => bucket.reserve(terms, claim),
             _ => self.take(terms, claim.tokens()),
@@ -105,7 +105,7 @@ impl Counter {
     }
 
     /// Settles a claim at its real `cost`: the unused part is given back, and any excess is charged.
-    pub(crate) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
+    pub(crate) fn close(&mut self, terms: &EffectiveLimit, claim: &Claim, cost: u64) {
         let cost = if faults::active(Fault::ForgetDebt) { cost.min(claim.cost) } else { cost };
         self.unlist(claim);
         match self {
@@ -128,7 +128,7 @@ impl Counter {
         }
     }
 
-    pub(crate) fn left(&self, terms: &Terms) -> u64 {
+    pub(crate) fn left(&self, terms: &EffectiveLimit) -> u64 {
         match self {
             Counter::Bucket(bucket) => bucket.left(terms),
             Counter::Quota(quota) => quota.left(terms.limit()),
@@ -136,7 +136,7 @@ impl Counter {
         }
     }
 
-    pub(crate) fn verdict(&self, terms: &Terms, cost: u64) -> Verdict {
+    pub(crate) fn verdict(&self, terms: &EffectiveLimit, cost: u64) -> Verdict {
         let fits_without_holds = match self {
             Counter::Bucket(bucket) => return bucket.verdict(terms, cost),
             _ if cost <= self.left(terms) => return Verdict::Fits,
@@ -149,7 +149,7 @@ impl Counter {
     }
 
     /// Takes a cost that fits. It does nothing for slots, which are counted only by their leases.
-    pub(crate) fn take(&mut self, terms: &Terms, cost: u64) {
+    pub(crate) fn take(&mut self, terms: &EffectiveLimit, cost: u64) {
         match self {
             Counter::Bucket(bucket) => bucket.take(terms, cost),
             Counter::Quota(quota) => quota.charge(terms.limit(), cost),
@@ -166,7 +166,7 @@ impl Counter {
         }
     }
 
-    pub(crate) fn reset(&mut self, terms: Terms, now: ShardTime) {
+    pub(crate) fn reset(&mut self, terms: EffectiveLimit, now: ShardTime) {
         match self {
             Counter::Bucket(bucket) => bucket.reset(terms),
             Counter::Quota(quota) => quota.reset(now),
@@ -184,7 +184,13 @@ impl Counter {
         }
     }
 
-    pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, at: (ShardTime, Format)) -> ItemResult {
+    pub(crate) fn report(
+        &self,
+        terms: &EffectiveLimit,
+        cost: u64,
+        allowed: bool,
+        at: (ShardTime, Format),
+    ) -> ItemResult {
         match self {
             Counter::Bucket(bucket) => bucket.report(terms, cost, allowed, at.1),
             Counter::Quota(quota) => quota.report(terms.limit(), cost, allowed),

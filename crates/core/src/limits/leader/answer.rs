@@ -68,7 +68,8 @@ impl LeaderBuckets {
                     cached.refresh(&self.succession, self.renewed, self.now);
                     // A cost above the bucket's capacity is left to the log, which either denies it or reports it as
                     // the caller's mistake.
-                    let verdict = (cost <= cached.terms.burst()).then(|| cached.bucket.verdict(&cached.terms, cost))?;
+                    let verdict = (cost <= cached.effective_limit.burst())
+                        .then(|| cached.bucket.verdict(&cached.effective_limit, cost))?;
                     may_admit &=
                         self.succession.is_open() && self.will_be_open != Some(false) && cached.may_admit(cost);
                     let is_first = !items[..position].iter().any(|other| other.is_on_counter_of(item));
@@ -107,8 +108,8 @@ impl LeaderBuckets {
     /// Returns a result for each item of the last assessed check, with the buckets' current levels.
     pub(super) fn results(&self) -> Vec<ItemResult> {
         let result = |AssessedItem { index, cost, verdict, .. }| {
-            let CachedBucket { bucket, terms, chain, .. } = &self.buckets[index];
-            bucket.report(terms, cost, verdict == Verdict::Fits, self.format).under(chain.spec())
+            let CachedBucket { bucket, effective_limit, chain, .. } = &self.buckets[index];
+            bucket.report(effective_limit, cost, verdict == Verdict::Fits, self.format).under(chain.spec())
         };
         self.assessed.iter().map(|it| it.as_ref().map_or_else(Clone::clone, |item| result(*item))).collect()
     }

@@ -55,7 +55,7 @@ impl LeaderBuckets {
             }
             let spec = cached.chain.spec();
             return Some(if spec.exempt.contains(&item.key) {
-                Err(ItemResult::exempt(&spec.terms()))
+                Err(ItemResult::exempt(&spec.effective_limit()))
             } else {
                 Ok(index)
             });
@@ -83,8 +83,8 @@ impl LeaderBuckets {
         if mode == Mode::Peek && (plan != spec.known_plan(assigned.as_deref()) || is_usage_of_denied()) {
             return None;
         }
-        let terms = match ItemResult::unless_counted(spec, &item.key, plan) {
-            Ok(terms) => terms,
+        let effective_limit = match ItemResult::unless_counted(spec, &item.key, plan) {
+            Ok(effective_limit) => effective_limit,
             Err(result) => return Some(Err(result)),
         };
         if spec.escrow_in_effect() == Escrow::Off
@@ -117,7 +117,7 @@ impl LeaderBuckets {
                 Bucket::without_row(&of, plan, default, &self.succession, self.now)
             }
         };
-        let cached = CachedBucket::new(bucket, of, terms, assigned);
+        let cached = CachedBucket::new(bucket, of, effective_limit, assigned);
         Some(Ok(self.buckets.insert_full(Bytes::copy_from_slice(&self.key_buffer), cached).0))
     }
 

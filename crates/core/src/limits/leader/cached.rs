@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::faults::{self, Fault};
 use crate::limits::counter::{Bucket, Subject, Succession};
-use crate::limits::policy::{Allowance, PlanChoice, PolicyChain, Terms};
+use crate::limits::policy::{Allowance, EffectiveLimit, PlanChoice, PolicyChain};
 use crate::time::ShardTime;
 
 /// When a check has to wait for the tokens that other checks hold, the bucket grants new holds from memory only to
@@ -23,7 +23,7 @@ pub(super) struct CachedBucket {
     /// policy.
     pub(super) bucket: Bucket,
     pub(super) chain: Arc<PolicyChain>,
-    pub(super) terms: Terms,
+    pub(super) effective_limit: EffectiveLimit,
     /// The name of the plan that is assigned to this key, if any.
     pub(super) assigned: Option<String>,
     /// Set while a proposed log entry may move the key to another plan. Its checks go through the log meanwhile.
@@ -61,16 +61,21 @@ pub(super) enum Flush {
 }
 
 impl CachedBucket {
-    pub(super) fn new(bucket: Bucket, of: Subject<'_>, terms: Terms, assigned: Option<String>) -> CachedBucket {
+    pub(super) fn new(
+        bucket: Bucket,
+        of: Subject<'_>,
+        effective_limit: EffectiveLimit,
+        assigned: Option<String>,
+    ) -> CachedBucket {
         // A successor may count the key under another plan, so the allowance for unlogged tokens must be safe for all
         // plans. A key with an override has the same limit under every plan, and needs no such cap.
         let has_override = of.spec().overrides.contains_key(of.key);
-        let advance = terms.advance().min(if has_override { u64::MAX } else { of.spec().advance_max() });
+        let advance = effective_limit.advance().min(if has_override { u64::MAX } else { of.spec().advance_max() });
         CachedBucket {
             advance,
             bucket,
             chain: of.chain,
-            terms,
+            effective_limit,
             assigned,
             is_switching: false,
             unlogged: 0,
@@ -99,11 +104,11 @@ impl CachedBucket {
     /// entry. Only the refill until the leader lease was last `renewed` counts for this, because a new leader may be
     /// spending any later refill.
     pub(super) fn refresh(&mut self, succession: &Succession, renewed: ShardTime, now: ShardTime) {
-        let limit = Allowance::Limit(self.terms);
+        let limit = Allowance::Limit(self.effective_limit);
         let certain = if faults::active(Fault::RefillBeyondLease) { now } else { renewed };
         if self.unlogged > 0 && !self.is_in_flight && self.bucket.as_of <= certain {
             self.bucket.elapse(limit, &self.chain, succession, certain);
-            self.unlogged = self.unlogged.min(self.bucket.deficit(&self.terms));
+            self.unlogged = self.unlogged.min(self.bucket.deficit(&self.effective_limit));
         }
         self.bucket.elapse(limit, &self.chain, succession, now);
     }
@@ -113,7 +118,7 @@ impl CachedBucket {
     pub(super) fn may_admit(&self, cost: u64) -> bool {
         let at_risk = if faults::active(Fault::CountUntilSent) { self.unsent() } else { self.unlogged };
         at_risk + self.bucket.held + cost <= self.advance
-            && (self.undecided == 0 || self.undecided.saturating_add(cost) <= self.bucket.left(&self.terms))
+            && (self.undecided == 0 || self.undecided.saturating_add(cost) <= self.bucket.left(&self.effective_limit))
     }
 
     /// Takes an admitted cost, and returns how soon the bucket's level should be written to the log.
@@ -128,7 +133,7 @@ impl CachedBucket {
         }
         // This may leave a debt: held tokens can be gone by the time they are committed, if a lease was settled above
         // its estimate.
-        self.bucket.charge(&self.terms, cost);
+        self.bucket.charge(&self.effective_limit, cost);
         self.unlogged += cost;
         let unsent = self.unsent();
         if unsent <= (self.advance / 4).max(1) {

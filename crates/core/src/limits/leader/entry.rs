@@ -165,7 +165,7 @@ impl LeaderBuckets {
             cached.is_in_flight = true;
             cached.is_switching |= switches(cached);
             cached.undecided = cached.undecided.saturating_add(cost);
-            if cached.bucket.held > 0 && cached.undecided > cached.bucket.left(&cached.terms) {
+            if cached.bucket.held > 0 && cached.undecided > cached.bucket.left(&cached.effective_limit) {
                 cached.pause_holds();
             }
         }
@@ -183,7 +183,7 @@ impl LeaderBuckets {
             .cloned()
             .collect();
         if !changes.is_empty() && !faults::active(Fault::ChangeUndrained) {
-            self.drain(|row, cached| changes_terms(&changes, row, cached));
+            self.drain(|row, cached| changes_effective_limit(&changes, row, cached));
         }
         changes
     }
@@ -196,7 +196,7 @@ impl LeaderBuckets {
             return;
         }
         let is_in_the_way = |(row, cached): (&Bytes, &CachedBucket)| {
-            (cached.unsent() > 0 || cached.bucket.held > 0) && changes_terms(changes, row, cached)
+            (cached.unsent() > 0 || cached.bucket.held > 0) && changes_effective_limit(changes, row, cached)
         };
         let waits = self.buckets.iter().any(is_in_the_way) && !faults::active(Fault::ChangeUndrained);
         let until = if waits { self.now.plus_us(DRAIN_US) } else { IN_FLIGHT };
@@ -278,8 +278,8 @@ impl LeaderBuckets {
             // Start from the row that the entry wrote, and charge again what was admitted from memory since it was
             // proposed. Charging that now instead of then can only give a lower level, which is safe.
             bucket.catch_up(&cached.chain, key, &self.succession, cached.bucket.as_of);
-            bucket.fill.materialize(&cached.terms, bucket.as_of);
-            bucket.charge(&cached.terms, cached.unlogged);
+            bucket.fill.materialize(&cached.effective_limit, bucket.as_of);
+            bucket.charge(&cached.effective_limit, cached.unlogged);
             bucket.held = cached.bucket.held;
             cached.bucket = bucket;
         }
@@ -310,7 +310,7 @@ impl LeaderBuckets {
         self.policies.remove(name);
         self.buckets.retain(|row, cached| {
             let Some((_, key)) = keys::parse_bucket(row).filter(|(policy, _)| *policy == name) else { return true };
-            let keeps = |chain: &&Arc<PolicyChain>| cached.has_terms(chain.created_revision, chain.spec(), key);
+            let keeps = |chain: &&Arc<PolicyChain>| cached.is_valid_under(chain.created_revision, chain.spec(), key);
             let Some(chain) = chain.as_ref().filter(keeps).filter(|_| !cached.is_drained()) else { return false };
             cached.chain = Arc::clone(chain);
             cached.bucket.catch_up(chain, key, &self.succession, cached.bucket.as_of);
@@ -322,17 +322,18 @@ impl LeaderBuckets {
 impl CachedBucket {
     /// Returns whether this cached bucket stays valid under the given version of its policy. That needs the same limit
     /// for `key` and the same `escrow`, and a policy that hasn't been deleted and created again.
-    fn has_terms(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
+    fn is_valid_under(&self, created_revision: u64, spec: &PolicySpec, key: &str) -> bool {
         created_revision == self.chain.created_revision
             && spec.escrow_in_effect() == self.chain.spec().escrow_in_effect()
-            && spec.counted(key, self.bucket.plan()) == Allowance::Limit(self.terms)
+            && spec.counted(key, self.bucket.plan()) == Allowance::Limit(self.effective_limit)
     }
 }
 
-fn changes_terms(changes: &[PolicyChange], row: &[u8], cached: &CachedBucket) -> bool {
+fn changes_effective_limit(changes: &[PolicyChange], row: &[u8], cached: &CachedBucket) -> bool {
     let (name, key) = keys::parse_bucket(row).expect("only rows of buckets come in");
     let mut policies = changes.iter().filter(|change| change.name == name).map(|change| change.policy.as_ref());
-    policies.any(|policy| !policy.is_some_and(|policy| cached.has_terms(policy.created_revision, &policy.spec, key)))
+    policies
+        .any(|policy| !policy.is_some_and(|policy| cached.is_valid_under(policy.created_revision, &policy.spec, key)))
 }
 
 /// Returns a decoded row if it can be read without the disk.

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Allowance, Escrow, PeriodUnit, PlanChoice, Policy, PolicySpec, Terms};
+use super::{Allowance, EffectiveLimit, Escrow, PeriodUnit, PlanChoice, Policy, PolicySpec};
 use crate::limits::bounds::{
-    FORMER_OVERRIDES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX, TERMS_CHANGES_MAX,
+    FORMER_OVERRIDES_MAX, LIMIT_CHANGES_MAX, OVERRIDE_CHANGES_MAX, PLANS_MAX, QUOTA_EDITS_MAX,
 };
 use crate::{
     codec::{self, keys},
@@ -24,7 +24,7 @@ pub struct PolicyChain {
     pub created_revision: u64,
     newest: Revision,
     /// The history of the default limit, for keys without an override or a plan.
-    terms: Changes<Terms>,
+    terms: Changes<EffectiveLimit>,
     /// The history of the override of each key that has one, or had one recently. A value is `None` while there was no
     /// override.
     overrides: Named,
@@ -115,7 +115,7 @@ impl PolicyChain {
         let (placement, plans) = (policy.placement, named(plans_of(spec)));
         PolicyChain {
             created_revision: policy.created_revision,
-            terms: Changes(vec![(at, spec.terms())]),
+            terms: Changes(vec![(at, spec.effective_limit())]),
             overrides: named(overrides_of(spec)),
             newest: Revision { revision, spec: spec.clone() },
             forgotten: Start::default(),
@@ -169,7 +169,7 @@ impl PolicyChain {
         let course = self.course(key, plan, revision);
         match course.first.or(course.then.first().map(|(_, oldest)| *oldest)) {
             Some(Allowance::Limit(terms)) => terms.limit(),
-            _ => self.terms.at(revision).copied().unwrap_or_else(|| self.newest.spec.terms()).limit(),
+            _ => self.terms.at(revision).copied().unwrap_or_else(|| self.newest.spec.effective_limit()).limit(),
         }
     }
 
@@ -215,13 +215,13 @@ impl PolicyChain {
     pub(crate) fn push(&mut self, policy: &Policy, stamp: ShardTime) {
         let (revision, spec) = (policy.revision, &policy.spec);
         let at = Start { revision, stamp };
-        self.terms.push(at, spec.terms(), TERMS_CHANGES_MAX);
+        self.terms.push(at, spec.effective_limit(), LIMIT_CHANGES_MAX);
         let overrides =
             push_named(&mut self.overrides, at, &overrides_of(spec), OVERRIDE_CHANGES_MAX, FORMER_OVERRIDES_MAX);
-        let plans = push_named(&mut self.bucket_rules.plans, at, &plans_of(spec), TERMS_CHANGES_MAX, PLANS_MAX);
+        let plans = push_named(&mut self.bucket_rules.plans, at, &plans_of(spec), LIMIT_CHANGES_MAX, PLANS_MAX);
         self.forgotten = self.forgotten.max(overrides).max(plans);
         if let Some(known) = &mut self.bucket_rules.for_debits {
-            known.escrow.push(at, spec.escrow_in_effect(), TERMS_CHANGES_MAX);
+            known.escrow.push(at, spec.escrow_in_effect(), LIMIT_CHANGES_MAX);
         }
         self.newest = Revision { revision, spec: spec.clone() };
     }

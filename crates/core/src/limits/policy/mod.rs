@@ -5,19 +5,20 @@ mod billing;
 mod calendar;
 mod chain;
 mod draft;
+mod effective_limit;
 mod exempt;
 mod format3;
 mod parse_error;
 mod rate;
 mod spec;
-mod terms;
 
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    address::*, billing::*, calendar::*, chain::*, draft::*, exempt::*, parse_error::*, rate::*, spec::*, terms::*,
+    address::*, billing::*, calendar::*, chain::*, draft::*, effective_limit::*, exempt::*, parse_error::*, rate::*,
+    spec::*,
 };
 use crate::limits::bounds::{POLICY_NAME_BYTES_MAX, TIMEOUT_MS_MAX};
 use crate::placement::Placement;

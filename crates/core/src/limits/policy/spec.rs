@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Algorithm, Allowance, Calendar, Escrow, Exemptions, Rate, Terms, format3::StoredSpec};
+use super::{Algorithm, Allowance, Calendar, EffectiveLimit, Escrow, Exemptions, Rate, format3::StoredSpec};
 
 /// A validated policy specification. See [`super::PolicyDraft::check`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,14 +96,16 @@ impl PolicySpec {
         match self.overrides.get(key).or_else(|| self.plans.get(plan?)) {
             Some(given) => self.allowance(*given),
             None if self.denies_default => Allowance::Deny,
-            None => Allowance::Limit(self.terms()),
+            None => Allowance::Limit(self.effective_limit()),
         }
     }
 
     pub(crate) fn allowance(&self, given: Override) -> Allowance {
         match given {
             Override::Deny => Allowance::Deny,
-            Override::Limit { rate, burst } => Allowance::Limit(Terms::new(self.kind.algorithm(), rate, burst)),
+            Override::Limit { rate, burst } => {
+                Allowance::Limit(EffectiveLimit::new(self.kind.algorithm(), rate, burst))
+            }
         }
     }
 
@@ -112,7 +114,9 @@ impl PolicySpec {
     pub fn guess(&self, key: &str, choice: &PlanChoice) -> Allowance {
         let plan = self.plan(choice, None);
         match self.resolve(key, plan) {
-            Allowance::Deny if plan.is_none() && !self.overrides.contains_key(key) => Allowance::Limit(self.terms()),
+            Allowance::Deny if plan.is_none() && !self.overrides.contains_key(key) => {
+                Allowance::Limit(self.effective_limit())
+            }
             allowance => allowance,
         }
     }
@@ -120,7 +124,11 @@ impl PolicySpec {
     /// Returns the most that a leader may admit from memory under any plan. Its successor may count the key under
     /// another plan and withhold only that plan's advance, and both together must stay within the greatest burst.
     pub(crate) fn advance_max(&self) -> u64 {
-        let all = self.plans.values().filter_map(|given| self.allowance(*given).terms()).chain([self.terms()]);
+        let all = self
+            .plans
+            .values()
+            .filter_map(|given| self.allowance(*given).effective_limit())
+            .chain([self.effective_limit()]);
         let (burst, left) =
             all.fold((0, 0), |(burst, left), it| (it.burst().max(burst), (it.burst() - it.advance()).max(left)));
         burst - left
@@ -128,7 +136,7 @@ impl PolicySpec {
 
     /// Returns whether a cost exceeds the capacity, and so is the caller's mistake. That never applies with plans or
     /// billing, where a cost that is too high for one key is normal for another.
-    pub fn never_admits(&self, terms: &Terms, cost: u64) -> bool {
+    pub fn never_admits(&self, terms: &EffectiveLimit, cost: u64) -> bool {
         cost > terms.burst() && self.plans.is_empty() && !self.uses_billing()
     }
 
@@ -154,8 +162,8 @@ impl PolicySpec {
     }
 
     /// Returns the default limit, for a key that has no plan, override or exemption.
-    pub fn terms(&self) -> Terms {
-        Terms::new(self.kind.algorithm(), self.rate, self.burst)
+    pub fn effective_limit(&self) -> EffectiveLimit {
+        EffectiveLimit::new(self.kind.algorithm(), self.rate, self.burst)
     }
 }
 

@@ -6,7 +6,7 @@ mod format3;
 use serde::{Deserialize, Serialize};
 
 pub use self::billing::*;
-use crate::limits::policy::{Allowance, Period, PolicySpec, Terms};
+use crate::limits::policy::{Allowance, EffectiveLimit, Period, PolicySpec};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckReply {
@@ -89,21 +89,31 @@ pub enum Mark {
 impl ItemResult {
     /// Returns the effective limit of a key that has to be counted. For an exempt or denied key, the policy alone
     /// decides, so it returns the finished result as `Err`.
-    pub(crate) fn unless_counted(spec: &PolicySpec, key: &str, plan: Option<&str>) -> Result<Terms, ItemResult> {
+    pub(crate) fn unless_counted(
+        spec: &PolicySpec,
+        key: &str,
+        plan: Option<&str>,
+    ) -> Result<EffectiveLimit, ItemResult> {
         match spec.resolve(key, plan) {
-            Allowance::Limit(terms) => Ok(terms),
-            Allowance::Exempt => Err(ItemResult::exempt(&spec.terms())),
+            Allowance::Limit(effective_limit) => Ok(effective_limit),
+            Allowance::Exempt => Err(ItemResult::exempt(&spec.effective_limit())),
             Allowance::Deny => {
                 let usage = plan.map(|plan| Box::new(Usage { plan: Some(plan.to_owned()), ..Usage::default() }));
-                Err(ItemResult { window_us: spec.terms().fill_us(), usage, ..ItemResult::default() }.under(spec))
+                Err(ItemResult { window_us: spec.effective_limit().fill_us(), usage, ..ItemResult::default() }
+                    .under(spec))
             }
         }
     }
 
     /// Returns the result for an exempt key. Its counter isn't read, and is reported as full.
-    pub(crate) fn exempt(terms: &Terms) -> ItemResult {
+    pub(crate) fn exempt(effective_limit: &EffectiveLimit) -> ItemResult {
         let allowed = ItemResult { allowed: true, exempt: true, retry_after_us: Some(0), ..ItemResult::default() };
-        ItemResult { limit: terms.burst(), remaining: terms.burst(), window_us: terms.fill_us(), ..allowed }
+        ItemResult {
+            limit: effective_limit.burst(),
+            remaining: effective_limit.burst(),
+            window_us: effective_limit.fill_us(),
+            ..allowed
+        }
     }
 
     /// Marks the result if it is a denial by a shadow policy. The calling node may not know yet that the policy is a

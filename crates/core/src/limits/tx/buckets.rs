@@ -66,8 +66,8 @@ impl LimitsTx<'_> {
     /// Prepares a bucket for being written: it sets format 2's advance, and adds the bucket's debits to the entry's
     /// total.
     pub(crate) fn prepare(&mut self, bucket: &mut Bucket, chain: &PolicyChain, allowance: Allowance) {
-        if let Allowance::Limit(terms) = allowance {
-            bucket.set_row_advance(&terms, chain.spec().escrow_in_effect(), &self.succession);
+        if let Allowance::Limit(effective_limit) = allowance {
+            bucket.set_row_advance(&effective_limit, chain.spec().escrow_in_effect(), &self.succession);
         }
         let taken = &mut self.state.applied.taken_for_former;
         *taken = taken.saturating_add(bucket.taken_for_former);
@@ -76,8 +76,8 @@ impl LimitsTx<'_> {
     /// Returns when expiry should next check whether a bucket's row can be deleted.
     pub(crate) fn bucket_due(&self, bucket: &Bucket, allowance: Allowance) -> ShardTime {
         match allowance {
-            Allowance::Limit(terms) => {
-                let needed_for_us = bucket.full_after_us(&terms).max(bucket.ban_left_us().unwrap_or(0));
+            Allowance::Limit(effective_limit) => {
+                let needed_for_us = bucket.full_after_us(&effective_limit).max(bucket.ban_left_us().unwrap_or(0));
                 self.now.plus_us(needed_for_us.saturating_add(FULL_BUCKET_SLACK_US).min(BUCKET_RECHECK_US))
             }
             _ if bucket.is_full(allowance) => self.now.plus_us(FULL_BUCKET_SLACK_US),

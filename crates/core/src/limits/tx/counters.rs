@@ -104,8 +104,8 @@ impl LimitsTx<'_> {
     /// Queues the threshold and shortage events that are due for a quota. `refused` is the cost of a check that was
     /// just denied.
     pub(crate) fn tell(&mut self, of: &Subject<'_>, quota: &mut Quota, refused: Option<u64>) {
-        if let Allowance::Limit(terms) = of.counted(quota.plan.as_deref()) {
-            self.state.notices.extend(quota.take_reached(of, terms.limit(), refused));
+        if let Allowance::Limit(effective_limit) = of.counted(quota.plan.as_deref()) {
+            self.state.notices.extend(quota.take_reached(of, effective_limit.limit(), refused));
         }
         self.state.notices.extend(quota.take_shortages(of, refused));
     }

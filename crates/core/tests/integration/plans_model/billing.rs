@@ -15,7 +15,7 @@ use super::{
 use crate::kit::{Shard, ahead::SECOND, plans::*, webhooks::DAY_US};
 
 /// The allowance and the overage of each limit that a run can use.
-const TERMS: [(u64, &str); 4] = [(7, "0"), (20, "9"), (0, "0"), (3, "unlimited")];
+const LIMITS: [(u64, &str); 4] = [(7, "0"), (20, "9"), (0, "0"), (3, "unlimited")];
 
 #[derive(Debug, Clone)]
 pub enum Action {
@@ -157,7 +157,7 @@ impl Trial {
     }
 
     fn edit(&mut self) {
-        let text = |at: usize| format!("{}/{}+{}", TERMS[at].0, self.unit, TERMS[at].1);
+        let text = |at: usize| format!("{}/{}+{}", LIMITS[at].0, self.unit, LIMITS[at].1);
         let plans: Vec<_> = self.terms.iter().filter_map(|(plan, at)| Some(((*plan)?, text(*at)))).collect();
         let plans: Vec<_> = plans.iter().map(|(plan, text)| (*plan, text.as_str())).collect();
         let overrides =
@@ -325,7 +325,7 @@ impl Trial {
             if self.is_steady && !self.bills[at].was_reset {
                 assert_eq!(
                     period.count.prepaid + period.count.overage,
-                    period.count.charged.saturating_sub(TERMS[3].0)
+                    period.count.charged.saturating_sub(LIMITS[3].0)
                 );
             }
         }

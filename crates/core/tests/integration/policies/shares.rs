@@ -2,8 +2,8 @@
 
 use onceward_core::limits::*;
 
-fn share(algorithm: Algorithm, rate: &str, burst: u64) -> Terms {
-    Terms::new(algorithm, rate.parse::<Rate>().expect("a rate"), burst).share(3)
+fn share(algorithm: Algorithm, rate: &str, burst: u64) -> EffectiveLimit {
+    EffectiveLimit::new(algorithm, rate.parse::<Rate>().expect("a rate"), burst).share(3)
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn another_share_keeps_what_is_left_and_another_plan_what_is_missing() {
 
 #[test]
 fn terms_without_a_refill_promise_only_what_is_there() {
-    let terms = Terms::from((Algorithm::TokenBucket, 0, 1_000_000, 5));
+    let terms = EffectiveLimit::from((Algorithm::TokenBucket, 0, 1_000_000, 5));
     let resets = [0, 1].map(|taken| LocalBucket::after(&terms, taken, 0).level(0).reset_after_us);
     assert_eq!(resets, [0, u64::MAX]);
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::limits::counter::Bucket;
-use crate::limits::policy::Terms;
+use crate::limits::policy::EffectiveLimit;
 use crate::time::ShardTime;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,11 +22,11 @@ impl Bucket {
     /// Returns whether `cost` is denied purely because of what the key has spent, which is the only kind of denial that
     /// may lead to a ban. Tokens that are merely reserved, or withheld after a leader's crash, count as available. A
     /// cost above the capacity never qualifies.
-    pub(crate) fn is_used_up_for(&self, terms: &Terms, cost: u64) -> bool {
+    pub(crate) fn is_used_up_for(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
         let mut fill = self.fill.clone();
         if let reserved @ 1.. = self.outstanding() {
             fill.put_back(reserved, 0);
         }
-        cost <= terms.burst() && cost > fill.left(terms, self.as_of, 0)
+        cost <= effective_limit.burst() && cost > fill.left(effective_limit, self.as_of, 0)
     }
 }

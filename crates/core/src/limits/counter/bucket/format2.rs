@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::PendingDebit;
 use crate::limits::counter::{Bucket, Succession};
-use crate::limits::policy::{Algorithm, Allowance, Escrow, Terms};
+use crate::limits::policy::{Algorithm, Allowance, EffectiveLimit, Escrow};
 use crate::time::ShardTime;
 
 /// After a change of leaders, format 2 gives rows no new advance for this long. The time counts from when the previous
@@ -27,9 +27,14 @@ impl Bucket {
     /// Sets the row's allowance for unlogged tokens, which leaders of format 2 rely on, just before the row is written.
     /// It sets none shortly after a change of leaders. Once the shard uses the scheme of later formats, this clears the
     /// field instead, unless a previous leader's allowance has yet to be deducted.
-    pub(crate) fn set_row_advance(&mut self, terms: &Terms, escrow: Escrow, succession: &Succession) {
+    pub(crate) fn set_row_advance(
+        &mut self,
+        effective_limit: &EffectiveLimit,
+        escrow: Escrow,
+        succession: &Succession,
+    ) {
         if gives_row_advance(succession, self.as_of) {
-            let tokens = row_advance(terms, escrow);
+            let tokens = row_advance(effective_limit, escrow);
             self.advance = (tokens > 0).then_some(RowAdvance { term: succession.term, tokens });
         } else if succession.was_ever_open() && self.row_debit.is_none() {
             self.advance = None;
@@ -37,7 +42,7 @@ impl Bucket {
         if self.advance.is_some() {
             // Store an explicit level instead of "full". A new leader may deduct the allowance, and that deduction must
             // survive a later change of the policy.
-            self.fill.materialize(terms, self.as_of);
+            self.fill.materialize(effective_limit, self.as_of);
         }
     }
 
@@ -61,10 +66,10 @@ impl Bucket {
     /// Deducts a previous leader's allowance for unlogged tokens, if that is due by `until`. While the policy denies
     /// the key altogether, the deduction waits, because the bucket neither refills nor admits then.
     pub(super) fn pay_row_debit(&mut self, allowance: Allowance, until: ShardTime) {
-        if let Allowance::Limit(terms) = allowance
+        if let Allowance::Limit(effective_limit) = allowance
             && let Some(owed) = self.row_debit.take_if(|owed| owed.taken_at <= until)
         {
-            self.pay(&terms, owed);
+            self.pay(&effective_limit, owed);
             self.advance = None;
         }
     }
@@ -81,11 +86,11 @@ fn gives_row_advance(succession: &Succession, now: ShardTime) -> bool {
     succession.term > 0 && has_paused && !succession.was_ever_open()
 }
 
-fn row_advance(terms: &Terms, escrow: Escrow) -> u64 {
-    let share = match (escrow, terms.algorithm()) {
+fn row_advance(effective_limit: &EffectiveLimit, escrow: Escrow) -> u64 {
+    let share = match (escrow, effective_limit.algorithm()) {
         (Escrow::Off, _) => return 0,
-        (Escrow::Auto, Algorithm::TokenBucket) => terms.burst() / 8,
-        (Escrow::Auto, Algorithm::SlidingWindow) => terms.burst() / 16,
+        (Escrow::Auto, Algorithm::TokenBucket) => effective_limit.burst() / 8,
+        (Escrow::Auto, Algorithm::SlidingWindow) => effective_limit.burst() / 16,
     };
-    share.min(terms.refilled_in(1_000_000).max(1))
+    share.min(effective_limit.refilled_in(1_000_000).max(1))
 }

@@ -9,7 +9,7 @@ use super::BucketAccounting;
 use crate::faults::{self, Fault};
 use crate::limits::counter::{Bucket, Claim, Fill, PlanState};
 use crate::limits::items::HoldId;
-use crate::limits::policy::{PolicyChain, Terms};
+use crate::limits::policy::{EffectiveLimit, PolicyChain};
 use crate::time::ShardTime;
 
 /// The most reservations that multi-shard checks can have on one bucket at a time. Each takes about 50 bytes of the
@@ -36,27 +36,27 @@ impl Grant {
 impl Bucket {
     /// Settles a format 3 lease, whose estimate was charged in full: it refunds or charges the difference to the real
     /// `cost`.
-    pub(super) fn close_listed(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
+    pub(super) fn close_listed(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
         if cost < claim.cost {
             self.refund(claim.epoch, claim.taken_at, claim.cost - cost);
         } else {
-            self.charge(terms, cost - claim.cost);
+            self.charge(effective_limit, cost - claim.cost);
         }
     }
 
     /// Converts the level to the algorithm of `to` as formats 2 and 3 did, if the policy was last changed under one of
     /// them. Those formats don't carry a debt over.
-    pub(super) fn convert_by_old_rules(&mut self, chain: &PolicyChain, to: &Terms) {
+    pub(super) fn convert_by_old_rules(&mut self, chain: &PolicyChain, to: &EffectiveLimit) {
         if !chain.carries_debts() {
             self.fill.convert_without_debt(to, self.as_of, self.outstanding());
         }
     }
 
     /// Fills the bucket for a reset, except for the tokens that unfinished multi-shard checks have reserved.
-    pub(super) fn refill_but_for_grants(&mut self, terms: &Terms) {
+    pub(super) fn refill_but_for_grants(&mut self, effective_limit: &EffectiveLimit) {
         self.fill = Fill::Full;
         if let granted @ 1.. = self.granted() {
-            self.fill.reserve(terms, self.as_of, granted);
+            self.fill.reserve(effective_limit, self.as_of, granted);
         }
     }
 
@@ -82,8 +82,15 @@ impl Bucket {
     }
 
     /// Reserves `cost` for a multi-shard check. Unless it is released before `ends_at`, it counts as spent.
-    pub(crate) fn grant(&mut self, terms: &Terms, id: HoldId, holder: u128, cost: u64, ends_at: ShardTime) {
-        self.fill.reserve(terms, self.as_of, cost);
+    pub(crate) fn grant(
+        &mut self,
+        effective_limit: &EffectiveLimit,
+        id: HoldId,
+        holder: u128,
+        cost: u64,
+        ends_at: ShardTime,
+    ) {
+        self.fill.reserve(effective_limit, self.as_of, cost);
         if self.grants.len() >= GRANTS_MAX {
             let soonest = self.grants.remove(0);
             self.fill.spend_reserved(self.as_of, self.as_of, soonest.outstanding());

@@ -43,7 +43,7 @@ use super::{Claim, Fill, Purpose, Subject, Succession, ledger::Ledger};
 use crate::faults::{self, Fault};
 use crate::format::Format;
 use crate::limits::bounds::BURST_MAX;
-use crate::limits::policy::{Algorithm, Allowance, PolicyChain, Terms};
+use crate::limits::policy::{Algorithm, Allowance, EffectiveLimit, PolicyChain};
 use crate::limits::results::Verdict;
 use crate::{codec, time::ShardTime};
 
@@ -138,10 +138,15 @@ impl BucketAccounting {
 
     /// Returns how many `unused` tokens of an expired lease the refill has already given back during `since_expiry`, so
     /// that a late settlement doesn't refund them again. Each refilled token is attributed to at most one lease.
-    fn claim_refill(&mut self, terms: &Terms, lapsed: std::ops::Range<ShardTime>, unused: u64) -> u64 {
+    fn claim_refill(
+        &mut self,
+        effective_limit: &EffectiveLimit,
+        lapsed: std::ops::Range<ShardTime>,
+        unused: u64,
+    ) -> u64 {
         let overlapping = self.refilled_late.filter(|(_, until, _)| lapsed.start < *until);
         let (from, claimed) = overlapping.map_or((lapsed.start, 0), |(from, _, got)| (from.min(lapsed.start), got));
-        let since = |start| terms.refilled_in(lapsed.end.since_us(start));
+        let since = |start| effective_limit.refilled_in(lapsed.end.since_us(start));
         let own = unused.min(since(lapsed.start)).min(since(from).saturating_sub(claimed));
         if own > 0 {
             self.refilled_late = Some((from, lapsed.end, claimed + own));
@@ -190,8 +195,10 @@ impl Bucket {
             bucket.catch_up(chain, DEFAULT_KEY, succession, now);
             return bucket;
         }
-        let paying = counted.terms().filter(|terms| pays && terms.advance() > 0);
-        let since = |terms: Terms| ShardTime(now.0.saturating_sub(terms.debit_lasts_us())).max(chain.changed_at());
+        let paying = counted.effective_limit().filter(|effective_limit| pays && effective_limit.advance() > 0);
+        let since = |effective_limit: EffectiveLimit| {
+            ShardTime(now.0.saturating_sub(effective_limit.debit_lasts_us())).max(chain.changed_at())
+        };
         let mut bucket = Bucket {
             created_revision: chain.created_revision,
             revision: chain.revision(),
@@ -225,16 +232,16 @@ impl Bucket {
             let loses_all = before.is_none() && succession.has_debit_within(self.as_of, stamp);
             self.elapse(before.unwrap_or(Allowance::Deny), chain, succession, stamp);
             if loses_all {
-                self.take(&chain.spec().terms(), BURST_MAX);
+                self.take(&chain.spec().effective_limit(), BURST_MAX);
             }
             // A full bucket stays full under the next limit, even a larger one. That is only safe if no tokens are
             // reserved and no deduction is pending.
             if matches!(before, Some(Allowance::Limit(_))) && self.is_settled() {
                 self.fill.normalize_if_full(self.as_of);
             }
-            if let Allowance::Limit(terms) = counted {
-                self.convert_by_old_rules(chain, &terms);
-                self.fill.change(&terms, self.as_of, self.outstanding());
+            if let Allowance::Limit(effective_limit) = counted {
+                self.convert_by_old_rules(chain, &effective_limit);
+                self.fill.change(&effective_limit, self.as_of, self.outstanding());
             }
             before = Some(counted);
         }
@@ -251,15 +258,15 @@ impl Bucket {
     ) {
         self.pending_debits = None;
         let debits = succession.debits_after(self.as_of);
-        if let Allowance::Limit(terms) = allowance
+        if let Allowance::Limit(effective_limit) = allowance
             && !debits.is_empty()
-            && let advance @ 1.. = terms.advance()
+            && let advance @ 1.. = effective_limit.advance()
         {
             if let Some(due) = succession.forgotten_after(self.as_of)
                 && !chain.had_escrow_off(self.as_of, due)
             {
                 self.elapse_between_debits(allowance, due.min(until));
-                self.take(&terms, terms.burst());
+                self.take(&effective_limit, effective_limit.burst());
             }
             for &due in debits.iter().filter(|&&due| !chain.had_escrow_off(ShardTime(due.0.saturating_sub(1)), due)) {
                 let debit = PendingDebit { tokens: advance, taken_at: due };
@@ -267,14 +274,14 @@ impl Bucket {
                     self.pending_debits = PendingDebit::sum(self.pending_debits, Some(debit));
                 } else {
                     self.pay_row_debit(allowance, due);
-                    self.pay(&terms, debit);
+                    self.pay(&effective_limit, debit);
                 }
             }
         }
         self.elapse_between_debits(allowance, until);
         self.books.listed.lapse(until);
-        let is_forgotten =
-            faults::active(Fault::ForgetBan) && allowance.terms().is_some_and(|it| self.full_after_us(&it) == 0);
+        let is_forgotten = faults::active(Fault::ForgetBan)
+            && allowance.effective_limit().is_some_and(|it| self.full_after_us(&it) == 0);
         self.books.ban.take_if(|ban| ban.until <= self.as_of || is_forgotten);
     }
 
@@ -287,7 +294,7 @@ impl Bucket {
     /// The tokens already used stay used, and any that exceed the new capacity become a debt. Tokens reserved in the
     /// leader's memory count as used.
     pub(crate) fn switch(&mut self, of: &Subject<'_>, without_row: &Bucket, succession: &Succession, format: Format) {
-        let (from, to) = (of.terms(self.plan()), of.terms(without_row.plan()));
+        let (from, to) = (of.effective_limit(self.plan()), of.effective_limit(without_row.plan()));
         let is_alike = of.counted(self.plan()) == of.counted(without_row.plan());
         (self.books.plan, self.books.plan_state) = (without_row.books.plan.clone(), PlanState::InUse);
         let held = std::mem::take(&mut self.held);
@@ -313,33 +320,33 @@ impl Bucket {
     }
 
     /// Returns how many tokens the bucket would have if its limit changed to `effective_limit` now.
-    pub(crate) fn left_under(&self, terms: &Terms) -> u64 {
+    pub(crate) fn left_under(&self, effective_limit: &EffectiveLimit) -> u64 {
         let mut fill = self.fill.clone();
-        fill.change(terms, self.as_of, self.outstanding());
-        fill.left(terms, self.as_of, self.outstanding())
+        fill.change(effective_limit, self.as_of, self.outstanding());
+        fill.left(effective_limit, self.as_of, self.outstanding())
     }
 
     /// Takes at most `tokens`, but no more than the bucket has. Returns how many it took.
-    fn take_up_to(&mut self, terms: &Terms, tokens: u64) -> u64 {
-        let tokens = tokens.min(self.fill.left(terms, self.as_of, self.outstanding()));
-        self.charge(terms, tokens);
+    fn take_up_to(&mut self, effective_limit: &EffectiveLimit, tokens: u64) -> u64 {
+        let tokens = tokens.min(self.fill.left(effective_limit, self.as_of, self.outstanding()));
+        self.charge(effective_limit, tokens);
         tokens
     }
 
     /// Returns whether settling a lease at `cost` must wait, because the part above its estimate would use tokens that
     /// a previous leader or an undecided check may still admit. The deduction for a previous leader stops at zero, so
     /// the key would escape part of its debt.
-    pub(crate) fn delays_close(&self, terms: &Terms, claim: &Claim, cost: u64) -> bool {
+    pub(crate) fn delays_close(&self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) -> bool {
         !claim.is_listed
             && (self.pending_debits.is_some() || self.held > 0)
-            && cost.saturating_sub(claim.cost) > self.left(terms)
+            && cost.saturating_sub(claim.cost) > self.left(effective_limit)
     }
 
     /// Refills the bucket until a deduction for a crashed leader is due, and then deducts it.
-    fn pay(&mut self, terms: &Terms, debit: PendingDebit) {
-        self.refill(Allowance::Limit(*terms), debit.taken_at);
+    fn pay(&mut self, effective_limit: &EffectiveLimit, debit: PendingDebit) {
+        self.refill(Allowance::Limit(*effective_limit), debit.taken_at);
         if !faults::active(Fault::ForgetAdvance) {
-            self.take(terms, debit.tokens);
+            self.take(effective_limit, debit.tokens);
             self.taken_for_former = self.taken_for_former.saturating_add(debit.tokens);
         }
     }
@@ -350,8 +357,8 @@ impl Bucket {
         loop {
             let ends = [self.first_grant_end(), self.books.ledger.first_end()];
             let next = ends.into_iter().flatten().fold(until, ShardTime::min).max(self.as_of);
-            if let Allowance::Limit(terms) = allowance {
-                self.fill.refill(&terms, (self.as_of, next), self.outstanding());
+            if let Allowance::Limit(effective_limit) = allowance {
+                self.fill.refill(&effective_limit, (self.as_of, next), self.outstanding());
             }
             self.as_of = next;
             self.lapse_grants();
@@ -383,39 +390,41 @@ impl Bucket {
     }
 
     /// Returns how many whole tokens are available as of the bucket's last update. It ignores a ban.
-    pub(crate) fn left(&self, terms: &Terms) -> u64 {
-        self.left_with_held(terms).saturating_sub(self.held)
+    pub(crate) fn left(&self, effective_limit: &EffectiveLimit) -> u64 {
+        self.left_with_held(effective_limit).saturating_sub(self.held)
     }
 
-    fn left_with_held(&self, terms: &Terms) -> u64 {
-        let left = self.fill.left(terms, self.as_of, self.outstanding());
-        left.saturating_sub(self.withheld()).min(terms.burst())
+    fn left_with_held(&self, effective_limit: &EffectiveLimit) -> u64 {
+        let left = self.fill.left(effective_limit, self.as_of, self.outstanding());
+        left.saturating_sub(self.withheld()).min(effective_limit.burst())
     }
 
     /// Returns how far the level is below the bucket's capacity, rounded up to whole tokens.
-    pub(crate) fn deficit(&self, terms: &Terms) -> u64 {
-        terms.burst().saturating_sub(self.fill.left(terms, self.as_of, self.outstanding()))
+    pub(crate) fn deficit(&self, effective_limit: &EffectiveLimit) -> u64 {
+        effective_limit.burst().saturating_sub(self.fill.left(effective_limit, self.as_of, self.outstanding()))
     }
 
-    pub(crate) fn verdict(&self, terms: &Terms, cost: u64) -> Verdict {
+    pub(crate) fn verdict(&self, effective_limit: &EffectiveLimit, cost: u64) -> Verdict {
         match cost {
             _ if self.books.ban.is_some() => Verdict::Denied,
-            _ if cost <= self.left(terms) => Verdict::Fits,
-            _ if cost <= terms.burst() && self.fits_without_holds(terms, cost) => Verdict::AwaitsHolds,
+            _ if cost <= self.left(effective_limit) => Verdict::Fits,
+            _ if cost <= effective_limit.burst() && self.fits_without_holds(effective_limit, cost) => {
+                Verdict::AwaitsHolds
+            }
             _ => Verdict::Denied,
         }
     }
 
     /// Returns whether `cost` would fit if all undecided multi-shard checks released their reservations.
-    fn fits_without_holds(&self, terms: &Terms, cost: u64) -> bool {
+    fn fits_without_holds(&self, effective_limit: &EffectiveLimit, cost: u64) -> bool {
         let cost = cost.saturating_sub(self.listed_in_holds());
         let held = self.granted().saturating_add(self.books.ledger.in_holds()).min(self.outstanding());
         if self.grants.is_empty() && held == 0 {
-            return cost <= self.left_with_held(terms);
+            return cost <= self.left_with_held(effective_limit);
         }
         let (mut fill, reserved) = (self.fill.clone(), self.outstanding() - held);
         fill.put_back(held, reserved);
-        cost <= fill.left(terms, self.as_of, reserved).saturating_sub(self.withheld())
+        cost <= fill.left(effective_limit, self.as_of, reserved).saturating_sub(self.withheld())
     }
 
     /// Returns the list of reservations that `claim` belongs in, or `None` if the key was reset or its row expired
@@ -427,19 +436,19 @@ impl Bucket {
     }
 
     /// Takes a new reservation's tokens out of the available level. The caller adds the reservation to the ledger.
-    pub(super) fn reserve(&mut self, terms: &Terms, claim: &Claim) {
+    pub(super) fn reserve(&mut self, effective_limit: &EffectiveLimit, claim: &Claim) {
         if claim.is_listed {
-            return self.take(terms, claim.tokens());
+            return self.take(effective_limit, claim.tokens());
         }
         self.books.claims_since.get_or_insert(self.as_of);
-        self.fill.reserve(terms, self.as_of, claim.tokens());
+        self.fill.reserve(effective_limit, self.as_of, claim.tokens());
     }
 
     /// Settles a reservation at its real `cost`: unused tokens return to the bucket, and any excess is charged. The
     /// caller has already removed the reservation from the ledger.
-    pub(super) fn close(&mut self, terms: &Terms, claim: &Claim, cost: u64) {
+    pub(super) fn close(&mut self, effective_limit: &EffectiveLimit, claim: &Claim, cost: u64) {
         if claim.is_listed {
-            return self.close_listed(terms, claim, cost);
+            return self.close_listed(effective_limit, claim, cost);
         }
         let (unused, reserved) = (claim.cost.saturating_sub(cost), self.outstanding());
         let is_own = self.ledger_of(claim).is_some();
@@ -452,25 +461,25 @@ impl Bucket {
         } else if is_own {
             // The reservation has expired and has counted as spent since. Refund only the unused tokens that the refill
             // hasn't replaced yet.
-            let refilled = match terms.algorithm() {
-                Algorithm::TokenBucket => self.books.claim_refill(terms, claim.ends_at..self.as_of, unused),
+            let refilled = match effective_limit.algorithm() {
+                Algorithm::TokenBucket => self.books.claim_refill(effective_limit, claim.ends_at..self.as_of, unused),
                 Algorithm::SlidingWindow => 0,
             };
             self.refund(claim.epoch, claim.ends_at, unused.saturating_sub(refilled));
         }
         if let beyond @ 1.. = cost.saturating_sub(claim.cost) {
-            self.fill.owe(terms, self.as_of, beyond, reserved);
+            self.fill.owe(effective_limit, self.as_of, beyond, reserved);
         }
     }
 
-    pub(crate) fn take(&mut self, terms: &Terms, cost: u64) {
-        self.fill.take(terms, self.as_of, cost);
+    pub(crate) fn take(&mut self, effective_limit: &EffectiveLimit, cost: u64) {
+        self.fill.take(effective_limit, self.as_of, cost);
     }
 
     /// Takes `cost` even if the bucket has fewer tokens. The shortfall becomes a debt, which later refills pay off.
-    pub(crate) fn charge(&mut self, terms: &Terms, cost: u64) {
+    pub(crate) fn charge(&mut self, effective_limit: &EffectiveLimit, cost: u64) {
         if cost > 0 {
-            self.fill.charge(terms, self.as_of, cost);
+            self.fill.charge(effective_limit, self.as_of, cost);
         }
     }
 
@@ -485,20 +494,21 @@ impl Bucket {
 
     /// Fills the bucket, and drops its reservations and its ban. The plan stays, and so do the tokens that multi-shard
     /// checks have reserved as grants in formats 2 and 3.
-    pub(crate) fn reset(&mut self, terms: Terms) {
+    pub(crate) fn reset(&mut self, effective_limit: EffectiveLimit) {
         self.epoch = self.epoch.saturating_add(1);
         self.books = BucketAccounting {
             plan: self.books.plan.take(),
             plan_state: self.books.plan_state,
             ..BucketAccounting::default()
         };
-        self.refill_but_for_grants(&terms);
+        self.refill_but_for_grants(&effective_limit);
     }
 
     /// Returns whether the bucket is at capacity, without reservations or a ban. Its row can then be deleted, because
     /// the state of a key without a row can be rebuilt.
     pub(crate) fn is_full(&self, allowance: Allowance) -> bool {
-        let is_at_capacity = || allowance.terms().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
+        let is_at_capacity =
+            || allowance.effective_limit().map_or(self.fill == Fill::Full, |it| self.full_after_us(&it) == 0);
         let BucketAccounting { listed, ledger, ban, .. } = &self.books;
         self.is_settled() && listed.is_empty() && ledger.is_empty() && ban.is_none() && is_at_capacity()
     }

@@ -4,7 +4,7 @@ use super::PendingDebit;
 use crate::format::Format;
 use crate::limits::bounds::RETURN_RETRY_US;
 use crate::limits::counter::Bucket;
-use crate::limits::policy::{Allowance, Terms};
+use crate::limits::policy::{Allowance, EffectiveLimit};
 use crate::limits::results::{ItemResult, Mark, Usage};
 
 impl Bucket {
@@ -13,65 +13,71 @@ impl Bucket {
     ///
     /// Tokens that multi-shard checks have reserved count as spent now, because nearly all of those checks end within
     /// milliseconds.
-    pub(crate) fn wait_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
+    pub(crate) fn wait_us(&self, effective_limit: &EffectiveLimit, tokens: u64) -> Option<u64> {
         if self.held > 0 {
             let mut spent = Bucket { held: 0, ..self.clone() };
-            spent.take(terms, self.held);
-            return spent.wait_us(terms, tokens);
+            spent.take(effective_limit, self.held);
+            return spent.wait_us(effective_limit, tokens);
         }
         let Some(owed) = PendingDebit::sum(self.row_debit, self.pending_debits) else {
-            return self.wait_without_owed_us(terms, tokens);
+            return self.wait_without_owed_us(effective_limit, tokens);
         };
-        let before = self.wait_without_owed_us(terms, tokens.saturating_add(owed.tokens));
+        let before = self.wait_without_owed_us(effective_limit, tokens.saturating_add(owed.tokens));
         before.filter(|&wait_us| self.as_of.plus_us(wait_us) < owed.taken_at).or_else(|| {
             let mut later = Bucket { row_debit: Some(owed), ..self.clone() };
-            later.elapse_between_debits(Allowance::Limit(*terms), owed.taken_at);
-            Some(later.as_of.since_us(self.as_of).saturating_add(later.wait_without_owed_us(terms, tokens)?))
+            later.elapse_between_debits(Allowance::Limit(*effective_limit), owed.taken_at);
+            Some(later.as_of.since_us(self.as_of).saturating_add(later.wait_without_owed_us(effective_limit, tokens)?))
         })
     }
 
-    fn wait_without_owed_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
+    fn wait_without_owed_us(&self, effective_limit: &EffectiveLimit, tokens: u64) -> Option<u64> {
         let reserved = self.outstanding();
         let leased = self.books.ledger.reserved.total();
         // Leases usually last a while, so assume that they stay reserved, if the tokens can fit beside them. Otherwise
         // assume that all reservations are spent now.
-        if leased > 0 && tokens.saturating_add(reserved) <= terms.burst() {
-            return self.fill.wait_us(terms, self.as_of, tokens, reserved);
+        if leased > 0 && tokens.saturating_add(reserved) <= effective_limit.burst() {
+            return self.fill.wait_us(effective_limit, self.as_of, tokens, reserved);
         }
         let mut spent = self.fill.clone();
         if reserved > 0 {
             spent.spend_reserved(self.as_of, self.as_of, reserved);
         }
-        spent.wait_us(terms, self.as_of, tokens, 0)
+        spent.wait_us(effective_limit, self.as_of, tokens, 0)
     }
 
     /// Returns the `Retry-After` of a denied check, in microseconds. If the cost can only fit after open leases are
     /// settled, which may happen at any time, it is at least a second.
-    fn retry_after_us(&self, terms: &Terms, cost: u64) -> Option<u64> {
-        let needs_settlement = cost.saturating_add(self.books.ledger.reserved.total()) > terms.burst();
-        self.wait_us(terms, cost).map(|us| if needs_settlement { us.max(RETURN_RETRY_US) } else { us })
+    fn retry_after_us(&self, effective_limit: &EffectiveLimit, cost: u64) -> Option<u64> {
+        let needs_settlement = cost.saturating_add(self.books.ledger.reserved.total()) > effective_limit.burst();
+        self.wait_us(effective_limit, cost).map(|us| if needs_settlement { us.max(RETURN_RETRY_US) } else { us })
     }
 
     /// Returns the microseconds until the bucket is full again, or `u64::MAX` if it never refills.
-    pub(crate) fn full_after_us(&self, terms: &Terms) -> u64 {
-        self.wait_us(terms, terms.burst()).unwrap_or(u64::MAX)
+    pub(crate) fn full_after_us(&self, effective_limit: &EffectiveLimit) -> u64 {
+        self.wait_us(effective_limit, effective_limit.burst()).unwrap_or(u64::MAX)
     }
 
     /// Builds a check's result from the bucket's current state. If the check is not `allowed`, the result says when
     /// `cost` will fit.
-    pub(crate) fn report(&self, terms: &Terms, cost: u64, allowed: bool, format: Format) -> ItemResult {
-        let remaining = self.left(terms);
+    pub(crate) fn report(
+        &self,
+        effective_limit: &EffectiveLimit,
+        cost: u64,
+        allowed: bool,
+        format: Format,
+    ) -> ItemResult {
+        let remaining = self.left(effective_limit);
         let has_usage = !format.has_short_results();
         let result = ItemResult {
             allowed,
             exempt: false,
-            limit: terms.burst(),
+            limit: effective_limit.burst(),
             remaining,
-            retry_after_us: if allowed { Some(0) } else { self.retry_after_us(terms, cost) },
-            reset_after_us: self.full_after_us(terms),
-            window_us: terms.fill_us(),
-            more_after_us: if has_usage { self.wait_us(terms, remaining + 1) } else { None },
-            usage: if has_usage { self.usage(terms, remaining, (!allowed).then_some(cost)) } else { None },
+            retry_after_us: if allowed { Some(0) } else { self.retry_after_us(effective_limit, cost) },
+            reset_after_us: self.full_after_us(effective_limit),
+            window_us: effective_limit.fill_us(),
+            more_after_us: if has_usage { self.wait_us(effective_limit, remaining + 1) } else { None },
+            usage: if has_usage { self.usage(effective_limit, remaining, (!allowed).then_some(cost)) } else { None },
             mark: Mark::None,
         };
         match self.ban_left_us() {
@@ -80,14 +86,14 @@ impl Bucket {
         }
     }
 
-    fn usage(&self, terms: &Terms, remaining: u64, denied: Option<u64>) -> Option<Box<Usage>> {
+    fn usage(&self, effective_limit: &EffectiveLimit, remaining: u64, denied: Option<u64>) -> Option<Box<Usage>> {
         let (debt, reserved) = (self.fill.debt(self.as_of, self.outstanding()), self.books.leased());
         if self.books.is_plain() && debt == 0 {
             return None;
         }
-        let used = (terms.burst() - remaining).saturating_add(debt).saturating_sub(reserved);
+        let used = (effective_limit.burst() - remaining).saturating_add(debt).saturating_sub(reserved);
         let is_denied_by_reservations =
-            self.books.ban.is_none() && denied.is_some_and(|cost| used.saturating_add(cost) <= terms.burst());
+            self.books.ban.is_none() && denied.is_some_and(|cost| used.saturating_add(cost) <= effective_limit.burst());
         let plan = self.books.plan.clone();
         Some(Box::new(Usage { plan, used, reserved, debt, is_denied_by_reservations, ..Usage::default() }))
     }

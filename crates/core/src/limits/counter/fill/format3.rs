@@ -2,13 +2,13 @@
 //! don't carry a debt over.
 
 use super::Fill;
-use crate::limits::policy::{Algorithm, Terms};
+use crate::limits::policy::{Algorithm, EffectiveLimit};
 use crate::time::ShardTime;
 
 impl Fill {
     /// Converts the level to the algorithm of `to`, and ends any debt. A sliding window counts the debt as tokens taken
     /// now, and a token bucket starts no lower than empty. It does nothing if the algorithm stays the same.
-    pub(crate) fn convert_without_debt(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
+    pub(crate) fn convert_without_debt(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
         match (&mut *self, to.algorithm()) {
             (Fill::Tokens(tokens), Algorithm::SlidingWindow) => {
                 let debt = tokens.whole_debt();

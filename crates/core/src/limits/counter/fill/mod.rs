@@ -35,7 +35,7 @@ mod window;
 use serde::{Deserialize, Serialize};
 
 use self::{tokens::Tokens, window::Window};
-use crate::limits::policy::{Algorithm, Terms};
+use crate::limits::policy::{Algorithm, EffectiveLimit};
 use crate::time::ShardTime;
 
 /// The level of a bucket. It includes its own units and capacity, so it can be converted to another limit without
@@ -54,11 +54,11 @@ pub enum Fill {
 
 impl Fill {
     /// Returns the level of a full bucket from which `taken` tokens were taken at the time `at`.
-    pub(crate) fn full_minus(terms: &Terms, at: ShardTime, taken: u64) -> Fill {
-        match terms.algorithm() {
-            Algorithm::TokenBucket => Fill::Tokens(Tokens::full(terms, taken)),
+    pub(crate) fn full_minus(effective_limit: &EffectiveLimit, at: ShardTime, taken: u64) -> Fill {
+        match effective_limit.algorithm() {
+            Algorithm::TokenBucket => Fill::Tokens(Tokens::full(effective_limit, taken)),
             Algorithm::SlidingWindow => {
-                let mut window = Window::empty(terms, at);
+                let mut window = Window::empty(effective_limit, at);
                 window.count(at, taken);
                 Fill::Window(window)
             }
@@ -67,18 +67,25 @@ impl Fill {
 
     /// Adds the refill between `from` and `until`. A sliding window needs none, because its counts expire by their age.
     /// For a window, this only uses the freed capacity to pay off tokens that were charged beyond its limit.
-    pub(crate) fn refill(&mut self, terms: &Terms, (from, until): (ShardTime, ShardTime), reserved: u64) {
+    pub(crate) fn refill(
+        &mut self,
+        effective_limit: &EffectiveLimit,
+        (from, until): (ShardTime, ShardTime),
+        reserved: u64,
+    ) {
         match self {
             Fill::Full => {}
-            Fill::Tokens(own) => own.gain(u128::from(terms.amount()) * u128::from(until.since_us(from)), reserved),
+            Fill::Tokens(own) => {
+                own.gain(u128::from(effective_limit.amount()) * u128::from(until.since_us(from)), reserved)
+            }
             Fill::Window(window) => _ = window.pay_debt(until, reserved),
         }
     }
 
     /// Returns how many whole tokens are available at the time `at`.
-    pub(crate) fn left(&self, terms: &Terms, at: ShardTime, reserved: u64) -> u64 {
+    pub(crate) fn left(&self, effective_limit: &EffectiveLimit, at: ShardTime, reserved: u64) -> u64 {
         match self {
-            Fill::Full => terms.burst().saturating_sub(reserved),
+            Fill::Full => effective_limit.burst().saturating_sub(reserved),
             Fill::Tokens(tokens) => tokens.whole(),
             Fill::Window(window) => window.left(at, reserved),
         }
@@ -86,8 +93,8 @@ impl Fill {
 
     /// Takes tokens. If there aren't enough, a token bucket stops at zero unless it is in debt already, and a sliding
     /// window counts beyond its limit. So the caller must check first that a check's cost fits.
-    pub(crate) fn take(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
-        self.materialize(terms, at);
+    pub(crate) fn take(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, cost: u64) {
+        self.materialize(effective_limit, at);
         match self {
             Fill::Full => {}
             Fill::Tokens(tokens) if tokens.debt > 0 => tokens.charge(tokens.units(cost)),
@@ -98,21 +105,21 @@ impl Fill {
 
     /// Takes tokens that have already been admitted, even if there aren't enough. A token bucket goes into debt, and a
     /// sliding window counts beyond its limit.
-    pub(crate) fn charge(&mut self, terms: &Terms, at: ShardTime, cost: u64) {
-        self.materialize(terms, at);
+    pub(crate) fn charge(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, cost: u64) {
+        self.materialize(effective_limit, at);
         match self {
             Fill::Tokens(tokens) => tokens.charge(tokens.units(cost)),
-            _ => self.take(terms, at, cost),
+            _ => self.take(effective_limit, at, cost),
         }
     }
 
     /// Takes tokens, and under both algorithms turns the shortfall into a debt. Nothing is admitted until the debt is
     /// paid.
-    pub(crate) fn owe(&mut self, terms: &Terms, at: ShardTime, cost: u64, reserved: u64) {
-        self.materialize(terms, at);
+    pub(crate) fn owe(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, cost: u64, reserved: u64) {
+        self.materialize(effective_limit, at);
         match self {
             Fill::Window(window) => window.charge(at, cost, reserved),
-            _ => self.charge(terms, at, cost),
+            _ => self.charge(effective_limit, at, cost),
         }
     }
 
@@ -130,7 +137,7 @@ impl Fill {
 
     /// Converts the level to another plan's limit, and keeps the number of used tokens. For example, 70 left of 100
     /// become 970 left of 1000.
-    pub(crate) fn switch(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
+    pub(crate) fn switch(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
         let (Fill::Tokens(tokens), Algorithm::TokenBucket) = (&mut *self, to.algorithm()) else {
             return self.change(to, at, reserved);
         };
@@ -142,8 +149,8 @@ impl Fill {
 
     /// Reserves tokens. A token bucket subtracts them from its level. The caller must add them to the `reserved` that
     /// it passes from now on.
-    pub(crate) fn reserve(&mut self, terms: &Terms, at: ShardTime, granted: u64) {
-        self.materialize(terms, at);
+    pub(crate) fn reserve(&mut self, effective_limit: &EffectiveLimit, at: ShardTime, granted: u64) {
+        self.materialize(effective_limit, at);
         if let Fill::Tokens(tokens) = self {
             tokens.level = tokens.level.saturating_sub(tokens.units(granted));
         }
@@ -200,7 +207,7 @@ impl Fill {
     /// - In all other cases, the tokens that are still used count as taken at `at`.
     ///
     /// A debt stays a debt. Reserved tokens stay subtracted in full, so releasing them later can't create tokens.
-    pub(crate) fn change(&mut self, to: &Terms, at: ShardTime, reserved: u64) {
+    pub(crate) fn change(&mut self, to: &EffectiveLimit, at: ShardTime, reserved: u64) {
         let (taken, debt) = match (&mut *self, to.algorithm()) {
             (Fill::Full, _) => return,
             (Fill::Tokens(tokens), Algorithm::TokenBucket) => {
@@ -230,20 +237,26 @@ impl Fill {
 
     /// Returns the microseconds from `at` until `tokens` are available, if nothing else takes any. Returns `None` if
     /// they never will be.
-    pub(crate) fn wait_us(&self, terms: &Terms, at: ShardTime, tokens: u64, reserved: u64) -> Option<u64> {
+    pub(crate) fn wait_us(
+        &self,
+        effective_limit: &EffectiveLimit,
+        at: ShardTime,
+        tokens: u64,
+        reserved: u64,
+    ) -> Option<u64> {
         match self {
-            _ if tokens.saturating_add(reserved) > terms.burst() => None,
+            _ if tokens.saturating_add(reserved) > effective_limit.burst() => None,
             Fill::Full => Some(0),
-            Fill::Tokens(own) => own.wait_us(terms, tokens),
+            Fill::Tokens(own) => own.wait_us(effective_limit, tokens),
             Fill::Window(own) => own.wait_us(at, tokens, reserved),
         }
     }
 
     /// Replaces [`Fill::Full`] with the explicit level of a full bucket under `effective_limit`, so that tokens can be
     /// subtracted from it.
-    pub(crate) fn materialize(&mut self, terms: &Terms, at: ShardTime) {
+    pub(crate) fn materialize(&mut self, effective_limit: &EffectiveLimit, at: ShardTime) {
         if *self == Fill::Full {
-            *self = Fill::full_minus(terms, at, 0);
+            *self = Fill::full_minus(effective_limit, at, 0);
         }
     }
 }

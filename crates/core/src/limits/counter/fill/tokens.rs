@@ -4,13 +4,13 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::limits::policy::Terms;
+use crate::limits::policy::EffectiveLimit;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tokens {
     /// The available tokens, multiplied by `window_us`.
     pub(super) level: u128,
-    #[serde(deserialize_with = "Terms::deserialize_window_us")]
+    #[serde(deserialize_with = "EffectiveLimit::deserialize_window_us")]
     pub(super) window_us: u64,
     /// The bucket's capacity, in whole tokens.
     pub(super) burst: u64,
@@ -21,8 +21,9 @@ pub struct Tokens {
 }
 
 impl Tokens {
-    pub(super) fn full(terms: &Terms, taken: u64) -> Tokens {
-        let empty = Tokens { level: 0, window_us: terms.window_us(), burst: terms.burst(), debt: 0 };
+    pub(super) fn full(effective_limit: &EffectiveLimit, taken: u64) -> Tokens {
+        let empty =
+            Tokens { level: 0, window_us: effective_limit.window_us(), burst: effective_limit.burst(), debt: 0 };
         Tokens { level: empty.max_level(taken), ..empty }
     }
 
@@ -66,8 +67,8 @@ impl Tokens {
         }
     }
 
-    pub(super) fn wait_us(&self, terms: &Terms, tokens: u64) -> Option<u64> {
-        match (self.units(tokens).saturating_add(self.debt).saturating_sub(self.level), terms.amount()) {
+    pub(super) fn wait_us(&self, effective_limit: &EffectiveLimit, tokens: u64) -> Option<u64> {
+        match (self.units(tokens).saturating_add(self.debt).saturating_sub(self.level), effective_limit.amount()) {
             (0, _) => Some(0),
             (_, 0) => None,
             _ if tokens > self.burst => None,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::policy::Terms;
+use crate::limits::policy::EffectiveLimit;
 use crate::{codec, time::ShardTime};
 
 /// The number of parts that a sliding window is divided into. A token counts for up to one part longer than an exact
@@ -13,7 +13,7 @@ const COUNTERS: usize = SUB_WINDOWS as usize + 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
-    #[serde(deserialize_with = "Terms::deserialize_window_us")]
+    #[serde(deserialize_with = "EffectiveLimit::deserialize_window_us")]
     pub(super) window_us: u64,
     pub(super) limit: u64,
     /// The number of the sub-window that `counts[0]` belongs to. Sub-windows are numbered from time zero.
@@ -27,9 +27,15 @@ pub struct Window {
 }
 
 impl Window {
-    pub(super) fn empty(terms: &Terms, at: ShardTime) -> Window {
-        let newest = Window::index(terms.window_us(), at);
-        Window { window_us: terms.window_us(), limit: terms.burst(), newest, counts: [0; COUNTERS], debt: 0 }
+    pub(super) fn empty(effective_limit: &EffectiveLimit, at: ShardTime) -> Window {
+        let newest = Window::index(effective_limit.window_us(), at);
+        Window {
+            window_us: effective_limit.window_us(),
+            limit: effective_limit.burst(),
+            newest,
+            counts: [0; COUNTERS],
+            debt: 0,
+        }
     }
 
     fn index(window_us: u64, at: ShardTime) -> u64 {

@@ -56,7 +56,7 @@ impl Quota {
             }
             // Newer time zone data may move the end of a period, which must not renew the count.
             if date_ms >= self.period.end_ms {
-                self.begin_period(period.number, (of.terms(self.plan.as_deref()).limit(), 0), now);
+                self.begin_period(period.number, (of.effective_limit(self.plan.as_deref()).limit(), 0), now);
             }
             (self.schedule, self.period) = (schedule, period);
         }

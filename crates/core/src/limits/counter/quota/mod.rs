@@ -215,7 +215,7 @@ impl Quota {
     }
 
     fn read_overage(&mut self, of: &Subject<'_>) {
-        self.read.limit = of.terms(self.plan.as_deref()).limit();
+        self.read.limit = of.effective_limit(self.plan.as_deref()).limit();
         self.read.overage_cap = self.history.as_ref().map_or(0, |_| of.spec().overage(of.key, self.plan.as_deref()));
         if !self.lacks_journal() {
             self.books.prepaid.journal.idle_overage = self.unlisted_overage(of);
@@ -225,7 +225,8 @@ impl Quota {
     /// Returns how much overage pays off a debt in each period in which the row is never read. It is 0 if the policy
     /// keeps periods, because that overage must appear on the period's own billing line.
     fn unlisted_overage(&self, of: &Subject<'_>) -> u64 {
-        let (limit, cap) = (of.terms(self.plan.as_deref()).limit(), of.spec().overage(of.key, self.plan.as_deref()));
+        let (limit, cap) =
+            (of.effective_limit(self.plan.as_deref()).limit(), of.spec().overage(of.key, self.plan.as_deref()));
         if of.spec().keep_periods() == 0 { idle_overage(limit, cap) } else { 0 }
     }
 

@@ -125,7 +125,7 @@ impl Quota {
         }
         self.move_tally(unit, zone, anchor);
         self.pay_in_skipped_periods(schedule, zone, number);
-        self.begin_period(number, (of.terms(self.plan.as_deref()).limit(), self.unlisted_overage(of)), now);
+        self.begin_period(number, (of.effective_limit(self.plan.as_deref()).limit(), self.unlisted_overage(of)), now);
         // Cap the period number. Newer time zone data can put a row one period ahead, but only a damaged row is
         // further.
         self.period = unit.numbered(zone, anchor, self.period.number.min(number + 1));
@@ -135,7 +135,7 @@ impl Quota {
     /// closer reads a row in every kept period, so one is skipped only if the date jumped or the cluster was down.
     fn pay_in_skipped_periods(&mut self, schedule: Schedule<'_>, zone: &Zone, present: i64) {
         let Schedule { of, calendar: &Calendar { unit, .. }, anchor, now, .. } = schedule;
-        let limit = of.terms(self.plan.as_deref()).limit();
+        let limit = of.effective_limit(self.plan.as_deref()).limit();
         if self.read.skips_payments() || of.spec().keep_periods() == 0 {
             return;
         }

@@ -79,8 +79,8 @@ impl Limits {
     fn may_hold_ahead(&self, request: CheckRequest<'_>, policies: &PolicySnapshot) -> bool {
         let has_advance = |item: &CheckItem| {
             policies.get(&item.policy).is_none_or(|policy| match policy.spec.guess(&item.key, &item.options.plan) {
-                Allowance::Limit(terms) => {
-                    let may_fit = item.cost <= terms.advance() || !policy.spec.plans.is_empty();
+                Allowance::Limit(effective_limit) => {
+                    let may_fit = item.cost <= effective_limit.advance() || !policy.spec.plans.is_empty();
                     policy.spec.escrow_in_effect() == Escrow::Auto && may_fit
                 }
                 Allowance::Exempt | Allowance::Deny => true,
@@ -344,15 +344,15 @@ impl Coordinator {
         for ((position, item), policy) in part.positions.iter().zip(&part.items).zip(&known) {
             // The policy alone decides exempt and blocked keys, so they don't need the shard, and aren't marked as
             // degraded.
-            let Allowance::Limit(terms) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
-            let (cost, burst) = (item.cost_among(&part.items), terms.burst());
+            let Allowance::Limit(effective_limit) = policy.spec.guess(&item.key, &item.options.plan) else { continue };
+            let (cost, burst) = (item.cost_among(&part.items), effective_limit.burst());
             if policy.spec.kind == PolicyKind::Slots
                 && item.options.lease_us.is_none()
                 && self.request.mode != Mode::Peek
             {
                 return Err(CheckError::Refused(Refusal::NeedsLease { policy: item.policy.clone() }));
             }
-            if policy.spec.never_admits(&terms, cost) {
+            if policy.spec.never_admits(&effective_limit, cost) {
                 let (policy, key) = (item.policy.clone(), item.key.clone());
                 return Err(CheckError::Refused(Refusal::CostExceedsBurst { policy, key, cost, burst }));
             }

@@ -26,11 +26,11 @@ pub enum Allowance {
     Exempt,
     /// Never allowed. The bucket stays as it is, and doesn't refill.
     Deny,
-    Limit(Terms),
+    Limit(EffectiveLimit),
 }
 
 impl Allowance {
-    pub(crate) fn terms(self) -> Option<Terms> {
+    pub(crate) fn effective_limit(self) -> Option<EffectiveLimit> {
         if let Allowance::Limit(terms) = self { Some(terms) } else { None }
     }
 }
@@ -41,25 +41,25 @@ impl Allowance {
 /// `window_us` ≤ 365 d, `amount` ≤ 1000 · `window_us`. An `amount` of 0 is a bucket that doesn't refill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(Algorithm, u64, u64, u64)")]
-pub struct Terms {
+pub struct EffectiveLimit {
     algorithm: Algorithm,
     amount: u64,
     window_us: u64,
     burst: u64,
 }
 
-impl From<(Algorithm, u64, u64, u64)> for Terms {
+impl From<(Algorithm, u64, u64, u64)> for EffectiveLimit {
     /// Builds a limit from its fields in their order, and clamps them to their bounds.
-    fn from((algorithm, amount, window_us, burst): (Algorithm, u64, u64, u64)) -> Terms {
+    fn from((algorithm, amount, window_us, burst): (Algorithm, u64, u64, u64)) -> EffectiveLimit {
         let (window_us, burst) = (window_us.clamp(1, WINDOW_US_MAX), burst.clamp(1, BURST_MAX));
-        Terms { algorithm, amount: amount.min(TOKENS_PER_US_MAX * window_us), window_us, burst }
+        EffectiveLimit { algorithm, amount: amount.min(TOKENS_PER_US_MAX * window_us), window_us, burst }
     }
 }
 
-impl Terms {
+impl EffectiveLimit {
     /// Builds a limit, and clamps it to the bounds. The values of a validated specification are never changed.
-    pub fn new(algorithm: Algorithm, rate: Rate, burst: u64) -> Terms {
-        Terms::from((algorithm, rate.amount, rate.window_us(), burst))
+    pub fn new(algorithm: Algorithm, rate: Rate, burst: u64) -> EffectiveLimit {
+        EffectiveLimit::from((algorithm, rate.amount, rate.window_us(), burst))
     }
 
     pub fn algorithm(&self) -> Algorithm {
@@ -87,13 +87,13 @@ impl Terms {
 
     /// Returns the share that each of `nodes` nodes may admit on its own: the rate and the burst divided by `nodes`,
     /// with a burst of at least 1. A sliding window keeps its length, and has the limit max(1, limit/nodes).
-    pub fn share(&self, nodes: u16) -> Terms {
+    pub fn share(&self, nodes: u16) -> EffectiveLimit {
         let nodes = u64::from(nodes.max(1));
         let burst = (self.burst / nodes).max(1);
         match self.algorithm {
             // Even the longest window times 2^16 nodes leaves 27 spare bits in a level.
-            Algorithm::TokenBucket => Terms { window_us: self.window_us * nodes, burst, ..*self },
-            Algorithm::SlidingWindow => Terms { amount: burst, burst, ..*self },
+            Algorithm::TokenBucket => EffectiveLimit { window_us: self.window_us * nodes, burst, ..*self },
+            Algorithm::SlidingWindow => EffectiveLimit { amount: burst, burst, ..*self },
         }
     }
 

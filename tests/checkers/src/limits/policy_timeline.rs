@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::most::Gift;
 use crate::{
     bounds::{DRIFT_PERCENT, may_lack},
-    history::{Algorithm, Call, History, Operation, Reply, Terms},
+    history::{Algorithm, Call, History, Operation, PolicyLimit, Reply},
 };
 
 /// Amounts are in millionths of a token, so that sums are exact enough for every rate and every length of a run.
@@ -15,7 +15,7 @@ pub(super) const TOKEN: i128 = 1_000_000;
 /// A change of a policy that may have taken effect, and the time in which it may have been in force.
 struct Change {
     /// `None` if the policy was deleted.
-    terms: Option<Terms>,
+    terms: Option<PolicyLimit>,
     from_us: u64,
     /// The time by which the change was in effect on every shard. `u64::MAX` if that is not known.
     effective_us: u64,
@@ -62,7 +62,7 @@ fn rates(operations: &[Operation]) -> ByName<'_> {
     let mut policies = BTreeMap::new();
     for operation in operations {
         let Call::Check { items, .. } = &operation.call else { continue };
-        for (name, terms) in items.iter().filter_map(|item| Some((item.policy.as_str(), item.own_terms()?))) {
+        for (name, terms) in items.iter().filter_map(|item| Some((item.policy.as_str(), item.inline_limit()?))) {
             policies.entry((name, None)).or_insert_with(|| Policy::constant(terms));
         }
     }
@@ -102,7 +102,7 @@ fn stored(operations: &[Operation]) -> ByName<'_> {
 
 impl Policy {
     /// Returns a policy that has always had this limit.
-    pub(super) fn constant(terms: Terms) -> Policy {
+    pub(super) fn constant(terms: PolicyLimit) -> Policy {
         let (from_us, effective_us, stored_us) = (0, 0, 0);
         Policy::new(vec![Change { terms: Some(terms), from_us, effective_us, stored_us, superseded_us: u64::MAX }])
     }
@@ -133,11 +133,11 @@ impl Policy {
         for (place, &from_us) in cuts.iter().enumerate() {
             let in_force: Vec<&Change> = self.in_force(from_us, from_us).collect();
             let terms = || in_force.iter().filter_map(|change| change.terms.as_ref());
-            let rate = terms().map(Terms::rate).max().unwrap_or(0);
+            let rate = terms().map(PolicyLimit::rate).max().unwrap_or(0);
             // Under a policy that doesn't exist yet, every bucket is full.
             let capacity = match in_force.is_empty() {
-                true => self.terms().map(Terms::capacity).max().unwrap_or(0),
-                false => terms().map(Terms::capacity).max().unwrap_or(0),
+                true => self.terms().map(PolicyLimit::capacity).max().unwrap_or(0),
+                false => terms().map(PolicyLimit::capacity).max().unwrap_or(0),
             };
             self.segments.push(Segment { from_us, capacity, rate, refilled });
             if let Some(next_us) = cuts.get(place + 1).filter(|next_us| **next_us != u64::MAX) {
@@ -161,13 +161,13 @@ impl Policy {
 
     pub(super) fn capacity_max(&self, from_us: u64, until_us: u64) -> u64 {
         let terms = self.in_force(from_us, until_us).filter_map(|change| change.terms.as_ref());
-        terms.map(Terms::capacity).max().unwrap_or(0)
+        terms.map(PolicyLimit::capacity).max().unwrap_or(0)
     }
 
     /// The least capacity that was ever in force until then.
     pub(super) fn capacity_min(&self, until_us: u64) -> u64 {
         let known = self.changes.iter().filter(|change| change.from_us <= until_us);
-        known.filter_map(|change| change.terms.as_ref()).map(Terms::capacity).min().unwrap_or(0)
+        known.filter_map(|change| change.terms.as_ref()).map(PolicyLimit::capacity).min().unwrap_or(0)
     }
 
     /// The most that a reset can give back. A sliding window may have counted more than its limit is now.
@@ -202,11 +202,11 @@ impl Policy {
     /// bound is guaranteed.
     pub(super) fn may_lack(&self, history: &History) -> Option<u64> {
         // If the limit changes, the tokens that a crash has cost may refill more slowly.
-        if self.terms().any(|terms| terms.escrow) { may_lack(self.only_terms()?, history) } else { Some(0) }
+        if self.terms().any(|terms| terms.escrow) { may_lack(self.constant_limit()?, history) } else { Some(0) }
     }
 
     /// Returns the policy's limit if every change set the same one. It is in force from the first change on.
-    pub(super) fn only_terms(&self) -> Option<&Terms> {
+    pub(super) fn constant_limit(&self) -> Option<&PolicyLimit> {
         let first = self.changes.first()?.terms.as_ref()?;
         self.changes.iter().all(|change| change.terms.as_ref() == Some(first)).then_some(first)
     }
@@ -214,15 +214,15 @@ impl Policy {
     /// Returns the smallest and the largest limit of a policy that was always `on_unavailable: local`. A node that is
     /// cut off may still use any of them. Returns `None` if anything but the limit of a sliding window was changed,
     /// because that may refill a bucket.
-    pub(super) fn local_terms(&self) -> Option<(&Terms, &Terms)> {
+    pub(super) fn local_limit_range(&self) -> Option<(&PolicyLimit, &PolicyLimit)> {
         let least = self.terms().min_by_key(|terms| terms.burst)?;
-        let keeps_counts = |terms: &Terms| terms.algorithm == Algorithm::SlidingWindow && terms.is_alike(least);
-        let is_known = |terms: &Terms| terms.on_unavailable == "local" && (terms == least || keeps_counts(terms));
+        let keeps_counts = |terms: &PolicyLimit| terms.algorithm == Algorithm::SlidingWindow && terms.is_alike(least);
+        let is_known = |terms: &PolicyLimit| terms.on_unavailable == "local" && (terms == least || keeps_counts(terms));
         let are_known = self.changes.iter().all(|change| change.terms.as_ref().is_some_and(is_known));
         are_known.then_some((least, self.terms().max_by_key(|terms| terms.burst)?))
     }
 
-    fn terms(&self) -> impl Iterator<Item = &Terms> {
+    fn terms(&self) -> impl Iterator<Item = &PolicyLimit> {
         self.changes.iter().filter_map(|change| change.terms.as_ref())
     }
 
@@ -243,15 +243,16 @@ impl Policy {
             return (!keeps_counts).then_some(Gift { from_us: change.from_us, until_us: change.effective_us, amount });
         }
         let before = self.in_force(change.from_us, change.effective_us).filter(|before| !std::ptr::eq(*before, change));
-        let kept =
-            |before: &Change| before.terms.as_ref().filter(|before| before.is_alike(terms)).map_or(0, Terms::capacity);
+        let kept = |before: &Change| {
+            before.terms.as_ref().filter(|before| before.is_alike(terms)).map_or(0, PolicyLimit::capacity)
+        };
         // Before the first change, every bucket is full.
         let amount = terms.capacity().saturating_sub(before.map(kept).min()?);
         (amount > 0).then_some(Gift { from_us: change.from_us, until_us: change.effective_us, amount })
     }
 }
 
-impl Terms {
+impl PolicyLimit {
     fn capacity(&self) -> u64 {
         match self.algorithm {
             Algorithm::TokenBucket => self.burst,
@@ -272,7 +273,7 @@ impl Terms {
     }
 
     /// Returns whether the costs that a bucket counted under this limit also count under `other`.
-    fn is_alike(&self, other: &Terms) -> bool {
+    fn is_alike(&self, other: &PolicyLimit) -> bool {
         self.algorithm == other.algorithm
             && (self.algorithm == Algorithm::TokenBucket || self.window_us == other.window_us)
     }
