@@ -32,7 +32,7 @@ pub struct Api {
 
 /// An HTTP response of a node, with any status.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: String,
@@ -40,7 +40,7 @@ pub struct Answer {
 
 /// The reason why a request got no response.
 #[derive(Debug, Clone)]
-pub enum NoAnswer {
+pub enum NoResponse {
     /// The request was never sent.
     NotSent(String),
     /// The request was sent, and then the connection was lost. It may have been applied.
@@ -62,7 +62,7 @@ pub enum Outcome {
     Other(u16),
 }
 
-impl Answer {
+impl ApiResponse {
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("{error} in the answer {self:?}"))
     }
@@ -77,7 +77,7 @@ impl Answer {
 
     /// Returns the response if it has this status, and otherwise panics with the whole response.
     #[track_caller]
-    pub fn expect_status(self, status: u16) -> Answer {
+    pub fn expect_status(self, status: u16) -> ApiResponse {
         assert_eq!(self.status, status, "{self:?}");
         self
     }
@@ -97,7 +97,7 @@ impl Answer {
 }
 
 impl Outcome {
-    pub fn of(answer: &Result<Answer, NoAnswer>) -> Outcome {
+    pub fn of(answer: &Result<ApiResponse, NoResponse>) -> Outcome {
         match answer {
             Ok(answer) => match answer.status {
                 200..300 => Outcome::Done,
@@ -106,8 +106,8 @@ impl Outcome {
                 504 => Outcome::Unknown,
                 other => Outcome::Other(other),
             },
-            Err(NoAnswer::NotSent(_)) => Outcome::NotApplied,
-            Err(NoAnswer::Lost(_)) => Outcome::Unknown,
+            Err(NoResponse::NotSent(_)) => Outcome::NotApplied,
+            Err(NoResponse::Lost(_)) => Outcome::Unknown,
         }
     }
 }
@@ -205,34 +205,34 @@ impl Api {
         path: &str,
         headers: &[(&str, &str)],
         body: Vec<u8>,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<ApiResponse, NoResponse> {
         let method = Method::from_bytes(method.as_bytes()).expect("an HTTP method");
         let mut request = self.http.request(method, format!("{}{path}", self.url)).body(body);
         for (name, value) in headers {
             request = request.header(*name, value.as_bytes());
         }
-        let lost = |error: reqwest::Error| NoAnswer::Lost(format!("{error:?}"));
+        let lost = |error: reqwest::Error| NoResponse::Lost(format!("{error:?}"));
         let response = request.send().await.map_err(|error| match error.is_connect() {
-            true => NoAnswer::NotSent(format!("{error:?}")),
+            true => NoResponse::NotSent(format!("{error:?}")),
             false => lost(error),
         })?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        Ok(Answer { status, headers, body: response.text().await.map_err(lost)? })
+        Ok(ApiResponse { status, headers, body: response.text().await.map_err(lost)? })
     }
 
-    pub async fn try_json(&self, method: &str, path: &str, body: &Value) -> Result<Answer, NoAnswer> {
+    pub async fn try_json(&self, method: &str, path: &str, body: &Value) -> Result<ApiResponse, NoResponse> {
         self.send(method, path, &[("content-type", "application/json")], body.to_string().into_bytes()).await
     }
 
-    pub async fn try_get(&self, path: &str) -> Result<Answer, NoAnswer> {
+    pub async fn try_get(&self, path: &str) -> Result<ApiResponse, NoResponse> {
         self.send("GET", path, &[], Vec::new()).await
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> ApiResponse {
         self.try_get(path).await.expect("an answer")
     }
 
-    pub async fn put_policy(&self, name: &str, policy: Value) -> Answer {
+    pub async fn put_policy(&self, name: &str, policy: Value) -> ApiResponse {
         self.try_json("PUT", &format!("/v1/policies/{name}"), &policy).await.expect("an answer")
     }
 
@@ -254,16 +254,16 @@ impl Api {
         self.settle(&format!("/v1/policies/{name}"), &policy).await;
     }
 
-    pub async fn try_check(&self, body: &Value) -> Result<Answer, NoAnswer> {
+    pub async fn try_check(&self, body: &Value) -> Result<ApiResponse, NoResponse> {
         self.try_json("POST", "/v1/limits/check", body).await
     }
 
     /// Checks one bucket with a cost of 1.
-    pub async fn check(&self, policy: &str, key: &str) -> Answer {
+    pub async fn check(&self, policy: &str, key: &str) -> ApiResponse {
         self.check_items(&[Item { policy, key, cost: 1 }], "enforce").await
     }
 
-    pub async fn check_items(&self, items: &[Item<'_>], mode: &str) -> Answer {
+    pub async fn check_items(&self, items: &[Item<'_>], mode: &str) -> ApiResponse {
         self.try_check(&json!({ "checks": items, "mode": mode })).await.expect("an answer")
     }
 

@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use crate::{
-    client::{Answer, Api, NoAnswer},
+    client::{Api, ApiResponse, NoResponse},
     cluster::{Builder, Cluster},
     config::TOKEN,
     receiver::{Behaviour, Receiver},
@@ -160,9 +160,9 @@ impl Orders {
     async fn call(
         &mut self,
         what: &'static str,
-        answer: impl Future<Output = Result<Answer, NoAnswer>>,
-        is_right: impl FnOnce(&Answer) -> bool,
-    ) -> Option<Answer> {
+        answer: impl Future<Output = Result<ApiResponse, NoResponse>>,
+        is_right: impl FnOnce(&ApiResponse) -> bool,
+    ) -> Option<ApiResponse> {
         let began = Instant::now();
         let answer = answer.await;
         let took = began.elapsed();
@@ -224,7 +224,7 @@ impl Normal {
 async fn order(api: Api, number: usize) -> Orders {
     let mut orders = Orders::default();
     let check = json!({ "checks": [{ "policy": "logins", "key": bucket(number) }] });
-    let is_decided = |answer: &Answer| answer.status == 200 && answer.result().degraded.is_none();
+    let is_decided = |answer: &ApiResponse| answer.status == 200 && answer.result().degraded.is_none();
     orders.call("check", api.try_check(&check), is_decided).await;
 
     // Use a new connection, like an orchestrator, or a customer who comes for the first time.
@@ -245,7 +245,7 @@ async fn order(api: Api, number: usize) -> Orders {
             let id = completed.json()["messages"][0]["id"].as_str().unwrap_or_default().to_owned();
             let message = Accepted { id, event_type: "order".to_owned(), payload: payload.to_string() };
             orders.messages.push((message, sent));
-            let is_replay = |answer: &Answer| answer.status == 200 && answer.json()["response"]["body"] == *key;
+            let is_replay = |answer: &ApiResponse| answer.status == 200 && answer.json()["response"]["body"] == *key;
             orders.call("replay", api.try_json("POST", "/v1/idempotency/begin", &begin), is_replay).await;
         }
         let path = format!("/v1/idempotency/{NORMAL}/{key}");
@@ -462,6 +462,6 @@ async fn idle_socket(url: &str) -> Option<TcpStream> {
     socket.connect(url.strip_prefix("http://")?.parse().ok()?).await.ok()
 }
 
-fn status(answer: Result<Answer, NoAnswer>) -> u16 {
+fn status(answer: Result<ApiResponse, NoResponse>) -> u16 {
     answer.map_or(0, |answer| answer.status)
 }

@@ -9,12 +9,12 @@ use std::{
 use serde_json::{Value, json};
 
 use crate::{
-    client::{Answer, Api, NoAnswer, Outcome},
+    client::{Api, ApiResponse, NoResponse, Outcome},
     receiver::{Delivery, Receiver},
 };
 
 /// How long a call is repeated before it counts as never answered.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two tries.
 const REST: Duration = Duration::from_millis(20);
 
@@ -46,13 +46,13 @@ pub struct Received {
 
 impl Api {
     /// A call below `/api/v1`.
-    pub async fn webhooks(&self, method: &str, path: &str, body: &Value) -> Answer {
+    pub async fn webhooks(&self, method: &str, path: &str, body: &Value) -> ApiResponse {
         self.try_json(method, &format!("/api/v1{path}"), body)
             .await
             .unwrap_or_else(|error| panic!("{method} {path}: {error:?}"))
     }
 
-    pub async fn webhooks_get(&self, path: &str) -> Answer {
+    pub async fn webhooks_get(&self, path: &str) -> ApiResponse {
         self.get(&format!("/api/v1{path}")).await
     }
 
@@ -93,7 +93,7 @@ impl Api {
         answer.json()["key"].as_str().unwrap_or_else(|| panic!("no key in {answer:?}")).to_owned()
     }
 
-    pub async fn try_publish(&self, app: &str, message: &str) -> Result<Answer, NoAnswer> {
+    pub async fn try_publish(&self, app: &str, message: &str) -> Result<ApiResponse, NoResponse> {
         let headers = [("content-type", "application/json")];
         self.send("POST", &format!("/api/v1/app/{app}/msg"), &headers, message.as_bytes().to_vec()).await
     }
@@ -137,7 +137,7 @@ pub async fn publish_until_accepted(
     payload: &Value,
 ) -> (Accepted, usize) {
     let message = json!({ "eventType": event_type, "eventId": event_id, "payload": payload }).to_string();
-    let deadline = Instant::now() + ANSWER_MAX;
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     for tries in 0.. {
         let answer = apis[(turn + tries) % apis.len()].try_publish(app, &message).await;
         match Outcome::of(&answer) {
@@ -154,7 +154,7 @@ pub async fn publish_until_accepted(
     unreachable!("the deadline ends it")
 }
 
-fn accepted(answer: &Answer, payload: &Value) -> Accepted {
+fn accepted(answer: &ApiResponse, payload: &Value) -> Accepted {
     let message = answer.json();
     let text = |name: &str| message[name].as_str().unwrap_or_else(|| panic!("no {name} in {message}")).to_owned();
     Accepted { id: text("id"), event_type: text("eventType"), payload: payload.to_string() }

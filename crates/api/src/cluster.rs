@@ -129,7 +129,7 @@ pub struct StateHashBody {
     hash: String,
 }
 
-fn answer_body(status: ClusterStatus) -> ClusterBody {
+fn cluster_body(status: ClusterStatus) -> ClusterBody {
     let layout = status.layout.as_deref();
     let member = |id| layout?.nodes.get(&id);
     let replicas = |shard| layout.iter().flat_map(|layout| &layout.shard(shard).replicas).map(replica_body).collect();
@@ -216,7 +216,7 @@ pub async fn cluster(State(app): State<App>, RawQuery(query): RawQuery) -> Resul
         Some("state_hash=true") => true,
         Some(_) => return Err(Problem::invalid("the query must be state_hash=true or state_hash=false")),
     };
-    Ok(Json(answer_body(app.service.cluster(state_hash).await)))
+    Ok(Json(cluster_body(app.service.cluster(state_hash).await)))
 }
 
 /// The progress of a replacement.

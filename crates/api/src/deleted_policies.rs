@@ -30,7 +30,7 @@ use crate::{
     App,
     capabilities::check_format,
     instant,
-    policies::{PolicyAnswerBody, answer_write, name, numbers, stored},
+    policies::{PolicyAnswerBody, name, numbers, stored, write_response},
     preconditions::{self, Precondition},
 };
 
@@ -197,7 +197,7 @@ pub async fn restore_policy(
     let (name, id) = (name(&policy)?, id.parse().map_err(|_| nothing_to_restore(&policy))?);
     check_format(&app, "restoring a policy", Capability::DeletedPolicies.format())?;
     let write = app.service.restore_policy(name, id, deadline).await?.ok_or_else(|| nothing_to_restore(&policy))?;
-    answer_write(&app, write).await.map(|(status, body)| (status, Json(body)))
+    write_response(&app, write).await.map(|(status, body)| (status, Json(body)))
 }
 
 /// Removes the data of all deleted policies of this name.

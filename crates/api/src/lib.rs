@@ -41,7 +41,7 @@ use onceward_core::{
 use onceward_dispatch::{Dispatch, DispatchStats, Vault};
 use onceward_http::Frontend;
 use onceward_settings::{Settings, WebhookSettings};
-use onceward_shard::{CheckAnswer, Degraded, Service};
+use onceward_shard::{CheckDecision, Degraded, Service};
 use onceward_traffic::{CheckOutcome, Checked, Traffic};
 pub use routes::routes;
 use tokio::sync::Semaphore;
@@ -107,7 +107,7 @@ impl App {
 
     /// Records the result of a check in the metrics and, unless it is a peek, in the traffic statistics. Items of
     /// shadow policies are recorded separately, by `record_shadow_check`.
-    pub fn note_check(&self, mode: Mode, items: &[CheckItem], answer: &CheckAnswer) {
+    pub fn note_check(&self, mode: Mode, items: &[CheckItem], answer: &CheckDecision) {
         self.frontend.metrics.checked(answer);
         if mode == Mode::Peek {
             return;
@@ -121,10 +121,10 @@ impl App {
     }
 
     /// Records the result of a shadow policy's check. `answer` is `None` if its shard did not reply.
-    fn note_shadow(&self, item: &CheckItem, answer: Option<&CheckAnswer>) {
+    fn note_shadow(&self, item: &CheckItem, answer: Option<&CheckDecision>) {
         let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
         self.frontend.metrics.shadowed(&item.policy, outcome);
-        if let Some(CheckAnswer { decision, degraded }) = answer {
+        if let Some(CheckDecision { decision, degraded }) = answer {
             self.traffic.note_apart(checked(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
         }
     }

@@ -405,7 +405,7 @@ pub struct PoliciesAnswerBody {
 }
 
 /// Converts a policy to its API representation.
-pub fn answer_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
+pub fn policy_body(policy: Policy, pending_shards: &[ShardId]) -> PolicyAnswerBody {
     let Policy { name, revision, spec, .. } = policy;
     let billing = spec.billing().cloned().unwrap_or_default();
     let limit_body = |rate, amount, overage: u64| LimitAnswerBody {
@@ -546,14 +546,14 @@ pub async fn put(
     fit_to_format(app, &mut spec)?;
     let write = app.service.put_policy(name.clone(), spec, condition, deadline).await?;
     let is_new = matches!(write, PolicyWrite::Stored { created: true, .. });
-    let (status, mut body) = answer_write(app, write).await?;
+    let (status, mut body) = write_response(app, write).await?;
     if is_new {
         body.warnings.extend(crate::deleted_policies::reminder(app, &name, deadline).await);
     }
     Ok((status, body))
 }
 
-pub(crate) async fn answer_write(app: &App, write: PolicyWrite) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
+pub(crate) async fn write_response(app: &App, write: PolicyWrite) -> Result<(StatusCode, PolicyAnswerBody), Problem> {
     match write {
         PolicyWrite::Stored { policy, created, pending_shards } => {
             info!(policy = %policy.name, revision = policy.revision, "policy stored");
@@ -563,7 +563,7 @@ pub(crate) async fn answer_write(app: &App, write: PolicyWrite) -> Result<(Statu
                 (true, false) => StatusCode::OK,
             };
             let warnings = policy_warnings::all(app, &policy).await;
-            Ok((status, PolicyAnswerBody { warnings, ..answer_body(policy, &pending_shards) }))
+            Ok((status, PolicyAnswerBody { warnings, ..policy_body(policy, &pending_shards) }))
         }
         PolicyWrite::LimitReached { what, max } => {
             Err(Problem::new(Code::TooLarge, format!("a cluster holds at most {max} {what}; nothing was stored")))
@@ -598,7 +598,7 @@ pub async fn get_policy(
 
 /// Returns the named policy in its API representation, or a 404 error.
 pub async fn get(app: &App, policy: &str, deadline: Instant) -> Result<PolicyAnswerBody, Problem> {
-    Ok(answer_body(stored(app, policy, deadline).await?, &[]))
+    Ok(policy_body(stored(app, policy, deadline).await?, &[]))
 }
 
 /// Returns the named policy, or a 404 error.
@@ -619,5 +619,5 @@ pub async fn list_policies(
     Deadline(deadline): Deadline,
 ) -> Result<Json<PoliciesAnswerBody>, Problem> {
     let policies = app.service.policies(deadline).await?;
-    Ok(Json(PoliciesAnswerBody { policies: policies.into_iter().map(|policy| answer_body(policy, &[])).collect() }))
+    Ok(Json(PoliciesAnswerBody { policies: policies.into_iter().map(|policy| policy_body(policy, &[])).collect() }))
 }

@@ -10,7 +10,7 @@ use tokio::{
 };
 
 /// The largest response to accept. A stored response has at most 256 KiB, and JSON may escape each byte.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A parser for the response at the start of a buffer. It returns the equivalent HTTP status and the total length of
 /// the response, or `None` if it needs more bytes.
@@ -28,7 +28,7 @@ pub struct Protocol {
 }
 
 impl Protocol {
-    pub const HTTP: Protocol = Protocol::new(Vec::new(), http_answer);
+    pub const HTTP: Protocol = Protocol::new(Vec::new(), parse_http_response);
 
     /// Creates a protocol with one operation in each response.
     pub const fn new(greeting: Vec<Vec<u8>>, status_and_length: StatusAndLength) -> Protocol {
@@ -76,12 +76,12 @@ impl Connection {
     }
 
     /// Returns the raw bytes of the last response, including its head.
-    pub fn answer(&self) -> &[u8] {
+    pub fn response(&self) -> &[u8] {
         &self.buffer
     }
 
     async fn read_more(&mut self) -> io::Result<()> {
-        if self.buffer.len() > ANSWER_BYTES_MAX {
+        if self.buffer.len() > RESPONSE_BYTES_MAX {
             return Err(io::Error::other("an answer longer than any that is expected"));
         }
         match self.stream.read_buf(&mut self.buffer).await? {
@@ -92,7 +92,7 @@ impl Connection {
 }
 
 /// Returns the status and the total length of an HTTP response, once its head or its last chunk has arrived.
-fn http_answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+fn parse_http_response(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let Some(start) = body_start(bytes) else { return Ok(None) };
     let status = bytes.get(9..12).and_then(|digits| number(digits, 10)).ok_or_else(malformed)? as u16;
     let length = match header(bytes, "content-length") {
@@ -180,9 +180,9 @@ mod tests {
         let answer =
             b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nb\r\nfirst\n0\r\n\r\n\r\n2\r\nb\n\r\n0\r\n\r\n";
         for part in 0..answer.len() {
-            assert_eq!(http_answer(&answer[..part]).unwrap(), None, "{part} bytes");
+            assert_eq!(parse_http_response(&answer[..part]).unwrap(), None, "{part} bytes");
         }
-        assert_eq!(http_answer(answer).unwrap(), Some((200, answer.len())));
+        assert_eq!(parse_http_response(answer).unwrap(), Some((200, answer.len())));
         assert_eq!(*body(answer), *b"first\n0\r\n\r\nb\n");
     }
 }

@@ -27,7 +27,7 @@ pub trait Requests: 'static {
 
     /// Handles the response to the last request. Returns whether it completes an operation, because some operations
     /// take several requests.
-    fn answered(&mut self, _status: u16, _answer: &[u8]) -> bool {
+    fn on_response(&mut self, _status: u16, _answer: &[u8]) -> bool {
         true
     }
 }
@@ -41,8 +41,8 @@ impl Requests for Box<dyn Requests> {
         (**self).next()
     }
 
-    fn answered(&mut self, status: u16, answer: &[u8]) -> bool {
-        (**self).answered(status, answer)
+    fn on_response(&mut self, status: u16, response: &[u8]) -> bool {
+        (**self).on_response(status, response)
     }
 }
 
@@ -154,16 +154,16 @@ async fn run(
             },
         };
         let began = *operation_began.get_or_insert_with(Instant::now);
-        let answer = open.call(requests.next()).await;
+        let response = open.call(requests.next()).await;
         let measuring = matches!(phase.get(), Phase::Await | Phase::Measure);
-        match answer {
+        match response {
             Ok(status) => {
-                if requests.answered(status, open.answer()) {
+                if requests.on_response(status, open.response()) {
                     operation_began = None;
                     if measuring {
                         let took = began.elapsed();
-                        (protocol.statuses)(status, open.answer(), &mut statuses);
-                        statuses.drain(..).for_each(|status| measured.answered(status, took));
+                        (protocol.statuses)(status, open.response(), &mut statuses);
+                        statuses.drain(..).for_each(|status| measured.on_response(status, took));
                     }
                 }
             }
@@ -186,7 +186,7 @@ impl Measured {
         Measured { latency_us, statuses: BTreeMap::new(), lost: 0 }
     }
 
-    pub fn answered(&mut self, status: u16, after: Duration) {
+    pub fn on_response(&mut self, status: u16, after: Duration) {
         *self.statuses.entry(status).or_default() += 1;
         if matches!(status, 200 | 201 | 429) {
             self.latency_us.saturating_record(after.as_micros() as u64);

@@ -103,8 +103,8 @@ pub fn noise(number: u32, bytes: usize, alphabet: &[u8]) -> String {
 }
 
 /// Extracts the fencing token from the response to a `begin` that acquired the key.
-fn token(answer: &[u8]) -> Option<u64> {
-    number_after("\"token\":", str::from_utf8(answer).ok()?)
+fn token(response_bytes: &[u8]) -> Option<u64> {
+    number_after("\"token\":", str::from_utf8(response_bytes).ok()?)
 }
 
 pub fn number_after(name: &str, text: &str) -> Option<u64> {
@@ -150,9 +150,9 @@ impl<F: FnMut() -> Option<(u32, String)> + 'static> Requests for Pairs<F> {
         &self.request
     }
 
-    fn answered(&mut self, status: u16, answer: &[u8]) -> bool {
+    fn on_response(&mut self, status: u16, response_bytes: &[u8]) -> bool {
         self.token = match status {
-            201 => token(answer),
+            201 => token(response_bytes),
             _ => None,
         };
         self.token.is_none()

@@ -169,9 +169,9 @@ async fn run(
 ) -> io::Result<()> {
     while let Some(due) = scheduler.next().await {
         let status = connection.call(requests.next()).await?;
-        requests.answered(status, connection.answer());
+        requests.on_response(status, connection.response());
         if let Some(second) = due.second {
-            seconds.borrow_mut()[second as usize].answered(status, due.at.elapsed());
+            seconds.borrow_mut()[second as usize].on_response(status, due.at.elapsed());
         }
     }
     Ok(())

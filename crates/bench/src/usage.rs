@@ -48,7 +48,7 @@ impl Meter {
     pub async fn read(&self) -> Reading {
         let mut pages = Vec::new();
         for api in &self.nodes {
-            pages.push(api.try_get("/metrics").await.ok().filter(|answer| answer.status == 200));
+            pages.push(api.try_get("/metrics").await.ok().filter(|response| response.status == 200));
         }
         let counted =
             |name| sum(pages.iter().map(|page| page.as_ref().map_or(f64::NAN, |page| metric(&page.body, name))));

@@ -40,11 +40,11 @@ pub async fn run(command: ApplicationCommand) -> Result<ExitCode, Failure> {
     reading.show(&target.client()?, paging.of(ApiRequest::get(&["api", "v1", "app"])), listed).await
 }
 
-fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response.failure());
     }
-    let Page::<Application> { data, iterator, done } = answer.parse()?;
+    let Page::<Application> { data, iterator, done } = response.parse()?;
     let rows =
         data.into_iter().map(|app| [app.uid.unwrap_or_else(|| app.id.clone()), app.name, app.id, app.created_at]);
     Ok((more(table(["ACCOUNT", "NAME", "ID", "CREATED"], rows), iterator.filter(|_| !done)), ExitCode::SUCCESS))

@@ -44,7 +44,7 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
         let question = section.iter().fold(question, |question, section| question.query("section", section));
         let page = match client.ask(&question).await {
             Err(_) | Ok(ApiResponse { status: 500.., .. }) if is_following => String::new(),
-            answer => answer?.succeeded()?.text,
+            response => response?.succeeded()?.text,
         };
         is_following = follow;
         match page.lines().last() {

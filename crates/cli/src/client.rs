@@ -36,7 +36,7 @@ use crate::failure::Failure;
 /// The connect timeout. Nodes are on a nearby network, so one that takes longer is down or behind a firewall.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// The response timeout, which is twice the deadline that nodes set for their own work.
-const ANSWER_MAX: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long an idempotent request is retried. It is enough for several elections.
 const INSIST_MAX: Duration = Duration::from_secs(30);
 const INSIST_PAUSE: Duration = Duration::from_millis(250);
@@ -147,7 +147,7 @@ impl ApiResponse {
     }
 
     pub fn failure(&self) -> Failure {
-        Failure::answered(self.status, &self.text)
+        Failure::from_response(self.status, &self.text)
     }
 
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, Failure> {
@@ -205,7 +205,7 @@ impl Client {
         let mut reasons = Vec::new();
         for node in &self.nodes {
             let reason = match self.ask_node(node, question).await {
-                Ok(answer) => return Ok(answer),
+                Ok(node_response) => return Ok(node_response),
                 Err(Unanswered::NotSent(reason)) => reason,
                 Err(Unanswered::Lost(reason)) if question.method == Method::GET => reason,
                 Err(Unanswered::Lost(reason)) => {
@@ -215,7 +215,7 @@ impl Client {
             };
             reasons.push(format!("{} ({reason})", shown(node)));
         }
-        Err(nobody_answers(&reasons))
+        Err(no_response_error(&reasons))
     }
 
     /// Sends an idempotent request. While the cluster is unavailable, it retries on one node after the other, for up to
@@ -223,9 +223,10 @@ impl Client {
     pub async fn insist(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
         let (end, mut skipped) = (Instant::now() + INSIST_MAX, 0);
         loop {
-            let answer = async { self.download(question, skipped).await?.whole().await.map_err(Failure::new) }.await;
-            if answer.as_ref().is_ok_and(|answer| answer.status < 500) || Instant::now() > end {
-                return answer;
+            let node_response =
+                async { self.download(question, skipped).await?.whole().await.map_err(Failure::new) }.await;
+            if node_response.as_ref().is_ok_and(|node_response| node_response.status < 500) || Instant::now() > end {
+                return node_response;
             }
             skipped += 1;
             sleep(INSIST_PAUSE).await;
@@ -245,11 +246,11 @@ impl Client {
                 }
             }
         }
-        Err(nobody_answers(&reasons))
+        Err(no_response_error(&reasons))
     }
 
     async fn download_from(&self, node: &Uri, question: &ApiRequest) -> Result<Download, Unanswered> {
-        let silence_max = ANSWER_MAX + question.waits;
+        let silence_max = RESPONSE_TIMEOUT + question.waits;
         match timeout(silence_max, self.http.request(self.request(node, question)?)).await {
             Ok(Ok(response)) => Ok(Download { response, silence_max }),
             Ok(Err(error)) if error.is_connect() => Err(Unanswered::NotSent(root_cause(&error))),
@@ -282,7 +283,7 @@ impl Client {
     }
 }
 
-fn nobody_answers(reasons: &[String]) -> Failure {
+fn no_response_error(reasons: &[String]) -> Failure {
     let says = |words: &[&str]| reasons.iter().any(|reason| words.iter().any(|word| reason.contains(word)));
     let advice = if says(&["peer certificate"]) {
         "Name the node as its certificate does, and give its CA with --ca or SSL_CERT_FILE."

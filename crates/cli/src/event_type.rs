@@ -131,9 +131,9 @@ pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
         EventTypeCommand::Create(args) => create(args).await,
         EventTypeCommand::Import(args) => import(args).await,
         EventTypeCommand::Archive { name, target } => {
-            let answer = target.client()?.ask(&ApiRequest::delete(&["api", "v1", "event-type", &name])).await?;
+            let response = target.client()?.ask(&ApiRequest::delete(&["api", "v1", "event-type", &name])).await?;
             let advice = "`onceward event-type list` shows all event types.";
-            answer.succeeded().map_err(|failure| failure.advise("not_found", advice))?;
+            response.succeeded().map_err(|failure| failure.advise("not_found", advice))?;
             print(&format!("archived the event type {name}"))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -167,20 +167,20 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
         newest = schemas.keys().filter_map(|version| version.parse::<u64>().ok()).max();
         fields.insert("schemas", raw(schemas));
     }
-    let answer = client.ask(&question.with_body(&fields)?).await?.succeeded()?;
+    let response = client.ask(&question.with_body(&fields)?).await?.succeeded()?;
     if let Some(version @ 2..) = newest {
         let remedy = "change it with `onceward apply`";
         note(&format!("warning: --schema sets version 1, but validation and examples use version {version}; {remedy}"));
     }
-    format.print(&answer, &format!("{done} the event type {name}"))?;
+    format.print(&response, &format!("{done} the event type {name}"))?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "specRaw": Lines::open(&file)?.whole()?, "replaceAll": replace_all, "dryRun": dry_run });
     let question = ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
-    let answer = target.client()?.ask(&question).await?.succeeded()?;
-    let Imported { data } = answer.parse()?;
+    let response = target.client()?.ask(&question).await?.succeeded()?;
+    let Imported { data } = response.parse()?;
     let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
     let line = |verb: &str, names: &[String]| {
         let list = joined(names, ", ").map(|list| format!(": {}", escape::line(&list))).unwrap_or_default();
@@ -190,15 +190,15 @@ async fn import(ImportArgs { file, replace_all, dry_run, format, target }: Impor
     if replace_all {
         text += &line(if dry_run { "would archive" } else { "archived" }, &data.archived);
     }
-    format.print(&answer, &(text + &warnings(&data.warnings)))?;
+    format.print(&response, &(text + &warnings(&data.warnings)))?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response.failure());
     }
-    let Page::<EventType> { data, iterator, done } = answer.parse()?;
+    let Page::<EventType> { data, iterator, done } = response.parse()?;
     if data.is_empty() && done {
         let text = "there are no event types. Create one: onceward event-type create order.paid 'An order was paid.'";
         return Ok((text.to_owned(), ExitCode::SUCCESS));

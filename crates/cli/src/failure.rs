@@ -41,7 +41,7 @@ impl Failure {
     }
 
     /// Builds the error from a node's error response.
-    pub fn answered(status: u16, body: &str) -> Failure {
+    pub fn from_response(status: u16, body: &str) -> Failure {
         let Ok(ErrorBody { code, detail }) = serde_json::from_str(body) else {
             return Failure::new(format!("the answer has status {status}: {body}"));
         };
@@ -94,11 +94,14 @@ mod tests {
     fn both_forms_of_errors_are_told_in_words() {
         let problem = r#"{"type":"about:blank","status":404,"detail":"there is no policy apii","code":"not_found"}"#;
         let advice = "onceward policy list shows all policies";
-        let told = Failure::answered(404, problem).advise("not_found", advice).to_string();
+        let told = Failure::from_response(404, problem).advise("not_found", advice).to_string();
         assert_eq!(told, format!("there is no policy apii\n{advice}"));
         let fields =
             r#"{"code":"validation","detail":[{"loc":["body","url"],"msg":"must be a URL","type":"value_error"}]}"#;
-        assert_eq!(Failure::answered(422, fields).advise("not_found", advice).to_string(), "body.url: must be a URL");
-        assert_eq!(Failure::answered(502, "<html>").to_string(), "the answer has status 502: <html>");
+        assert_eq!(
+            Failure::from_response(422, fields).advise("not_found", advice).to_string(),
+            "body.url: must be a URL"
+        );
+        assert_eq!(Failure::from_response(502, "<html>").to_string(), "the answer has status 502: <html>");
     }
 }

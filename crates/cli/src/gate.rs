@@ -191,20 +191,20 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
             reading.show(&target.client()?, ApiRequest::get(&["v1", "gates"]), listed).await
         }
         GateCommand::Get { name, reading, target } => {
-            let text = |answer: &ApiResponse| Ok((described(answer)?, ExitCode::SUCCESS));
+            let text = |response: &ApiResponse| Ok((described(response)?, ExitCode::SUCCESS));
             reading.show(&target.client()?, ApiRequest::get(&["v1", "gates", &name]), text).await
         }
         GateCommand::Put { name, file, format, target } => {
             let gate = input::document(&file, Node::restore_templates)?;
             let question = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
-            let answer = target.client()?.ask(&question).await?;
-            format.print(&answer, &described(&answer)?)?;
+            let response = target.client()?.ask(&question).await?;
+            format.print(&response, &described(&response)?)?;
             Ok(ExitCode::SUCCESS)
         }
         GateCommand::Delete { name, target } => {
             let client = target.client()?;
-            let answer = client.ask(&ApiRequest::delete(&["v1", "gates", &name])).await?;
-            let pending = if found(&answer)?.status == 202 { format!("; {PENDING}") } else { String::new() };
+            let response = client.ask(&ApiRequest::delete(&["v1", "gates", &name])).await?;
+            let pending = if found(&response)?.status == 202 { format!("; {PENDING}") } else { String::new() };
             print(&format!("deleted the gate {name}{pending}"))?;
             inbox::left_waiting(&client, &name).await.iter().try_for_each(|line| print(line))?;
             Ok(ExitCode::SUCCESS)
@@ -216,15 +216,15 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
                 _ => credential,
             };
             let question = ApiRequest::post(&["v1", "gates", &name, "account"], json!({ "credential": credential }));
-            let answer = target.client()?.ask(&question).await?.succeeded()?;
-            format.print(&answer, &answer.parse::<NamedAccount>()?.account)?;
+            let response = target.client()?.ask(&question).await?.succeeded()?;
+            format.print(&response, &response.parse::<NamedAccount>()?.account)?;
             Ok(ExitCode::SUCCESS)
         }
     }
 }
 
-fn found(answer: &ApiResponse) -> Result<&ApiResponse, Failure> {
-    if answer.is_success() { Ok(answer) } else { Err(answer.failure().advise("not_found", UNKNOWN)) }
+fn found(response: &ApiResponse) -> Result<&ApiResponse, Failure> {
+    if response.is_success() { Ok(response) } else { Err(response.failure().advise("not_found", UNKNOWN)) }
 }
 
 async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
@@ -243,8 +243,8 @@ async fn explain(args: ExplainArgs) -> Result<ExitCode, Failure> {
     reading.show(&target.client()?, ApiRequest::post(&["v1", "gates", &name, "explain"], request), explained).await
 }
 
-fn explained(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    let said: Explanation = found(answer)?.parse()?;
+fn explained(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    let said: Explanation = found(response)?.parse()?;
     let outcome = said.status.map(|status| format!("{status}: ")).unwrap_or_default() + &said.detail;
     let text = pairs([
         ("route", said.route.map(|route| route.path)),
@@ -256,8 +256,8 @@ fn explained(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((text + &warnings(&said.warnings), if is_refused { ExitCode::from(EXIT_NO) } else { ExitCode::SUCCESS }))
 }
 
-fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    let Gates { gates } = found(answer)?.parse()?;
+fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    let Gates { gates } = found(response)?.parse()?;
     if gates.is_empty() {
         return Ok((
             "there are no gates yet. Create one: onceward gate put shop gate.json".to_owned(),
@@ -276,8 +276,8 @@ fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((table(["NAME", "HOSTS", "UPSTREAM", "ROUTES", "WARNINGS"], rows), ExitCode::SUCCESS))
 }
 
-fn described(answer: &ApiResponse) -> Result<String, Failure> {
-    let gate: Gate = found(answer)?.parse()?;
+fn described(response: &ApiResponse) -> Result<String, Failure> {
+    let gate: Gate = found(response)?.parse()?;
     let servers = gate.servers();
     let head = pairs([
         ("gate", Some(gate.name)),

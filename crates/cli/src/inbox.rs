@@ -109,9 +109,9 @@ pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
 
 /// Returns a line for each inbox of a deleted gate that still has undelivered events.
 pub async fn left_waiting(client: &Client, gate: &str) -> Vec<String> {
-    let listed = client.ask(&of_gate(gate)).await.and_then(|answer| match answer.status {
+    let listed = client.ask(&of_gate(gate)).await.and_then(|response| match response.status {
         404 => Ok(Inboxes { inboxes: Vec::new() }),
-        _ => answer.succeeded()?.parse(),
+        _ => response.succeeded()?.parse(),
     });
     let Ok(Inboxes { inboxes }) = listed else {
         return vec![format!(
@@ -140,11 +140,11 @@ async fn find(client: &Client, gate: &str, name: &str) -> Result<(String, String
     inbox.app_id.zip(inbox.endpoint_id).ok_or_else(|| Failure::new(format!("the inbox {name} has no events yet")))
 }
 
-fn inboxes(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn inboxes(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response.failure());
     }
-    let Inboxes { inboxes } = answer.parse()?;
+    let Inboxes { inboxes } = response.parse()?;
     if inboxes.is_empty() {
         return Ok(("no route of this gate has `receive`".to_owned(), ExitCode::SUCCESS));
     }
@@ -160,11 +160,11 @@ fn inboxes(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((table(["INBOX", "PATH", "STORED", "WAITING", "APPLICATION"], rows), ExitCode::SUCCESS))
 }
 
-fn events(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn events(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response.failure());
     }
-    let Page::<Event> { data, iterator, done } = answer.parse()?;
+    let Page::<Event> { data, iterator, done } = response.parse()?;
     let rows = data.into_iter().map(|event| {
         let status = match (event.status_text.as_str(), event.next_attempt) {
             (_, Some(at)) => format!("waits until {at}"),

@@ -253,9 +253,9 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
     let body =
         json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease, "wait_ms": wait });
     let question = ApiRequest::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
-    let answer = target.client()?.ask(&question).await?;
-    let (text, code) = match answer.status {
-        200 | 201 => match answer.parse()? {
+    let api_response = target.client()?.ask(&question).await?;
+    let (text, code) = match api_response.status {
+        200 | 201 => match api_response.parse()? {
             Begun::Started { token } => {
                 let (account, key) = (argument(&account), argument(&key));
                 (
@@ -269,10 +269,10 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
                 (format!("done already, with status {}\n{}", response.status, response.body), EXIT_NO)
             }
         },
-        409 => (answer.failure().to_string(), EXIT_NO),
-        _ => return Err(answer.failure()),
+        409 => (api_response.failure().to_string(), EXIT_NO),
+        _ => return Err(api_response.failure()),
     };
-    format.print(&answer, &text)?;
+    format.print(&api_response, &text)?;
     Ok(ExitCode::from(code))
 }
 
@@ -301,11 +301,11 @@ async fn list(args: ListArgs) -> Result<ExitCode, Failure> {
     args.reading.show(&args.target.client()?, question, listed).await
 }
 
-fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn listed(api_response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !api_response.is_success() {
+        return Err(api_response.failure());
     }
-    let Records { data, iterator } = answer.parse()?;
+    let Records { data, iterator } = api_response.parse()?;
     let rows = data.into_iter().map(|record| {
         let until = record.expires_at.or(record.lease_expires_at).unwrap_or_default();
         [record.key, record.state.replace('_', " "), record.created_at, until]
@@ -313,11 +313,11 @@ fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((more(table(["KEY", "STATE", "BEGUN", "UNTIL"], rows), iterator), ExitCode::SUCCESS))
 }
 
-fn of_all_accounts(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn of_all_accounts(api_response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !api_response.is_success() {
+        return Err(api_response.failure());
     }
-    let Page::<Indeterminate> { data, done, .. } = answer.parse()?;
+    let Page::<Indeterminate> { data, done, .. } = api_response.parse()?;
     if data.is_empty() && done {
         return Ok(("no key is indeterminate".to_owned(), ExitCode::SUCCESS));
     }
@@ -326,11 +326,11 @@ fn of_all_accounts(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> 
     Ok((table(["ACCOUNT", "KEY", "BEGUN", "REQUEST"], rows) + more, ExitCode::SUCCESS))
 }
 
-fn described(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn described(api_response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !api_response.is_success() {
+        return Err(api_response.failure());
     }
-    let record: Record = answer.parse()?;
+    let record: Record = api_response.parse()?;
     let text = pairs([
         ("key", Some(record.key)),
         ("state", Some(record.state.replace('_', " "))),

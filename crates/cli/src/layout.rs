@@ -129,21 +129,21 @@ pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result
 }
 
 async fn order(client: &Client, question: ApiRequest) -> Result<(), Failure> {
-    let mut answer = client.ask(&question).await?;
+    let mut response = client.ask(&question).await?;
     for _ in 1..TRIES_MAX {
-        if !matches!(answer.status, 503 | 504) && !answer.text.contains("are down") {
+        if !matches!(response.status, 503 | 504) && !response.text.contains("are down") {
             break;
         }
         sleep(LOOK_EVERY).await;
-        answer = client.ask(&question).await?;
+        response = client.ask(&question).await?;
     }
-    match answer.status {
+    match response.status {
         200 => Ok(()),
-        404 if answer.text.contains("it was drained") => Ok(()),
-        404 if answer.text.contains("there is no node") => Err(answer.failure()),
-        _ => {
-            Err(answer.failure().advise("not_found", "The node that was asked has an older version. Upgrade it first."))
-        }
+        404 if response.text.contains("it was drained") => Ok(()),
+        404 if response.text.contains("there is no node") => Err(response.failure()),
+        _ => Err(response
+            .failure()
+            .advise("not_found", "The node that was asked has an older version. Upgrade it first.")),
     }
 }
 
@@ -156,8 +156,8 @@ async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<Stri
     };
     let (mut told, mut silent) = (Vec::new(), 0);
     loop {
-        let answer = client.ask(&ApiRequest::get(&["v1", "cluster"])).await;
-        match answer.and_then(|answer| answer.succeeded()?.parse::<Cluster>()) {
+        let response = client.ask(&ApiRequest::get(&["v1", "cluster"])).await;
+        match response.and_then(|response| response.succeeded()?.parse::<Cluster>()) {
             Ok(cluster) => {
                 if let Some(outcome) = outcome(&cluster) {
                     return print(&outcome).map(|()| ExitCode::SUCCESS);

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// How many characters of a receiver's response a table shows.
-const ANSWER_CHARS_MAX: usize = 60;
+const RESPONSE_CHARS_MAX: usize = 60;
 
 #[derive(Subcommand)]
 pub enum MessageCommand {
@@ -104,7 +104,7 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
         MessageCommand::Send(args) => send(args).await,
         MessageCommand::List { account, paging, reading, target } => {
             let question = paging.of(ApiRequest::get(&["api", "v1", "app", &account, "msg"]));
-            reading.show(&target.client()?, question, |answer| messages(answer, &account)).await
+            reading.show(&target.client()?, question, |api_response| messages(api_response, &account)).await
         }
         MessageCommand::Attempts { account, message, reading, target } => {
             let (client, path) = (target.client()?, ["api", "v1", "app", &account, "attempt", "msg", &message]);
@@ -137,20 +137,21 @@ async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
         Failure::new(format!("the payload is not JSON: {error}")).with_advice("It must be like '{\"order\": 17}'.")
     })?;
     let question = ApiRequest::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
-    let answer = target.client()?.ask(&question.with_body(&NewMessage { event_type, event_id, payload })?).await?;
-    let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", no_account(&account)))?;
-    let Message { id, .. } = answer.parse()?;
+    let api_response =
+        target.client()?.ask(&question.with_body(&NewMessage { event_type, event_id, payload })?).await?;
+    let api_response = api_response.succeeded().map_err(|failure| failure.advise("not_found", no_account(&account)))?;
+    let Message { id, .. } = api_response.parse()?;
     let text =
         format!("accepted: {id}\nTo see whether it arrived: onceward message attempts {} {id}", argument(&account));
-    format.print(&answer, &text)?;
+    format.print(&api_response, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn messages(answer: &ApiResponse, account: &str) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure().advise("not_found", no_account(account)));
+fn messages(api_response: &ApiResponse, account: &str) -> Result<(String, ExitCode), Failure> {
+    if !api_response.is_success() {
+        return Err(api_response.failure().advise("not_found", no_account(account)));
     }
-    let Page::<Message> { data, iterator, done } = answer.parse()?;
+    let Page::<Message> { data, iterator, done } = api_response.parse()?;
     let rows = data
         .into_iter()
         .map(|message| [message.id, message.event_type, message.event_id.unwrap_or_default(), message.timestamp]);
@@ -167,7 +168,7 @@ fn attempts(Page { data, .. }: Page<Attempt>) -> String {
             0 => attempt.status_text,
             code => format!("{} ({code})", attempt.status_text),
         };
-        let response = shortened(&attempt.response, ANSWER_CHARS_MAX);
+        let response = shortened(&attempt.response, RESPONSE_CHARS_MAX);
         [attempt.timestamp, attempt.url, status, duration(attempt.response_duration_ms), response]
     });
     table(["SENT", "TO", "RESULT", "TOOK", "ANSWER"], rows)

@@ -52,9 +52,9 @@ impl Reading {
         text: impl Fn(&ApiResponse) -> Result<(String, ExitCode), Failure>,
     ) -> Result<ExitCode, Failure> {
         self.repeat(async |json| {
-            let answer = client.ask(&question).await?;
-            let (text, code) = text(&answer)?;
-            Ok((if json { answer.text } else { text }, code))
+            let response = client.ask(&question).await?;
+            let (text, code) = text(&response)?;
+            Ok((if json { response.text } else { text }, code))
         })
         .await
     }
@@ -84,8 +84,8 @@ impl Reading {
 impl Format {
     /// Prints the response body with `--json`, and otherwise `text`. If the response has no body, it always prints
     /// `text`.
-    pub fn print(&self, answer: &ApiResponse, text: &str) -> Result<(), Failure> {
-        if self.json && !answer.text.is_empty() { print_exactly(&escape::json(&answer.text)) } else { print(text) }
+    pub fn print(&self, response: &ApiResponse, text: &str) -> Result<(), Failure> {
+        if self.json && !response.text.is_empty() { print_exactly(&escape::json(&response.text)) } else { print(text) }
     }
 }
 

@@ -48,13 +48,13 @@ pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<
     let first = || list().query("limit", PAGE_MAX);
     let (mut all, mut question) = (Vec::new(), first());
     loop {
-        let answer = client.ask(&question).await?.succeeded()?;
-        let Page::<Box<RawValue>> { data, iterator, done } = answer.parse()?;
+        let response = client.ask(&question).await?.succeeded()?;
+        let Page::<Box<RawValue>> { data, iterator, done } = response.parse()?;
         all.extend(data);
         let Some(iterator) = iterator.filter(|_| !done) else {
-            let mut page: BTreeMap<String, Box<RawValue>> = answer.parse()?;
+            let mut page: BTreeMap<String, Box<RawValue>> = response.parse()?;
             page.insert("data".to_owned(), raw(all));
-            return Ok(ApiResponse { text: raw(page).to_string(), ..answer });
+            return Ok(ApiResponse { text: raw(page).to_string(), ..response });
         };
         question = first().query("iterator", iterator);
     }

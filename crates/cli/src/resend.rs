@@ -135,12 +135,12 @@ async fn finish(client: &Client, start: &ApiRequest) -> Result<String, Failure> 
     let mut job: Job = client.ask(start).await?.succeeded()?.parse()?;
     while job.status == "running" {
         tokio::time::sleep(JOB_PAUSE).await;
-        let answer = client.insist(&ApiRequest::get(&["api", "v1", "background-task", &job.id])).await?;
+        let response = client.insist(&ApiRequest::get(&["api", "v1", "background-task", &job.id])).await?;
         // A token that is bound to an account may start a job, but not read it.
-        if answer.status == 403 {
+        if response.status == 403 {
             return Ok(format!("the job {} queues the messages again", job.id));
         }
-        job = answer.succeeded()?.parse()?;
+        job = response.succeeded()?.parse()?;
     }
     let sent = counted(job.data.messages_sent, "message");
     match job.status.as_str() {

@@ -52,8 +52,8 @@ pub async fn run(RestoredArgs { action, format, target }: RestoredArgs) -> Resul
         Some(Action::ReleaseDeliveries) => post("release-deliveries"),
         Some(Action::TrustUnknownKeys) => post("trust-unknown-keys"),
     };
-    let answer = target.client()?.ask(&question).await?.succeeded()?;
-    format.print(&answer, &text(answer.parse()?))?;
+    let response = target.client()?.ask(&question).await?.succeeded()?;
+    format.print(&response, &text(response.parse()?))?;
     Ok(ExitCode::SUCCESS)
 }
 

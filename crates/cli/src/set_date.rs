@@ -35,9 +35,9 @@ pub async fn run(SetDateArgs { today, reading, target }: SetDateArgs) -> Result<
     reading.show(&target.client()?, question, text).await
 }
 
-fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure().advise("not_found", "The node that was asked has an older version."));
+fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response.failure().advise("not_found", "The node that was asked has an older version."));
     }
-    Ok((format!("Quotas have the date {}.", answer.parse::<Set>()?.date), ExitCode::SUCCESS))
+    Ok((format!("Quotas have the date {}.", response.parse::<Set>()?.date), ExitCode::SUCCESS))
 }

@@ -89,11 +89,11 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     args.reading.show(&args.target.client()?, question, text).await
 }
 
-fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response.failure());
     }
-    let cluster: Cluster = answer.parse()?;
+    let cluster: Cluster = response.parse()?;
     if cluster.nodes.is_empty() {
         let text = format!(
             "Node {} is not a member of a cluster yet. It waits for the other nodes, or for `onceward init` on exactly one of them. Its /readyz says more.",

@@ -36,13 +36,13 @@ pub async fn run(UpgradeCommand::Finish { reading, target }: UpgradeCommand) -> 
     reading.show(&target.client()?, question, text).await
 }
 
-fn text(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer
+fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response
             .failure()
             .advise("not_found", "The node that was asked has an older version. Upgrade it first."));
     }
-    let Finished { former_format, format } = answer.parse()?;
+    let Finished { former_format, format } = response.parse()?;
     let text = match former_format == format {
         true => format!("The cluster has format {format} already."),
         false => format!("The cluster has risen from format {former_format} to format {format}."),

@@ -46,7 +46,7 @@ impl Leaders {
 mod tests {
     use super::*;
 
-    fn answer(node: &str, leader: Option<&str>) -> HeaderMap {
+    fn response_headers(node: &str, leader: Option<&str>) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert("onceward-node", node.parse().unwrap());
         if let Some(leader) = leader {
@@ -59,19 +59,19 @@ mod tests {
     fn a_leader_is_found_among_the_nodes_and_then_asked_first() {
         let mut leaders = Leaders::default();
         assert_eq!(leaders.first("a", 3), 0);
-        leaders.learn("a", 0, &answer("7", Some("9")));
+        leaders.learn("a", 0, &response_headers("7", Some("9")));
         assert_eq!(leaders.first("a", 3), 1, "9 is another node");
-        leaders.learn("a", 1, &answer("8", Some("9")));
+        leaders.learn("a", 1, &response_headers("8", Some("9")));
         assert_eq!(leaders.first("a", 3), 2);
-        leaders.learn("a", 2, &answer("9", None));
-        leaders.learn("b", 0, &answer("7", None));
+        leaders.learn("a", 2, &response_headers("9", None));
+        leaders.learn("b", 0, &response_headers("7", None));
         assert_eq!((leaders.first("a", 3), leaders.first("b", 3), leaders.first("c", 3)), (2, 0, 0));
     }
 
     #[test]
     fn behind_a_load_balancer_there_is_one_node() {
         let mut leaders = Leaders::default();
-        leaders.learn("a", 0, &answer("7", Some("9")));
+        leaders.learn("a", 0, &response_headers("7", Some("9")));
         assert_eq!(leaders.first("a", 1), 0);
     }
 }

@@ -11,7 +11,7 @@ use reqwest::{
 use crate::{Answer, Error, calls::Tries, multipart, new_id, transport::Failed};
 
 /// The timeout of one try, unless the request has its own.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// An HTTP response whose body is raw bytes.
@@ -58,7 +58,7 @@ async fn send(http: &reqwest::Client, mut request: Request, deadline: Duration) 
     let key = HeaderValue::from_str(&new_id()).expect("hex digits are a header");
     request.headers_mut().entry("idempotency-key").or_insert(key);
     buffer_body(&mut request).await?;
-    let timeout = request.timeout().copied().unwrap_or(ANSWER_MAX);
+    let timeout = request.timeout().copied().unwrap_or(RESPONSE_TIMEOUT);
     let mut tries = Tries::new(deadline, BACKOFF_MAX, 1);
     loop {
         let request = request.try_clone().expect("the body is in memory");

@@ -64,7 +64,7 @@ pub async fn compare(
             continue;
         };
         let stored = before.iter().find(|stored| stored.name == policy.name);
-        let settings = |policy: &Policy| settings_of(policies::answer_body(policy.clone(), &[]));
+        let settings = |policy: &Policy| settings_of(policies::policy_body(policy.clone(), &[]));
         let fields = stored.map(|stored| {
             let mut fields = changes(&settings(stored), &settings(&policy));
             if fields.is_empty() && stored.spec.exempt != policy.spec.exempt {

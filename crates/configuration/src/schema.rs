@@ -15,7 +15,7 @@ use crate::{endpoints, event_types};
 
 /// Fields that a request body accepts only so that a client can send a response back as it is. Configuration files
 /// don't have them.
-const OF_ANSWERS: [&str; 5] = ["name", "revision", "pending_shards", "pending_nodes", "warnings"];
+const RESPONSE_ONLY_FIELDS: [&str; 5] = ["name", "revision", "pending_shards", "pending_nodes", "warnings"];
 
 #[derive(OpenApi)]
 #[openapi(components(schemas(PolicyBody, GateBody, EventTypeBody, EndpointBody)))]
@@ -30,7 +30,7 @@ pub static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
         let is_in_files = |field: &str| match name {
             _ if *name == EventTypeBody::name() => event_types::FIELDS.contains(&field),
             _ if *name == EndpointBody::name() => endpoints::FIELDS.contains(&field),
-            _ => !OF_ANSWERS.contains(&field),
+            _ => !RESPONSE_ONLY_FIELDS.contains(&field),
         };
         body["properties"].as_object_mut().expect("a body has fields").retain(|field, _| is_in_files(field));
         body["additionalProperties"] = false.into();

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 pub(crate) struct Lease {
     clock: Arc<dyn Clock>,
     /// The latest acknowledged append of each member, by member id.
-    answered: Mutex<BTreeMap<u64, AppendAck>>,
+    acknowledged: Mutex<BTreeMap<u64, AppendAck>>,
     found_lapsed: AtomicU64,
 }
 
@@ -36,7 +36,7 @@ struct AppendAck {
 
 impl Lease {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Lease {
-        Lease { clock, answered: Mutex::default(), found_lapsed: AtomicU64::new(0) }
+        Lease { clock, acknowledged: Mutex::default(), found_lapsed: AtomicU64::new(0) }
     }
 
     /// Returns how often [`LeaderLease::renewed_us`] has found that the lease had expired.
@@ -50,11 +50,11 @@ impl Lease {
         self.clock.monotonic_us()
     }
 
-    pub(crate) fn answered(&self, member: u64, term: u64, sent_us: u64) {
-        let answer = AppendAck { term, sent_us };
-        let mut answered = self.answered.lock();
-        let latest = answered.entry(member).or_insert(answer);
-        *latest = answer.max(*latest);
+    pub(crate) fn acknowledged(&self, member: u64, term: u64, sent_us: u64) {
+        let ack = AppendAck { term, sent_us };
+        let mut acknowledged = self.acknowledged.lock();
+        let latest = acknowledged.entry(member).or_insert(ack);
+        *latest = ack.max(*latest);
     }
 
     /// Returns the time of the lease's last renewal, or `None` if `me`, the leader of `term`, has no valid lease at
@@ -69,10 +69,10 @@ impl Lease {
         if faults::active(Fault::IgnoreLease) {
             return Some(now_us);
         }
-        let answered = self.answered.lock();
+        let acknowledged = self.acknowledged.lock();
         let sent_us = |member: &u64| match *member == me {
             true => Some(now_us),
-            false => answered.get(member).filter(|answer| answer.term == term).map(|answer| answer.sent_us),
+            false => acknowledged.get(member).filter(|ack| ack.term == term).map(|ack| ack.sent_us),
         };
         let renewed_us = voters.try_fold(now_us, |earliest, set| {
             let times = || set.iter().filter_map(sent_us);
@@ -104,9 +104,9 @@ mod tests {
         }
     }
 
-    fn lease(answers: &[(u64, u64, u64)]) -> Lease {
+    fn lease(acks: &[(u64, u64, u64)]) -> Lease {
         let lease = Lease::new(Arc::new(Still));
-        answers.iter().for_each(|&(member, term, sent_us)| lease.answered(member, term, sent_us));
+        acks.iter().for_each(|&(member, term, sent_us)| lease.acknowledged(member, term, sent_us));
         lease
     }
 

@@ -143,12 +143,15 @@ async fn cut_beginning(raft: &Raft) {
 
 /// Returns the members that are caught up and have responded since `responded_since`, each as its last log index, the
 /// time of its last response, and its id.
-fn followers_in_step(metrics: &RaftMetrics<Types>, answered_since: TokioInstant) -> Vec<(u64, TokioInstant, MemberId)> {
+fn followers_in_step(
+    metrics: &RaftMetrics<Types>,
+    responded_since: TokioInstant,
+) -> Vec<(u64, TokioInstant, MemberId)> {
     let needed = metrics.last_log_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
     let in_step = |id: u64| {
         let matched = metrics.replication.as_ref()?.get(&id)?.as_ref()?.index;
-        let answered = *(*metrics.heartbeat.as_ref()?.get(&id)?)?;
-        (matched >= needed && answered >= answered_since).then_some((matched, answered, member(id)))
+        let responded = *(*metrics.heartbeat.as_ref()?.get(&id)?)?;
+        (matched >= needed && responded >= responded_since).then_some((matched, responded, member(id)))
     };
     metrics.membership_config.membership().nodes().filter_map(|(id, _)| in_step(*id)).collect()
 }
@@ -238,11 +241,11 @@ pub(crate) async fn resign(raft: &Raft, campaigns: &Campaigns, lease: Duration, 
 fn best_follower(
     metrics: &RaftMetrics<Types>,
     me: MemberId,
-    answered_since: TokioInstant,
+    responded_since: TokioInstant,
     may_lead: impl Fn(MemberId) -> bool,
 ) -> Option<MemberId> {
     let (voters, ..) = members(metrics);
-    let in_step = followers_in_step(metrics, answered_since).into_iter();
+    let in_step = followers_in_step(metrics, responded_since).into_iter();
     let followers = in_step.filter(|(_, _, it)| *it != me && voters.contains(it) && may_lead(*it));
     followers.max().map(|(_, _, best)| best)
 }
@@ -261,20 +264,20 @@ mod tests {
     fn only_who_lacks_little_and_answered_lately_can_take_over() {
         let [me, near, far] = [1, 2, 3].map(|node| MemberId::new(NodeId(node), Generation(0)));
         let voters = [me, near, far].map(MemberId::to_u64);
-        let answered = TokioInstant::now();
-        let best = |near_at: u64, far_at: u64, answered_since: TokioInstant| {
+        let responded = TokioInstant::now();
+        let best = |near_at: u64, far_at: u64, responded_since: TokioInstant| {
             let mut metrics = RaftMetrics::<Types>::new_initial(me.to_u64());
             metrics.last_log_index = Some(1000);
             let members = Members::new_with_defaults(vec![voters.into()], []);
             metrics.membership_config = Arc::new(StoredMembers::new(None, members));
             let matched = [(me, 1000), (near, near_at), (far, far_at)];
             metrics.replication = Some(matched.map(|(of, index)| (of.to_u64(), Some(log_id(1, index)))).into());
-            metrics.heartbeat = Some(voters.map(|of| (of, Some(SerdeInstant::new(answered)))).into());
-            best_follower(&metrics, me, answered_since, |_| true)
+            metrics.heartbeat = Some(voters.map(|of| (of, Some(SerdeInstant::new(responded)))).into());
+            best_follower(&metrics, me, responded_since, |_| true)
         };
-        assert_eq!(best(999, 998, answered), Some(near));
-        assert_eq!(best(1000 - CAUGHT_UP_ENTRIES, 0, answered), Some(near));
-        assert_eq!(best(999 - CAUGHT_UP_ENTRIES, 0, answered), None);
-        assert_eq!(best(999, 998, answered + Duration::from_millis(1)), None);
+        assert_eq!(best(999, 998, responded), Some(near));
+        assert_eq!(best(1000 - CAUGHT_UP_ENTRIES, 0, responded), Some(near));
+        assert_eq!(best(999 - CAUGHT_UP_ENTRIES, 0, responded), None);
+        assert_eq!(best(999, 998, responded + Duration::from_millis(1)), None);
     }
 }

@@ -152,20 +152,20 @@ impl Member {
         };
         let body = frames::append_request(self.target, rpc);
         let sent_us = self.network.lease.now_us();
-        let answer = self.call(class, Method::Append, body, timeout).await;
-        let answer = answer.map_err(|error| self.failed(RPCTypes::AppendEntries, timeout, error))?;
-        let answer = frames::read_append_response(answer).map_err(unreadable)?;
-        if !matches!(answer, AppendResponse::HigherVote(_)) {
-            self.network.lease.answered(self.target.to_u64(), rpc.vote.leader_id.term, sent_us);
+        let response = self.call(class, Method::Append, body, timeout).await;
+        let response = response.map_err(|error| self.failed(RPCTypes::AppendEntries, timeout, error))?;
+        let response = frames::read_append_response(response).map_err(unreadable)?;
+        if !matches!(response, AppendResponse::HigherVote(_)) {
+            self.network.lease.acknowledged(self.target.to_u64(), rpc.vote.leader_id.term, sent_us);
         }
-        Ok(answer)
+        Ok(response)
     }
 
     async fn vote_by(&self, method: Method, rpc: VoteRequest) -> Result<VoteResponse, RPCError<Types>> {
         let body = frames::vote_request(self.target, &Candidacy::of(&rpc));
-        let answer = self.call(TrafficClass::Control, method, body, VOTE_MAX).await;
-        let answer = answer.map_err(|error| self.failed(RPCTypes::Vote, VOTE_MAX, error))?;
-        frames::read_vote_response(answer).map_err(unreadable)
+        let response = self.call(TrafficClass::Control, method, body, VOTE_MAX).await;
+        let response = response.map_err(|error| self.failed(RPCTypes::Vote, VOTE_MAX, error))?;
+        frames::read_vote_response(response).map_err(unreadable)
     }
 
     /// Sends the current rows of `state` as a snapshot. They are read only after the member has confirmed that it has
@@ -207,9 +207,9 @@ impl Member {
         }
         drop(chunks);
         let body = frames::snapshot_install(self.target, &transfer);
-        let answer = self.insist(Method::SnapshotInstall, body).await.map_err(failed)?;
+        let response = self.insist(Method::SnapshotInstall, body).await.map_err(failed)?;
         self.network.clock.want_stamp();
-        Ok(SnapshotResponse::new(frames::read_snapshot_response(answer).map_err(unreadable)?))
+        Ok(SnapshotResponse::new(frames::read_snapshot_response(response).map_err(unreadable)?))
     }
 
     /// Retries one request of a snapshot transfer until it gets a response, so that a broken connection costs only that
@@ -217,16 +217,16 @@ impl Member {
     async fn insist(&self, method: Method, body: Bytes) -> Result<Bytes, CallError> {
         let since = Instant::now();
         loop {
-            let answer =
+            let response =
                 self.call(TrafficClass::Snapshot, method, body.clone(), self.network.timing.snapshot_chunk).await;
-            match answer {
+            match response {
                 Err(
                     CallError::NotSent(_)
                     | CallError::Lost(_)
                     | CallError::TimedOut
                     | CallError::Refused { code: RefusalCode::Overloaded, .. },
                 ) if since.elapsed() < SNAPSHOT_STALLED => sleep(BACKOFF_MAX).await,
-                answer => return answer,
+                response => return response,
             }
         }
     }
@@ -247,7 +247,7 @@ fn unreadable(error: Malformed) -> RPCError<Types> {
 }
 
 /// A member's responses, in the order of the appends.
-type Answers<'s> = BoxStream<'s, Result<AppendResult, RPCError<Types>>>;
+type AppendResponses<'s> = BoxStream<'s, Result<AppendResult, RPCError<Types>>>;
 
 impl RaftNetworkV2<Types> for Member {
     type SnapshotData = SnapshotRows;
@@ -265,8 +265,8 @@ impl RaftNetworkV2<Types> for Member {
             _ => None,
         });
         let is_outdated = stamp.is_some_and(|stamp| self.network.clock.is_outdated(stamp));
-        let answer = self.append(self.appends, &rpc).await?;
-        match answer {
+        let response = self.append(self.appends, &rpc).await?;
+        match response {
             AppendResponse::Success => {
                 self.acknowledged = self.acknowledged.max(rpc.last_log_id());
                 if is_outdated {
@@ -281,14 +281,14 @@ impl RaftNetworkV2<Types> for Member {
             }
             _ => {}
         }
-        answer.into_result(&rpc).map_err(unreadable)
+        response.into_result(&rpc).map_err(unreadable)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         appends: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<Answers<'s>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<Types>>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
@@ -338,9 +338,9 @@ impl RaftNetworkV2<Types> for Member {
     ) -> Result<TransferResponse, RPCError<Types>> {
         let timeout = option.hard_ttl();
         let body = frames::transfer_request(self.target, &rpc);
-        let answer = self.call(TrafficClass::Control, Method::Transfer, body, timeout).await;
-        let answer = answer.map_err(|error| self.failed(RPCTypes::TransferLeader, timeout, error))?;
-        frames::read_transfer_response(answer).map_err(unreadable)
+        let response = self.call(TrafficClass::Control, Method::Transfer, body, timeout).await;
+        let response = response.map_err(|error| self.failed(RPCTypes::TransferLeader, timeout, error))?;
+        frames::read_transfer_response(response).map_err(unreadable)
     }
 
     fn backoff(&self) -> Option<Backoff> {

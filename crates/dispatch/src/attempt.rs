@@ -11,7 +11,7 @@ use onceward_core::{
     time::ShardTime,
     webhooks::{
         self, DeliveryOutcome, DueItem, EndpointKey, Event, Inbox, MessageId, OAuth, PendingDelivery, ReceivedRequest,
-        ReceiverAnswer, Sealed, Secret, Target, Verdict,
+        ReceiverResponse, Sealed, Secret, Target, Verdict,
     },
 };
 use onceward_schemes::sending::Sent;
@@ -27,7 +27,7 @@ use crate::{
     feed::{Feed, read},
     permits::{EndpointHealth, Permits},
     second_signature::{add_second_signature, as_requested},
-    sender::{Answered, Exchange, Post, retry_after, text_of},
+    sender::{AttemptResponse, Exchange, Post, retry_after, text_of},
     signature::{SigningKey, sign},
     stats::Stats,
     tokens::{Grant, NoToken, Occasion, Token, Tokens},
@@ -210,7 +210,12 @@ impl Node {
 
     /// Posts with the endpoint's OAuth token. If the receiver rejects the token and a new one can be fetched, posts
     /// once more.
-    async fn post_with_token(&self, post: &Post<'_>, grant: (EndpointKey, &Grant), occasion: Occasion) -> Answered {
+    async fn post_with_token(
+        &self,
+        post: &Post<'_>,
+        grant: (EndpointKey, &Grant),
+        occasion: Occasion,
+    ) -> AttemptResponse {
         let post_with = async |token: &Token| {
             let (authorization, mut post) = (token.authorization(), post.clone());
             post.headers.push(("authorization", authorization.as_bytes()));
@@ -235,31 +240,31 @@ impl Node {
             Ok(answered)
         };
         let began = Instant::now();
-        let answered = posted.await.unwrap_or_else(|NoToken { failure, retry_after }| Answered {
+        let answered = posted.await.unwrap_or_else(|NoToken { failure, retry_after }| AttemptResponse {
             failure: Some(failure),
             retry_after,
-            ..Answered::default()
+            ..AttemptResponse::default()
         });
-        Answered { took: began.elapsed(), ..answered }
+        AttemptResponse { took: began.elapsed(), ..answered }
     }
 
     /// Forwards an inbox event to its upstream. Returns the response, and whether the upstream may have received the
     /// event.
-    async fn hand_on(&self, inbox: &Inbox, event: InboxEvent) -> (Answered, bool) {
+    async fn hand_on(&self, inbox: &Inbox, event: InboxEvent) -> (AttemptResponse, bool) {
         let began = Instant::now();
         let response = match &self.config.upstreams {
             Some(upstreams) => upstreams.hand_on(inbox, event).await,
             None => Err(Unanswered::unsent("this node has no gates")),
         };
-        let timed = Answered { took: began.elapsed(), ..Answered::default() };
+        let timed = AttemptResponse { took: began.elapsed(), ..AttemptResponse::default() };
         match response {
             Ok(response) => {
                 let (body, truncated) = text_of(response.body());
                 let retry_after = retry_after(response.headers(), self.clock.as_ref());
-                (Answered { status: response.status().as_u16(), body, truncated, retry_after, ..timed }, true)
+                (AttemptResponse { status: response.status().as_u16(), body, truncated, retry_after, ..timed }, true)
             }
             Err(Unanswered { why, was_sent }) => {
-                (Answered { failure: Some(Failure::Upstream(why)), ..timed }, was_sent)
+                (AttemptResponse { failure: Some(Failure::Upstream(why)), ..timed }, was_sent)
             }
         }
     }
@@ -274,7 +279,9 @@ impl Node {
         let span = delivery.trace.map(|trace| Span::part_of(trace, "deliver", SpanKind::Client)).unwrap_or_default();
         let (timestamp_s, is_of_inbox) = (started_wall_ms / 1_000, matches!(outgoing, Outgoing::ToUpstream(..)));
         let (answered, was_sent) = match outgoing {
-            Outgoing::Nothing(failure) => (Answered { failure: Some(failure), ..Answered::default() }, false),
+            Outgoing::Nothing(failure) => {
+                (AttemptResponse { failure: Some(failure), ..AttemptResponse::default() }, false)
+            }
             Outgoing::ToEndpoint { revealed, message_id, signature, body } => {
                 drop(delivery.payload);
                 let post = Post {
@@ -329,7 +336,7 @@ impl Node {
                 failure if is_probe && failure != Verdict::Succeeded => Verdict::Probed,
                 verdict => verdict,
             },
-            answer: receiver_answer(answered, started_wall_ms, target.url),
+            answer: stored_response(answered, started_wall_ms, target.url),
         };
         log(&outcome);
         if span.is_traced() {
@@ -389,13 +396,13 @@ fn find(feed: &dyn Feed, delivery: Delivery, now: ShardTime) -> Result<Option<Fo
 }
 
 /// Converts a response to the form that is stored. For an incomplete response, only the error message is stored.
-fn receiver_answer(answered: Answered, started_wall_ms: u64, url: String) -> ReceiverAnswer {
+fn stored_response(answered: AttemptResponse, started_wall_ms: u64, url: String) -> ReceiverResponse {
     let duration_ms = u32::try_from(answered.took.as_millis()).unwrap_or(u32::MAX);
     let (status_code, body, truncated) = match answered.failure {
         Some(failure) => (0, failure.to_string(), false),
         None => (answered.status, answered.body, answered.truncated),
     };
-    ReceiverAnswer { status_code, body, truncated, duration_ms, started_wall_ms, url }
+    ReceiverResponse { status_code, body, truncated, duration_ms, started_wall_ms, url }
 }
 
 /// How soon an attempt's outcome must be written to the log.

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{bounds::PAUSE_MAX, sender::Answered};
+use crate::{bounds::PAUSE_MAX, sender::AttemptResponse};
 
 const TOO_MANY_REQUESTS: u16 = 429;
 /// How long a 429 without `Retry-After` pauses the endpoint.
@@ -128,16 +128,16 @@ impl Backoffs {
         Ok(())
     }
 
-    pub(crate) fn note(&self, to: (EndpointKey, &str), attempt: Attempted, answered: &Answered) {
-        if answered.status == TOO_MANY_REQUESTS {
-            let (now, pause) = (Instant::now(), answered.retry_after.unwrap_or(PAUSE_DEFAULT).min(PAUSE_MAX));
+    pub(crate) fn note(&self, to: (EndpointKey, &str), attempt: Attempted, response: &AttemptResponse) {
+        if response.status == TOO_MANY_REQUESTS {
+            let (now, pause) = (Instant::now(), response.retry_after.unwrap_or(PAUSE_DEFAULT).min(PAUSE_MAX));
             let mut all = self.all.lock();
             if current(&mut all, to, now).is_none() && all.len() == all.capacity() {
                 all.retain(|_, backoff| !backoff.is_over(now));
             }
             all.entry(to.0).or_insert_with(|| Backoff::new(to.1, now, pause)).note_refusal(attempt, now, pause);
             self.has_any.store(true, Relaxed);
-        } else if (200..300).contains(&answered.status) && self.has_any.load(Relaxed) {
+        } else if (200..300).contains(&response.status) && self.has_any.load(Relaxed) {
             let (now, mut all) = (Instant::now(), self.all.lock());
             if let Some(backoff) = current(&mut all, to, now) {
                 backoff.note_success(attempt.message, now);

@@ -16,7 +16,7 @@ use hyper::{
     http::uri::Scheme,
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use onceward_core::webhooks::{AppId, bounds::ANSWER_BYTES_MAX};
+use onceward_core::webhooks::{AppId, bounds::RESPONSE_BYTES_MAX};
 use onceward_pool::{Driver, Reusable};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -51,7 +51,7 @@ enum Requests {
 pub(crate) struct Unanswered {
     pub failure: Failure,
     /// Whether the connection was closed or reset before a response head arrived.
-    pub without_answer: bool,
+    pub closed_before_response: bool,
     /// The request, if no part of it was sent.
     pub unsent: Option<Outgoing>,
 }
@@ -112,7 +112,7 @@ impl Connection {
             Requests::One(requests) => self.driver.run(requests.try_send_request(request)).await,
             Requests::Two(requests) => {
                 is_rewritten = true;
-                let unusable = Unanswered { failure: Failure::Url, without_answer: false, unsent: None };
+                let unusable = Unanswered { failure: Failure::Url, closed_before_response: false, unsent: None };
                 let request = for_http2(request).ok_or(unusable)?;
                 self.driver.run(requests.try_send_request(request)).await
             }
@@ -122,18 +122,18 @@ impl Connection {
             let error = error.into_error();
             let ended = error.is_canceled() || error.is_closed() || error.is_incomplete_message();
             let reset = std::error::Error::source(&error).is_some_and(|source| source.is::<std::io::Error>());
-            Unanswered { failure: Failure::exchange(&error), without_answer: ended || reset, unsent }
+            Unanswered { failure: Failure::exchange(&error), closed_before_response: ended || reset, unsent }
         })
     }
 
-    /// Reads a response body into `into`. It stops one byte after [`ANSWER_BYTES_MAX`], so that the caller can detect
+    /// Reads a response body into `into`. It stops one byte after [`RESPONSE_BYTES_MAX`], so that the caller can detect
     /// truncation.
     pub(crate) async fn read_body(&mut self, mut body: Incoming, into: &mut BytesMut) -> Result<(), Failure> {
-        while into.len() <= ANSWER_BYTES_MAX {
+        while into.len() <= RESPONSE_BYTES_MAX {
             let Some(frame) = self.driver.run(body.frame()).await else { return Ok(()) };
             let frame = frame.map_err(|_| Failure::Closed)?;
             if let Some(data) = frame.data_ref() {
-                let remaining = ANSWER_BYTES_MAX + 1 - into.len();
+                let remaining = RESPONSE_BYTES_MAX + 1 - into.len();
                 into.extend_from_slice(&data[..data.len().min(remaining)]);
             }
         }

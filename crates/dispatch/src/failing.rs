@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use onceward_core::{
     rows::{ReadRows, RowsError},
-    webhooks::{self, AppId, DeliveryOutcome, EndpointId, EndpointKey, ReceiverAnswer, Verdict},
+    webhooks::{self, AppId, DeliveryOutcome, EndpointId, EndpointKey, ReceiverResponse, Verdict},
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -66,7 +66,7 @@ impl Failing {
         Ok(page.get(RECALL_PAGE - 1).copied())
     }
 
-    fn note_failure(&self, endpoint: EndpointKey, answer: &ReceiverAnswer) {
+    fn note_failure(&self, endpoint: EndpointKey, answer: &ReceiverResponse) {
         let mut failing = self.0.lock();
         // A response body is the receiver's data and is not kept. If there was no response, `body` holds our own error
         // message.
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     fn outcome(endpoint: u64, at: u64, status_code: u16, verdict: Verdict) -> DeliveryOutcome {
-        let answer = ReceiverAnswer {
+        let answer = ReceiverResponse {
             status_code,
             body: "what it said".to_owned(),
             truncated: false,

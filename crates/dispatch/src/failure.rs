@@ -22,7 +22,7 @@ pub enum Failure {
     #[error("TLS: {0}")]
     Tls(String),
     #[error("no answer within {} s", .0.as_secs_f64())]
-    NoAnswer(Duration),
+    NoResponse(Duration),
     #[error("the answer was not complete within {} s", .0.as_secs_f64())]
     Incomplete(Duration),
     #[error("the connection was closed before the answer was complete")]

@@ -60,7 +60,7 @@ pub use failure::Failure;
 pub use feed::{Feed, Recorded, Touched};
 pub use guard::{Cidr, Guard, Refused, UrlError};
 pub use resolve::{Resolve, SystemResolver};
-pub use sender::{Answered, Directive, Exchange, Post, Sender, TokenRequest};
+pub use sender::{AttemptResponse, Directive, Exchange, Post, Sender, TokenRequest};
 pub use signature::{SigningKey, is_ed25519_pair, sign};
 pub use stats::{DispatchStats, LAG_BOUNDS_MS};
 pub use transport::{DirectHosts, Proxy, Transport};

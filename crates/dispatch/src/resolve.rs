@@ -73,14 +73,14 @@ impl Names {
                 self.join_or_start(name, slot)
             }
         };
-        answer(found).await
+        wait_for_addresses(found).await
     }
 
     /// Like [`DnsLookups::lookup`], but for an endpoint that is being created. It doesn't queue, and returns `None` if
     /// too many lookups are running.
     pub(crate) async fn lookup_if_free(self: &Arc<Names>, name: &str) -> Addresses {
         let permit = self.creating.clone().try_acquire_owned().ok()?;
-        answer(self.join_or_start(name, permit)).await
+        wait_for_addresses(self.join_or_start(name, permit)).await
     }
 
     async fn slot(self: &Arc<Names>, app: AppId) -> Option<Slot> {
@@ -121,7 +121,7 @@ impl Names {
     }
 }
 
-async fn answer(mut found: watch::Receiver<Addresses>) -> Addresses {
+async fn wait_for_addresses(mut found: watch::Receiver<Addresses>) -> Addresses {
     // If the name doesn't resolve, the sender is dropped without a value.
     found.wait_for(Option::is_some).await.ok()?.clone()
 }

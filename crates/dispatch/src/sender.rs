@@ -24,7 +24,7 @@ use hyper::{
 use onceward_core::{
     seams::Clock,
     trace::TraceContext,
-    webhooks::{AppId, Skipped, bounds::ANSWER_BYTES_MAX},
+    webhooks::{AppId, Skipped, bounds::RESPONSE_BYTES_MAX},
 };
 use onceward_pool::Pool;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -99,10 +99,10 @@ enum Call<'c> {
 
 /// The receiver's response to an attempt, or the failure to get one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Answered {
+pub struct AttemptResponse {
     /// The HTTP status, or 0 if no complete response head arrived.
     pub status: u16,
-    /// The start of the response body, at most [`ANSWER_BYTES_MAX`] bytes. Invalid UTF-8 is replaced.
+    /// The start of the response body, at most [`RESPONSE_BYTES_MAX`] bytes. Invalid UTF-8 is replaced.
     pub body: String,
     /// Whether `body` was cut short.
     pub truncated: bool,
@@ -136,16 +136,16 @@ impl Directive {
 
 /// Sends requests to receivers: over HTTP, or in memory for a simulation.
 pub trait Exchange: Send + Sync + 'static {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered>;
-    fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, Answered>;
+    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse>;
+    fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, AttemptResponse>;
 }
 
 impl Exchange for Sender {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered> {
+    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse> {
         Box::pin(self.post(post))
     }
 
-    fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, Answered> {
+    fn request_token<'r>(&'r self, request: &'r TokenRequest<'_>) -> BoxFuture<'r, AttemptResponse> {
         Box::pin(self.call(Call::Token(request)))
     }
 }
@@ -210,25 +210,25 @@ impl Sender {
         Ok(url)
     }
 
-    pub async fn post(&self, post: &Post<'_>) -> Answered {
+    pub async fn post(&self, post: &Post<'_>) -> AttemptResponse {
         self.call(Call::Delivery(post)).await
     }
 
-    async fn call(&self, call: Call<'_>) -> Answered {
+    async fn call(&self, call: Call<'_>) -> AttemptResponse {
         let began = Instant::now();
-        let mut answered = Answered::default();
+        let mut answered = AttemptResponse::default();
         let ended = timeout_at(began + self.timeout, self.exchange(call, &mut answered)).await;
         answered.failure = match ended {
             Ok(Ok(())) => None,
             Ok(Err(failure)) => Some(failure),
-            Err(_) if answered.status == 0 => Some(Failure::NoAnswer(self.timeout)),
+            Err(_) if answered.status == 0 => Some(Failure::NoResponse(self.timeout)),
             Err(_) => Some(Failure::Incomplete(self.timeout)),
         };
         answered.took = began.elapsed();
         answered
     }
 
-    async fn exchange(&self, call: Call<'_>, answered: &mut Answered) -> Result<(), Failure> {
+    async fn exchange(&self, call: Call<'_>, answered: &mut AttemptResponse) -> Result<(), Failure> {
         let (app, url, body, own_headers) = match call {
             Call::Delivery(post) => (post.app, post.url, &post.body, &post.headers[..]),
             Call::Token(request) => (request.app, request.url, &request.form, &[][..]),
@@ -258,7 +258,7 @@ impl Sender {
                 Ok(response) => return self.read(app, origin, connection, response, answered).await,
                 // The receiver closed the idle connection, so retry on a new one. If it already got part of the
                 // request, the retry has the same message id, and receivers must expect duplicates anyway.
-                Err(unanswered) if unanswered.without_answer => {
+                Err(unanswered) if unanswered.closed_before_response => {
                     request = unanswered.unsent.map_or_else(make_request, Ok)?;
                 }
                 Err(unanswered) => return Err(unanswered.failure),
@@ -325,7 +325,7 @@ impl Sender {
         origin: Origin,
         mut connection: Connection,
         response: Response<Incoming>,
-        answered: &mut Answered,
+        answered: &mut AttemptResponse,
     ) -> Result<(), Failure> {
         let (head, body) = response.into_parts();
         answered.status = head.status.as_u16();
@@ -345,7 +345,7 @@ impl Sender {
         }
         read?;
         // Reuse the connection only if the whole body was read and it isn't too old. Otherwise dropping it closes it.
-        if bytes.len() <= ANSWER_BYTES_MAX && connection.dialled.elapsed() < CONNECTION_AGE_MAX {
+        if bytes.len() <= RESPONSE_BYTES_MAX && connection.dialled.elapsed() < CONNECTION_AGE_MAX {
             self.pool.put(app, origin, connection);
         }
         Ok(())
@@ -440,7 +440,7 @@ fn headers(url: &Url, post: &Post<'_>, names: &[SignedNames]) -> Result<HeaderMa
 
 /// Returns the start of a body as text, cut at a character boundary, and whether it was truncated.
 pub(crate) fn text_of(bytes: &[u8]) -> (String, bool) {
-    let kept = &bytes[..bytes.len().min(ANSWER_BYTES_MAX)];
+    let kept = &bytes[..bytes.len().min(RESPONSE_BYTES_MAX)];
     let cut = kept.len() < bytes.len();
     let kept = match str::from_utf8(kept) {
         // The cut split a multi-byte character, so drop that character.
@@ -449,9 +449,9 @@ pub(crate) fn text_of(bytes: &[u8]) -> (String, bool) {
     };
     let mut text = String::from_utf8_lossy(kept).into_owned();
     // The text may have grown past the limit, because U+FFFD is longer than the invalid byte that it replaces.
-    let longer = text.len() > ANSWER_BYTES_MAX;
+    let longer = text.len() > RESPONSE_BYTES_MAX;
     if longer {
-        let boundary = (0..=ANSWER_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at));
+        let boundary = (0..=RESPONSE_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at));
         text.truncate(boundary.unwrap_or_default());
     }
     (text, cut || longer)

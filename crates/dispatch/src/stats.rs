@@ -7,7 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::{backlogs::Backlog, failure::Failure, sender::Answered};
+use crate::{backlogs::Backlog, failure::Failure, sender::AttemptResponse};
 
 /// The upper bounds, in milliseconds, of the histogram buckets for the lag of first attempts. A final bucket is
 /// unbounded.
@@ -59,10 +59,10 @@ enum Class {
 impl Class {
     const COUNT: usize = Class::Guarded as usize + 1;
 
-    fn of(answered: &Answered) -> Class {
-        match (&answered.failure, answered.status) {
+    fn of(response: &AttemptResponse) -> Class {
+        match (&response.failure, response.status) {
             (Some(Failure::Refused(_) | Failure::RefusedName(_) | Failure::HttpsOnly), _) => Class::Guarded,
-            (Some(Failure::NoAnswer(_) | Failure::Incomplete(_)), _) => Class::TimedOut,
+            (Some(Failure::NoResponse(_) | Failure::Incomplete(_)), _) => Class::TimedOut,
             (Some(_), _) => Class::Failed,
             (None, 200..300) => Class::Success,
             (None, 300..400) => Class::Redirect,
@@ -104,8 +104,8 @@ pub struct DispatchStats {
 }
 
 impl Stats {
-    pub(crate) fn note_attempt(&self, answered: &Answered) {
-        self.attempts[Class::of(answered) as usize].add(1);
+    pub(crate) fn note_attempt(&self, response: &AttemptResponse) {
+        self.attempts[Class::of(response) as usize].add(1);
     }
 
     pub(crate) fn note_lag(&self, lag: Duration) {

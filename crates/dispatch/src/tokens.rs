@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt, Shared};
-use onceward_core::webhooks::{EndpointKey, OAuth, bounds::ANSWER_BYTES_MAX, origin};
+use onceward_core::webhooks::{EndpointKey, OAuth, bounds::RESPONSE_BYTES_MAX, origin};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -20,7 +20,7 @@ use url::form_urlencoded;
 use crate::{
     bounds::{TOKEN_COOLDOWN, TOKEN_LIFE_DEFAULT, TOKEN_LIFE_MAX, TOKEN_MARGIN_MAX, TOKENS_MAX},
     failure::Failure,
-    sender::{Answered, Exchange, TokenRequest, text_of},
+    sender::{AttemptResponse, Exchange, TokenRequest, text_of},
 };
 
 const FORBIDDEN: u16 = 403;
@@ -188,20 +188,20 @@ impl Grant {
         };
         let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish().into();
         let request = TokenRequest { app: endpoint.app, url: token_url, authorization, form };
-        let answered = sender.request_token(&request).await;
-        let retry_after = answered.retry_after;
-        let token = Token::of(answered, began, &secret).map(Arc::new);
+        let response = sender.request_token(&request).await;
+        let retry_after = response.retry_after;
+        let token = Token::of(response, began, &secret).map(Arc::new);
         token.map_err(|why| NoToken { failure: Failure::Token(why), retry_after })
     }
 }
 
 impl Token {
     /// Parses the response of a token URL. An error message reveals only the response's status and its `error` field.
-    fn of(answered: Answered, asked_at: Instant, secret: &str) -> Result<Token, String> {
-        if let Some(failure) = answered.failure {
+    fn of(response: AttemptResponse, asked_at: Instant, secret: &str) -> Result<Token, String> {
+        if let Some(failure) = response.failure {
             return Err(failure.to_string());
         }
-        let (status, body) = (answered.status, serde_json::from_str::<Value>(&answered.body).unwrap_or_default());
+        let (status, body) = (response.status, serde_json::from_str::<Value>(&response.body).unwrap_or_default());
         let is_printable = |text: &&str| !text.is_empty() && text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         let value = body["access_token"].as_str().filter(is_printable);
         let Some(value) = value.filter(|_| (200..300).contains(&status)) else {
@@ -212,7 +212,7 @@ impl Token {
             };
             return Err(match body["error"].as_str().filter(is_code) {
                 Some(error) => format!("it answered {status} with the error {}", error.replace(secret, MASK)),
-                None if answered.truncated => format!("it answered {status} with more than {ANSWER_BYTES_MAX} bytes"),
+                None if response.truncated => format!("it answered {status} with more than {RESPONSE_BYTES_MAX} bytes"),
                 None => format!("it answered {status} without an access_token"),
             });
         };
@@ -230,11 +230,11 @@ impl Token {
 
     /// Masks the token in a response that echoes it. The token may also appear escaped for JSON, HTML or a URL, which
     /// leaves its longest alphanumeric run intact. If the body still contains that run, the whole body is masked.
-    pub(crate) fn mask(&self, answered: &mut Answered) {
-        let body = answered.body.replace(&self.value, MASK);
+    pub(crate) fn mask(&self, response: &mut AttemptResponse) {
+        let body = response.body.replace(&self.value, MASK);
         let run = self.value.split(|char: char| !char.is_ascii_alphanumeric()).max_by_key(|run| run.len());
         let is_escaped = run.is_some_and(|run| run.len() >= TELLING_RUN_MIN && body.contains(run));
         let (body, is_cut) = text_of(if is_escaped { MASK } else { &body }.as_bytes());
-        (answered.body, answered.truncated) = (body, answered.truncated || is_cut);
+        (response.body, response.truncated) = (body, response.truncated || is_cut);
     }
 }

@@ -127,7 +127,7 @@ fn weight(outcome: &DeliveryOutcome) -> usize {
 mod tests {
     use onceward_core::{
         time::ShardTime,
-        webhooks::{DueItem, EndpointId, EndpointKey, MessageId, ReceiverAnswer},
+        webhooks::{DueItem, EndpointId, EndpointKey, MessageId, ReceiverResponse},
     };
 
     use super::*;
@@ -141,7 +141,7 @@ mod tests {
         let endpoint = EndpointId::parse(&format!("ep_{:027}", 1)).unwrap();
         let message = MessageId::parse(&format!("msg_{number:027}")).unwrap();
         let body = "a".repeat(body_bytes);
-        let answer = ReceiverAnswer {
+        let answer = ReceiverResponse {
             status_code: 200,
             body,
             truncated: false,

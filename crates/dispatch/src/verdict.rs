@@ -7,7 +7,7 @@ use onceward_core::webhooks::{Preset, Verdict};
 
 use crate::{
     bounds::{JITTER_PERCENT, PAUSE_MAX, RETRY_AFTER_MAX},
-    sender::{Answered, Directive},
+    sender::{AttemptResponse, Directive},
 };
 
 const NOT_FOUND: u16 = 404;
@@ -15,42 +15,42 @@ const GONE: u16 = 410;
 
 /// Adjusts a response by the rules of the endpoint's chat service: caps `Retry-After`, and disables the endpoint after
 /// a 404 from Discord, which forbids calling that webhook again.
-pub(crate) fn as_chat_means_it(mut answered: Answered, preset: Option<Preset>) -> Answered {
+pub(crate) fn as_chat_means_it(mut response: AttemptResponse, preset: Option<Preset>) -> AttemptResponse {
     if preset.is_some() {
-        answered.retry_after = answered.retry_after.map(|asked| asked.min(PAUSE_MAX));
+        response.retry_after = response.retry_after.map(|asked| asked.min(PAUSE_MAX));
     }
-    if preset == Some(Preset::Discord) && answered.status == NOT_FOUND {
-        answered.directive = Some(Directive::Disable);
+    if preset == Some(Preset::Discord) && response.status == NOT_FOUND {
+        response.directive = Some(Directive::Disable);
     }
-    answered
+    response
 }
 
 /// Decides whether a delivery has succeeded, is retried or has failed for good. `tries` is the number of scheduled
 /// attempts before this one.
-pub(crate) fn verdict(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
-    let complete = answered.failure.is_none();
-    match answered.status {
-        _ if complete && answered.directive == Some(Directive::Disable) => Verdict::Gone,
+pub(crate) fn verdict(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
+    let complete = response.failure.is_none();
+    match response.status {
+        _ if complete && response.directive == Some(Directive::Disable) => Verdict::Gone,
         200..300 if complete => Verdict::Succeeded,
         GONE if complete => Verdict::Gone,
-        _ if complete && answered.directive == Some(Directive::Abort) => Verdict::Refused,
-        _ => after_failure(answered, tries, schedule, nonce),
+        _ if complete && response.directive == Some(Directive::Abort) => Verdict::Refused,
+        _ => after_failure(response, tries, schedule, nonce),
     }
 }
 
 /// Like [`verdict`], but for an inbox event. The upstream was written for the provider's webhooks, so 410 and
 /// `webhook-delivery` don't stop the retries.
-pub(crate) fn verdict_in_inbox(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
-    if (200..300).contains(&answered.status) {
+pub(crate) fn verdict_in_inbox(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
+    if (200..300).contains(&response.status) {
         Verdict::Succeeded
     } else {
-        after_failure(answered, tries, schedule, nonce)
+        after_failure(response, tries, schedule, nonce)
     }
 }
 
-fn after_failure(answered: &Answered, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
+fn after_failure(response: &AttemptResponse, tries: u16, schedule: &[Duration], nonce: u64) -> Verdict {
     let Some(pause) = schedule.get(usize::from(tries)) else { return Verdict::Exhausted };
-    let asked = answered.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
+    let asked = response.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
     let pause = jittered(*pause, nonce).max(asked);
     Verdict::Retry { after_us: u64::try_from(pause.as_micros()).unwrap_or(u64::MAX) }
 }
@@ -71,9 +71,13 @@ mod tests {
     const SECOND_US: u64 = 1_000_000;
 
     fn of(status: u16, tries: u16, retry_after_s: Option<u64>) -> Verdict {
-        let answered = Answered { status, retry_after: retry_after_s.map(Duration::from_secs), ..Answered::default() };
+        let response = AttemptResponse {
+            status,
+            retry_after: retry_after_s.map(Duration::from_secs),
+            ..AttemptResponse::default()
+        };
         // This nonce gives no jitter.
-        verdict(&answered, tries, &DispatchConfig::default().schedule, 1 << 20)
+        verdict(&response, tries, &DispatchConfig::default().schedule, 1 << 20)
     }
 
     fn retry_s(seconds: u64) -> Verdict {
@@ -102,7 +106,7 @@ mod tests {
             assert_eq!(of(status, 0, None), retry_s(5), "{status}");
         }
         for status in [200, 410] {
-            let cut = Answered { status, failure: Some(Failure::Closed), ..Answered::default() };
+            let cut = AttemptResponse { status, failure: Some(Failure::Closed), ..AttemptResponse::default() };
             assert_eq!(verdict(&cut, 9, &DispatchConfig::default().schedule, 0), Verdict::Exhausted);
         }
     }
@@ -118,8 +122,8 @@ mod tests {
     #[test]
     fn a_receiver_can_refuse_a_message_or_all() {
         let of = |status, directive| {
-            let answered = Answered { status, directive: Some(directive), ..Answered::default() };
-            verdict(&answered, 0, &DispatchConfig::default().schedule, 0)
+            let response = AttemptResponse { status, directive: Some(directive), ..AttemptResponse::default() };
+            verdict(&response, 0, &DispatchConfig::default().schedule, 0)
         };
         assert_eq!([200, 500].map(|status| of(status, Directive::Disable)), [Verdict::Gone; 2]);
         assert_eq!([200, 500].map(|status| of(status, Directive::Abort)), [Verdict::Succeeded, Verdict::Refused]);

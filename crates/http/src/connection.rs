@@ -64,11 +64,16 @@ pub enum Protocol {
 /// Handles the requests of a listener. It never fails: every error is turned into a response.
 pub trait Front: Clone + Send + Sync + 'static {
     /// Handles one request that `peer` sent.
-    fn answer(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response>;
+    fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response>;
 
     /// Handles a request on an overflow connection, that is, one beyond the connection limit. All but health checks are
     /// rejected with `refusal`.
-    fn answer_spare(&self, refusal: Problem, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response>;
+    fn respond_overflow(
+        &self,
+        refusal: Problem,
+        peer: IpAddr,
+        request: Request<RequestBody>,
+    ) -> BoxFuture<'_, Response>;
 
     fn metrics(&self) -> &Metrics;
 }
@@ -142,7 +147,7 @@ impl<F: Front> Connections<F> {
         let answer = service_fn(move |request: Request<Incoming>| {
             let front = front.clone();
             let request = request.map(|body| RequestBody::new(body, Arc::default(), None));
-            async move { Ok::<_, Infallible>(front.answer(client.ip(), request).await) }
+            async move { Ok::<_, Infallible>(front.respond(client.ip(), request).await) }
         });
         let mut http = http2::Builder::new(TokioExecutor::new());
         http.timer(TokioTimer::new())
@@ -179,8 +184,8 @@ impl<F: Front> Connections<F> {
             let in_use = in_use.clone();
             let request = request.map(|body| RequestBody::new(body, unread.clone(), Some(in_use.clone())));
             let answering = match slot {
-                Ok(_) => self.front.answer(client.ip(), request),
-                Err(full) => self.front.answer_spare(Problem::from(*full), client.ip(), request),
+                Ok(_) => self.front.respond(client.ip(), request),
+                Err(full) => self.front.respond_overflow(Problem::from(*full), client.ip(), request),
             };
             answering.map(move |mut response| {
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {

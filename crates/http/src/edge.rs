@@ -34,7 +34,7 @@ use crate::{
     client,
     connection::{Front, RequestBody},
     large,
-    large::LargeAnswers,
+    large::LargeResponseBudget,
     listener::Listener,
     metrics::Metrics,
     openapi,
@@ -63,29 +63,30 @@ pub struct Edge {
     router: Router,
     shortcut: Option<Route>,
     in_flight: Arc<AtomicU32>,
-    large: LargeAnswers,
+    large: LargeResponseBudget,
 }
 
 impl Edge {
     pub fn new(frontend: Arc<Frontend>, routes: Routes) -> Edge {
-        let (node, large, shortcut) = (frontend.node.into(), LargeAnswers::new(&frontend), routes.shortcut.clone());
+        let (node, large, shortcut) =
+            (frontend.node.into(), LargeResponseBudget::new(&frontend), routes.shortcut.clone());
         frontend.audited_operations.get_or_init(|| routes.audited_summaries());
         let router = openapi::with_document(routes).into_router();
         Edge { frontend, node, router, shortcut, in_flight: Arc::default(), large }
     }
 
     /// Handles one request that `peer` sent. It never fails: every error is turned into a response.
-    pub fn answer<B>(&self, peer: IpAddr, request: Request<B>) -> impl Future<Output = Response>
+    pub fn respond<B>(&self, peer: IpAddr, request: Request<B>) -> impl Future<Output = Response>
     where
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<axum::BoxError>,
     {
-        self.answer_unless(None, peer, request)
+        self.respond_or_reject(None, peer, request)
     }
 
     /// Handles a request, or rejects it with `refusal` unless it is a health check. Routing happens before the future
     /// is created, which keeps this per-request allocation small.
-    fn answer_unless<B>(
+    fn respond_or_reject<B>(
         &self,
         refusal: Option<Problem>,
         peer: IpAddr,
@@ -144,7 +145,7 @@ impl Edge {
             if traced.is_traced() {
                 describe(&traced, context.operation.get(), response.status());
             }
-            self.frontend.metrics.answered(context.operation.get(), response.status(), took);
+            self.frontend.metrics.record_request(context.operation.get(), response.status(), took);
             response
         }
     }
@@ -176,7 +177,7 @@ impl Edge {
         parts.extensions.insert(context.clone());
         let request = Request::from_parts(parts, Body::new(body));
         let routed = match shortcut {
-            Some(route) => route.answer(request),
+            Some(route) => route.respond(request),
             None => self.find_route(request, is_health, context.clone()).boxed(),
         };
         Ok((slot, routed))
@@ -246,12 +247,17 @@ impl Edge {
 }
 
 impl Front for Edge {
-    fn answer(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
-        Box::pin(self.answer(peer, request))
+    fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
+        Box::pin(self.respond(peer, request))
     }
 
-    fn answer_spare(&self, refusal: Problem, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
-        Box::pin(self.answer_unless(Some(refusal), peer, request))
+    fn respond_overflow(
+        &self,
+        refusal: Problem,
+        peer: IpAddr,
+        request: Request<RequestBody>,
+    ) -> BoxFuture<'_, Response> {
+        Box::pin(self.respond_or_reject(Some(refusal), peer, request))
     }
 
     fn metrics(&self) -> &Metrics {

@@ -20,18 +20,18 @@ pub fn is_large(response: &Response) -> bool {
 }
 
 #[derive(Clone)]
-pub struct LargeAnswers {
+pub struct LargeResponseBudget {
     budget: Arc<Semaphore>,
     bytes_max: u32,
     /// Limits the total size of the responses that wait for the budget, because they are in memory too.
     waiting: Arc<Semaphore>,
 }
 
-impl LargeAnswers {
-    pub fn new(frontend: &Frontend) -> LargeAnswers {
+impl LargeResponseBudget {
+    pub fn new(frontend: &Frontend) -> LargeResponseBudget {
         let bytes_max = frontend.settings.max_buffered_bytes;
         let waiting = Arc::new(Semaphore::new(bytes_max as usize / 2));
-        LargeAnswers { budget: frontend.buffered.clone(), bytes_max, waiting }
+        LargeResponseBudget { budget: frontend.buffered.clone(), bytes_max, waiting }
     }
 
     /// Charges the response to the budget, and waits for free capacity until `until`. Returns `None` if there is none.

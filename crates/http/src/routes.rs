@@ -170,9 +170,9 @@ impl Routes {
             let path = route.operation.path;
             // Don't use tower layers for this, because each layer costs several allocations per request.
             let answer = match route.operation.audited {
-                Audited::Unaudited => on(filter, async move |request: Request| route.answer(request).await),
+                Audited::Unaudited => on(filter, async move |request: Request| route.respond(request).await),
                 audited => on(filter, async move |request: Request| {
-                    audit::around(audited, request, |request| route.answer(request)).await
+                    audit::around(audited, request, |request| route.respond(request)).await
                 }),
             };
             router = router.route(path, answer);
@@ -202,7 +202,7 @@ impl Route {
 
     /// Authenticates the request and calls the handler. For most requests, this returns the handler's own future, so
     /// nothing more is allocated.
-    pub(crate) fn answer(&self, request: Request) -> BoxFuture<'_, Response> {
+    pub(crate) fn respond(&self, request: Request) -> BoxFuture<'_, Response> {
         let context = context(request.extensions());
         context.operation.set(self.operation).expect("a request is routed once");
         let access = self.operation.access;

@@ -51,10 +51,10 @@ struct Original {
 
 pub(crate) fn around(handler: ErasedHandler, description: &'static OpenApi) -> ErasedHandler {
     let names = LazyLock::new(|| Arc::new(names_in(description)));
-    Arc::new(move |request| Box::pin(answer(handler.clone(), Arc::clone(&names), request)))
+    Arc::new(move |request| Box::pin(call_with_renaming(handler.clone(), Arc::clone(&names), request)))
 }
 
-async fn answer(handler: ErasedHandler, names: Arc<Names>, mut request: Request) -> Response {
+async fn call_with_renaming(handler: ErasedHandler, names: Arc<Names>, mut request: Request) -> Response {
     let (mut renaming, mut first_refusal) = (Renaming { names, ignored: Vec::new(), original: Arc::default() }, None);
     loop {
         request.extensions_mut().insert(renaming.clone());

@@ -85,10 +85,10 @@ impl Token {
 }
 
 /// Masks a token in an upstream's response body, because error pages echo URLs and headers, and responses are stored.
-pub fn hide(answer: &mut [u8], secret: &[u8]) {
+pub fn hide(response: &mut [u8], secret: &[u8]) {
     for spelling in [secret, Encoding::Base64.encode(secret).as_bytes()] {
-        for at in memmem::find_iter(answer, spelling).collect::<Vec<_>>() {
-            answer[at..at + spelling.len()].fill(b'*');
+        for at in memmem::find_iter(response, spelling).collect::<Vec<_>>() {
+            response[at..at + spelling.len()].fill(b'*');
         }
     }
 }

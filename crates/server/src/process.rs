@@ -129,7 +129,7 @@ pub async fn run(sources: Sources, mut settings: Settings) -> Result<Stopped, Fa
         Frontends::new(&settings, Arc::new(node.clone()), Arc::new(sender.map_err(at_start)?)).map_err(at_start)?;
     deliveries.upstreams = Some(Arc::new(GateUpstreams::new(&frontends.gateway)));
     let deliveries = Deliveries::begin(node.clone(), deliveries, frontends.api.dispatch.clone(), on_fatal);
-    node.answer_with(frontends.console.answer());
+    node.set_broadcast_handler(frontends.console.peer_request_handler());
     let hung_up = Arc::new(Notify::new());
     tokio::spawn(vital(certificates::watch(watched, frontends.frontend.clone(), hung_up.clone())));
     let address = listener.address().map_err(at_start)?;

@@ -25,7 +25,7 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for flushing the last spans at shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum size of a collector's response. A larger one is an error.
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Sends this process's spans to a collector, in batches. Spans are dropped if the collector can't be reached.
 #[derive(Default)]
@@ -83,7 +83,7 @@ impl HttpClient for Collector {
         let client = self.client.clone();
         let reading = async move {
             let (head, body) = client.request(request.map(Full::new)).await?.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?.to_bytes();
+            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
             Ok::<_, HttpError>(Response::from_parts(head, body))
         };
         let sent = self.runtime.spawn(async { timeout(EXPORT_TIMEOUT, reading).await? }).await?;

@@ -69,8 +69,8 @@ pub use services::reencrypt::{Cursor, Encrypt, Reencrypted};
 pub use services::{
     export::{BackupStatus, Export},
     gates::{DomainWrite, GateWrite, Gates},
-    idempotency::{BeginAnswer, BeginRequest},
-    limits::{CheckAnswer, CheckError, CheckRequest, Checked, Degraded, OnChecked},
+    idempotency::{BeginOutcome, BeginRequest},
+    limits::{CheckDecision, CheckError, CheckRequest, Checked, Degraded, OnChecked},
     policies::{PolicyWrite, Removal},
     webhooks::WebhookCall,
 };

@@ -108,8 +108,8 @@ impl Node {
 
     /// Sets the handler with which this node responds to [`crate::ClusterCalls::query_all_nodes`]. Only the first call
     /// has an effect.
-    pub fn answer_with(&self, answer: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
-        let _ = self.local.answer.set(Box::new(answer));
+    pub fn set_broadcast_handler(&self, answer: impl Fn(&[u8]) -> Bytes + Send + Sync + 'static) {
+        let _ = self.local.broadcast_handler.set(Box::new(answer));
     }
 
     /// Hands this node's leaderships over, then stops everything. The store is released when the last handle to the

@@ -94,7 +94,7 @@ struct Queued {
 }
 
 impl Queued {
-    fn answer(mut self, outcome: Result<(), StorageError>) {
+    fn complete(mut self, outcome: Result<(), StorageError>) {
         if let Some(done) = self.done.take() {
             done(outcome);
         }
@@ -307,7 +307,7 @@ impl Worker {
         };
         self.note(&outcome);
         for queued in round.drain(..) {
-            queued.answer(outcome.clone());
+            queued.complete(outcome.clone());
         }
     }
 

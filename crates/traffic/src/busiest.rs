@@ -71,7 +71,7 @@ impl Window {
 }
 
 impl Busiest {
-    pub(crate) fn note(&mut self, policy: &str, key: &str, answer: CheckOutcome, now_ms: u64) {
+    pub(crate) fn note(&mut self, policy: &str, key: &str, outcome: CheckOutcome, now_ms: u64) {
         // Checks may be recorded out of order, so compare the absolute difference of the times.
         let is_over = |window: &Window| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
         if self.windows.last().is_none_or(is_over) {
@@ -86,7 +86,7 @@ impl Busiest {
         name.clear();
         name.extend([policy, "\n", key]);
         window.checked.add(name.as_str(), 1);
-        if let Some(at) = REASONS.iter().position(|reason| CheckOutcome::Denied(*reason) == answer) {
+        if let Some(at) = REASONS.iter().position(|reason| CheckOutcome::Denied(*reason) == outcome) {
             name.insert(0, char::from(b'0' + at as u8));
             window.refused.add(name.as_str(), 1);
         }

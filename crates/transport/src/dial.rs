@@ -321,7 +321,7 @@ impl Drop for Up<'_> {
 async fn read(mut reader: FrameReader, calls: &Calls) -> String {
     loop {
         match reader.next().await {
-            Ok(Frame::Answer { id, body }) => calls.settle(id, Ok(body)),
+            Ok(Frame::Response { id, body }) => calls.settle(id, Ok(body)),
             Ok(Frame::Part { id, body }) => calls.part(id, body),
             Ok(Frame::Refused { id, code, message }) => {
                 let Refusal { code, message } = Refusal { code, message: text(&message) };

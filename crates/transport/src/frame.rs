@@ -44,7 +44,7 @@ pub enum Frame {
         timeout_ms: u32,
         body: Bytes,
     },
-    Answer {
+    Response {
         id: u64,
         body: Bytes,
     },
@@ -78,7 +78,7 @@ pub enum Frame {
 }
 
 const REQUEST: u8 = 1;
-const ANSWER: u8 = 2;
+const RESPONSE: u8 = 2;
 const REFUSED: u8 = 3;
 const LOST: u8 = 4;
 const PING: u8 = 5;
@@ -98,7 +98,7 @@ type Head = (u64, u8, u8, u16, u32);
 impl Frame {
     pub fn body(&self) -> &[u8] {
         match self {
-            Frame::Request { body, .. } | Frame::Answer { body, .. } | Frame::Part { body, .. } => body,
+            Frame::Request { body, .. } | Frame::Response { body, .. } | Frame::Part { body, .. } => body,
             Frame::Refused { message, .. } | Frame::Lost { message, .. } => message,
             Frame::Ping | Frame::Pong | Frame::Stamp { .. } | Frame::Late { .. } => &[],
         }
@@ -107,7 +107,7 @@ impl Frame {
     fn head(&self) -> Head {
         match *self {
             Frame::Request { id, method, shard, timeout_ms, .. } => (id, REQUEST, method, shard.0, timeout_ms),
-            Frame::Answer { id, .. } => (id, ANSWER, 0, 0, 0),
+            Frame::Response { id, .. } => (id, RESPONSE, 0, 0, 0),
             Frame::Part { id, .. } => (id, PART, 0, 0, 0),
             Frame::Refused { id, code, .. } => (id, REFUSED, code as u8, 0, 0),
             Frame::Lost { id, .. } => (id, LOST, 0, 0, 0),
@@ -142,7 +142,7 @@ impl Frame {
         let (id, kind, detail, shard, timeout_ms) = head;
         match kind {
             REQUEST => Ok(Frame::Request { id, method: detail, shard: ShardId(shard), timeout_ms, body }),
-            ANSWER => Ok(Frame::Answer { id, body }),
+            RESPONSE => Ok(Frame::Response { id, body }),
             PART => Ok(Frame::Part { id, body }),
             REFUSED => {
                 let code = RefusalCode::from_u8(detail).ok_or(FrameError::Refusal(detail))?;

@@ -185,7 +185,7 @@ pub(crate) async fn dial(
         (Ok(()), None) => {}
     }
     let decision = if challenge.hello.node == to {
-        doorkeeper.answered(&challenge.hello);
+        doorkeeper.on_peer_reached(&challenge.hello);
         match admit(&challenge.hello, doorkeeper) {
             Ok(()) => doorkeeper.welcome(&challenge.hello).await,
             refused => refused,

@@ -47,10 +47,10 @@ pub const INBOUND_REQUESTS_MAX: usize = 2048;
 /// The limit on the total body size of the requests that [`INBOUND_REQUESTS_MAX`] counts.
 pub const INBOUND_BYTES_MAX: usize = 64 << 20;
 /// How many responses may be queued for one connection before the node stops reading from it.
-pub const WAITING_ANSWERS_MAX: usize = 4096;
+pub const QUEUED_RESPONSES_MAX: usize = 4096;
 /// The limit on the total size of the responses that are queued for one connection. A peer that lets more pile up is
 /// disconnected.
-pub const WAITING_ANSWER_BYTES_MAX: usize = 64 << 20;
+pub const QUEUED_RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// The longest timeout of a call.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(600);

@@ -325,7 +325,7 @@ pub trait Network: Send + Sync + 'static {
 pub trait Handler: Send + Sync + 'static {
     /// Returns the response to a request that needs no waiting, or `None` to pass the request to
     /// [`RequestHandler::handle`]. This runs in the task that reads the connection, so it must be quick.
-    fn answer_at_once(&self, _method: u8, _shard: ShardId, _body: &Bytes) -> Option<Bytes> {
+    fn try_respond_inline(&self, _method: u8, _shard: ShardId, _body: &Bytes) -> Option<Bytes> {
         None
     }
 
@@ -350,7 +350,7 @@ pub trait Doorkeeper: Send + Sync + 'static {
 
     /// Called when a dialled peer has authenticated as the node that was expected at its address, before
     /// [`PeerAuthorizer::admit`].
-    fn answered(&self, _peer: &Hello) {}
+    fn on_peer_reached(&self, _peer: &Hello) {}
 
     /// Returns the latest process start of a peer that this node has seen.
     fn start_seen(&self, _of: NodeId) -> Option<Start> {

@@ -21,7 +21,7 @@ use crate::handshake::{self, HandshakeError, Proofs};
 use crate::limits::{CALL_TIMEOUT_MAX, INBOUND_BYTES_MAX, INBOUND_REQUESTS_MAX, UNAUTHENTICATED_MAX};
 use crate::links::{Caller, Handler, Hello, Inbound, Peer, Refusal, RefusalCode, TrafficClass};
 use crate::notices::{Subject, clean};
-use crate::outbox::{Answers, Held};
+use crate::outbox::{Held, ResponseQueue};
 use crate::security::Security;
 use crate::stream::{FrameReader, FrameWriter, ReadHalf, WriteHalf};
 
@@ -109,21 +109,22 @@ async fn serve(
     if !shared.still_holds(own, &peer.hello) {
         token.cancel();
     }
-    let answers = Arc::new(Answers::default());
-    let writer = FrameWriter { half, outbox: answers.clone(), ping_every: None, dead_after: shared.timing.dead_after };
+    let responses = Arc::new(ResponseQueue::default());
+    let writer =
+        FrameWriter { half, outbox: responses.clone(), ping_every: None, dead_after: shared.timing.dead_after };
     let mut writer = shared.tasks.spawn(writer.run());
     let service = Service {
         peer,
         lane,
         handler: shared.handler.clone(),
-        answers: answers.clone(),
+        responses: responses.clone(),
         requests: Arc::new(Semaphore::new(INBOUND_REQUESTS_MAX)),
         bytes: Arc::new(Semaphore::new(INBOUND_BYTES_MAX)),
     };
     let reason = tokio::select! {
         reason = service.read(reader) => reason,
         ended = &mut writer => match ended {
-            Ok(Ok(())) if answers.overflowed() => "it doesn't read its answers".to_owned(),
+            Ok(Ok(())) if responses.overflowed() => "it doesn't read its answers".to_owned(),
             Ok(Ok(())) => "closed".to_owned(),
             Ok(Err(reason)) => reason,
             Err(panicked) => panicked.to_string(),
@@ -131,7 +132,7 @@ async fn serve(
         () = token.cancelled() => "replaced by a newer one, or closed by this node".to_owned(),
     };
     // Responses that are already queued are still sent, within a time limit of their own.
-    answers.close();
+    responses.close();
     token.cancel();
     reason
 }
@@ -140,7 +141,7 @@ struct Service {
     peer: Peer,
     lane: TrafficClass,
     handler: Arc<dyn Handler>,
-    answers: Arc<Answers>,
+    responses: Arc<ResponseQueue>,
     requests: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
@@ -149,7 +150,7 @@ impl Service {
     async fn read(&self, mut reader: FrameReader) -> String {
         let mut delays = Delays::new(Instant::now());
         loop {
-            self.answers.space_available().await;
+            self.responses.space_available().await;
             match reader.next().await {
                 Ok(Frame::Request { id, method, shard, timeout_ms, body }) => {
                     let (now, timeout) = (Instant::now(), Duration::from_millis(timeout_ms.into()));
@@ -161,12 +162,12 @@ impl Service {
                 }
                 Ok(Frame::Stamp { ms }) => {
                     if let Some(bound_ms) = delays.note(ms, Instant::now()) {
-                        self.answers.push(Frame::Late { bound_ms }, None);
+                        self.responses.push(Frame::Late { bound_ms }, None);
                     }
                 }
-                Ok(Frame::Ping) => self.answers.push(Frame::Pong, None),
+                Ok(Frame::Ping) => self.responses.push(Frame::Pong, None),
                 Ok(
-                    Frame::Answer { .. }
+                    Frame::Response { .. }
                     | Frame::Part { .. }
                     | Frame::Refused { .. }
                     | Frame::Lost { .. }
@@ -181,21 +182,21 @@ impl Service {
     }
 
     fn take(&self, id: u64, method: u8, shard: ShardId, deadline: Instant, body: Bytes) {
-        if let Some(body) = self.handler.answer_at_once(method, shard, &body) {
-            return self.answers.push(Frame::Answer { id, body }, None);
+        if let Some(body) = self.handler.try_respond_inline(method, shard, &body) {
+            return self.responses.push(Frame::Response { id, body }, None);
         }
         let Some(held) = self.hold(body.len()) else {
             return self.refuse(id, RefusalCode::Overloaded, "too many requests are being handled");
         };
         let caller =
-            Arc::new(RemoteCaller { id, lane: self.lane, answers: self.answers.clone(), held: Some(held).into() });
+            Arc::new(RemoteCaller { id, lane: self.lane, responses: self.responses.clone(), held: Some(held).into() });
         let reply = Reply { caller: caller.clone(), said: false };
         let inbound = Inbound { from: self.peer, class: self.lane, method, shard, body, deadline, caller };
         tokio::spawn(handle(self.handler.clone(), inbound, reply));
     }
 
     fn refuse(&self, id: u64, code: RefusalCode, message: &'static str) {
-        self.answers.push(Frame::Refused { id, code, message: message.into() }, None);
+        self.responses.push(Frame::Refused { id, code, message: message.into() }, None);
     }
 
     fn hold(&self, body_bytes: usize) -> Option<Held> {
@@ -209,7 +210,7 @@ impl Service {
 async fn handle(handler: Arc<dyn Handler>, inbound: Inbound, reply: Reply) {
     let deadline = inbound.deadline;
     match timeout_at(deadline, handler.handle(inbound)).await {
-        Ok(Ok(body)) => reply.answer(body),
+        Ok(Ok(body)) => reply.respond(body),
         Ok(Err(refusal)) => reply.refuse(refusal),
         Err(_) => reply.forgo(),
     }
@@ -219,7 +220,7 @@ async fn handle(handler: Arc<dyn Handler>, inbound: Inbound, reply: Reply) {
 struct RemoteCaller {
     id: u64,
     lane: TrafficClass,
-    answers: Arc<Answers>,
+    responses: Arc<ResponseQueue>,
     /// The request's permits under the connection's limits. They are held until the writer takes the response.
     held: Mutex<Option<Held>>,
 }
@@ -242,7 +243,7 @@ impl Caller for RemoteCaller {
     fn send_part(&self, body: Bytes) {
         // An oversized part is dropped. The caller then doesn't learn its outcome, as after a lost response.
         if self.fits(&body) {
-            self.answers.push(Frame::Part { id: self.id, body }, None);
+            self.responses.push(Frame::Part { id: self.id, body }, None);
         }
     }
 
@@ -258,10 +259,10 @@ struct Reply {
 }
 
 impl Reply {
-    fn answer(mut self, body: Bytes) {
+    fn respond(mut self, body: Bytes) {
         let id = self.caller.id;
         if self.caller.fits(&body) {
-            self.say(Frame::Answer { id, body });
+            self.say(Frame::Response { id, body });
         } else {
             self.say(Frame::Lost { id, message: Bytes::from_static(b"the answer is too long for its lane") });
         }
@@ -280,7 +281,7 @@ impl Reply {
 
     fn say(&mut self, frame: Frame) {
         self.said = true;
-        self.caller.answers.push(frame, self.caller.take_permits());
+        self.caller.responses.push(frame, self.caller.take_permits());
     }
 }
 

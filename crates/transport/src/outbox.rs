@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::delay::Stamps;
 use crate::frame::Frame;
 use crate::limits::{
-    CALL_WORK_BYTES, UNANSWERED_CALLS_MAX, WAITING_ANSWER_BYTES_MAX, WAITING_ANSWERS_MAX, WAITING_BYTES_MAX,
+    CALL_WORK_BYTES, QUEUED_RESPONSE_BYTES_MAX, QUEUED_RESPONSES_MAX, UNANSWERED_CALLS_MAX, WAITING_BYTES_MAX,
     WAITING_CALLS_MAX, WRITE_ROUND_BYTES,
 };
 use crate::links::{CallError, OnPart};
@@ -276,15 +276,15 @@ impl Drop for Slot<'_> {
 
 /// The queue of responses on a connection that this node serves.
 #[derive(Default)]
-pub(crate) struct Answers {
-    state: Mutex<AnswersState>,
+pub(crate) struct ResponseQueue {
+    state: Mutex<ResponseQueueState>,
     wake: Notify,
     /// Notified when a writer has taken frames.
     space_available: Notify,
 }
 
 #[derive(Default)]
-struct AnswersState {
+struct ResponseQueueState {
     /// The queued responses, each with its request's permits. Those are released when the writer takes the response, so
     /// they are free before the peer can see it.
     waiting: VecDeque<(Frame, Option<Held>)>,
@@ -293,8 +293,8 @@ struct AnswersState {
     overflowed: bool,
 }
 
-impl Answers {
-    fn state(&self) -> MutexGuard<'_, AnswersState> {
+impl ResponseQueue {
+    fn state(&self) -> MutexGuard<'_, ResponseQueueState> {
         // See `CallQueue::state`.
         self.state.lock()
     }
@@ -304,7 +304,7 @@ impl Answers {
         if state.closed {
             return;
         }
-        if state.waiting_bytes + frame.body().len() > WAITING_ANSWER_BYTES_MAX {
+        if state.waiting_bytes + frame.body().len() > QUEUED_RESPONSE_BYTES_MAX {
             // It is too late to refuse the request instead. The connection must end, and the caller then knows that the
             // response is lost.
             state.overflowed = true;
@@ -328,7 +328,7 @@ impl Answers {
 
     fn is_full(&self) -> bool {
         let state = self.state();
-        state.waiting.len() >= WAITING_ANSWERS_MAX && !state.closed
+        state.waiting.len() >= QUEUED_RESPONSES_MAX && !state.closed
     }
 
     /// Stops accepting frames. Those that are queued may still be written.
@@ -342,7 +342,7 @@ impl Answers {
     }
 }
 
-impl Outbox for Answers {
+impl Outbox for ResponseQueue {
     fn drain(&self, round: &mut Vec<Frame>) -> bool {
         let mut state = self.state();
         let mut bytes = 0;

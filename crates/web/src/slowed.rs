@@ -18,24 +18,24 @@ use crate::page::text::decimal;
 /// release returns nothing for it.
 const QUESTION: &[u8] = b"slowed?";
 /// The most endpoints in one node's response.
-const ANSWERED_MAX: usize = 1_000;
+const ENDPOINTS_PER_NODE_MAX: usize = 1_000;
 
 /// Returns this node's response if the request is for throttled endpoints, and otherwise `None`.
-pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
+pub fn handle_peer_request(app: &App, question: &[u8]) -> Option<Bytes> {
     let owner: Option<AppId> = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
     let mut slowed = app.dispatch.get().map(Dispatch::slowed).unwrap_or_default();
     slowed.retain(|it| owner.is_none_or(|owner| it.endpoint.app == owner));
     slowed.sort_by_key(|it| it.endpoint);
-    slowed.truncate(ANSWERED_MAX);
+    slowed.truncate(ENDPOINTS_PER_NODE_MAX);
     Some(codec::encode(&slowed))
 }
 
 /// Returns the throttled endpoints of one application, or of all. The rates of several nodes are summed, because they
 /// all deliver to an operational endpoint.
 pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
-    let answers = app.service.ask_all([QUESTION, &codec::encode(&owner)[..]].concat().into()).await;
+    let responses = app.service.ask_all([QUESTION, &codec::encode(&owner)[..]].concat().into()).await;
     let mut all = BTreeMap::new();
-    for slowed in answers.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
+    for slowed in responses.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
         let sum = all.entry(slowed.endpoint).or_insert(SlowedEndpoint { per_second: 0.0, ..slowed });
         (sum.per_second, sum.paused_ms) = (sum.per_second + slowed.per_second, sum.paused_ms.min(slowed.paused_ms));
     }

@@ -22,13 +22,13 @@ pub struct Cluster {
     script: Option<PathBuf>,
 }
 
-pub struct Answer {
+pub struct ApiResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Value,
 }
 
-impl Answer {
+impl ApiResponse {
     /// Returns a number from the first (or only) result in a check's response.
     pub fn result(&self, member: &str) -> u64 {
         self.body["results"][0][member].as_u64().unwrap_or(u64::MAX)
@@ -70,42 +70,42 @@ impl Cluster {
         alive[turn % alive.len()]
     }
 
-    pub async fn put_policy(&self, name: &str, policy: Value) -> Result<Answer> {
+    pub async fn put_policy(&self, name: &str, policy: Value) -> Result<ApiResponse> {
         let url = format!("{}/v1/policies/{name}", self.url(0));
         self.send(self.http.put(url), policy).await
     }
 
     /// Sends one request that checks all these pairs of policy and key, with cost 1 each.
-    pub async fn check(&self, turn: usize, checks: &[(&str, &str)]) -> Result<Answer> {
+    pub async fn check(&self, turn: usize, checks: &[(&str, &str)]) -> Result<ApiResponse> {
         let checks: Vec<Value> = checks.iter().map(|(policy, key)| json!({ "policy": policy, "key": key })).collect();
         let url = format!("{}/v1/limits/check", self.url(turn));
         self.send(self.http.post(url), json!({ "checks": checks })).await
     }
 
     /// Reads how many tokens a bucket has left, without taking any.
-    pub async fn peek(&self, turn: usize, policy: &str, key: &str) -> Result<Answer> {
+    pub async fn peek(&self, turn: usize, policy: &str, key: &str) -> Result<ApiResponse> {
         let checks = json!([{ "policy": policy, "key": key, "cost": 0 }]);
         let url = format!("{}/v1/limits/check", self.url(turn));
         self.send(self.http.post(url), json!({ "checks": checks, "mode": "peek" })).await
     }
 
     /// Makes a call to the webhooks API.
-    pub async fn webhooks(&self, method: Method, path: &str, body: Value) -> Result<Answer> {
+    pub async fn webhooks(&self, method: Method, path: &str, body: Value) -> Result<ApiResponse> {
         let url = format!("{}/api/v1{path}", self.url(1));
         self.send(self.http.request(method, url), body).await
     }
 
-    pub async fn call(&self, method: Method, path: &str, body: Value) -> Result<Answer> {
+    pub async fn call(&self, method: Method, path: &str, body: Value) -> Result<ApiResponse> {
         self.send(self.http.request(method, format!("{}{path}", self.url(0))), body).await
     }
 
-    async fn send(&self, request: reqwest::RequestBuilder, body: Value) -> Result<Answer> {
+    async fn send(&self, request: reqwest::RequestBuilder, body: Value) -> Result<ApiResponse> {
         let request = request.header("content-type", "application/json").body(body.to_string());
         let response = request.send().await?;
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
         let text = response.text().await?;
         let body = serde_json::from_str(&text).with_context(|| format!("status {status}, no JSON: {text}"))?;
-        Ok(Answer { status, headers, body })
+        Ok(ApiResponse { status, headers, body })
     }
 
     /// Returns the shard of a bucket. This is correct for policies that were created at format 3.

@@ -29,7 +29,7 @@ struct Shop {
     customer: String,
 }
 
-struct Answer {
+struct GateResponse {
     status: u16,
     replayed: bool,
     retry_after: Option<String>,
@@ -37,7 +37,7 @@ struct Answer {
 }
 
 impl Shop {
-    async fn post(&self, gate: usize, path: &str, key: Option<&str>, body: &str) -> Result<Answer> {
+    async fn post(&self, gate: usize, path: &str, key: Option<&str>, body: &str) -> Result<GateResponse> {
         let url = format!("{}{path}", self.gates[gate % self.gates.len()]);
         let mut request = self.http.post(url).header("x-api-key", &self.customer).body(body.to_owned());
         if let Some(key) = key {
@@ -45,7 +45,7 @@ impl Shop {
         }
         let response = request.send().await?;
         let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        Ok(Answer {
+        Ok(GateResponse {
             status: response.status().as_u16(),
             replayed: header("idempotent-replayed").is_some(),
             retry_after: header("retry-after"),
@@ -105,9 +105,10 @@ fn gate_of(url: &str) -> Result<String> {
 async fn limit(shop: &Shop) -> Result<()> {
     heading("Limits: five logins pass, and the others never reach the API");
     let before = shop.count("logins").await?;
-    let answers = join_all((0..8).map(|n| shop.post(n, "/login", None, ""))).await;
-    let answers = answers.into_iter().collect::<Result<Vec<Answer>>>()?;
-    let (passed, refused): (Vec<&Answer>, Vec<&Answer>) = answers.iter().partition(|answer| answer.status == 200);
+    let responses = join_all((0..8).map(|n| shop.post(n, "/login", None, ""))).await;
+    let responses = responses.into_iter().collect::<Result<Vec<GateResponse>>>()?;
+    let (passed, refused): (Vec<&GateResponse>, Vec<&GateResponse>) =
+        responses.iter().partition(|answer| answer.status == 200);
     let wait = refused.first().and_then(|answer| answer.retry_after.as_deref()).unwrap_or("no");
     println!(
         "  8 at once, through all gates: {} × 200, {} × 429 with Retry-After: {wait}",
@@ -129,7 +130,7 @@ async fn pay_once(shop: &Shop) -> Result<String> {
     ensure!(first.status == 201 && retry.replayed && retry.body == first.body, "the retry should get the same answer");
 
     let together = join_all((0..8).map(|n| shop.post(n, "/payments", Some("order-2"), "{\"order\": 2}"))).await;
-    let together = together.into_iter().collect::<Result<Vec<Answer>>>()?;
+    let together = together.into_iter().collect::<Result<Vec<GateResponse>>>()?;
     println!("  order-2, eight times at once: {} × {} {}", together.len(), together[0].status, together[0].body);
     ensure!(
         together.iter().all(|answer| answer.status == 201 && answer.body == together[0].body),

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::{
-    cluster::{Answer, Cluster},
+    cluster::{ApiResponse, Cluster},
     heading, payments,
 };
 
@@ -55,9 +55,9 @@ pub async fn write_policies(cluster: &Cluster) -> Result<()> {
         (BY_ENDPOINT, limit("3/h", BY_ENDPOINT_BURST)),
         (payments::POLICY, limit("100/s", 100)),
     ] {
-        let answer = cluster.put_policy(name, policy.clone()).await?;
-        println!("  PUT /v1/policies/{name:<17} {policy}  → {}", answer.status);
-        ensure!(matches!(answer.status, 200 | 201), "{}", answer.body);
+        let response = cluster.put_policy(name, policy.clone()).await?;
+        println!("  PUT /v1/policies/{name:<17} {policy}  → {}", response.status);
+        ensure!(matches!(response.status, 200 | 201), "{}", response.body);
     }
     Ok(())
 }
@@ -73,14 +73,14 @@ async fn burst(cluster: &Arc<Cluster>, caller: &str) -> Result<()> {
         let (cluster, caller) = (cluster.clone(), caller.to_owned());
         requests.spawn(async move { cluster.check(turn, &[(API, &caller)]).await });
     }
-    let mut by_status: BTreeMap<u16, Vec<Answer>> = BTreeMap::new();
-    for answer in requests.join_all().await {
-        let answer = answer?;
-        by_status.entry(answer.status).or_default().push(answer);
+    let mut by_status: BTreeMap<u16, Vec<ApiResponse>> = BTreeMap::new();
+    for response in requests.join_all().await {
+        let response = response?;
+        by_status.entry(response.status).or_default().push(response);
     }
     let elapsed = began.elapsed();
     let counts: Vec<String> =
-        by_status.iter().map(|(status, answers)| format!("{} × {status}", answers.len())).collect();
+        by_status.iter().map(|(status, responses)| format!("{} × {status}", responses.len())).collect();
     println!("  {} in {} ms", counts.join(", "), elapsed.as_millis());
     // Tokens that were refilled during the burst may be used, too. This matters only on a very slow machine.
     let refilled = (elapsed.as_secs_f64() * REFILL_PER_S) as usize;
@@ -89,7 +89,7 @@ async fn burst(cluster: &Arc<Cluster>, caller: &str) -> Result<()> {
     ensure!(expected.contains(&admitted), "{admitted} of {BURST} were admitted, not {expected:?}");
     let denied = by_status.get(&429).map_or(&[][..], Vec::as_slice);
     ensure!(denied.len() == BURST - admitted, "all others should get 429");
-    let Some(last) = denied.iter().max_by_key(|answer| answer.result("retry_after_ms")) else { return Ok(()) };
+    let Some(last) = denied.iter().max_by_key(|response| response.result("retry_after_ms")) else { return Ok(()) };
     let retry_after_s = show_headers(last)?;
 
     tokio::time::sleep(Duration::from_secs(retry_after_s)).await;
@@ -104,17 +104,17 @@ async fn burst(cluster: &Arc<Cluster>, caller: &str) -> Result<()> {
 async fn wait_full(cluster: &Cluster, caller: &str) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
-        let answer = cluster.peek(0, API, caller).await?;
-        if answer.status == 200 && answer.result("remaining") == CAPACITY {
+        let response = cluster.peek(0, API, caller).await?;
+        if response.status == 200 && response.result("remaining") == CAPACITY {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "the bucket of {caller} should be full: {}", answer.body);
+        ensure!(Instant::now() < deadline, "the bucket of {caller} should be full: {}", response.body);
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Prints the headers of a 429 and returns the seconds in its Retry-After.
-fn show_headers(denied: &Answer) -> Result<u64> {
+fn show_headers(denied: &ApiResponse) -> Result<u64> {
     println!("  the headers of a 429:");
     for name in
         ["RateLimit-Limit", "RateLimit-Remaining", "RateLimit-Reset", "RateLimit-Policy", "RateLimit", "Retry-After"]
@@ -134,9 +134,9 @@ async fn combined(cluster: &Cluster, caller: &str) -> Result<()> {
     let (address, endpoint) = (address_of(caller), endpoint_of(caller));
     let checks = [(BY_KEY, caller), (BY_ADDRESS, address.as_str()), (BY_ENDPOINT, endpoint.as_str())];
     for turn in 0..BY_ENDPOINT_BURST {
-        let answer = cluster.check(turn as usize, &checks).await?;
-        println!("  request {} → {}  {}", turn + 1, answer.status, left(&answer));
-        ensure!(answer.status == 200, "{}", answer.body);
+        let response = cluster.check(turn as usize, &checks).await?;
+        println!("  request {} → {}  {}", turn + 1, response.status, left(&response));
+        ensure!(response.status == 200, "{}", response.body);
     }
     let denied = cluster.check(1, &checks).await?;
     println!("  request {} → {}  {}", BY_ENDPOINT_BURST + 1, denied.status, left(&denied));
@@ -152,8 +152,8 @@ async fn combined(cluster: &Cluster, caller: &str) -> Result<()> {
 }
 
 /// Formats the remaining tokens of each limit in a response.
-fn left(answer: &Answer) -> String {
-    let results = answer.body["results"].as_array().map_or(&[][..], Vec::as_slice);
+fn left(response: &ApiResponse) -> String {
+    let results = response.body["results"].as_array().map_or(&[][..], Vec::as_slice);
     let parts: Vec<String> = results
         .iter()
         .map(|result| {
@@ -167,9 +167,9 @@ async fn exempt(cluster: &Cluster) -> Result<()> {
     const CHECKS: usize = 50;
     heading(&format!("{CHECKS} health checks with an exempt key"));
     for turn in 0..CHECKS {
-        let answer = cluster.check(turn, &[(API, "health-lb")]).await?;
-        ensure!(answer.status == 200, "an exempt key is always admitted: {}", answer.body);
-        ensure!(answer.result("remaining") == CAPACITY, "an exempt key is never counted: {}", answer.body);
+        let response = cluster.check(turn, &[(API, "health-lb")]).await?;
+        ensure!(response.status == 200, "an exempt key is always admitted: {}", response.body);
+        ensure!(response.result("remaining") == CAPACITY, "an exempt key is never counted: {}", response.body);
     }
     println!("  {CHECKS} × 200, and none was counted");
     Ok(())

@@ -35,7 +35,7 @@ pub async fn everything(shop: &Shop, account: &str) -> Result<Remembered> {
 pub async fn still_remembered(shop: &Shop, account: &str, remembered: &Remembered) -> Result<()> {
     let worker = shop.start(&[])?;
     let Remembered { key, order, reply } = remembered;
-    let (again, _) = worker.pay_until_answered(account, key, order).await?;
+    let (again, _) = worker.pay_with_retries(account, key, order).await?;
     show(key, &again);
     ensure!(again.is_same_as(reply), "the answer has changed since then: {reply:?}");
     println!("  the earlier payment still gets the same answer, byte for byte");
@@ -108,7 +108,7 @@ async fn at_once(worker: &Worker, account: &str) -> Result<()> {
     ensure!(meanwhile.headers.contains_key("retry-after"), "409 without Retry-After");
     show(key, &slow);
     expect_status(&slow, 201)?;
-    let (again, _) = worker.pay_until_answered(account, key, &order).await?;
+    let (again, _) = worker.pay_with_retries(account, key, &order).await?;
     show(key, &again);
     ensure!(again.is_same_as(&slow), "the two answers differ: {slow:?} and {again:?}");
     expect_rows(worker, account, key, 1).await
@@ -139,7 +139,7 @@ async fn a_worker_dies(shop: &Shop, worker: &Worker, account: &str) -> Result<()
     println!("  {key:<14} → connection lost");
     expect_rows(worker, account, key, 1).await?;
     let began = Instant::now();
-    let (reply, refused) = worker.pay_until_answered(account, key, &order).await?;
+    let (reply, refused) = worker.pay_with_retries(account, key, &order).await?;
     println!("  another worker answers {refused} × 409, until the lease of {} ms has ended", LEASE.as_millis());
     show(key, &reply);
     expect_status(&reply, 201)?;
@@ -160,7 +160,7 @@ async fn a_worker_sleeps(shop: &Shop, worker: &Worker, account: &str) -> Result<
     let late = sleeper.pay(account, key, &order, Some(&pause));
     let other = async {
         tokio::time::sleep(Duration::from_millis(200)).await;
-        let (reply, refused) = worker.pay_until_answered(account, key, &order).await?;
+        let (reply, refused) = worker.pay_with_retries(account, key, &order).await?;
         println!("  the other worker, after {refused} × 409:");
         show(key, &reply);
         anyhow::Ok(reply)

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 /// The lease after which an attempt counts as dead. It is short, to keep the demo quick.
 pub const LEASE: Duration = Duration::from_millis(1_500);
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub struct Shop {
     binary: PathBuf,
@@ -42,7 +42,7 @@ pub struct Reply {
 impl Shop {
     pub fn open(binary: PathBuf, onceward: Vec<String>, policy: &'static str) -> Result<Shop> {
         ensure!(binary.is_file(), "there is no payments service at {}", binary.display());
-        let http = reqwest::Client::builder().no_proxy().timeout(ANSWER_MAX).build()?;
+        let http = reqwest::Client::builder().no_proxy().timeout(RESPONSE_TIMEOUT).build()?;
         let dir = tempfile::Builder::new().prefix("onceward-demo-").tempdir()?;
         Ok(Shop { binary, onceward, policy, http, dir })
     }
@@ -81,7 +81,7 @@ impl Worker {
     }
 
     /// Retries [`Worker::pay`] with the same key until it gets a final response. Also returns the number of retries.
-    pub async fn pay_until_answered(&self, account: &str, key: &str, order: &Value) -> Result<(Reply, u32)> {
+    pub async fn pay_with_retries(&self, account: &str, key: &str, order: &Value) -> Result<(Reply, u32)> {
         let began = Instant::now();
         let mut refused = 0;
         loop {
@@ -90,8 +90,8 @@ impl Worker {
                 return Ok((reply, refused));
             }
             refused += 1;
-            if began.elapsed() > ANSWER_MAX {
-                bail!("no final answer after {ANSWER_MAX:?}: {reply:?}");
+            if began.elapsed() > RESPONSE_TIMEOUT {
+                bail!("no final answer after {RESPONSE_TIMEOUT:?}: {reply:?}");
             }
             let wait_ms = reply.json()?["retry_after_ms"].as_u64().context("no retry_after_ms")?;
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
@@ -110,7 +110,7 @@ impl Worker {
     pub async fn wait_end(mut self) -> Result<()> {
         let began = Instant::now();
         while self.child.try_wait()?.is_none() {
-            ensure!(began.elapsed() < ANSWER_MAX, "the worker should have died, but still runs");
+            ensure!(began.elapsed() < RESPONSE_TIMEOUT, "the worker should have died, but still runs");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         Ok(())

@@ -97,7 +97,7 @@ impl Watch {
 
     async fn pay(&mut self, worker: &Worker, key: &str) -> Result<()> {
         let order = json!({ "amount_cents": 1_500, "currency": "EUR", "to": "bob" });
-        let (reply, _) = worker.pay_until_answered(&self.account, key, &order).await?;
+        let (reply, _) = worker.pay_with_retries(&self.account, key, &order).await?;
         ensure!(reply.status == 201, "{}", reply.body);
         self.payments.push(reply.json()?["id"].clone());
         Ok(())

@@ -23,7 +23,7 @@ struct Event<'h> {
 }
 
 /// Returns the message id in a 200 response, and whether the response marks the event as a duplicate.
-pub(crate) fn answer(operation: &Operation) -> Option<(&String, bool)> {
+pub(crate) fn acknowledgement(operation: &Operation) -> Option<(&String, bool)> {
     match operation.reply()? {
         Reply::Received { message_id, duplicate } => Some((message_id, *duplicate)),
         _ => None,
@@ -50,7 +50,9 @@ pub fn not_handed_over(history: &History) -> usize {
 
 impl Event<'_> {
     fn answers(&self) -> impl Iterator<Item = (&Operation, &String, bool)> {
-        self.sent.iter().filter_map(|(sent, ..)| answer(sent).map(|(id, is_duplicate)| (*sent, id, is_duplicate)))
+        self.sent
+            .iter()
+            .filter_map(|(sent, ..)| acknowledgement(sent).map(|(id, is_duplicate)| (*sent, id, is_duplicate)))
     }
 
     fn acknowledged_us(&self) -> Option<u64> {

@@ -53,7 +53,7 @@ impl Checker for Refusals {
 
 /// Judges the calls that began and ended while their node reached no other node. Returns how many there were.
 fn judge_isolated(history: &History, verdict: &mut Verdict) -> usize {
-    let ahead: BTreeSet<&str> = history.operations.iter().filter_map(answered_ahead).collect();
+    let ahead: BTreeSet<&str> = history.operations.iter().filter_map(escrow_policy).collect();
     let mut judged = 0;
     for isolation in &history.isolations {
         for operation in history.operations.iter().filter(|operation| isolation.covers(operation)) {
@@ -75,7 +75,7 @@ fn judge_isolated(history: &History, verdict: &mut Verdict) -> usize {
 }
 
 /// The policy that this call sets, if its checks may be answered from memory.
-fn answered_ahead(operation: &Operation) -> Option<&str> {
+fn escrow_policy(operation: &Operation) -> Option<&str> {
     match &operation.call {
         Call::PutPolicy { policy, terms } if terms.escrow => Some(policy),
         Call::PutMeter { policy, meter } if meter.escrow => Some(policy),

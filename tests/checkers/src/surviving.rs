@@ -36,7 +36,8 @@ pub fn surviving(history: &History) -> Cow<'_, History> {
     let found: HashSet<(&str, &str)> = left.operations.iter().filter_map(found_message).collect();
     left.deliveries.retain(|it| !may_be_lost(it.at_us) || found.contains(&(&it.event_id, &it.message_id)));
     // An event that the backup lacks is stored anew when it comes again.
-    let known: HashSet<&String> = left.operations.iter().filter_map(|it| Some(received::answer(it)?.0)).collect();
+    let known: HashSet<&String> =
+        left.operations.iter().filter_map(|it| Some(received::acknowledgement(it)?.0)).collect();
     left.hand_overs.retain(|it| !may_be_lost(it.at_us) || known.contains(&it.message_id));
 
     let meets = |restore: &Restore, from_us, until_us| from_us <= restore.formed_us && restore.at_us <= until_us;

@@ -55,7 +55,7 @@ const UNAPPLIED_EVERY: Duration = Duration::from_millis(1);
 const UNAPPLIED_MAX: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// The longest wait for the answer of a node whose state is not known.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Net {
@@ -566,7 +566,7 @@ impl Arena {
     }
 
     pub(crate) async fn is_ready(&self, node: u16) -> bool {
-        timeout(ANSWER_MAX, self.observer_of(node).is_ready()).await.unwrap_or(false)
+        timeout(RESPONSE_TIMEOUT, self.observer_of(node).is_ready()).await.unwrap_or(false)
     }
 
     /// Whether a node is ready within [`READY_MAX`], or stands by.

@@ -10,7 +10,7 @@ use std::{
 
 use onceward_checkers::history::{ApiCall, Delivery, Record};
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     draw::Draw,
     receiver::{self, Behaviour, Receiver},
 };
@@ -213,7 +213,7 @@ impl Receivers {
 
 /// Parses a page of polled messages into the messages, the sequence number that they reach, and whether there are no
 /// more. `None` if the response is an error.
-fn page(answer: Answer) -> Option<(Vec<Value>, u64, bool)> {
+fn page(answer: ApiResponse) -> Option<(Vec<Value>, u64, bool)> {
     let page = (answer.status == 200).then(|| answer.json())?;
     let reached = page["iterator"].as_str()?.parse().ok()?;
     Some((page["data"].as_array()?.clone(), reached, page["done"].as_bool()?))
@@ -221,8 +221,8 @@ fn page(answer: Answer) -> Option<(Vec<Value>, u64, bool)> {
 
 /// Describes a response that the consumer must not get. Its endpoints exist throughout the run, so its only valid
 /// errors are 503 and 504.
-fn not_allowed(path: &str, answer: Option<&Answer>) -> Option<String> {
-    let Answer { status, body, .. } = answer.filter(|answer| ![200, 204, 503, 504].contains(&answer.status))?;
+fn not_allowed(path: &str, answer: Option<&ApiResponse>) -> Option<String> {
+    let ApiResponse { status, body, .. } = answer.filter(|answer| ![200, 204, 503, 504].contains(&answer.status))?;
     Some(format!("{path} was answered with {status}: {body}"))
 }
 

@@ -16,7 +16,7 @@ use onceward_checkers::history::{
     Algorithm, Call, Item, ItemResult, Message, Mode, ORDERED, Outcome, Override, PolicyLimit, Reply, parse_rate,
 };
 use onceward_tests::{
-    client::{Answer, Api, NoAnswer},
+    client::{Api, ApiResponse, NoResponse},
     config::TOKEN,
 };
 use serde_json::{Value, json};
@@ -93,7 +93,7 @@ impl HttpAccess {
         HttpAccess { api, gate, batches, token, hurry_every: u64::MAX, calls: AtomicU64::new(0) }
     }
 
-    async fn send(&self, targets: &Targets, call: &Call) -> Result<Answer, NoAnswer> {
+    async fn send(&self, targets: &Targets, call: &Call) -> Result<ApiResponse, NoResponse> {
         if let Call::Receive { event_id, copy, forged } = call {
             return events::send(&self.gate, event_id, *copy, *forged).await;
         }
@@ -127,8 +127,8 @@ impl NodeAccess for HttpAccess {
                     let decided = matches!(call, Call::Receive { .. }).then(|| events::decided(&answer)).flatten();
                     decided.unwrap_or_else(|| outcome(call, answer.status, &answer.body))
                 }
-                Ok(Err(NoAnswer::NotSent(_))) => Outcome::Refused,
-                Ok(Err(NoAnswer::Lost(_))) | Err(_) => Outcome::Unknown,
+                Ok(Err(NoResponse::NotSent(_))) => Outcome::Refused,
+                Ok(Err(NoResponse::Lost(_))) | Err(_) => Outcome::Unknown,
             }
         })
     }

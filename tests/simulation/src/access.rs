@@ -15,7 +15,7 @@ use onceward_partition::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::{cluster::Controls, machine::Answered};
+use crate::{cluster::Controls, machine::HttpResponse};
 
 /// How long a client waits for an answer. This is more than the product's own deadline of 2 s.
 const WAIT_MAX: Duration = Duration::from_secs(3);
@@ -33,7 +33,7 @@ struct SimulatedAccess {
 
 impl SimulatedAccess {
     /// Sends a request, and returns the complete response. If there is none, the error is the outcome of the call.
-    async fn ask(&self, method: &'static str, path: String, body: String) -> Result<Answered, Outcome> {
+    async fn ask(&self, method: &'static str, path: String, body: String) -> Result<HttpResponse, Outcome> {
         self.travel().await;
         let Some(answer) = self.controls.ask(self.node, method, path, body).await else { return Err(Outcome::Refused) };
         let Ok(Ok(answer)) = timeout(WAIT_MAX, answer).await else { return Err(Outcome::Unknown) };

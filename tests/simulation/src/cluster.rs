@@ -17,7 +17,7 @@ use tokio::{runtime::Builder, sync::oneshot, time::sleep};
 
 use crate::{
     calendar::Calendar,
-    machine::{Answered, ClusterContext, Machine},
+    machine::{ClusterContext, HttpResponse, Machine},
     net::Net,
     receivers::Receivers,
     world::World,
@@ -53,7 +53,7 @@ pub enum Order {
         method: &'static str,
         path: String,
         body: String,
-        reply: oneshot::Sender<Option<oneshot::Receiver<Answered>>>,
+        reply: oneshot::Sender<Option<oneshot::Receiver<HttpResponse>>>,
     },
     Status {
         reply: oneshot::Sender<Option<oneshot::Receiver<ClusterStatus>>>,
@@ -119,7 +119,7 @@ impl Controls {
         method: &'static str,
         path: String,
         body: String,
-    ) -> Option<oneshot::Receiver<Answered>> {
+    ) -> Option<oneshot::Receiver<HttpResponse>> {
         let (reply, asked) = oneshot::channel();
         self.order(node, Order::Ask { method, path, body, reply });
         asked.await.ok().flatten()

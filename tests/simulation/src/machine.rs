@@ -45,7 +45,7 @@ const RETRY_MS: [u64; 6] = [100, 200, 400, 800, 1_500, 2_000];
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// An HTTP response: status and body.
-pub type Answered = (u16, String);
+pub type HttpResponse = (u16, String);
 
 /// What all machines of a cluster share.
 #[derive(Clone)]
@@ -289,7 +289,7 @@ impl Machine {
 
     /// Calls the node's HTTP API. If the process exits first, the response never arrives. `None` means that the node
     /// isn't listening.
-    pub fn ask(&self, method: &'static str, path: String, body: String) -> Option<oneshot::Receiver<Answered>> {
+    pub fn ask(&self, method: &'static str, path: String, body: String) -> Option<oneshot::Receiver<HttpResponse>> {
         let process = self.process.as_ref()?;
         let edge = process.live.get()?.edge.clone();
         let (sender, answer) = oneshot::channel();
@@ -298,7 +298,7 @@ impl Machine {
             // The audit log stores the id, and a node would draw one at random.
             let request = request.header("content-type", "application/json").header("x-request-id", "simulated");
             let request = request.body(Body::from(body)).expect("a request of the suite is one");
-            let response = edge.answer(IpAddr::V4(Ipv4Addr::LOCALHOST), request).await;
+            let response = edge.respond(IpAddr::V4(Ipv4Addr::LOCALHOST), request).await;
             let status = response.status().as_u16();
             let body = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
             // The caller may have given up.

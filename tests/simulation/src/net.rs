@@ -323,7 +323,7 @@ impl Net {
         let Some(callee) = callee.filter(|_| !blocked) else { return self.dial_later(way) };
         let (from, to) = (caller.doorkeeper.hello(), callee.doorkeeper.hello());
         let admitted = callee.doorkeeper.admit(&from).and_then(|()| {
-            caller.doorkeeper.answered(&to);
+            caller.doorkeeper.on_peer_reached(&to);
             caller.doorkeeper.admit(&to)
         });
         let up = {
@@ -399,7 +399,7 @@ impl Net {
             let from = Peer { hello, address: address(hello.node) };
             let caller = Arc::new(Remote { net: net.clone(), connection, lane, call, parts: Mutex::default() });
             let inbound = Inbound { from, class: lane, method, shard, body, deadline, caller: caller.clone() };
-            let answer = match handler.answer_at_once(method, shard, &inbound.body) {
+            let answer = match handler.try_respond_inline(method, shard, &inbound.body) {
                 Some(body) => Ok(body),
                 None => match timeout_at(deadline, handler.handle(inbound)).await {
                     Ok(answer) => answer,

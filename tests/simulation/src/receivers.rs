@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use onceward_checkers::history::{Delivery, Record};
-use onceward_dispatch::{Answered, Exchange, Failure, Post};
+use onceward_dispatch::{AttemptResponse, Exchange, Failure, Post};
 use onceward_partition::{
     message::{digest, event_id},
     recorder::Recorder,
@@ -45,12 +45,12 @@ impl Receivers {
         self.well.store(true, Ordering::Relaxed);
     }
 
-    async fn receive(&self, post: &Post<'_>) -> Answered {
+    async fn receive(&self, post: &Post<'_>) -> AttemptResponse {
         let world = &self.world;
         sleep(Duration::from_millis(world.between(1, 10))).await;
         if post.url == THRESHOLDS_URL {
             self.recorder.record(notice(world.now_us(), post.message_id, &post.body));
-            return Answered { status: 200, ..Answered::default() };
+            return AttemptResponse { status: 200, ..AttemptResponse::default() };
         }
         let (app, endpoint) = path(post.url);
         let trouble = if self.well.load(Ordering::Relaxed) { 100 } else { world.between(0, 99) };
@@ -75,16 +75,16 @@ impl Receivers {
         sleep(Duration::from_millis(world.between(1, 10))).await;
         match (answered, trouble) {
             // The receiver hung, and the dispatcher gave up.
-            (None, _) => failed(Failure::NoAnswer(Duration::from_secs(1))),
+            (None, _) => failed(Failure::NoResponse(Duration::from_secs(1))),
             // The receiver answered, but the answer was lost.
             (Some(200), 14..18) => failed(Failure::Closed),
-            (Some(status), _) => Answered { status, ..Answered::default() },
+            (Some(status), _) => AttemptResponse { status, ..AttemptResponse::default() },
         }
     }
 }
 
-fn failed(failure: Failure) -> Answered {
-    Answered { failure: Some(failure), ..Answered::default() }
+fn failed(failure: Failure) -> AttemptResponse {
+    AttemptResponse { failure: Some(failure), ..AttemptResponse::default() }
 }
 
 fn path(url: &str) -> (&str, &str) {
@@ -93,11 +93,11 @@ fn path(url: &str) -> (&str, &str) {
 }
 
 impl Exchange for Receivers {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered> {
+    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse> {
         Box::pin(self.receive(post))
     }
 
-    fn request_token<'r>(&'r self, _: &'r onceward_dispatch::TokenRequest<'_>) -> BoxFuture<'r, Answered> {
+    fn request_token<'r>(&'r self, _: &'r onceward_dispatch::TokenRequest<'_>) -> BoxFuture<'r, AttemptResponse> {
         unreachable!("no simulated endpoint has OAuth")
     }
 }

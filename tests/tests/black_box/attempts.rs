@@ -5,7 +5,7 @@
 use std::{fmt::Debug, time::Duration};
 
 use onceward_tests::{
-    client::{Answer, Api, Item},
+    client::{Api, ApiResponse, Item},
     prerequisites::note,
 };
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ pub fn is_limited(status: u16) -> Result<(), String> {
     same(status, 429)
 }
 
-pub fn with_status(answer: Answer, status: u16) -> Result<Answer, String> {
+pub fn with_status(answer: ApiResponse, status: u16) -> Result<ApiResponse, String> {
     if answer.status == status { Ok(answer) } else { Err(format!("not {status}: {answer:?}")) }
 }
 

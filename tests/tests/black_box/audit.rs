@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -60,7 +60,7 @@ async fn logged(api: &Api, wanted: Value) -> Value {
 }
 
 /// Sends a request as if through a proxy, as a program or as a browser. Retries while a shard has no leader.
-async fn call(api: &Api, token: &str, method: &str, path: &str, body: &str, id: &str) -> Answer {
+async fn call(api: &Api, token: &str, method: &str, path: &str, body: &str, id: &str) -> ApiResponse {
     let credentials = match path.split('/').nth(1).unwrap() {
         pages @ ("console" | "portal") => ("cookie", format!("onceward-{pages}={token}")),
         _ => ("authorization", format!("Bearer {token}")),

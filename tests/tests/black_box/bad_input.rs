@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -379,7 +379,7 @@ async fn every_wrong_field_of_every_request_is_told_by_name_and_changes_no_shard
 }
 
 /// Returns what is wrong with the response, if anything.
-fn complaint(row: &Wrong, answer: &Answer) -> Option<String> {
+fn complaint(row: &Wrong, answer: &ApiResponse) -> Option<String> {
     let Ok(body) = serde_json::from_str::<Value>(&answer.body) else { return Some(format!("{answer:?}")) };
     let filled = |field: &str| body[field].as_str().is_some_and(|text| !text.is_empty());
     let right = answer.status == row.status

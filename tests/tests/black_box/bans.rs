@@ -1,7 +1,7 @@
 //! Tests that a key stays refused once a policy with `ban_ms` has refused it, or an operator has banned it.
 
 use onceward_tests::{
-    client::{Answer, applied_indexes, indexes_at_rest},
+    client::{ApiResponse, applied_indexes, indexes_at_rest},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn login() -> Value {
 
 /// Asserts that a response refuses a banned key, and returns its wait in milliseconds.
 #[track_caller]
-fn banned(answer: Answer) -> u64 {
+fn banned(answer: ApiResponse) -> u64 {
     let answer = answer.expect_status(429);
     let wait_ms = answer.json()["retry_after_ms"].as_u64().unwrap();
     assert_eq!(answer.json()["reason"], "banned", "{answer:?}");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub fn parse(lines: &str) -> Vec<Value> {
 }
 
 /// Returns the lines in the order of the requests, each of which must have exactly one.
-pub fn in_order(answer: Answer, count: usize) -> Vec<Value> {
+pub fn in_order(answer: ApiResponse, count: usize) -> Vec<Value> {
     let answer = answer.expect_status(200);
     assert_eq!(answer.header("content-type"), Some("application/x-ndjson"));
     let mut lines = parse(&answer.body);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
     receiver::{Behaviour, Receiver},
 };
@@ -87,7 +87,7 @@ async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus
 }
 
 /// Sends a request as a browser that has this token in its cookie.
-async fn ask(api: &Api, token: &str, method: &str, path: &str, site: &str) -> Answer {
+async fn ask(api: &Api, token: &str, method: &str, path: &str, site: &str) -> ApiResponse {
     let cookie = format!("onceward-console={token}");
     let kind = ("content-type", "application/x-www-form-urlencoded");
     api.send(method, path, &[("cookie", &cookie), ("sec-fetch-site", site), kind], Vec::new()).await.unwrap()

@@ -5,7 +5,7 @@ use std::{fs, ops::Range, path::PathBuf};
 
 use onceward_core::format::Format;
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
     damage::{Damage, files},
     draw::Draw,
@@ -18,7 +18,7 @@ use crate::{WAIT_MAX, old_copies::post, until};
 /// The formats to test. The first stores responses in table files, not in blob files.
 const FORMATS: [u16; 2] = [5, Format::NEWEST.0];
 
-async fn begin(api: &Api, key: u32) -> Answer {
+async fn begin(api: &Api, key: u32) -> ApiResponse {
     let body = json!({ "account": format!("a{key}"), "key": "k", "fingerprint": "f", "attempt_id": "one" });
     post(api, "/v1/idempotency/begin", body).await
 }

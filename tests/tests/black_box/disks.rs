@@ -11,7 +11,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api, Outcome},
+    client::{Api, ApiResponse, Outcome},
     cluster::{Builder, Cluster},
     draw::Draw,
     prerequisites::skip,
@@ -102,11 +102,11 @@ fn builder() -> Builder {
     Cluster::builder().set("storage.min_free_bytes", WATERMARK_BYTES as i64)
 }
 
-async fn post(api: &Api, call: &str, body: &Value) -> Answer {
+async fn post(api: &Api, call: &str, body: &Value) -> ApiResponse {
     api.try_json("POST", &format!("/v1/idempotency/{call}"), body).await.unwrap()
 }
 
-async fn begin(api: &Api, key: &str) -> Answer {
+async fn begin(api: &Api, key: &str) -> ApiResponse {
     post(api, "begin", &json!({ "account": "a", "key": key, "fingerprint": "f", "lease_ms": 600_000 })).await
 }
 
@@ -118,12 +118,12 @@ fn complete(key: &str, token: u64, body: &str) -> Value {
     json!({ "account": "a", "key": key, "token": token, "response": { "status": 201, "headers": {}, "body": body } })
 }
 
-fn says_nearly_full(answer: &Answer) -> bool {
+fn says_nearly_full(answer: &ApiResponse) -> bool {
     answer.status == 503 && answer.json()["code"] == "unavailable" && answer.body.contains("nearly full")
 }
 
 #[track_caller]
-fn expect_nearly_full(answer: &Answer) {
+fn expect_nearly_full(answer: &ApiResponse) {
     assert!(says_nearly_full(answer), "{answer:?}");
 }
 

@@ -5,7 +5,7 @@ use std::{cell::Cell, time::Duration};
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
     receiver::Receiver,
 };
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Sends a check with the timeout that the clients' middleware gives a node.
-async fn check(api: &Api, checks: Value) -> Answer {
+async fn check(api: &Api, checks: Value) -> ApiResponse {
     let headers = [("content-type", "application/json"), ("onceward-timeout-ms", "800")];
     api.send("POST", "/v1/limits/check", &headers, json!({ "checks": checks }).to_string().into()).await.unwrap()
 }
@@ -37,7 +37,7 @@ async fn put_gate(api: &Api, upstream: &Receiver, policies: &[&str]) {
     api.settle("/v1/gates/api", &gate).await;
 }
 
-async fn through(gate: &Api, policy: &str, user: &str) -> Answer {
+async fn through(gate: &Api, policy: &str, user: &str) -> ApiResponse {
     gate.send("POST", &format!("/{policy}"), &[("x-user", user)], Vec::new()).await.unwrap()
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api, ClusterStatus},
+    client::{Api, ApiResponse, ClusterStatus},
     cluster::Cluster,
     node::Node,
 };
@@ -99,7 +99,7 @@ async fn what_is_wrong_with_a_request_is_named_and_reaches_a_client_that_sends_a
 async fn writes_and_reads_through_any_node_name_the_one_that_leads() {
     let cluster = Cluster::builder().start().await;
     let apis = cluster.apis();
-    let about = |answer: Answer| {
+    let about = |answer: ApiResponse| {
         let own = answer.header("onceward-node").expect("every answer names its node").to_owned();
         (answer.header("onceward-leader").map_or(own.clone(), str::to_owned), own)
     };
@@ -119,7 +119,7 @@ async fn guesses_from_an_address_never_keep_a_right_token_out() {
     let tokens = vec![token("admin", "admin"), token("orders", "service")];
     let cluster = Cluster::builder().nodes(1).set("auth.tokens", Value::Array(tokens));
     let cluster = cluster.set("http.trusted_proxies", Value::Array(vec!["127.0.0.3".into()])).start().await;
-    let check = async |token: &str| -> Answer {
+    let check = async |token: &str| -> ApiResponse {
         let body = json!({ "checks": [{ "policy": "p", "key": "k" }] });
         as_client(&cluster.api(1), token, 1).try_check(&body).await.expect("an answer")
     };

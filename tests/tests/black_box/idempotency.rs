@@ -11,7 +11,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api, NoAnswer, Outcome},
+    client::{Api, ApiResponse, NoResponse, Outcome},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -44,42 +44,42 @@ fn owned(key: &str, token: u64) -> Value {
     json!({ "account": ACCOUNT, "key": key, "token": token })
 }
 
-async fn post(api: &Api, call: &str, body: &Value) -> Answer {
+async fn post(api: &Api, call: &str, body: &Value) -> ApiResponse {
     try_post(api, call, body).await.unwrap_or_else(|error| panic!("{call} {body}: {error:?}"))
 }
 
-async fn try_post(api: &Api, call: &str, body: &Value) -> Result<Answer, NoAnswer> {
+async fn try_post(api: &Api, call: &str, body: &Value) -> Result<ApiResponse, NoResponse> {
     api.try_json("POST", &format!("/v1/idempotency/{call}"), body).await
 }
 
-async fn read(api: &Api, key: &str) -> Answer {
+async fn read(api: &Api, key: &str) -> ApiResponse {
     api.get(&format!("/v1/idempotency/{ACCOUNT_PATH}/{key}")).await
 }
 
 #[track_caller]
-fn token(answer: &Answer) -> u64 {
+fn token(answer: &ApiResponse) -> u64 {
     assert_eq!((answer.status, answer.json()["state"].as_str()), (201, Some("started")), "{answer:?}");
     answer.json()["token"].as_u64().unwrap_or_else(|| panic!("{answer:?}"))
 }
 
 #[track_caller]
-fn expect_code(answer: &Answer, status: u16, code: &str) {
+fn expect_code(answer: &ApiResponse, status: u16, code: &str) {
     assert_eq!((answer.status, answer.json()["code"].as_str()), (status, Some(code)), "{answer:?}");
 }
 
 #[track_caller]
-fn expect_replay(answer: &Answer, body: &str) {
+fn expect_replay(answer: &ApiResponse, body: &str) {
     assert_eq!((answer.status, answer.header("idempotent-replayed")), (200, Some("true")), "{answer:?}");
     let stored = json!({ "status": 201, "headers": { "Content-Type": "text/plain" }, "body": body });
     assert_eq!((&answer.json()["state"], &answer.json()["response"]), (&json!("completed"), &stored), "{answer:?}");
 }
 
 /// Retries a request until its response satisfies `wanted`.
-async fn until<F: Future<Output = Answer>>(
+async fn until<F: Future<Output = ApiResponse>>(
     what: &str,
     ask: impl Fn() -> F,
-    wanted: impl Fn(&Answer) -> bool,
-) -> Answer {
+    wanted: impl Fn(&ApiResponse) -> bool,
+) -> ApiResponse {
     let deadline = Instant::now() + Duration::from_secs(20);
     loop {
         let answer = ask().await;
@@ -106,7 +106,7 @@ async fn a_thousand_concurrent_begins_of_a_key_have_one_winner_and_then_the_same
             calls.join_all()
         };
         let answers = all(key.clone()).await;
-        let winners: Vec<&Answer> = answers.iter().filter(|answer| answer.status == 201).collect();
+        let winners: Vec<&ApiResponse> = answers.iter().filter(|answer| answer.status == 201).collect();
         assert_eq!(winners.len(), 1, "round {round}: {winners:?}");
         for loser in answers.iter().filter(|answer| answer.status != 201) {
             expect_code(loser, 409, "in_progress");
@@ -538,7 +538,7 @@ async fn a_person_settles_an_indeterminate_key_once_and_all_get_that_answer() {
     let hold = begin_with("k", json!({ "on_lease_expiry": "hold", "lease_ms": 100 }));
     let owner = token(&post(&one, "begin", &hold).await);
     let retry = begin("k");
-    let is_indeterminate = |answer: &Answer| answer.json()["code"] == "indeterminate";
+    let is_indeterminate = |answer: &ApiResponse| answer.json()["code"] == "indeterminate";
     until("it is indeterminate", || post(&two, "begin", &retry), is_indeterminate).await;
     let first = post(&three, "settle", &settle("k", "done by hand")).await.expect_status(200).json();
     assert_eq!(first["state"], "completed");

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use onceward_tests::{client::Answer, cluster::Cluster};
+use onceward_tests::{client::ApiResponse, cluster::Cluster};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -64,8 +64,9 @@ async fn t_is_the_time_until_more_is_available() {
     let has_risen =
         async || cluster.api(leader).get("/v1/cluster").await.json()["shards"][1]["format"].as_u64() >= Some(3);
     until("the shard has risen", WAIT_MAX, has_risen).await;
-    let t =
-        |answer: &Answer| -> u64 { answer.header("ratelimit").unwrap().rsplit_once(";t=").unwrap().1.parse().unwrap() };
+    let t = |answer: &ApiResponse| -> u64 {
+        answer.header("ratelimit").unwrap().rsplit_once(";t=").unwrap().1.parse().unwrap()
+    };
     let bucket = json!({ "rate": "1/d", "burst": 100, "on_unavailable": "deny", "timeout_ms": 2000 });
     let window =
         json!({ "algorithm": "sliding_window", "rate": "5/min", "on_unavailable": "deny", "timeout_ms": 2000 });
@@ -107,7 +108,7 @@ async fn waiting_out_retry_after_always_admits() {
 }
 
 /// Sends checks with this cost until one is denied, and returns that response.
-async fn deny(cluster: &Cluster, policy: &str, key: &str, cost: u64) -> Answer {
+async fn deny(cluster: &Cluster, policy: &str, key: &str, cost: u64) -> ApiResponse {
     for _ in 0..100 {
         let answer = cluster.api(3).check_items(&[item(policy, key, cost)], "enforce").await;
         if answer.status == 429 {

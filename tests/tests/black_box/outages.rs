@@ -11,7 +11,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api, Outcome},
+    client::{Api, ApiResponse, Outcome},
     cluster::Cluster,
     failover,
     load::{Load, Tally},
@@ -171,7 +171,7 @@ async fn a_rolling_restart_under_load_shows_only_503_and_504_and_refills_no_limi
     cluster.wait_spread().await;
     for key in &keys {
         let peek = json!({ "checks": [{ "policy": "tight", "key": key }], "mode": "peek" });
-        let is_used_up = |answer: Answer| answer.status < 500 && answer.result().remaining == 0;
+        let is_used_up = |answer: ApiResponse| answer.status < 500 && answer.result().remaining == 0;
         until("the limit is used up", WAIT_MAX, async || cluster.api(1).try_check(&peek).await.is_ok_and(is_used_up))
             .await;
     }

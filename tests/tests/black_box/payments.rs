@@ -15,7 +15,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api, NoAnswer},
+    client::{Api, ApiResponse, NoResponse},
     cluster::Cluster,
     node,
     receiver::Receiver,
@@ -98,16 +98,16 @@ impl Payments {
         let _ = self.child.wait();
     }
 
-    async fn send(&self, key: &str, pause: &str, body: &Value) -> Result<Answer, NoAnswer> {
+    async fn send(&self, key: &str, pause: &str, body: &Value) -> Result<ApiResponse, NoResponse> {
         post(&self.api, key, &[("x-demo-pause", pause)], body).await
     }
 
-    async fn post(&self, key: &str, body: &Value) -> Answer {
+    async fn post(&self, key: &str, body: &Value) -> ApiResponse {
         post(&self.api, key, &[], body).await.expect("an answer")
     }
 
     /// Retries the request until the response is final, as a client does.
-    async fn until_answered(&self, key: &str, body: &Value) -> Answer {
+    async fn until_answered(&self, key: &str, body: &Value) -> ApiResponse {
         until_answered(&self.api, key, body).await
     }
 
@@ -130,7 +130,7 @@ impl Payments {
     }
 }
 
-async fn post(api: &Api, key: &str, more: &[(&str, &str)], body: &Value) -> Result<Answer, NoAnswer> {
+async fn post(api: &Api, key: &str, more: &[(&str, &str)], body: &Value) -> Result<ApiResponse, NoResponse> {
     let authorization = format!("Bearer {ACCOUNT}");
     let mut headers =
         vec![("authorization", authorization.as_str()), ("content-type", "application/json"), ("idempotency-key", key)];
@@ -138,7 +138,7 @@ async fn post(api: &Api, key: &str, more: &[(&str, &str)], body: &Value) -> Resu
     api.send("POST", "/payments", &headers, body.to_string().into_bytes()).await
 }
 
-async fn until_answered(api: &Api, key: &str, body: &Value) -> Answer {
+async fn until_answered(api: &Api, key: &str, body: &Value) -> ApiResponse {
     let deadline = Instant::now() + ANSWER_MAX;
     loop {
         let wait_ms = match post(api, key, &[], body).await {
@@ -174,7 +174,7 @@ fn order(amount_cents: u64) -> Value {
 }
 
 /// Returns the parts of a response that matter to a client.
-fn content(answer: &Answer) -> (u16, Option<&str>, Option<&str>, &str) {
+fn content(answer: &ApiResponse) -> (u16, Option<&str>, Option<&str>, &str) {
     (answer.status, answer.header("content-type"), answer.header("location"), &answer.body)
 }
 
@@ -223,7 +223,7 @@ async fn killed_at_every_step_the_service_pays_once_and_answers_alike() {
             let (key, body) = (format!("{name}-{step}"), order(amount_cents));
             let service = shop.start(&["--crash-at", step]);
             let first = post(&service.api, &key, &[], &body).await;
-            assert!(matches!(first, Err(NoAnswer::Lost(_))), "{key}: {first:?}");
+            assert!(matches!(first, Err(NoResponse::Lost(_))), "{key}: {first:?}");
             service.wait_crash().await;
 
             let service = shop.start(&[]);
@@ -282,7 +282,7 @@ async fn hundreds_at_once_with_one_key_pay_once() {
     answers.iter().for_each(|answer| *statuses.entry(answer.status).or_insert(0) += 1);
     // 503 is allowed for a machine that is busy with something else.
     assert!(statuses.keys().all(|status| [201, 409, 503].contains(status)), "{statuses:?}");
-    let made: Vec<&Answer> =
+    let made: Vec<&ApiResponse> =
         answers.iter().filter(|a| a.status == 201 && a.header("idempotent-replayed").is_none()).collect();
     assert_eq!(made.len(), 1, "one of them did it: {statuses:?}");
     let replay = services[1].post("one", &order(100)).await;
@@ -398,8 +398,8 @@ async fn payments_made_while_a_leader_and_the_service_are_killed_are_each_made_o
                             break answer.clone().expect_status(201);
                         }
                         Ok(_) => refused.fetch_add(1, Ordering::Relaxed),
-                        Err(NoAnswer::Lost(_)) => lost.fetch_add(1, Ordering::Relaxed),
-                        Err(NoAnswer::NotSent(_)) => 0,
+                        Err(NoResponse::Lost(_)) => lost.fetch_add(1, Ordering::Relaxed),
+                        Err(NoResponse::NotSent(_)) => 0,
                     };
                     assert!(Instant::now() < deadline, "no final answer for {key}: {answer:?}");
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -420,7 +420,7 @@ async fn payments_made_while_a_leader_and_the_service_are_killed_are_each_made_o
     cluster.node(leader).start();
     cluster.wait_ready(leader).await;
     over.store(true, Ordering::Relaxed);
-    let made: Vec<(String, Answer)> = workers.join_all().await.into_iter().flatten().collect();
+    let made: Vec<(String, ApiResponse)> = workers.join_all().await.into_iter().flatten().collect();
 
     let (lost, refused) = (lost.load(Ordering::Relaxed), refused.load(Ordering::Relaxed));
     println!("{} payments, {lost} lost connections, {refused} answers that were not final", made.len());

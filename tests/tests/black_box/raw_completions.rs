@@ -3,7 +3,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ async fn completion(api: &Api, key: &str) -> Value {
     json!({ "account": "ann", "key": key, "token": begin(api, key).await["token"], "response": { "status": 201 } })
 }
 
-async fn send(api: &Api, start: String, rest: &[u8]) -> Answer {
+async fn send(api: &Api, start: String, rest: &[u8]) -> ApiResponse {
     let body = [start.as_bytes(), rest].concat();
     api.send("POST", PATH, &[("content-type", "application/octet-stream")], body).await.unwrap()
 }

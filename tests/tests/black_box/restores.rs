@@ -12,7 +12,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::{Builder, Cluster},
     node::{Node, binary},
     receiver::{Behaviour, Delivery, Receiver},
@@ -49,7 +49,7 @@ fn assert_says((status, said): (i32, String), expected: i32, words: &str) -> Str
 }
 
 /// Sends a call that is safe to repeat, until its outcome is known.
-async fn post(api: &Api, path: &str, body: Value) -> Answer {
+async fn post(api: &Api, path: &str, body: Value) -> ApiResponse {
     let mut known = None;
     until(path, WAIT_MAX, async || {
         known = api.try_json("POST", path, &body).await.ok().filter(|answer| !matches!(answer.status, 503 | 504));
@@ -59,7 +59,7 @@ async fn post(api: &Api, path: &str, body: Value) -> Answer {
     known.unwrap()
 }
 
-async fn begin(api: &Api, account: &str, key: &str) -> Answer {
+async fn begin(api: &Api, account: &str, key: &str) -> ApiResponse {
     let body = json!({ "account": account, "key": key, "fingerprint": "f", "attempt_id": "1", "lease_ms": 3_600_000 });
     post(api, "/v1/idempotency/begin", body).await
 }

@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
 };
 use rustix::process::Signal;
@@ -260,7 +260,7 @@ fn request(method: &str, path: &str, account: &str) -> (String, Vec<u8>) {
     (target, if method == "GET" { Vec::new() } else { body.to_string().into_bytes() })
 }
 
-async fn call(api: &Api, name: &str, method: &str, target: &str, body: Vec<u8>) -> Answer {
+async fn call(api: &Api, name: &str, method: &str, target: &str, body: Vec<u8>) -> ApiResponse {
     let authorization = format!("Bearer {}", secret(name));
     let mut headers = vec![("content-type", "application/json")];
     // A proxy forwards its clients' `Authorization`, so it authenticates itself with another header.
@@ -272,12 +272,12 @@ async fn call(api: &Api, name: &str, method: &str, target: &str, body: Vec<u8>) 
     api.send(method, target, &headers, body).await.unwrap()
 }
 
-async fn post(api: &Api, name: &str, target: &str, body: Value) -> Answer {
+async fn post(api: &Api, name: &str, target: &str, body: Value) -> ApiResponse {
     call(api, name, "POST", target, body.to_string().into_bytes()).await
 }
 
 #[track_caller]
-fn expect(answer: &Answer, what: &str, status: u16, code: &str) {
+fn expect(answer: &ApiResponse, what: &str, status: u16, code: &str) {
     assert_eq!((answer.status, answer.json()["code"].as_str()), (status, Some(code)), "{what}: {answer:?}");
 }
 

@@ -159,7 +159,7 @@ async fn decide(handlers: Handlers, context: Arc<Context>, items: Vec<Result<Ite
             Err(problem) => return write(&writer, index, Problem::into_response(problem)).await,
         };
         let response = within_bound(call.call(context.clone(), body).await);
-        app.frontend.metrics.answered_line(path, response.status());
+        app.frontend.metrics.record_batch_line(path, response.status());
         write(&writer, index, response).await;
     };
     let mut all = FuturesUnordered::new();

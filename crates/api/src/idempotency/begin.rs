@@ -21,7 +21,7 @@ use onceward_http::{
     openapi::NotApplied,
     problem::{Code, Problem, ProblemMembers},
 };
-use onceward_shard::{BeginAnswer, BeginRequest};
+use onceward_shard::{BeginOutcome, BeginRequest};
 use serde::Serialize;
 use tokio::time::Instant as Until;
 use utoipa::ToSchema;
@@ -181,11 +181,11 @@ pub async fn begin(
     let answer = app.service.begin(request).await?;
     app.frontend.metrics.begun(outcome(&answer));
     match answer {
-        BeginAnswer::Started { token, lease } => {
+        BeginOutcome::Started { token, lease } => {
             let body = StartedBody { state: "started", token, lease: lease.into() };
             Ok((StatusCode::CREATED, Json(body)).into_response())
         }
-        BeginAnswer::Completed(Replay { response, completed_wall_ms }) => {
+        BeginOutcome::Completed(Replay { response, completed_wall_ms }) => {
             let body = CompletedBody {
                 state: COMPLETED,
                 response: response.into(),
@@ -193,7 +193,7 @@ pub async fn begin(
             };
             Ok(([(REPLAYED, HeaderValue::from_static("true"))], Json(body)).into_response())
         }
-        BeginAnswer::InProgress { retry_after_ms } => Err(Problem {
+        BeginOutcome::InProgress { retry_after_ms } => Err(Problem {
             retry_after_ms: Some(retry_after_ms),
             ..Problem::new(
                 Code::InProgress,
@@ -202,30 +202,30 @@ pub async fn begin(
                 ),
             )
         }),
-        BeginAnswer::Indeterminate => Err(Problem::new(
+        BeginOutcome::Indeterminate => Err(Problem::new(
             Code::Indeterminate,
             "an attempt on this key ended without an outcome, and the key was begun with on_lease_expiry \"hold\": its \
              owner can still complete or abandon it, or a person can settle or delete it. Or a restore may have lost \
              the outcome of this key: see `onceward restored`",
         )),
-        BeginAnswer::FingerprintMismatch => Err(Problem::new(
+        BeginOutcome::FingerprintMismatch => Err(Problem::new(
             Code::FingerprintMismatch,
             "this key was begun with another fingerprint: it belongs to another request",
         )),
-        BeginAnswer::Retired => Err(Problem::new(
+        BeginOutcome::Retired => Err(Problem::new(
             Code::Fenced,
             "the attempt with this attempt_id has abandoned the key with \"retire\": begin with a new attempt_id",
         )),
     }
 }
 
-fn outcome(answer: &BeginAnswer) -> &'static str {
+fn outcome(answer: &BeginOutcome) -> &'static str {
     match answer {
-        BeginAnswer::Started { .. } => "started",
-        BeginAnswer::Completed(_) => COMPLETED,
-        BeginAnswer::InProgress { .. } => super::IN_PROGRESS,
-        BeginAnswer::Indeterminate => super::INDETERMINATE,
-        BeginAnswer::FingerprintMismatch => "fingerprint_mismatch",
-        BeginAnswer::Retired => "fenced",
+        BeginOutcome::Started { .. } => "started",
+        BeginOutcome::Completed(_) => COMPLETED,
+        BeginOutcome::InProgress { .. } => super::IN_PROGRESS,
+        BeginOutcome::Indeterminate => super::INDETERMINATE,
+        BeginOutcome::FingerprintMismatch => "fingerprint_mismatch",
+        BeginOutcome::Retired => "fenced",
     }
 }

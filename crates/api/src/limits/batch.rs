@@ -199,7 +199,7 @@ impl Writer {
             Err(problem) => (None, Some(problem)),
         };
         let status = problem.map_or(StatusCode::OK, |problem| problem.status);
-        self.app.frontend.metrics.answered_line("/v1/limits/check", status);
+        self.app.frontend.metrics.record_batch_line("/v1/limits/check", status);
         self.lines.line(|bytes, headers| {
             if self.with_headers {
                 headers.clear();

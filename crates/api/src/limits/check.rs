@@ -16,7 +16,7 @@ use onceward_http::{
     problem::{Code, Problem, ProblemMembers, json_response},
 };
 use onceward_settings::ResetFormat;
-use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Checked};
+use onceward_shard::{CheckDecision, CheckError, CheckRequest, Checked};
 use serde::Serialize;
 use tokio::time::Instant;
 use utoipa::ToSchema;
@@ -281,7 +281,7 @@ pub async fn check(
 /// A decided check, with everything that is needed to build its response.
 pub(super) struct Verdict<'c> {
     items: &'c [CheckItem],
-    answer: CheckAnswer,
+    answer: CheckDecision,
     /// The error response if the check is denied, or `None` for a 200.
     pub refusal: Option<Problem>,
     reset_format: ResetFormat,

@@ -3,12 +3,12 @@
 
 use onceward_core::limits::{CheckItem, ItemResult, Reason};
 use onceward_http::problem::{Code, Problem};
-use onceward_shard::CheckAnswer;
+use onceward_shard::CheckDecision;
 
 use super::result::{PeriodBody, to_ms};
 
 /// Returns the error for a denied check. The limit with the longest wait provides the reason.
-pub fn refused(items: &[CheckItem], answer: &CheckAnswer, unavailable: bool) -> Problem {
+pub fn refused(items: &[CheckItem], answer: &CheckDecision, unavailable: bool) -> Problem {
     let denied = items.iter().zip(&answer.decision.results).filter_map(|(item, it)| Some((item, it, it.reason()?)));
     let longest = denied.rev().max_by_key(|(_, result, _)| result.retry_after_us.unwrap_or(u64::MAX));
     let Some((item, result, reason)) = longest.filter(|_| !unavailable) else {

@@ -32,7 +32,7 @@ const QUESTION: &[u8] = b"refusals?";
 const LIMITS_NAMED: usize = 5;
 
 #[derive(Serialize, Deserialize)]
-struct NodeAnswer {
+struct NodeRefusals {
     list: RefusalList,
     started_ms: u64,
 }
@@ -128,11 +128,11 @@ pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
 /// Handles a request from another node for this node's refusals. Returns `None` if the request is of another kind.
 pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
     let search: Search = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
-    Some(codec::encode(&answer_here(app, &search)))
+    Some(codec::encode(&local_refusals(app, &search)))
 }
 
-fn answer_here(app: &App, search: &Search) -> NodeAnswer {
-    NodeAnswer { list: app.traffic.refusals(search, now_ms()), started_ms: app.started_ms }
+fn local_refusals(app: &App, search: &Search) -> NodeRefusals {
+    NodeRefusals { list: app.traffic.refusals(search, now_ms()), started_ms: app.started_ms }
 }
 
 pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
@@ -173,10 +173,10 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
 }
 
 /// Returns the response of each node, and adds a sentence to `incomplete` for those that are missing.
-async fn ask_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> BTreeMap<NodeId, NodeAnswer> {
+async fn ask_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> BTreeMap<NodeId, NodeRefusals> {
     if !app.service.format().has(Capability::Support) {
         incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());
-        return [(NodeId(app.frontend.node), answer_here(app, search))].into();
+        return [(NodeId(app.frontend.node), local_refusals(app, search))].into();
     }
     let mut search = search.clone();
     if !app.service.format().has(Capability::SelectedRefusals) {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use onceward_core::limits::{CheckItem, Decision, ItemResult, LeaseCommand, LeaseOutcome, Mark, Mode, Reason, Refusal};
-use onceward_shard::{CheckAnswer, CheckError, CheckRequest, Checked, ServiceError};
+use onceward_shard::{CheckDecision, CheckError, CheckRequest, Checked, ServiceError};
 use tokio::{
     task::JoinHandle,
     time::{Instant, timeout_at},
@@ -127,7 +127,7 @@ impl App {
         let mode = if request.mode == Mode::Peek { Mode::Peek } else { Mode::Shadow };
         Shadow::start(self, async move {
             let request = CheckRequest { mode, items: &items, request_id: request_id.as_deref(), deadline };
-            let answer: Option<CheckAnswer> = match app.service.check(request).await {
+            let answer: Option<CheckDecision> = match app.service.check(request).await {
                 Ok(answer) | Err(CheckError::DeniedUnavailable(answer)) => Some(answer),
                 Err(CheckError::Refused(Refusal::CostExceedsBurst { burst, .. })) => {
                     let results = vec![ItemResult { limit: burst, ..ItemResult::default() }];

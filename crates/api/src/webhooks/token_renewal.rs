@@ -30,7 +30,7 @@ pub(super) async fn allow(app: &App, owner: &AppRef, endpoint: &EndpointRef, unt
 }
 
 /// Handles a renewal notification from a node. Returns `None` if the message is of another kind.
-pub fn answer(app: &App, message: &[u8]) -> Option<Bytes> {
+pub fn handle_peer_request(app: &App, message: &[u8]) -> Option<Bytes> {
     app.dispatch.get()?.end_token_cooldown(codec::decode(message.strip_prefix(ALLOW)?).ok()?);
     Some(Bytes::new())
 }

@@ -96,13 +96,13 @@ impl HttpConnector for Connector {
 #[async_trait]
 impl HttpService for Connector {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let answer = timeout(SILENCE_MAX, self.0.request(request)).await;
-        let answer = answer.map_err(|error| failure(HttpErrorKind::Timeout, &error))?;
+        let response = timeout(SILENCE_MAX, self.0.request(request)).await;
+        let response = response.map_err(|error| failure(HttpErrorKind::Timeout, &error))?;
         // `object_store` retries after both kinds of error, and all our requests are safe to retry.
-        let answer = answer.map_err(|error| {
+        let response = response.map_err(|error| {
             failure(if error.is_connect() { HttpErrorKind::Connect } else { HttpErrorKind::Request }, &error)
         })?;
-        Ok(answer.map(timed))
+        Ok(response.map(timed))
     }
 }
 

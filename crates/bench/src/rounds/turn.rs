@@ -127,7 +127,7 @@ impl Turn<'_> {
         }
         let warm_up = self.warm_up();
         let (measured, spent) = measure(load, &self.running.meter(), warm_up, wait(self.options.length())).await;
-        check_answers(workload, &measured)?;
+        check_statuses(workload, &measured)?;
         if self.leaders(workload).await? != keys.leaders {
             eprintln!("  {}: a leader changed, so some requests were forwarded", workload.name());
         }
@@ -168,7 +168,7 @@ impl Turn<'_> {
         let load = Load::start(std::slice::from_ref(&app.address), requests);
         let meter = Meter { app: Some(app.pid()), ..self.running.meter() };
         let (measured, spent) = measure(load, &meter, warm_up, wait(self.options.length())).await;
-        app.check_answers(&measured)?;
+        app.check_responses(&measured)?;
         Ok(Some(Sample::of_throughput(&measured, &spent)))
     }
 
@@ -179,7 +179,7 @@ impl Turn<'_> {
         let measured =
             open_loop::measure(&self.running.addresses(), requests, per_s, warm_up, self.options.length()).await?;
         let Some(measured) = measured else { return Ok(Sample::too_slow(per_s.into())) };
-        check_answers(Workload::ManyKeys, &measured)?;
+        check_statuses(Workload::ManyKeys, &measured)?;
         Ok(Sample::of_latency(per_s.into(), &measured))
     }
 
@@ -210,7 +210,7 @@ impl Turn<'_> {
 
 /// Warns about unexpected statuses, because a system that returns them isn't doing the same work as the others. Fails
 /// if no operation was decided, unless the system was merely overloaded.
-fn check_answers(workload: Workload, measured: &Measured) -> anyhow::Result<()> {
+fn check_statuses(workload: Workload, measured: &Measured) -> anyhow::Result<()> {
     let is_only_busy = measured.lost == 0 && measured.statuses.keys().all(|status| matches!(status, 503 | 504));
     ensure!(measured.decided() > 0 || is_only_busy, "nothing was decided; answers by status: {}", measured.summary());
     if measured.lost > 0 || measured.statuses.keys().any(|status| !workload.expects(*status)) {

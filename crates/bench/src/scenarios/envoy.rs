@@ -93,7 +93,7 @@ impl Requests for Question {
         // Open the flow-control window as far as possible.
         let window = (i32::MAX as u32 - 65_535).to_be_bytes();
         let greeting = [PREFACE, &frame(SETTINGS, 0, &[]), &frame(WINDOW_UPDATE, 0, &window)].concat();
-        Protocol::new(vec![greeting], answer)
+        Protocol::new(vec![greeting], parse_response)
     }
 
     fn next(&mut self) -> &[u8] {
@@ -121,7 +121,7 @@ fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Parses a gRPC response, which ends with its stream. The status is 200 if the request is allowed.
-fn answer(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
+fn parse_response(bytes: &[u8]) -> io::Result<Option<(u16, usize)>> {
     let (mut at, mut status) = (0, 500);
     while let Some(head) = bytes.get(at..at + FRAME_HEAD) {
         let end = at + FRAME_HEAD + u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize;

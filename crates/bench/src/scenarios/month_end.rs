@@ -93,8 +93,8 @@ async fn in_batches(
             json!({member: (first..keys.min(first + BATCH)).map(|number| element(key(number))).collect::<Value>()});
         let (api, path) = (target.apis[(first / BATCH) as usize % target.apis.len()].clone(), path.to_owned());
         calls.spawn(async move {
-            let answer = api.try_json("POST", &path, &body).await;
-            ensure!(answer.as_ref().is_ok_and(|answer| answer.status == 200), "{path}: {answer:?}");
+            let response = api.try_json("POST", &path, &body).await;
+            ensure!(response.as_ref().is_ok_and(|response| response.status == 200), "{path}: {response:?}");
             Ok(())
         });
         if calls.len() >= CALLS_AT_ONCE {
@@ -107,7 +107,7 @@ async fn in_batches(
 async fn until_closed(target: &Target, (name, keys): (&str, u32)) {
     for number in keys.saturating_sub(WATCHED_KEYS)..keys {
         let path = format!("/v1/limits/{name}/{}/periods", key(number));
-        while !target.apis[0].try_get(&path).await.is_ok_and(|answer| answer.json()["data"][0]["final"] != false) {
+        while !target.apis[0].try_get(&path).await.is_ok_and(|response| response.json()["data"][0]["final"] != false) {
             sleep(Duration::from_millis(200)).await;
         }
     }

@@ -63,8 +63,11 @@ async fn assign(target: &Target, options: &Options) -> anyhow::Result<()> {
         let batch =
             (first..options.buckets.min(first + BATCH)).map(|number| json!({"key": key(number), "plan": "pro"}));
         let body = json!({"assignments": batch.collect::<Vec<_>>()});
-        let answer = target.apis[0].try_json("POST", "/v1/policies/bench-planned/assignments", &body).await;
-        anyhow::ensure!(answer.as_ref().is_ok_and(|answer| answer.status == 200), "an import has failed: {answer:?}");
+        let response = target.apis[0].try_json("POST", "/v1/policies/bench-planned/assignments", &body).await;
+        anyhow::ensure!(
+            response.as_ref().is_ok_and(|response| response.status == 200),
+            "an import has failed: {response:?}"
+        );
     }
     report::line("imported in", format!("{:.1} s", began.elapsed().as_secs_f64()));
     sleep(SETTLE.min(began.elapsed())).await;

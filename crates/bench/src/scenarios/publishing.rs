@@ -99,8 +99,8 @@ impl Apps {
 /// Returns the index of the node that leads this application's shard.
 async fn leader(target: &Target, app: &str) -> usize {
     for (index, api) in target.apis.iter().enumerate() {
-        let answer = api.webhooks_get(&format!("/app/{app}")).await.expect_status(200);
-        if answer.header("onceward-leader").is_none() {
+        let response = api.webhooks_get(&format!("/app/{app}")).await.expect_status(200);
+        if response.header("onceward-leader").is_none() {
             return index;
         }
     }
@@ -148,8 +148,8 @@ impl Publisher {
 
 /// Sends a setup request to the webhooks API, and panics if it fails.
 pub async fn call(target: &Target, method: Method, path: &str, body: &Value) {
-    let answer = target.client.request(method, &format!("/api/v1{path}"), Some(body)).await;
-    answer.and_then(|answer| answer.expect(&[200, 201, 202])).unwrap_or_else(|error| panic!("{path}: {error}"));
+    let response = target.client.request(method, &format!("/api/v1{path}"), Some(body)).await;
+    response.and_then(|response| response.expect(&[200, 201, 202])).unwrap_or_else(|error| panic!("{path}: {error}"));
 }
 
 /// Waits until no delivery is outstanding, or until their number stops falling. New messages may be published and

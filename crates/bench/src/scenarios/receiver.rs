@@ -19,7 +19,7 @@ use tokio::{
 /// The text before the number of a message in its payload. The number has nine digits.
 pub const NUMBER_MARK: &str = "{\"number\":\"";
 const NUMBER_DIGITS: usize = 9;
-const ANSWER: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
+const OK_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 
 /// Tracks each message from its publish to its deliveries. The publishers and the receiver share it.
 pub struct Board {
@@ -179,7 +179,7 @@ async fn receive(mut stream: TcpStream, board: &Board) -> io::Result<()> {
             numbers(&buffer[..length]).ok_or_else(|| io::Error::other("a delivery without a number"))?;
         board.deliver(number, copy, first_byte.unwrap_or_else(Instant::now));
         buffer.drain(..length);
-        stream.write_all(ANSWER).await?;
+        stream.write_all(OK_RESPONSE).await?;
     }
 }
 

@@ -65,11 +65,11 @@ async fn begin_keys(api: Api, options: &Options) -> Measured {
         let body = json!({ "account": account, "key": key + &api.url, "fingerprint": "f" });
         calls.spawn(async move {
             let began = Instant::now();
-            let answer = api.try_json("POST", "/v1/idempotency/begin", &body).await;
-            (answer.map_or(0, |answer| answer.status), began.elapsed())
+            let response = api.try_json("POST", "/v1/idempotency/begin", &body).await;
+            (response.map_or(0, |response| response.status), began.elapsed())
         });
     }
     let mut measured = Measured::new();
-    calls.join_all().await.into_iter().for_each(|(status, took)| measured.answered(status, took));
+    calls.join_all().await.into_iter().for_each(|(status, took)| measured.on_response(status, took));
     measured
 }

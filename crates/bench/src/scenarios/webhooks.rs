@@ -270,9 +270,9 @@ async fn let_keys_expire(target: &Target, apps: &Apps, per_s: u32) -> JoinSet<()
             for number in 0_u64.. {
                 ticks.tick().await;
                 body["key"] = format!("{caller}-{number}").into();
-                let answer = connection.call(&post("/v1/idempotency/begin", &body.to_string())).await;
-                if !matches!(answer, Ok(201)) {
-                    return report::line("a key was not begun", format!("{answer:?}"));
+                let response = connection.call(&post("/v1/idempotency/begin", &body.to_string())).await;
+                if !matches!(response, Ok(201)) {
+                    return report::line("a key was not begun", format!("{response:?}"));
                 }
             }
         });

@@ -162,9 +162,9 @@ impl App {
     }
 
     /// Fails unless the limiter has admitted every request. Otherwise an app that fails open would look fast.
-    pub fn check_answers(&self, measured: &Measured) -> anyhow::Result<()> {
+    pub fn check_responses(&self, measured: &Measured) -> anyhow::Result<()> {
         let problem = match self.wrong.get() {
-            Some(answer) => format!("an answer is not 200, or lacks the limit's headers:\n{answer}"),
+            Some(response) => format!("an answer is not 200, or lacks the limit's headers:\n{response}"),
             None if measured.lost > 0 || measured.decided() == 0 => {
                 format!("answers are missing ({})", measured.summary())
             }
@@ -190,11 +190,11 @@ impl<R: Requests> Requests for Judged<R> {
         self.requests.next()
     }
 
-    fn answered(&mut self, status: u16, answer: &[u8]) -> bool {
+    fn on_response(&mut self, status: u16, response: &[u8]) -> bool {
         let is_checked =
-            ["ratelimit-remaining", "x-ratelimit-remaining"].iter().any(|name| header(answer, name).is_some());
+            ["ratelimit-remaining", "x-ratelimit-remaining"].iter().any(|name| header(response, name).is_some());
         if status != 200 || !(is_checked || matches!(self.limiter, Limiter::Keys | Limiter::None)) {
-            self.wrong.get_or_init(|| String::from_utf8_lossy(answer).into_owned());
+            self.wrong.get_or_init(|| String::from_utf8_lossy(response).into_owned());
         }
         true
     }
@@ -216,7 +216,7 @@ mod tests {
         ] {
             let requests = Drawn::new(Protocol::HTTP, request(), |_| {});
             let mut judged = Judged { requests, limiter, wrong: Rc::default() };
-            judged.answered(status, format!("HTTP/1.1 {status} \r\n{rest}").as_bytes());
+            judged.on_response(status, format!("HTTP/1.1 {status} \r\n{rest}").as_bytes());
             assert_eq!(judged.wrong.get().is_some(), is_wrong, "{status} {rest}");
         }
     }

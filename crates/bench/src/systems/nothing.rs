@@ -25,13 +25,13 @@ const DENIED: &str = r#"{"allowed":false,"results":[{"policy":"bench-scarce","ke
 
 /// Serves on loopback until the process exits, with a thread for each core.
 pub fn serve(port: u16) -> anyhow::Result<()> {
-    let answer = |status: StatusCode, body: &'static str| {
+    let response = |status: StatusCode, body: &'static str| {
         post(move |_request: Bytes| async move { (status, [(CONTENT_TYPE, "application/json")], body) })
     };
     let routes = Router::new()
-        .route(&path(&AMPLE), answer(StatusCode::OK, ALLOWED))
-        .route(&path(&USUAL), answer(StatusCode::OK, ALLOWED))
-        .route(&path(&SCARCE), answer(StatusCode::TOO_MANY_REQUESTS, DENIED));
+        .route(&path(&AMPLE), response(StatusCode::OK, ALLOWED))
+        .route(&path(&USUAL), response(StatusCode::OK, ALLOWED))
+        .route(&path(&SCARCE), response(StatusCode::TOO_MANY_REQUESTS, DENIED));
     Runtime::new()?.block_on(async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));

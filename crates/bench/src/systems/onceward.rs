@@ -188,9 +188,9 @@ fn batch(limit: &Limit) -> Vec<u8> {
 }
 
 /// Reads the status of each check from the lines of a batch response. A check without a line counts as failed.
-fn batch_statuses(status: u16, answer: &[u8], statuses: &mut Vec<u16>) {
+fn batch_statuses(status: u16, response: &[u8], statuses: &mut Vec<u16>) {
     if status == 200 {
-        let body = body(answer);
+        let body = body(response);
         let lines = str::from_utf8(&body).unwrap_or_default().lines();
         statuses.extend(lines.filter_map(|line| line.split_once("\"status\":")?.1.get(..3)?.parse::<u16>().ok()));
     }
@@ -227,12 +227,12 @@ impl Requests for PairBatches {
         &self.request
     }
 
-    fn answered(&mut self, status: u16, answer: &[u8]) -> bool {
+    fn on_response(&mut self, status: u16, response: &[u8]) -> bool {
         if self.tokens.take().is_some() || status != 200 {
             return true;
         }
         let tokens = self.tokens.insert([0; BATCH]);
-        for line in str::from_utf8(&body(answer)).unwrap_or_default().lines() {
+        for line in str::from_utf8(&body(response)).unwrap_or_default().lines() {
             if let Some((index, token)) = number_after("\"index\":", line).zip(number_after("\"token\":", line)) {
                 tokens[index as usize] = token;
             }
@@ -295,16 +295,16 @@ mod tests {
 
     #[test]
     fn only_checks_with_a_line_of_their_own_count_as_decided() {
-        let statuses = |status, answer: &str| {
+        let statuses = |status, response: &str| {
             let mut statuses = Vec::new();
-            batch_statuses(status, answer.as_bytes(), &mut statuses);
+            batch_statuses(status, response.as_bytes(), &mut statuses);
             statuses
         };
         let chunks =
             ["{\"index\":1,\"status\":200}\n{\"index\":0,\"sta", "tus\":429}\n{\"index\":2,\"status\":503}\n", ""];
         let chunks = chunks.map(|chunk| format!("{:x}\r\n{chunk}\r\n", chunk.len())).concat();
-        let answer = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
-        assert_eq!(statuses(200, &answer), [&[200, 429, 503][..], &[500; BATCH - 3]].concat());
+        let response = format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n{chunks}");
+        assert_eq!(statuses(200, &response), [&[200, 429, 503][..], &[500; BATCH - 3]].concat());
         assert_eq!(statuses(503, "HTTP/1.1 503 \r\ncontent-length: 14\r\n\r\n{\"status\":200}"), [503; BATCH]);
     }
 }

@@ -200,7 +200,7 @@ impl Requests for Pairs {
         &self.request
     }
 
-    fn answered(&mut self, status: u16, _answer: &[u8]) -> bool {
+    fn on_response(&mut self, status: u16, _answer: &[u8]) -> bool {
         self.begun = !self.begun && status == 200;
         !self.begun
     }
@@ -237,7 +237,7 @@ impl Requests for PairBatches {
         &self.request
     }
 
-    fn answered(&mut self, status: u16, _answer: &[u8]) -> bool {
+    fn on_response(&mut self, status: u16, _answer: &[u8]) -> bool {
         self.begun = !self.begun && status == 200;
         !self.begun
     }

@@ -90,13 +90,13 @@ mod tests {
         let no_row = [message(b'C', &[b"UPDATE 0\0"]), ready.clone()];
         let ten_rows = [message(b'C', &[b"SELECT 10\0"]), ready.clone()];
         let error = [message(b'E', &[b"SERROR\0\0"]), ready];
-        for (status, answer) in
+        for (status, response) in
             [(200, one_row.concat()), (429, no_row.concat()), (200, ten_rows.concat()), (500, error.concat())]
         {
-            for part in 0..answer.len() {
-                assert_eq!(status_and_length(&answer[..part]).unwrap(), None, "{part} bytes of {answer:?}");
+            for part in 0..response.len() {
+                assert_eq!(status_and_length(&response[..part]).unwrap(), None, "{part} bytes of {response:?}");
             }
-            assert_eq!(status_and_length(&answer).unwrap(), Some((status, answer.len())));
+            assert_eq!(status_and_length(&response).unwrap(), Some((status, response.len())));
         }
         assert!(status_and_length(b"*\0\0\0\0").is_err());
     }

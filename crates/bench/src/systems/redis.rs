@@ -98,7 +98,7 @@ async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
     }
     let mut connection = Connection::open_with(&address, &RESP).await?;
     let in_time = connection.call(&command(&["WAIT", &replicas.to_string(), REPLICATED_MAX_MS])).await?;
-    let replicating = String::from_utf8_lossy(connection.answer());
+    let replicating = String::from_utf8_lossy(connection.response());
     ensure!(in_time == 200 && replicating == format!(":{replicas}\r\n"), "replicas did not follow: {replicating}");
     let token_bucket = load(&mut connection, TOKEN_BUCKET).await?;
     let all_or_nothing = load(&mut connection, ALL_OR_NOTHING).await?;
@@ -108,9 +108,9 @@ async fn start(options: &[&str], replicas: usize) -> anyhow::Result<Redis> {
 /// Loads a script, and returns the hash by which it is called.
 async fn load(connection: &mut Connection, script: &str) -> anyhow::Result<String> {
     let loaded = connection.call(&command(&["SCRIPT", "LOAD", script])).await?;
-    let answer = String::from_utf8_lossy(connection.answer());
-    ensure!(loaded == 200, "the script was refused: {answer}");
-    Ok(answer.lines().nth(1).context("an answer without the name of the script")?.to_owned())
+    let response = String::from_utf8_lossy(connection.response());
+    ensure!(loaded == 200, "the script was refused: {response}");
+    Ok(response.lines().nth(1).context("an answer without the name of the script")?.to_owned())
 }
 
 impl Running for Redis {

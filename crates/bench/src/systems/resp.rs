@@ -10,8 +10,8 @@ pub const RESP: Protocol = Protocol::new(Vec::new(), status_and_length);
 pub const PIPELINED: Protocol = Protocol {
     greeting: Vec::new(),
     status_and_length: |bytes| Ok(read_pipeline(bytes, |_| {})?.map(|length| (200, length))),
-    statuses: |_, answer, statuses| {
-        read_pipeline(answer, |status| statuses.push(status)).expect("the answer was read in the same way");
+    statuses: |_, response, statuses| {
+        read_pipeline(response, |status| statuses.push(status)).expect("the answer was read in the same way");
     },
 };
 
@@ -89,17 +89,17 @@ mod tests {
 
     #[test]
     fn a_pipeline_is_answered_when_all_its_commands_are() {
-        let answer = [b"*3\r\n:1\r\n:7\r\n:0\r\n".repeat(BATCH - 1), b"*3\r\n:0\r\n:0\r\n:9\r\n".to_vec()].concat();
-        assert_eq!((PIPELINED.status_and_length)(&answer[..answer.len() - 1]).unwrap(), None);
-        assert_eq!((PIPELINED.status_and_length)(&answer).unwrap(), Some((200, answer.len())));
+        let response = [b"*3\r\n:1\r\n:7\r\n:0\r\n".repeat(BATCH - 1), b"*3\r\n:0\r\n:0\r\n:9\r\n".to_vec()].concat();
+        assert_eq!((PIPELINED.status_and_length)(&response[..response.len() - 1]).unwrap(), None);
+        assert_eq!((PIPELINED.status_and_length)(&response).unwrap(), Some((200, response.len())));
         let mut statuses = Vec::new();
-        (PIPELINED.statuses)(200, &answer, &mut statuses);
+        (PIPELINED.statuses)(200, &response, &mut statuses);
         assert_eq!(statuses, [&[200; BATCH - 1][..], &[429]].concat());
     }
 
     #[test]
     fn an_answer_is_known_when_its_last_byte_is_there_and_not_before() {
-        let answers: [(u16, &[u8]); 8] = [
+        let responses: [(u16, &[u8]); 8] = [
             (200, b"+OK\r\n"),
             (200, b":0\r\n"),
             (500, b"-ERR unknown command\r\n"),
@@ -109,12 +109,12 @@ mod tests {
             (429, b"*3\r\n:0\r\n:7\r\n:1\r\n"),
             (200, b"*0\r\n"),
         ];
-        for (status, answer) in answers {
-            for part in 0..answer.len() {
-                assert_eq!(status_and_length(&answer[..part]).unwrap(), None, "{part} bytes of {answer:?}");
+        for (status, response) in responses {
+            for part in 0..response.len() {
+                assert_eq!(status_and_length(&response[..part]).unwrap(), None, "{part} bytes of {response:?}");
             }
-            let with_the_next = [answer, b":1\r\n"].concat();
-            assert_eq!(status_and_length(&with_the_next).unwrap(), Some((status, answer.len())), "{answer:?}");
+            let with_the_next = [response, b":1\r\n"].concat();
+            assert_eq!(status_and_length(&with_the_next).unwrap(), Some((status, response.len())), "{response:?}");
         }
         assert!(status_and_length(b"HTTP/1.1 200 OK\r\n").is_err());
     }

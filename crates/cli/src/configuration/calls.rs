@@ -34,7 +34,7 @@ pub async fn make(client: &Client, change: &Change, configuration: &Configuratio
 async fn write(client: &Client, change: &Change, configuration: &Configuration) -> Result<(), Failure> {
     let path = change.section.path(&[change.id.as_ref().unwrap_or(&change.name)]);
     let put = ApiRequest::new(Method::PUT, &path, None);
-    let answer = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
+    let response = match configuration.entry(change.section, &change.name).map(|entry| &entry.body) {
         None => client.insist(&ApiRequest::delete(&path)).await?,
         Some(endpoint) if change.section == Section::OperationalEndpoints => {
             return write_endpoint(client, change, endpoint).await;
@@ -44,11 +44,11 @@ async fn write(client: &Client, change: &Change, configuration: &Configuration) 
             None => client.insist(&put.with_body(body)?).await?,
         },
     };
-    match answer.status {
+    match response.status {
         202 => note(&format!("{}: some nodes can't be reached, and learn of the change later", change.title())),
         // An earlier attempt has already deleted the entry.
         404 if change.action == Action::Delete => {}
-        _ => drop(answer.succeeded()?),
+        _ => drop(response.succeeded()?),
     }
     Ok(())
 }
@@ -62,10 +62,10 @@ async fn write_endpoint(client: &Client, change: &Change, entry: &Node) -> Resul
     let mut endpoint = entry.clone();
     endpoint.set("uid", Node::text(&change.name));
     if change.action == Action::Create {
-        let answer = call(Method::POST, &[], &endpoint).await?;
+        let response = call(Method::POST, &[], &endpoint).await?;
         // A 409 means that an earlier attempt or another run has created the endpoint, so fall through and update it.
-        if answer.status != 409 {
-            return answer.succeeded().map(drop);
+        if response.status != 409 {
+            return response.succeeded().map(drop);
         }
     }
     let id = change.id.as_ref().unwrap_or(&change.name).as_str();

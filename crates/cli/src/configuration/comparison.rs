@@ -97,12 +97,14 @@ impl Comparison {
         let question = ApiRequest::new(Method::POST, &["v1", "configuration", "diff"], None).waits(COMPARISON_MAX);
         let owners = Some(&configuration.owners).filter(|owners| owners.keys().any(|owner| !owner.is_empty()));
         let request = Request { sections: sections.collect(), prune, owners };
-        let answer = client.insist(&question.query("read_only", only_reads).with_body(&request)?).await?;
-        if answer.is_success() {
-            return answer.parse();
+        let response = client.insist(&question.query("read_only", only_reads).with_body(&request)?).await?;
+        if response.is_success() {
+            return response.parse();
         }
-        let Ok(Refusal { errors }) = answer.parse() else {
-            return Err(answer.failure().advise("not_found", "This node is older than the command. Upgrade it first."));
+        let Ok(Refusal { errors }) = response.parse() else {
+            return Err(response
+                .failure()
+                .advise("not_found", "This node is older than the command. Upgrade it first."));
         };
         let more =
             (errors.len() >= ERRORS_MAX).then(|| "There may be more. They appear when these are fixed.".to_owned());

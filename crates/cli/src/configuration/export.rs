@@ -85,9 +85,9 @@ impl Export {
     }
 
     async fn get(&self, question: &ApiRequest) -> Result<Node, Failure> {
-        let answer = self.client.insist(question).await?.succeeded()?;
+        let response = self.client.insist(question).await?.succeeded()?;
         // Escape control characters, which JSON allows and YAML doesn't.
-        Node::read(&json(&answer.text)).map_err(|why| Failure::new(format!("cannot read the answer: {why}")))
+        Node::read(&json(&response.text)).map_err(|why| Failure::new(format!("cannot read the answer: {why}")))
     }
 
     async fn list(&self, section: Section) -> Result<Vec<Node>, Failure> {
@@ -149,17 +149,18 @@ impl Export {
     }
 
     async fn tidy_endpoint(&mut self, name: &str, id: &str, endpoint: &mut Node) -> Result<(), Failure> {
-        let of_answers = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
-        tidy(endpoint, &of_answers, &["description", "disabled", "metadata", "polling"]);
+        let response_only = ["id", "uid", "version", "createdAt", "updatedAt", "rateLimit", "filterTypes", "ordering"];
+        tidy(endpoint, &response_only, &["description", "disabled", "metadata", "polling"]);
         endpoint.set("secret", Node::text(self.variable(&["endpoint", name, "secret"])));
         if let Some(oauth) = endpoint.get_mut("oauth") {
             tidy(oauth, &[], &["scopes"]);
             oauth.set("clientSecret", Node::text(self.variable(&["endpoint", name, "client", "secret"])));
         }
-        let answer = self.get(&ApiRequest::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
-        let shown = answer.get("headers").map(Node::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
+        let response = self.get(&ApiRequest::get(&Section::OperationalEndpoints.path(&[id, "headers"]))).await?;
+        let shown =
+            response.get("headers").map(Node::members).unwrap_or_default().iter().map(|(name, _)| name.as_str());
         let sensitive =
-            answer.get("sensitive").map(Node::elements).unwrap_or_default().iter().filter_map(Node::as_text);
+            response.get("sensitive").map(Node::elements).unwrap_or_default().iter().filter_map(Node::as_text);
         let mut names: Vec<&str> = shown.chain(sensitive).collect();
         // In a file, credentials belong in a header and not in the URL.
         if let Some(Node { content: Content::Text(url), .. }) = endpoint.get_mut("url")
@@ -187,14 +188,14 @@ fn tidy_policy(policy: &mut Node) {
 }
 
 fn tidy_event_type(event_type: &mut Node) {
-    let of_answers = ["name", "createdAt", "updatedAt", "featureFlags"];
-    tidy(event_type, &of_answers, &["archived", "deprecated", "validatePayloads"]);
+    let response_only = ["name", "createdAt", "updatedAt", "featureFlags"];
+    tidy(event_type, &response_only, &["archived", "deprecated", "validatePayloads"]);
 }
 
 /// Removes the members that are null, those in `response_only`, and those in `by_default` whose value is empty.
-fn tidy(entry: &mut Node, of_answers: &[&str], by_default: &[&str]) {
+fn tidy(entry: &mut Node, response_only: &[&str], by_default: &[&str]) {
     entry.retain(|field, value| {
-        !(value.is_null() || of_answers.contains(&field) || by_default.contains(&field) && is_empty(value))
+        !(value.is_null() || response_only.contains(&field) || by_default.contains(&field) && is_empty(value))
     });
 }
 

@@ -95,10 +95,10 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
         });
         let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
         let question = ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
-        let answer =
+        let response =
             async { client.insist(&question).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
         print(&escape::line(&done))?;
-        warnings.extend(key_warnings::of(&answer));
+        warnings.extend(key_warnings::of(&response));
     }
     key_warnings::show(&Vec::from_iter(warnings));
     Ok(ExitCode::SUCCESS)

@@ -46,14 +46,14 @@ struct Listed {
 pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
     let first = || ApiRequest::get(&["v1", "policies", &policy, "assignments"]).query("limit", PAGE_LENGTH);
-    let answer = client.ask(&first()).await?.succeeded();
-    let mut answer = answer.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let response = client.ask(&first()).await?.succeeded();
+    let mut response = response.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     if !json {
         print("key,plan,anchor")?;
     }
     let is_terminal = io::stdout().is_terminal();
     loop {
-        let Page::<Listed> { data, iterator, done } = answer.parse()?;
+        let Page::<Listed> { data, iterator, done } = response.parse()?;
         let line =
             |listed: &Listed| if json { escape::json(&json!(listed).to_string()) } else { listed.csv(is_terminal) };
         if !data.is_empty() {
@@ -61,7 +61,7 @@ pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> R
         }
         let Some(iterator) = iterator.filter(|_| !done) else { return Ok(ExitCode::SUCCESS) };
         let next = async { client.insist(&first().query("iterator", iterator)).await?.succeeded() };
-        answer = next.await.map_err(|failure| failure.after("The list is not complete."))?;
+        response = next.await.map_err(|failure| failure.after("The list is not complete."))?;
     }
 }
 

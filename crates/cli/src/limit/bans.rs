@@ -40,8 +40,8 @@ pub async fn run(BansArgs { text, policy, reading, target }: BansArgs) -> Result
     let given = parameters.iter().filter_map(|(name, value)| Some((*name, value.as_ref()?)));
     let list = || given.clone().fold(ApiRequest::get(&["v1", "bans"]), |list, (name, value)| list.query(name, value));
     let read = async |as_json: bool| {
-        let answer = paging::whole_of(&client, list).await?;
-        Ok((if as_json { answer.text } else { described(answer.parse()?) }, ExitCode::SUCCESS))
+        let response = paging::whole_of(&client, list).await?;
+        Ok((if as_json { response.text } else { described(response.parse()?) }, ExitCode::SUCCESS))
     };
     reading.repeat(read).await
 }

@@ -142,9 +142,9 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
     let check = given(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
     let client = target.client()?;
     key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
-    let answer = client.ask(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
-    let (text, code) = limits.checked(&answer, plan.is_some())?;
-    format.print(&answer, &text)?;
+    let response = client.ask(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
+    let (text, code) = limits.checked(&response, plan.is_some())?;
+    format.print(&response, &text)?;
     Ok(code)
 }
 
@@ -153,22 +153,22 @@ pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Resul
     let question = ApiRequest::post(&["v1", "limits", "check"], check);
     let client = target.client()?;
     key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
-    reading.show(&client, question, |answer| limits.checked(answer, plan.is_some())).await
+    reading.show(&client, question, |response| limits.checked(response, plan.is_some())).await
 }
 
 pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "request_id": request_id, "lease_ms": lease, "checks": limits.items(None, None) });
-    let answer = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
-    let Checked { results } = answer.parse()?;
-    format.print(&answer, &limits.lines(&results, |result| format!("extended: {}", result.left())))?;
+    let response = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
+    let Checked { results } = response.parse()?;
+    format.print(&response, &limits.lines(&results, |result| format!("extended: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: SettleArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "request_id": request_id, "checks": limits.items(cost, None) });
-    let answer = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
-    let Checked { results } = answer.parse()?;
-    format.print(&answer, &limits.lines(&results, |result| format!("settled: {}", result.left())))?;
+    let response = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
+    let Checked { results } = response.parse()?;
+    format.print(&response, &limits.lines(&results, |result| format!("settled: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -195,19 +195,19 @@ impl Limits {
         self.policies(None).zip(results).map(line).map(|line| escape::line(&line)).collect::<Vec<_>>().join("\n")
     }
 
-    fn checked(&self, answer: &ApiResponse, has_plan: bool) -> Result<(String, ExitCode), Failure> {
+    fn checked(&self, response: &ApiResponse, has_plan: bool) -> Result<(String, ExitCode), Failure> {
         // A denied check (429) has a normal response body.
-        if !answer.is_success() && answer.status != 429 {
+        if !response.is_success() && response.status != 429 {
             // With a plan or several policies, a 404 may not be about this policy, so the advice could mislead.
             let is_plain = self.and.is_empty() && !has_plan;
-            let failure = answer.failure();
+            let failure = response.failure();
             return Err(if is_plain {
                 failure.advise("not_found", policy::unknown(&self.bucket.policy))
             } else {
                 failure
             });
         }
-        let Checked { results } = answer.parse()?;
+        let Checked { results } = response.parse()?;
         let policy = if self.and.is_empty() { format!("the policy {}", self.bucket.policy) } else { "it".to_owned() };
         let mut text = self.lines(&results, |result| result.decision(&policy, &self.bucket.key));
         if results.iter().all(|result| result.allowed) {

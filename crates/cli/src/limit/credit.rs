@@ -44,12 +44,13 @@ pub async fn run(
     CreditArgs { policy, key, amount, id, expires, format, target }: CreditArgs,
 ) -> Result<ExitCode, Failure> {
     let body = json!({ "id": id, "amount": amount, "expires_at": expires });
-    let answer = target.client()?.insist(&ApiRequest::post(&["v1", "limits", &policy, &key, "credits"], body)).await?;
-    let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
-    let done = if answer.status == 201 { "added" } else { "this id has already added" };
-    let Added { credits } = answer.parse()?;
+    let response =
+        target.client()?.insist(&ApiRequest::post(&["v1", "limits", &policy, &key, "credits"], body)).await?;
+    let response = response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let done = if response.status == 201 { "added" } else { "this id has already added" };
+    let Added { credits } = response.parse()?;
     format
-        .print(&answer, &format!("{done} {}; {} has {credits} now", counted(amount, "credit"), escape::line(&key)))?;
-    key_warnings::show(&key_warnings::of(&answer));
+        .print(&response, &format!("{done} {}; {} has {credits} now", counted(amount, "credit"), escape::line(&key)))?;
+    key_warnings::show(&key_warnings::of(&response));
     Ok(ExitCode::SUCCESS)
 }

@@ -179,17 +179,17 @@ impl Import {
             if is_dry_run {
                 body["dry_run"] = true.into();
             }
-            let answer =
+            let response =
                 self.client.insist(&ApiRequest::post(&["v1", "policies", policy, "assignments"], body)).await?;
-            if answer.is_success() {
-                let mut warnings = key_warnings::of(&answer);
+            if response.is_success() {
+                let mut warnings = key_warnings::of(&response);
                 if !warnings.is_empty() && self.warned.insert(policy.clone()) {
                     warnings.push(format!("these are the warnings for {policy} up to line {}", batch.last_line));
                     key_warnings::show(&warnings);
                 }
                 continue;
             }
-            let errors = answer.parse().map_or(Vec::new(), |Refusal { errors }| errors);
+            let errors = response.parse().map_or(Vec::new(), |Refusal { errors }| errors);
             let by_line = errors.iter().filter_map(|FieldError { field, message }| {
                 let (at, field) = field.strip_prefix("assignments[")?.split_once("].")?;
                 let (line, _) = changes.values().nth(at.parse().ok()?)?;
@@ -197,7 +197,7 @@ impl Import {
             });
             return Err(by_line
                 .min()
-                .map_or_else(|| answer.failure(), |(line, why)| self.rows.lines.failure(line, why)));
+                .map_or_else(|| response.failure(), |(line, why)| self.rows.lines.failure(line, why)));
         }
         Ok(())
     }

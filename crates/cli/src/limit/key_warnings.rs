@@ -17,8 +17,8 @@ struct Warned {
 }
 
 /// Returns the warnings in a response.
-pub fn of(answer: &ApiResponse) -> Vec<String> {
-    answer.parse::<Warned>().unwrap_or_default().warnings
+pub fn of(response: &ApiResponse) -> Vec<String> {
+    response.parse::<Warned>().unwrap_or_default().warnings
 }
 
 pub fn show(found: &[String]) {
@@ -30,8 +30,8 @@ pub fn show(found: &[String]) {
 /// Fetches and prints the warnings from the key's usage, for a call whose own response has none. Errors are ignored,
 /// because the API token may lack the permission.
 pub async fn look_up(client: &Client, policy: &str, key: &str) {
-    if let Ok(answer) = client.ask(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
-        show(&of(&answer));
+    if let Ok(response) = client.ask(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
+        show(&of(&response));
     }
 }
 

@@ -113,24 +113,24 @@ impl Period {
 
 pub async fn history(HistoryArgs { policy, key, paging, format, target }: HistoryArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let answer = client.ask(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
-    let answer = answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let response = client.ask(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
+    let response = response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     key_warnings::look_up(&client, &policy, &key).await;
-    let Page { data, iterator, .. } = answer.parse()?;
+    let Page { data, iterator, .. } = response.parse()?;
     let header = ["START", "END", "PLAN", "LIMIT", "CHARGED", "PREPAID", "OVERAGE", "FINAL", "CARRIED DEBT"];
     let text = match data.is_empty() {
         true => format!("{} was not charged in any period that is kept", escape::line(&key)),
         false => table(header, data.iter().map(|period| period.cells("–"))),
     };
-    format.print(&answer, &more(text, iterator))?;
+    format.print(&response, &more(text, iterator))?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Result<ExitCode, Failure> {
     let Selection { period, must_be_final, .. } = &selection;
     let (client, is_terminal) = (target.client()?, io::stdout().is_terminal());
-    let mut answer = match client.insist(&selection.request()).await?.succeeded() {
-        Ok(answer) => answer,
+    let mut response = match client.insist(&selection.request()).await?.succeeded() {
+        Ok(response) => response,
         Err(failure) => return Err(selection.explain(failure, &client).await),
     };
     let line = |period: &Period| match json {
@@ -140,7 +140,7 @@ pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Resul
     let (mut progress, mut open, mut is_complete) = (Progress::new("period"), 0, true);
     let (mut header, mut lack) = ((!json).then_some(COLUMNS), None);
     loop {
-        let Page { data, iterator, complete, truncated, namesakes } = answer.parse()?;
+        let Page { data, iterator, complete, truncated, namesakes } = response.parse()?;
         lack = lack.or(selection.lack(truncated, &namesakes));
         if let Some((why, advice)) = lack.take_if(|_| *must_be_final) {
             return Err(Failure::new(why).with_advice(advice));
@@ -159,7 +159,7 @@ pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Resul
         progress.add(data.len() as u64);
         let Some(iterator) = iterator else { break };
         let next = async { client.insist(&selection.request().query("iterator", iterator)).await?.succeeded() };
-        answer = next.await.map_err(|failure| failure.after("The list is not complete."))?;
+        response = next.await.map_err(|failure| failure.after("The list is not complete."))?;
     }
     let doubt = lack.map(|(why, _)| why).or(doubt(period, open, is_complete));
     note(&format!("exported {}; {}", counted(progress.end(), "period"), doubt.as_deref().unwrap_or("all are final")));

@@ -61,9 +61,9 @@ struct Revocation {
 pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) -> Result<ExitCode, Failure> {
     let question = paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
     let client = target.client()?;
-    let answer = client.ask(&question).await?.succeeded()?;
+    let response = client.ask(&question).await?.succeeded()?;
     key_warnings::look_up(&client, &policy, &key).await;
-    let Page::<Purchase> { data, iterator, .. } = answer.parse()?;
+    let Page::<Purchase> { data, iterator, .. } = response.parse()?;
     let row = |it: Purchase| {
         let [revoked, added, expires] = [it.revoked.map(|units| units.to_string()), it.added_at, it.expires_at]
             .map(|cell| cell.map_or("–".to_owned(), |text| text.replace(".000Z", "Z")));
@@ -73,19 +73,19 @@ pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) ->
         true => format!("{} has bought no credits", escape::line(&key)),
         false => table(["ID", "AMOUNT", "LEFT", "REVOKED", "EXPIRES", "ADDED"], data.into_iter().map(row)),
     };
-    format.print(&answer, &more(text, iterator))?;
+    format.print(&response, &more(text, iterator))?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) -> Result<ExitCode, Failure> {
     let question = ApiRequest::delete(&["v1", "limits", &policy, &key, "credits", &id]);
-    let answer = target.reached().await?.insist(&question).await?.succeeded()?;
-    let Revocation { revoked, credits, guessed } = answer.parse()?;
+    let response = target.reached().await?.insist(&question).await?.succeeded()?;
+    let Revocation { revoked, credits, guessed } = response.parse()?;
     if guessed {
         note("warning: the amount is a guess; purchases from before format 5 have no date, and count by their ids");
     }
     format.print(
-        &answer,
+        &response,
         &format!("took back {}; {} has {credits} now", counted(revoked, "credit"), escape::line(&key)),
     )?;
     Ok(ExitCode::SUCCESS)

@@ -37,8 +37,8 @@ impl Usage {
     /// Fetches the usage. Returns `None` if that fails, because an API token may be allowed to change a key but not to
     /// read it.
     pub(super) async fn of(client: &Client, policy: &str, key: &str) -> Option<Usage> {
-        let answer = client.ask(&ApiRequest::get(&["v1", "limits", policy, key])).await;
-        answer.and_then(ApiResponse::succeeded).and_then(|answer| answer.parse()).ok()
+        let response = client.ask(&ApiRequest::get(&["v1", "limits", policy, key])).await;
+        response.and_then(ApiResponse::succeeded).and_then(|response| response.parse()).ok()
     }
 
     /// If the key is unused, returns a warning that it is probably not the key that real requests use.
@@ -58,8 +58,8 @@ impl Usage {
 pub async fn run(ResetArgs { bucket: Bucket { policy, key }, target }: ResetArgs) -> Result<ExitCode, Failure> {
     let (client, policy) = (target.client()?, in_path(&policy));
     let before = Usage::of(&client, &policy, &key).await;
-    let answer = client.ask(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;
-    answer.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
+    let response = client.ask(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;
+    response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     let shown = escape::line(&key);
     print(&match before {
         Some(Usage { banned_for_ms: Some(_), .. }) => {

@@ -78,28 +78,28 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
     let client = target.client()?;
     let read = async |as_json: bool| {
         let policies = if policies.is_empty() { with_plan(&client, plan.as_deref()).await? } else { policies.clone() };
-        let (mut answers, mut rows, mut parts) = (Vec::<Value>::new(), Vec::new(), String::new());
+        let (mut responses, mut rows, mut parts) = (Vec::<Value>::new(), Vec::new(), String::new());
         let ask = async |policy: &str, plan: Option<&str>| {
             let question = ApiRequest::get(&["v1", "limits", &in_path(policy), &key]);
             client.ask(&plan.iter().fold(question, |question, plan| question.query("plan", plan))).await?.succeeded()
         };
         let (mut first, mut named, mut is_unsure) = (Vec::new(), None, false);
         for policy in policies {
-            let answer = ask(&policy, plan.as_deref()).await?;
-            let usage: Usage = answer.parse()?;
+            let response = ask(&policy, plan.as_deref()).await?;
+            let usage: Usage = response.parse()?;
             named = named.or(usage.plan.clone().filter(|_| usage.assigned_plan().is_none()));
-            first.push((policy, answer, usage.lacks_plan()));
+            first.push((policy, response, usage.lacks_plan()));
         }
         let (mut is_used, mut doubts) = (false, BTreeSet::new());
-        for (policy, mut answer, lacks_plan) in first {
+        for (policy, mut response, lacks_plan) in first {
             // Rate and concurrency policies forget the plan that checks name as soon as the key is idle. So retry with
             // the plan that another policy reports.
             if lacks_plan && named.is_some() {
-                answer = ask(&policy, named.as_deref()).await.unwrap_or(answer);
+                response = ask(&policy, named.as_deref()).await.unwrap_or(response);
             }
-            answers.push(answer.parse()?);
-            let usage: Usage = answer.parse()?;
-            let of_key = key_warnings::of(&answer);
+            responses.push(response.parse()?);
+            let usage: Usage = response.parse()?;
+            let of_key = key_warnings::of(&response);
             is_used |= usage.used > 0 && of_key.is_empty();
             doubts.extend(of_key);
             if let Some(Billing { credits, prepaid, overage, .. }) = usage.billing {
@@ -120,7 +120,7 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
             parts += &format!("\n{}", warnings(&Vec::from_iter(doubts)));
         }
         let text = match as_json {
-            true => json!({ "usage": answers }).to_string(),
+            true => json!({ "usage": responses }).to_string(),
             false => {
                 table(["POLICY", "PLAN", "LIMIT", "USED", "RESERVED", "DEBT", "REMAINING", "RESETS"], rows) + &parts
             }

@@ -67,14 +67,14 @@ pub(crate) async fn deleted_ids(client: &Client, name: &str) -> Vec<u64> {
 
 pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let mut answer = match id {
+    let mut response = match id {
         Some(id) => purge_deleted(&client, &name, Some(id)).await?,
         None => client.ask(&ApiRequest::delete(&["v1", "policies", &name]).query("purge", purge)).await?,
     };
-    if purge && id.is_none() && answer.status == 404 {
-        answer = purge_deleted(&client, &name, None).await?;
+    if purge && id.is_none() && response.status == 404 {
+        response = purge_deleted(&client, &name, None).await?;
     }
-    answer.succeeded().map_err(|failure| failure.advise("not_found", unknown(&name)))?;
+    response.succeeded().map_err(|failure| failure.advise("not_found", unknown(&name)))?;
     print(&id.map_or(format!("deleted the policy {name}"), |id| format!("purged the deleted policy {id} of {name}")))?;
     // Ignore errors, because an older node doesn't have this list.
     let List { deleted, deletions_are_final } = list(&client, &name).await.unwrap_or_default();
@@ -99,12 +99,12 @@ async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<A
         // Before format 6, a cluster can only purge all deleted policies of a name at once.
         ([_], 1) => client.ask(&ApiRequest::delete(&["v1", "policies", name, "deleted"])).await,
         ([only], _) => {
-            let answer =
+            let response =
                 client.ask(&ApiRequest::delete(&["v1", "policies", name, "deleted", &only.id.to_string()])).await?;
             let advice = format!(
                 "Until `onceward upgrade finish`, only DELETE /v1/policies/{name}/deleted purges them, all at once."
             );
-            if answer.status == 409 { Err(answer.failure().with_advice(advice)) } else { Ok(answer) }
+            if response.status == 409 { Err(response.failure().with_advice(advice)) } else { Ok(response) }
         }
         (_, 0) if id.is_some() => Err(Failure::new(format!("nothing was purged: {name} has no deleted policy"))),
         (_, 0) => Err(Failure::new(format!("there is no policy {name}")).with_advice(unknown(name))),
@@ -121,8 +121,8 @@ pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> R
     let before = list(&client, &name).await?.deleted;
     let id = id.map_or_else(|| only_one(&name, &before), Ok)?.to_string();
     let path = ["v1", "policies", &name, "deleted", &id, "restore"];
-    let answer = client.insist(&ApiRequest::new(Method::POST, &path, None)).await?.succeeded()?;
-    format.print(&answer, &described(&answer)?)?;
+    let response = client.insist(&ApiRequest::new(Method::POST, &path, None)).await?.succeeded()?;
+    format.print(&response, &described(&response)?)?;
     let after = list(&client, &name).await.unwrap_or_default().deleted;
     if let Some(Deleted { id, .. }) = after.iter().find(|it| before.iter().all(|known| known.id != it.id)) {
         note(&format!(

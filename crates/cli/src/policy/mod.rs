@@ -99,9 +99,9 @@ pub async fn all(client: &Client) -> Result<Vec<Policy>, Failure> {
     let question = ApiRequest::get(&["v1", "policies"]);
     // Retry only if a node has responded. A reachable cluster gets time for an election, but a wrong address fails at
     // once.
-    let answer = client.ask(&question).await?;
-    let answer = if answer.status < 500 { answer } else { client.insist(&question).await? };
-    let Policies { policies } = answer.succeeded()?.parse()?;
+    let response = client.ask(&question).await?;
+    let response = if response.status < 500 { response } else { client.insist(&question).await? };
+    let Policies { policies } = response.succeeded()?.parse()?;
     Ok(policies)
 }
 
@@ -111,9 +111,9 @@ pub async fn run(command: PolicyCommand) -> Result<ExitCode, Failure> {
             reading.show(&target.client()?, ApiRequest::get(&["v1", "policies"]), listed).await
         }
         PolicyCommand::Get { name, reading, target } => {
-            let text = |answer: &ApiResponse| match answer.is_success() {
-                true => Ok((described(answer)?, ExitCode::SUCCESS)),
-                false => Err(answer.failure().advise("not_found", unknown(&name))),
+            let text = |response: &ApiResponse| match response.is_success() {
+                true => Ok((described(response)?, ExitCode::SUCCESS)),
+                false => Err(response.failure().advise("not_found", unknown(&name))),
             };
             reading.show(&target.client()?, ApiRequest::get(&["v1", "policies", &name]), text).await
         }

@@ -41,7 +41,7 @@ pub struct SetArgs {
 pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<ExitCode, Failure> {
     let (client, path) = (target.client()?, ["v1", "policies", name.as_str()]);
     let (mut tries, mut confirmed) = (0, None);
-    let answer = loop {
+    let response = loop {
         let stored = client.ask(&ApiRequest::get(&path)).await?;
         let (before, etag) = match stored.status {
             404 => (Map::new(), None),
@@ -60,15 +60,15 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
             }
             confirmed = Some(lost);
         }
-        let answer = write(&client, &path, after, etag, before.is_empty()).await?;
+        let response = write(&client, &path, after, etag, before.is_empty()).await?;
         tries += 1;
-        if answer.status != 412 || tries == TRIES_MAX {
-            break answer.succeeded()?;
+        if response.status != 412 || tries == TRIES_MAX {
+            break response.succeeded()?;
         }
         let pause_ms = getrandom::u32().unwrap_or_default() % (20 * tries).min(PAUSE_MS_MAX);
         sleep(Duration::from_millis(pause_ms.into())).await;
     };
-    format.print(&answer, &described(&answer)?)?;
+    format.print(&response, &described(&response)?)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -84,8 +84,8 @@ async fn write(
     let condition = if is_new { Some((IF_NONE_MATCH, "*".to_owned())) } else { etag.map(|etag| (IF_MATCH, etag)) };
     let put = ApiRequest::new(Method::PUT, path, Some(policy.into())).only_if(condition);
     match client.ask(&put).await? {
-        answer if is_new && answer.status == 409 => client.ask(&put.only_if(None)).await,
-        answer => Ok(answer),
+        response if is_new && response.status == 409 => client.ask(&put.only_if(None)).await,
+        response => Ok(response),
     }
 }
 

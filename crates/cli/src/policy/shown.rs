@@ -28,11 +28,11 @@ impl Limit {
     }
 }
 
-pub fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
-    if !answer.is_success() {
-        return Err(answer.failure());
+pub fn listed(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
+    if !response.is_success() {
+        return Err(response.failure());
     }
-    let Policies { policies } = answer.parse()?;
+    let Policies { policies } = response.parse()?;
     if policies.is_empty() {
         let text = "there are no policies yet. Create one: onceward policy set api 10/min --burst 20";
         return Ok((text.to_owned(), ExitCode::SUCCESS));
@@ -48,8 +48,8 @@ pub fn listed(answer: &ApiResponse) -> Result<(String, ExitCode), Failure> {
     Ok((table(header, rows), ExitCode::SUCCESS))
 }
 
-pub fn described(answer: &ApiResponse) -> Result<String, Failure> {
-    let policy: Policy = answer.parse()?;
+pub fn described(response: &ApiResponse) -> Result<String, Failure> {
+    let policy: Policy = response.parse()?;
     let (rate, Limit { burst, limit, .. }) = (policy.own.rate(), &policy.own);
     let default = (rate.is_none() && limit.is_none()).then(|| "keys without a plan are denied".to_owned());
     let pending =

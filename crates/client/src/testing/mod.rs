@@ -50,7 +50,8 @@ type Reply = (u16, Value);
 impl FakeCluster {
     pub async fn start() -> std::io::Result<FakeCluster> {
         let state = Arc::<Mutex<FakeState>>::default();
-        let routes = Router::new().fallback(answer).layer(DefaultBodyLimit::disable()).with_state(state.clone());
+        let routes =
+            Router::new().fallback(handle_request).layer(DefaultBodyLimit::disable()).with_state(state.clone());
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let url = format!("http://{}", listener.local_addr()?);
         let serving = tokio::spawn(async move { axum::serve(listener, routes).await }).abort_handle();
@@ -82,7 +83,7 @@ impl Drop for FakeCluster {
     }
 }
 
-async fn answer(
+async fn handle_request(
     State(state): State<Arc<Mutex<FakeState>>>,
     Query(query): Query<HashMap<String, String>>,
     method: Method,
@@ -99,7 +100,7 @@ async fn answer(
     let body = serde_json::from_slice(&body).ok().filter(Value::is_object).unwrap_or_else(|| json!(query));
     let mut state = lock(&state);
     let mistake = mistakes::find(&state, method.as_str(), &path, &body);
-    let (status, body) = state.answer(method.as_str(), &path, &body);
+    let (status, body) = state.handle_request(method.as_str(), &path, &body);
     let mut headers = vec![(crate::FAKE, 1)];
     if let Some(mistake) = mistake {
         eprintln!("onceward: a real node would refuse {method} {uri}: {mistake}");
@@ -117,7 +118,7 @@ async fn answer(
 }
 
 impl FakeState {
-    fn answer(&mut self, method: &str, path: &[&str], body: &Value) -> Reply {
+    fn handle_request(&mut self, method: &str, path: &[&str], body: &Value) -> Reply {
         let FakeState { policies, limits, keys, .. } = self;
         let bucket = |policy, key| policies.bucket(&json!({ "policy": policy, "key": key, "plan": body["plan"] }));
         match (method, path) {

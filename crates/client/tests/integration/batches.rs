@@ -36,7 +36,7 @@ fn keys(count: usize, kinds: &[&str]) -> Vec<String> {
     (0..count).map(|n| format!("{}-{n}{}", kinds[n % kinds.len()], "x".repeat(n % 50))).collect()
 }
 
-fn assert_own_answers(keys: &[String], answers: Vec<Result<Decision, Error>>) {
+fn assert_each_key_got_its_own_response(keys: &[String], answers: Vec<Result<Decision, Error>>) {
     for (key, answer) in keys.iter().zip(answers) {
         if key.starts_with("unknown") {
             assert!(matches!(answer, Err(Error::Refused { status: 404, .. })), "{answer:?}");
@@ -55,7 +55,7 @@ async fn a_lone_check_goes_singly_and_a_crowd_shares_a_few_calls() {
     assert!(onceward.check("api", "ann").await.unwrap().allowed);
     assert_eq!(node.calls()[0].path, "/v1/limits/check");
     let keys = keys(3_000, &["ann", "empty", "unknown"]);
-    assert_own_answers(&keys, together(&onceward, &node, Mode::Healthy, &keys).await);
+    assert_each_key_got_its_own_response(&keys, together(&onceward, &node, Mode::Healthy, &keys).await);
     let calls = node.calls();
     assert!(calls.len() < 300 && calls.iter().all(|call| call.keys.len() <= 1_000), "{}", calls.len());
 }
@@ -65,7 +65,7 @@ async fn a_batch_has_at_most_a_mebibyte_and_a_larger_check_goes_alone() {
     let node = Node::start(Mode::Healthy);
     let mut keys: Vec<_> = keys(150, &["ann"]).into_iter().map(|key| key + &"x".repeat(30_000)).collect();
     keys[100] = "x".repeat(1_100_000);
-    assert_own_answers(&keys, together(&client(&[&node.url]), &node, Mode::Healthy, &keys).await);
+    assert_each_key_got_its_own_response(&keys, together(&client(&[&node.url]), &node, Mode::Healthy, &keys).await);
     let batches: Vec<_> = node.calls().into_iter().filter(|call| call.path.ends_with("batch")).collect();
     assert!(!batches.is_empty() && batches.iter().all(|call| call.bytes <= 1 << 20));
 }
@@ -133,7 +133,7 @@ async fn a_check_is_sent_with_the_token_of_its_own_caller() {
     let keys = keys(200, &["ann", "bob"]);
     let checks = begun(keys.iter().enumerate().map(|(n, key)| tenants[n % 2].check("api", key))).await;
     node.set(Mode::Healthy);
-    assert_own_answers(&keys, join_all(checks).await);
+    assert_each_key_got_its_own_response(&keys, join_all(checks).await);
     let calls = node.calls();
     assert!(calls.iter().any(|call| call.keys.len() > 1));
     for call in calls {

@@ -78,7 +78,8 @@ impl Node {
         listener.set_nonblocking(true).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let shared = Shared { mode: watch::Sender::new(mode), is_released: Default::default(), calls: Arc::default() };
-        let routes = Router::new().fallback(answer).layer(DefaultBodyLimit::disable()).with_state(shared.clone());
+        let routes =
+            Router::new().fallback(handle_request).layer(DefaultBodyLimit::disable()).with_state(shared.clone());
         let (runtime, (stop, stopped)) =
             (Builder::new_current_thread().enable_all().build().unwrap(), oneshot::channel());
         runtime.spawn(async {
@@ -108,7 +109,7 @@ impl Node {
     }
 }
 
-async fn answer(
+async fn handle_request(
     State(shared): State<Shared>,
     ConnectInfo(peer): ConnectInfo<SocketAddr>,
     uri: Uri,

@@ -187,8 +187,8 @@ async fn a_snapshot_whose_pieces_come_twice_and_among_appends_is_installed() {
         follower.send(SECOND_LEADER, chunk).await.unwrap();
     }
     let appends = (3..12).map(|prev| follower.append(SECOND_LEADER, Some(prev), 0..0));
-    let answers = join_all(appends.chain([follower.install(SECOND_LEADER, &transfer)])).await;
-    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+    let responses = join_all(appends.chain([follower.install(SECOND_LEADER, &transfer)])).await;
+    assert!(responses.iter().all(Result::is_ok), "{responses:?}");
     follower.until_applied(15).await;
     follower.append(SECOND_LEADER, Some(15), 16..18).await.unwrap();
     follower.stop().await;

@@ -174,7 +174,7 @@ impl Wires {
         self.cut.lock().unwrap().clear();
     }
 
-    fn answers(&self, from: NodeId, to: NodeId) -> Option<Group> {
+    fn reachable_group(&self, from: NodeId, to: NodeId) -> Option<Group> {
         if self.cut.lock().unwrap().contains(&(from, to)) {
             return None;
         }
@@ -191,7 +191,8 @@ impl Links for Wire {
     fn call(&self, to: NodeId, request: Request) -> BoxFuture<'static, Result<Bytes, CallError>> {
         let (me, wires) = (self.me, Arc::clone(&self.wires));
         Box::pin(async move {
-            let group = wires.answers(me.node, to).ok_or_else(|| CallError::NotSent("the wire is cut".to_owned()))?;
+            let group =
+                wires.reachable_group(me.node, to).ok_or_else(|| CallError::NotSent("the wire is cut".to_owned()))?;
             if request.class == TrafficClass::Log {
                 wires.largest_append.fetch_max(request.body.len(), Ordering::Relaxed);
                 let slow = *wires.slow.lock().unwrap();
@@ -202,7 +203,7 @@ impl Links for Wire {
             let answered =
                 timeout(request.timeout, group.handle(me, request.class, request.method, request.body)).await;
             // The response is lost if the link was cut in the meantime.
-            wires.answers(me.node, to).ok_or_else(|| CallError::Lost("the wire is cut".to_owned()))?;
+            wires.reachable_group(me.node, to).ok_or_else(|| CallError::Lost("the wire is cut".to_owned()))?;
             match answered {
                 Ok(Ok(body)) => Ok(body),
                 Ok(Err(message)) => Err(CallError::Refused { code: RefusalCode::WrongMember, message }),
@@ -212,7 +213,7 @@ impl Links for Wire {
     }
 
     fn connected(&self, to: NodeId) -> bool {
-        self.wires.answers(self.me.node, to).is_some()
+        self.wires.reachable_group(self.me.node, to).is_some()
     }
 }
 

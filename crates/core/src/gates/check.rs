@@ -208,7 +208,7 @@ impl LimitOptions {
             }
         }
         if !self.resets.is_empty() {
-            if self.awaits_answer() {
+            if self.cost_depends_on_response() {
                 errors.add(format!("{at}.resets"), "lets all other statuses count, so leave out counts and settle");
             }
             if key.slots().all(|slot| slot.part == Part::Client) {

@@ -98,7 +98,7 @@ impl CostSource {
 
 impl LimitOptions {
     /// Returns whether the cost is only known from the response.
-    pub fn awaits_answer(&self) -> bool {
+    pub fn cost_depends_on_response(&self) -> bool {
         self.settle.is_some() || !self.counts.is_empty()
     }
 
@@ -109,7 +109,7 @@ impl LimitOptions {
     }
 
     /// Returns the name of an option that is set and needs the upstream's response.
-    pub fn field_for_answer(&self) -> Option<&'static str> {
+    pub fn field_needing_response(&self) -> Option<&'static str> {
         let fields = [
             ("settle", self.settle.is_some()),
             ("counts", !self.counts.is_empty()),

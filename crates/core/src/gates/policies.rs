@@ -35,7 +35,7 @@ impl GateSpec {
                 found.warnings.extend(warnings.map(|why| format!("{at}.{why}")));
             }
             let holds_nothing =
-                all.iter().all(|(limit, policy)| policy.kind.is_rate() && !limit.options.awaits_answer());
+                all.iter().all(|(limit, policy)| policy.kind.is_rate() && !limit.options.cost_depends_on_response());
             if route.timeouts.read_on_ms.is_some_and(|ms| ms > 0) && holds_nothing {
                 found.warnings.push(format!(
                     "routes[{number}].read_on_ms has no effect without slots or a limit with settle or counts; remove it"
@@ -60,7 +60,7 @@ impl LimitSpec {
         if !policy.kind.is_rate() && !self.options.resets.is_empty() {
             errors.push(("resets", format!("is only for rates, and {name:?} has a quota or slots")));
         } else if policy.kind == PolicyKind::Slots
-            && let Some(field) = self.options.field_for_answer()
+            && let Some(field) = self.options.field_needing_response()
         {
             errors.push((field, format!("is not for {name:?}, whose slots are freed whatever the answer is")));
         }

@@ -84,7 +84,7 @@ pub const GRACE_SECONDS_DEFAULT: u64 = 86_400;
 pub const GRACE_SECONDS_MAX: u64 = 7 * 86_400;
 
 /// The maximum number of bytes that are stored of a receiver's response.
-pub const ANSWER_BYTES_MAX: usize = 16 << 10;
+pub const RESPONSE_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of delivery outcomes in one command. Together they may change as many rows as a whole log entry
 /// may.
 pub const OUTCOMES_MAX: usize = 200;

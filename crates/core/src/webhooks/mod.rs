@@ -88,7 +88,7 @@ pub use deliveries::dispatch::{
 pub use deliveries::ordering::{Ordering, Skip};
 pub(crate) use deliveries::outcome::NOTICE_ROWS;
 pub use deliveries::outcome::{
-    AttemptStatus, AttemptView, DeliveryOutcome, DeliveryStatus, ReceiverAnswer, RecordOutcomes, Verdict,
+    AttemptStatus, AttemptView, DeliveryOutcome, DeliveryStatus, ReceiverResponse, RecordOutcomes, Verdict,
 };
 pub use deliveries::polling::{MoveConsumer, MoveTo, PolledMessage, PolledMessages, ReadFrom};
 pub use deliveries::resend::Resend;

@@ -8,7 +8,7 @@ use super::{
     command::WebhookReply,
     deliveries::{
         ordering::QueueId,
-        outcome::{AttemptStatus, DeliveryStatus, ReceiverAnswer},
+        outcome::{AttemptStatus, DeliveryStatus, ReceiverResponse},
     },
     endpoints::{
         endpoint::{EndpointSpec, Headers},
@@ -265,7 +265,7 @@ pub(crate) struct AttemptRow {
     pub status: AttemptStatus,
     /// Whether the attempt was requested manually.
     pub is_asked: bool,
-    pub answer: ReceiverAnswer,
+    pub answer: ReceiverResponse,
 }
 
 /// The cursor of a bulk deletion: the rows up to and including this key have been deleted. It is `None` if no position

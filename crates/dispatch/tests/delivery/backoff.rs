@@ -13,7 +13,7 @@ use onceward_core::{
     format::{Format, RaiseFormat},
     webhooks::{EndpointId, EndpointPatch, OptionsPatch, Preset},
 };
-use onceward_dispatch::{Answered, Dispatch, DispatchConfig, Exchange, Feed, Post, TokenRequest};
+use onceward_dispatch::{AttemptResponse, Dispatch, DispatchConfig, Exchange, Feed, Post, TokenRequest};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -35,18 +35,18 @@ struct Mock {
 }
 
 impl Exchange for Mock {
-    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, Answered> {
+    fn post<'p>(&'p self, post: &'p Post<'_>) -> BoxFuture<'p, AttemptResponse> {
         Box::pin(async move {
             let at_s = self.began.elapsed().as_secs_f64();
             let status = self.rule.lock()(at_s, &post.body);
             self.requests.lock().push((at_s, String::from_utf8_lossy(&post.body).into_owned(), status));
             sleep(self.latency).await;
             let retry_after = self.retry_after_s.filter(|_| status == 429).map(Duration::from_secs);
-            Answered { status, retry_after, ..Answered::default() }
+            AttemptResponse { status, retry_after, ..AttemptResponse::default() }
         })
     }
 
-    fn request_token<'r>(&'r self, _: &'r TokenRequest<'_>) -> BoxFuture<'r, Answered> {
+    fn request_token<'r>(&'r self, _: &'r TokenRequest<'_>) -> BoxFuture<'r, AttemptResponse> {
         unreachable!("no endpoint has OAuth")
     }
 }

@@ -10,7 +10,7 @@ use onceward_dispatch::{DispatchConfig, SigningKey, sign};
 use tokio::time::{Instant, sleep};
 
 use crate::kit::{
-    Answer, Counting, Fault, Received, Receiver, Shard, acme, config, dispatch, dispatch_over, dispatch_with, ok,
+    Counting, Fault, MockResponse, Received, Receiver, Shard, acme, config, dispatch, dispatch_over, dispatch_with, ok,
     secret, until,
 };
 
@@ -261,8 +261,8 @@ async fn a_leader_whose_majority_is_silent_reads_nothing_however_much_is_due() {
 
 #[tokio::test]
 async fn what_ends_after_leadership_was_lost_is_left_to_the_next_leader_and_starts_nothing() {
-    let Answer::Bytes(bytes) = ok(200) else { unreachable!() };
-    let receiver = Receiver::always(Answer::Late(bytes, Duration::from_millis(100))).await;
+    let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
+    let receiver = Receiver::always(MockResponse::Late(bytes, Duration::from_millis(100))).await;
     let shard = Shard::leading();
     shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;
@@ -285,8 +285,8 @@ async fn what_ends_after_leadership_was_lost_is_left_to_the_next_leader_and_star
 
 #[tokio::test]
 async fn a_stop_waits_for_what_runs_and_records_it() {
-    let Answer::Bytes(bytes) = ok(200) else { unreachable!() };
-    let receiver = Receiver::always(Answer::Late(bytes, Duration::from_millis(150))).await;
+    let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
+    let receiver = Receiver::always(MockResponse::Late(bytes, Duration::from_millis(150))).await;
     let shard = Shard::leading();
     shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;
@@ -300,8 +300,8 @@ async fn a_stop_waits_for_what_runs_and_records_it() {
 
 #[tokio::test]
 async fn a_shard_whose_work_has_ended_starts_nothing_while_another_still_ends_its_own() {
-    let Answer::Bytes(bytes) = ok(200) else { unreachable!() };
-    let slow = Receiver::always(Answer::Late(bytes, Duration::from_millis(300))).await;
+    let MockResponse::Bytes(bytes) = ok(200) else { unreachable!() };
+    let slow = Receiver::always(MockResponse::Late(bytes, Duration::from_millis(300))).await;
     let quick = Receiver::always(ok(200)).await;
     let (busy, idle) = (Shard::leading(), Shard::leading());
     busy.endpoint(&slow.url());

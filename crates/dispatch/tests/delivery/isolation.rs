@@ -6,14 +6,15 @@ use onceward_core::webhooks::{Action, AppPatch, PatchApp};
 use onceward_dispatch::DispatchConfig;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::kit::{Answer, Received, Receiver, Shard, acme, config, dispatch, dispatch_over, ok, until};
+use crate::kit::{MockResponse, Received, Receiver, Shard, acme, config, dispatch, dispatch_over, ok, until};
 
 /// One slow endpoint must not delay all others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_healthy_endpoint_does_not_feel_fifty_that_hang_drip_reset_and_fail() {
-    let drip = Answer::Drip(b"HTTP/1.1 200 OK\r\ncontent-length: 9000\r\n\r\n".to_vec(), Duration::from_millis(50));
+    let drip =
+        MockResponse::Drip(b"HTTP/1.1 200 OK\r\ncontent-length: 9000\r\n\r\n".to_vec(), Duration::from_millis(50));
     let mut bad = Vec::new();
-    for answer in [Answer::Hang, drip, Answer::Reset, ok(500), ok(302)].iter().cycle().take(50) {
+    for answer in [MockResponse::Hang, drip, MockResponse::Reset, ok(500), ok(302)].iter().cycle().take(50) {
         bad.push(Receiver::always(answer.clone()).await);
     }
     let healthy = Receiver::always(ok(200)).await;
@@ -51,7 +52,7 @@ async fn a_healthy_endpoint_does_not_feel_fifty_that_hang_drip_reset_and_fail() 
 /// Payloads of hanging endpoints must not use up the budget that all attempts of a node share.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_messages_to_many_that_hang_delay_no_other_application_also_on_another_shard() {
-    let (slow, healthy) = (Receiver::always(Answer::Hang).await, Receiver::always(ok(200)).await);
+    let (slow, healthy) = (Receiver::always(MockResponse::Hang).await, Receiver::always(ok(200)).await);
     let (hostile, normal) = (Shard::leading(), Shard::leading());
     for _ in 0..99 {
         hostile.endpoint(&slow.url());
@@ -75,7 +76,7 @@ async fn large_messages_to_many_that_hang_delay_no_other_application_also_on_ano
 /// responds.
 #[tokio::test]
 async fn an_endpoint_that_hangs_has_few_attempts_in_flight_until_it_answers() {
-    let receiver = Receiver::start(|number, _| if number < 8 { Answer::Hang } else { ok(200) }).await;
+    let receiver = Receiver::start(|number, _| if number < 8 { MockResponse::Hang } else { ok(200) }).await;
     let shard = Shard::leading();
     shard.endpoint(&receiver.url());
     let dispatch = dispatch(&shard, config()).await;

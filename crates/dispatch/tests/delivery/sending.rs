@@ -15,13 +15,13 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use onceward_core::{
     trace::TraceContext,
-    webhooks::{AppId, bounds::ANSWER_BYTES_MAX},
+    webhooks::{AppId, bounds::RESPONSE_BYTES_MAX},
 };
-use onceward_dispatch::{Answered, Failure, Post, Resolve, Sender, Transport, UrlError};
+use onceward_dispatch::{AttemptResponse, Failure, Post, Resolve, Sender, Transport, UrlError};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    kit::{Answer, Receiver, SystemClock, Told, guard, ok, sender, sender_with},
+    kit::{MockResponse, Receiver, SystemClock, Told, guard, ok, sender, sender_with},
     loopback::rerun_in_namespace,
 };
 
@@ -48,7 +48,7 @@ fn http(status: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-async fn answered_with(answer: Answer) -> Answered {
+async fn post_to_receiver_that_sends(answer: MockResponse) -> AttemptResponse {
     let receiver = Receiver::always(answer).await;
     sender(TIMEOUT).post(&post(&receiver.url())).await
 }
@@ -104,19 +104,19 @@ async fn a_delivery_carries_its_headers_and_its_payload_byte_for_byte_and_nothin
 async fn one_deadline_covers_a_handshake_a_head_and_a_body_that_drip_or_hang() {
     let every = Duration::from_millis(20);
     for (answer, failure) in [
-        (Answer::Drip(http("200 OK", "content-length: 9000\r\n", b""), every), Failure::Incomplete(TIMEOUT)),
-        (Answer::Drip(b"HTTP/1.1 200 OK\r\nx: ".to_vec(), every), Failure::NoAnswer(TIMEOUT)),
-        (Answer::Hang, Failure::NoAnswer(TIMEOUT)),
+        (MockResponse::Drip(http("200 OK", "content-length: 9000\r\n", b""), every), Failure::Incomplete(TIMEOUT)),
+        (MockResponse::Drip(b"HTTP/1.1 200 OK\r\nx: ".to_vec(), every), Failure::NoResponse(TIMEOUT)),
+        (MockResponse::Hang, Failure::NoResponse(TIMEOUT)),
     ] {
         let began = Instant::now();
-        let answered = answered_with(answer).await;
+        let answered = post_to_receiver_that_sends(answer).await;
         assert_eq!(answered.failure, Some(failure));
         assert!(began.elapsed() >= TIMEOUT && began.elapsed() < TIMEOUT * 3, "{:?}", began.elapsed());
     }
-    let mute = Receiver::always(Answer::Hang).await;
+    let mute = Receiver::always(MockResponse::Hang).await;
     let handshaking = sender(TIMEOUT).post(&post(&mute.url().replace("http:", "https:"))).await;
-    assert_eq!(handshaking.failure, Some(Failure::NoAnswer(TIMEOUT)));
-    assert_eq!(Failure::NoAnswer(Duration::from_secs(15)).to_string(), "no answer within 15 s");
+    assert_eq!(handshaking.failure, Some(Failure::NoResponse(TIMEOUT)));
+    assert_eq!(Failure::NoResponse(Duration::from_secs(15)).to_string(), "no answer within 15 s");
 }
 
 #[tokio::test]
@@ -128,13 +128,13 @@ async fn refusing_resetting_closing_and_talking_nonsense_are_failures_that_say_s
     let refused = sender(TIMEOUT).post(&post(&url)).await;
     assert_eq!((refused.status, refused.failure.unwrap().to_string().as_str()), (0, "connection refused"));
     for (answer, failure) in [
-        (Answer::Reset, Failure::Closed),
-        (Answer::Last(Vec::new()), Failure::Closed),
-        (Answer::Last(http("200 OK", "content-length: 5\r\n", b"abc")), Failure::Closed),
-        (Answer::Last(b"nonsense\r\n\r\n".to_vec()), Failure::Protocol),
-        (Answer::Bytes(http("200 OK", &format!("x: {}\r\n", "a".repeat(64 << 10)), b"")), Failure::Protocol),
+        (MockResponse::Reset, Failure::Closed),
+        (MockResponse::Last(Vec::new()), Failure::Closed),
+        (MockResponse::Last(http("200 OK", "content-length: 5\r\n", b"abc")), Failure::Closed),
+        (MockResponse::Last(b"nonsense\r\n\r\n".to_vec()), Failure::Protocol),
+        (MockResponse::Bytes(http("200 OK", &format!("x: {}\r\n", "a".repeat(64 << 10)), b"")), Failure::Protocol),
     ] {
-        let answered = answered_with(answer.clone()).await;
+        let answered = post_to_receiver_that_sends(answer.clone()).await;
         assert_eq!(answered.failure, Some(failure), "{:?}", &format!("{answer:?}")[..20]);
     }
 }
@@ -145,7 +145,7 @@ async fn a_redirect_is_an_answer_and_is_not_followed() {
     let inner = Receiver::always(ok(200)).await;
     for status in ["301 Moved", "302 Found", "307 Temporary", "308 Permanent"] {
         let head = format!("location: {}\r\ncontent-length: 0\r\n", inner.url());
-        let answered = answered_with(Answer::Bytes(http(status, &head, b""))).await;
+        let answered = post_to_receiver_that_sends(MockResponse::Bytes(http(status, &head, b""))).await;
         assert_eq!(answered.status.to_string(), status[..3]);
         assert!(answered.body.contains(&inner.url()), "{answered:?}");
     }
@@ -156,7 +156,7 @@ async fn a_redirect_is_an_answer_and_is_not_followed() {
 async fn an_answer_with_odd_or_many_headers_counts() {
     for head in ["x-folded: a\r\n b\r\n".to_owned(), "x-old : 1\r\n".to_owned(), "link: </a>\r\n".repeat(120)] {
         let receiver =
-            Receiver::always(Answer::Bytes(http("200 OK", &format!("{head}content-length: 0\r\n"), b""))).await;
+            Receiver::always(MockResponse::Bytes(http("200 OK", &format!("{head}content-length: 0\r\n"), b""))).await;
         let answered = sender(TIMEOUT * 50).post(&post(&receiver.url())).await;
         assert_eq!((answered.status, answered.failure), (200, None), "{head}");
     }
@@ -165,8 +165,8 @@ async fn an_answer_with_odd_or_many_headers_counts() {
 /// The stored text must stay text if the body is cut inside a UTF-8 character.
 #[tokio::test]
 async fn a_long_answer_is_cut_between_characters_and_its_connection_closed() {
-    let body = format!("a{}", "é".repeat(ANSWER_BYTES_MAX));
-    let receiver = Receiver::always(Answer::Bytes(http(
+    let body = format!("a{}", "é".repeat(RESPONSE_BYTES_MAX));
+    let receiver = Receiver::always(MockResponse::Bytes(http(
         "200 OK",
         &format!("content-length: {}\r\n", body.len()),
         body.as_bytes(),
@@ -175,26 +175,28 @@ async fn a_long_answer_is_cut_between_characters_and_its_connection_closed() {
     let sender = sender(TIMEOUT);
     let answered = sender.post(&post(&receiver.url())).await;
     assert_eq!((answered.status, answered.failure, answered.truncated), (200, None, true));
-    assert_eq!(answered.body, body[..ANSWER_BYTES_MAX - 1]);
+    assert_eq!(answered.body, body[..RESPONSE_BYTES_MAX - 1]);
     sender.post(&post(&receiver.url())).await;
     assert_eq!(receiver.connections(), 2);
 
-    let exact = "b".repeat(ANSWER_BYTES_MAX);
+    let exact = "b".repeat(RESPONSE_BYTES_MAX);
     let head = format!("content-length: {}\r\n", exact.len());
-    let answered = answered_with(Answer::Bytes(http("200 OK", &head, exact.as_bytes()))).await;
+    let answered = post_to_receiver_that_sends(MockResponse::Bytes(http("200 OK", &head, exact.as_bytes()))).await;
     assert_eq!((answered.body, answered.truncated), (exact, false));
-    let answered = answered_with(Answer::Bytes(http("200 OK", "content-length: 3\r\n", b"a\xffb"))).await;
+    let answered =
+        post_to_receiver_that_sends(MockResponse::Bytes(http("200 OK", "content-length: 3\r\n", b"a\xffb"))).await;
     assert_eq!((answered.body.as_str(), answered.truncated), ("a\u{fffd}b", false));
-    let binary = vec![0xff; ANSWER_BYTES_MAX];
-    let answered = answered_with(Answer::Bytes(http("200 OK", &head, &binary))).await;
-    assert!(answered.truncated && answered.body.len() <= ANSWER_BYTES_MAX && answered.body.starts_with('\u{fffd}'));
+    let binary = vec![0xff; RESPONSE_BYTES_MAX];
+    let answered = post_to_receiver_that_sends(MockResponse::Bytes(http("200 OK", &head, &binary))).await;
+    assert!(answered.truncated && answered.body.len() <= RESPONSE_BYTES_MAX && answered.body.starts_with('\u{fffd}'));
 }
 
 /// The sender reads 16 KiB of an endless body, and treats that as the response.
 #[tokio::test]
 async fn an_endless_answer_is_read_as_far_as_it_is_kept() {
-    let body = vec![b'a'; ANSWER_BYTES_MAX + 1];
-    let answered = answered_with(Answer::Drip(http("200 OK", "", &body), Duration::from_millis(10))).await;
+    let body = vec![b'a'; RESPONSE_BYTES_MAX + 1];
+    let answered =
+        post_to_receiver_that_sends(MockResponse::Drip(http("200 OK", "", &body), Duration::from_millis(10))).await;
     assert_eq!((answered.status, answered.failure, answered.truncated), (200, None, true));
 }
 
@@ -208,13 +210,13 @@ async fn retry_after_is_read_in_seconds_and_as_a_date() {
         ("Sun, 06 Nov 1994 08:49:37 GMT".to_owned(), 0.0, 0.0),
     ] {
         let head = format!("retry-after: {value}\r\ncontent-length: 0\r\n");
-        let answered = answered_with(Answer::Bytes(http("503 Busy", &head, b""))).await;
+        let answered = post_to_receiver_that_sends(MockResponse::Bytes(http("503 Busy", &head, b""))).await;
         let seconds = answered.retry_after.unwrap().as_secs_f64();
         assert!((low_s..=high_s).contains(&seconds), "{value}: {seconds}");
     }
     for value in ["soon", "-1", "", "99999999999999999999999"] {
         let head = format!("retry-after: {value}\r\ncontent-length: 0\r\n");
-        let answered = answered_with(Answer::Bytes(http("503 Busy", &head, b""))).await;
+        let answered = post_to_receiver_that_sends(MockResponse::Bytes(http("503 Busy", &head, b""))).await;
         assert_eq!((answered.status, answered.retry_after), (503, None), "{value}");
     }
 }
@@ -319,7 +321,7 @@ async fn a_name_that_hangs_is_asked_for_once_ends_at_the_deadline_and_holds_up_n
     let (hanging, answering) = (post(&hangs), post(&answers));
     let all = join_all((0..400).map(|number| sender.post(if number % 2 == 0 { &hanging } else { &answering }))).await;
     for (number, answered) in all.into_iter().enumerate() {
-        let failure = (number % 2 == 0).then_some(Failure::NoAnswer(timeout));
+        let failure = (number % 2 == 0).then_some(Failure::NoResponse(timeout));
         assert_eq!(answered.failure, failure);
     }
     assert_eq!(lookups.load(Relaxed), 2, "those that need a name at the same time share the lookup");
@@ -351,11 +353,11 @@ async fn connections_are_used_again_and_one_that_the_receiver_closed_costs_no_at
     let receiver = Receiver::start(|number, _| match number {
         0 | 1 => ok(200),
         2 => match ok(200) {
-            Answer::Bytes(bytes) => Answer::ThenClose(bytes, Duration::from_millis(20)),
+            MockResponse::Bytes(bytes) => MockResponse::ThenClose(bytes, Duration::from_millis(20)),
             other => other,
         },
         // The connection is closed at the moment when the next request arrives.
-        4 => Answer::Reset,
+        4 => MockResponse::Reset,
         _ => ok(200),
     })
     .await;

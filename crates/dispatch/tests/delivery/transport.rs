@@ -20,7 +20,7 @@ use tokio_rustls::{
 };
 
 use crate::{
-    kit::{Answer, Receiver, SystemClock, Told, guard, ok, sender},
+    kit::{MockResponse, Receiver, SystemClock, Told, guard, ok, sender},
     loopback::rerun_in_namespace,
     sending::post,
 };
@@ -105,7 +105,7 @@ async fn the_certificate_of_a_ca_is_refused_with_its_reason() {
 async fn a_body_without_a_length_may_end_without_the_goodbye_of_tls() {
     let made = certified("hooks.example");
     let acceptor = TlsAcceptor::from(Arc::new(tls(&made, None)));
-    let answer = |_, _: &_| Answer::Abrupt(b"HTTP/1.1 200 OK\r\n\r\nthanks".to_vec());
+    let answer = |_, _: &_| MockResponse::Abrupt(b"HTTP/1.1 200 OK\r\n\r\nthanks".to_vec());
     let receiver = Receiver::start_with(answer, Some(acceptor)).await;
     let trusting = sender_over(&Transport { authorities: vec![made.cert.der().clone()], ..Transport::default() });
     let answered = trusting.post(&post(&format!("https://hooks.example:{}/", receiver.address.port()))).await;
@@ -300,7 +300,7 @@ async fn a_proxy_that_refuses_or_is_gone_is_named_as_the_cause() {
             let proxy = Proxy::parse(&format!("{scheme}://{address}"));
             let sender = sender_over(&Transport { proxy, ..Transport::default() });
             let failure = sender.post(&post("http://hooks.example/")).await.failure.unwrap();
-            assert!(matches!(failure, Failure::Proxy | Failure::NoAnswer(_)), "{scheme} {address}: {failure}");
+            assert!(matches!(failure, Failure::Proxy | Failure::NoResponse(_)), "{scheme} {address}: {failure}");
         }
     }
 }

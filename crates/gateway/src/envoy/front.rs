@@ -77,7 +77,7 @@ impl RateLimiter {
         }
     }
 
-    async fn try_answer(&self, peer: IpAddr, request: Request<RequestBody>) -> Result<Response, Status> {
+    async fn try_respond(&self, peer: IpAddr, request: Request<RequestBody>) -> Result<Response, Status> {
         if request.uri().path().starts_with("/grpc.health.") {
             return Ok(call(self.health.clone(), request.map(Body::new)).await);
         }
@@ -143,15 +143,20 @@ where
 }
 
 impl Front for RateLimiter {
-    fn answer(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
+    fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(async move {
             let span = self.app.frontend.sampling.span(request.headers());
             span.rename("envoy");
-            span.around(self.try_answer(peer, request)).await.unwrap_or_else(Status::into_http)
+            span.around(self.try_respond(peer, request)).await.unwrap_or_else(Status::into_http)
         })
     }
 
-    fn answer_spare(&self, refusal: Problem, _peer: IpAddr, _request: Request<RequestBody>) -> BoxFuture<'_, Response> {
+    fn respond_overflow(
+        &self,
+        refusal: Problem,
+        _peer: IpAddr,
+        _request: Request<RequestBody>,
+    ) -> BoxFuture<'_, Response> {
         Box::pin(async { status_of(refusal).into_http() })
     }
 
@@ -205,7 +210,7 @@ impl RateLimitService for Limits {
             Ok((_, Outcome::Overloaded)) => "overloaded",
             Err(_) => "error",
         };
-        self.app.frontend.metrics.answered_envoy(outcome, arrival.at.elapsed());
+        self.app.frontend.metrics.record_envoy_request(outcome, arrival.at.elapsed());
         answer.map(|(response, _)| tonic::Response::new(response)).map_err(status_of)
     }
 }

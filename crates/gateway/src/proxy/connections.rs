@@ -59,13 +59,13 @@ impl Connection {
         mut self,
         pool: &Arc<Pool<Connection>>,
         server: Server,
-        answer: Response<Incoming>,
+        response: Response<Incoming>,
     ) -> UpstreamResponse {
-        if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             // The upgrade can complete only after hyper's HTTP connection future has finished.
             self.driver.detach();
         }
-        answer.map(|body| AnswerBody { body, connection: Some((self, server, pool.clone())) })
+        response.map(|body| UpstreamBody { body, connection: Some((self, server, pool.clone())) })
     }
 }
 
@@ -85,15 +85,15 @@ fn authenticates_connection(headers: &HeaderMap) -> bool {
     schemes.any(|scheme| scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate"))
 }
 
-pub type UpstreamResponse = Response<AnswerBody>;
+pub type UpstreamResponse = Response<UpstreamBody>;
 
 /// The body of an upstream's response. Reading it drives the connection.
-pub struct AnswerBody {
+pub struct UpstreamBody {
     body: Incoming,
     connection: Option<(Connection, Server, Arc<Pool<Connection>>)>,
 }
 
-impl HttpBody for AnswerBody {
+impl HttpBody for UpstreamBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -119,7 +119,7 @@ impl HttpBody for AnswerBody {
     }
 }
 
-impl Drop for AnswerBody {
+impl Drop for UpstreamBody {
     fn drop(&mut self) {
         // A reader that knows the body's length never polls for its end.
         if self.body.is_end_stream()

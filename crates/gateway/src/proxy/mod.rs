@@ -226,11 +226,16 @@ impl Proxy {
 }
 
 impl Front for Proxy {
-    fn answer(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
+    fn respond(&self, peer: IpAddr, request: Request<RequestBody>) -> BoxFuture<'_, Response> {
         Box::pin(self.answer(peer, request.map(Body::new)))
     }
 
-    fn answer_spare(&self, problem: Problem, _peer: IpAddr, _request: Request<RequestBody>) -> BoxFuture<'_, Response> {
+    fn respond_overflow(
+        &self,
+        problem: Problem,
+        _peer: IpAddr,
+        _request: Request<RequestBody>,
+    ) -> BoxFuture<'_, Response> {
         Box::pin(async { refusal::respond(problem) })
     }
 
@@ -289,8 +294,8 @@ impl ProxyState {
         added.route = Some(RouteId::of(&gate.name, found.route));
         if let Some(spec) = &found.route.receive {
             let headers = headers::to_api(&head, &[], sender, self.scheme, request_id);
-            return match Box::pin(Reception { context: &context, found: &found, spec }.answer(headers, body)).await {
-                Received::Answered(response) => Ok(response),
+            return match Box::pin(Reception { context: &context, found: &found, spec }.respond(headers, body)).await {
+                Received::Responded(response) => Ok(response),
                 Received::ForUpstream(body) => {
                     let admitted =
                         Admitted { request_id, account: None, body: body.into(), read: None, lease_guard: None };

@@ -30,21 +30,21 @@ impl RouteId {
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answers {
+pub struct ResponseCounts {
     pub all: u64,
     pub client_errors: u64,
     pub server_errors: u64,
 }
 
-impl AddAssign for Answers {
-    fn add_assign(&mut self, other: Answers) {
+impl AddAssign for ResponseCounts {
+    fn add_assign(&mut self, other: ResponseCounts) {
         self.all += other.all;
         self.client_errors += other.client_errors;
         self.server_errors += other.server_errors;
     }
 }
 
-pub type ByRoute = BTreeMap<RouteId, Answers>;
+pub type ByRoute = BTreeMap<RouteId, ResponseCounts>;
 
 /// Response counts per route in five-minute windows, keyed by the number of the window since the Unix epoch.
 #[derive(Default)]
@@ -57,7 +57,8 @@ impl Traffic {
             slots.retain(|slot, _| slot.abs_diff(now) < SLOTS);
         }
         let (client_errors, server_errors) = (status.is_client_error().into(), status.is_server_error().into());
-        *slots.entry(now).or_default().entry(route).or_default() += Answers { all: 1, client_errors, server_errors };
+        *slots.entry(now).or_default().entry(route).or_default() +=
+            ResponseCounts { all: 1, client_errors, server_errors };
     }
 
     pub fn last_hour(&self, wall_ms: u64) -> ByRoute {
@@ -68,7 +69,7 @@ impl Traffic {
 
 pub fn sum<'p>(parts: impl Iterator<Item = &'p ByRoute>) -> ByRoute {
     let mut sum = ByRoute::new();
-    parts.flatten().for_each(|(route, answers)| *sum.entry(*route).or_default() += *answers);
+    parts.flatten().for_each(|(route, counts)| *sum.entry(*route).or_default() += *counts);
     sum
 }
 
@@ -78,6 +79,6 @@ fn an_answer_counts_for_an_hour() {
     for (status, minute) in [(500, 0), (200, 10), (429, 59), (502, 60)] {
         traffic.note(route, StatusCode::from_u16(status).unwrap(), minute * 60_000);
     }
-    assert_eq!(traffic.last_hour(3_600_000)[&route], Answers { all: 3, client_errors: 1, server_errors: 1 });
+    assert_eq!(traffic.last_hour(3_600_000)[&route], ResponseCounts { all: 3, client_errors: 1, server_errors: 1 });
     assert!(traffic.last_hour(7_200_000).is_empty());
 }

@@ -190,7 +190,7 @@ impl Upstreams {
                     }
                 };
                 request = match sent {
-                    Ok(answer) => return Ok(connection.lend(&self.pool, known.server.clone(), answer)),
+                    Ok(response) => return Ok(connection.lend(&self.pool, known.server.clone(), response)),
                     Err(mut error) => match (error.take_message(), copy) {
                         (Some(unsent), _) => {
                             if is_new {

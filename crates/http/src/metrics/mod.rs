@@ -8,7 +8,7 @@ use std::{fmt, time::Duration};
 
 use axum::http::StatusCode;
 use onceward_dispatch::DispatchStats;
-use onceward_shard::{CheckAnswer, NodeStats};
+use onceward_shard::{CheckDecision, NodeStats};
 use prometheus_client::{
     encoding::{
         EncodeLabelSet, EncodeLabelValue, LabelValueEncoder,
@@ -243,7 +243,7 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Counts a completed request and its latency. `operation` is the operation that it was routed to.
-    pub fn answered(&self, operation: Option<&Operation>, status: StatusCode, took: Duration) {
+    pub fn record_request(&self, operation: Option<&Operation>, status: StatusCode, took: Duration) {
         let (method, path) =
             operation.map_or((NO_OPERATION, NO_OPERATION), |operation| (operation.method, operation.path));
         self.requests.get_or_create(&RequestLabels { method, path, class: Class(status.as_u16() / 100) }).inc();
@@ -252,12 +252,12 @@ impl Metrics {
 
     /// Counts a line of a batch as a request to the corresponding single call, because the batch itself gets a 200 even
     /// if all its lines fail.
-    pub fn answered_line(&self, path: &'static str, status: StatusCode) {
+    pub fn record_batch_line(&self, path: &'static str, status: StatusCode) {
         self.requests.get_or_create(&RequestLabels { method: "POST", path, class: Class(status.as_u16() / 100) }).inc();
     }
 
     /// Counts the decision of a rate-limit check.
-    pub fn checked(&self, answer: &CheckAnswer) {
+    pub fn checked(&self, answer: &CheckDecision) {
         let outcome = if answer.decision.allowed { "allowed" } else { "denied" };
         self.checks.get_or_create(&OutcomeLabels { outcome }).inc();
         for degraded in answer.degraded.iter().flatten() {
@@ -313,7 +313,7 @@ impl Metrics {
     }
 
     /// Counts a response to Envoy, and its latency.
-    pub fn answered_envoy(&self, outcome: &'static str, took: Duration) {
+    pub fn record_envoy_request(&self, outcome: &'static str, took: Duration) {
         self.envoy.get_or_create(&OutcomeLabels { outcome }).observe(took.as_secs_f64());
     }
 

@@ -8,7 +8,7 @@ use super::{SCHEMAS, children, operations};
 
 pub(super) fn adapt(document: &mut Value) {
     open_objects(document);
-    unite_answers_of_begin(document);
+    merge_begin_responses(document);
     let mut schemas = document["components"]["schemas"].take();
     let (mut sent, mut received) = (BTreeSet::new(), BTreeSet::new());
     for operation in operations(document).map(|operation| &*operation) {
@@ -44,7 +44,7 @@ fn allow_null(schema: &mut Value) {
 
 /// Gives the 200 and the 201 of `begin` one schema, because a generated function has one return type. Each status still
 /// lists the fields that it always has.
-fn unite_answers_of_begin(document: &mut Value) {
+fn merge_begin_responses(document: &mut Value) {
     let schemas = &document["components"]["schemas"].clone();
     let Some(responses) = document.pointer_mut("/paths/~1v1~1idempotency~1begin/post/responses") else { return };
     let mut fields = Map::new();

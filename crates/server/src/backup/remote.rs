@@ -34,41 +34,46 @@ impl Remote {
     /// Sends a request, and returns the response if it is a success.
     async fn ask(&self, question: ApiRequest) -> Result<Download, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
-        let answer = self.client.download(&question.waits(SILENCE), self.turn.load(Relaxed)).await;
-        let answer = answer.map_err(|failure| match is_first {
+        let response = self.client.download(&question.waits(SILENCE), self.turn.load(Relaxed)).await;
+        let response = response.map_err(|failure| match is_first {
             true => Error::Refused(failure.to_string()),
             false => Error::Unavailable(failure.to_string().lines().next().unwrap_or_default().to_owned()),
         })?;
-        if answer.is_success() {
-            return Ok(answer);
+        if response.is_success() {
+            return Ok(response);
         }
         self.turn.fetch_add(1, Relaxed);
-        let answer = answer.whole().await.map_err(Error::Unavailable)?;
+        let response = response.whole().await.map_err(Error::Unavailable)?;
         let advice = "A backup needs nodes of this version, and `onceward upgrade finish` after an upgrade.";
-        let failure = answer.failure().advise("not_found", advice).to_string();
-        Err(if answer.status >= 500 { Error::Unavailable(failure) } else { Error::Refused(failure) })
+        let failure = response.failure().advise("not_found", advice).to_string();
+        Err(if response.status >= 500 { Error::Unavailable(failure) } else { Error::Refused(failure) })
     }
 }
 
 #[async_trait::async_trait]
 impl Source for Remote {
     async fn cluster(&self) -> Result<Cluster, Error> {
-        let answer = self.ask(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
-        answer.whole().await.map_err(Error::Unavailable)?.parse().map_err(|failure| Error::Refused(failure.to_string()))
+        let response = self.ask(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
+        response
+            .whole()
+            .await
+            .map_err(Error::Unavailable)?
+            .parse()
+            .map_err(|failure| Error::Refused(failure.to_string()))
     }
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
-        let answer = self.ask(ApiRequest::get(&["v1", "cluster", "backup", "shards", &shard.to_string()])).await?;
-        let number = |name| answer.header(name)?.parse().ok();
+        let response = self.ask(ApiRequest::get(&["v1", "cluster", "backup", "shards", &shard.to_string()])).await?;
+        let number = |name| response.header(name)?.parse().ok();
         let (Some(cluster_id), Some(term), Some(index)) = (
-            answer.header("onceward-cluster-id").map(str::to_owned),
+            response.header("onceward-cluster-id").map(str::to_owned),
             number("onceward-term"),
             number("onceward-index"),
         ) else {
             return Err(Error::Refused("the answer lacks Onceward's headers: does a proxy remove them?".to_owned()));
         };
-        let parts = stream::try_unfold(answer, |mut answer| async move {
-            Ok::<_, String>(answer.part().await?.map(|part| (part, answer)))
+        let parts = stream::try_unfold(response, |mut response| async move {
+            Ok::<_, String>(response.part().await?.map(|part| (part, response)))
         });
         Ok(ShardStream { cluster_id, term, index, parts: parts.boxed() })
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use proptest::prelude::*;
 
-use crate::support::{Answer, Api, CLIENT, api, read};
+use crate::support::{Api, CLIENT, TestResponse, api, read};
 
 /// Invalid bodies of `POST /v1/limits/check`, each with the texts that the error's detail must contain.
 const CHECKS: &[(&str, &[&str])] = &[
@@ -158,7 +158,7 @@ async fn invalid_fields_are_listed_by_their_paths() {
     let errors = answer.json()["errors"].clone();
     let fields: Vec<_> = errors.as_array().unwrap().iter().map(|error| error["field"].as_str().unwrap()).collect();
     assert_eq!(fields, ["mode", "checks[0].key", "checks[1].key"]);
-    let one = |answer: Answer| answer.json()["errors"][0]["field"].as_str().unwrap().to_owned();
+    let one = |answer: TestResponse| answer.json()["errors"][0]["field"].as_str().unwrap().to_owned();
     assert_eq!(one(api().check(r#"{"surprise": 1, "checks": [{"policy": "api", "key": "k"}]}"#).await), "surprise");
     assert_eq!(one(api().check(r#"{"checks": [{"policy": "api", "key": "k", "a.b": {}}]}"#).await), "checks[0].a.b");
     assert_eq!(one(api().check(r#"{"checks": []}"#).await), "checks");
@@ -282,7 +282,7 @@ async fn a_request_has_one_host_which_its_target_may_name() {
             request = request.header("host", *host);
         }
         let request = request.body(Full::new(Bytes::new())).unwrap();
-        read(api.edge.answer(CLIENT, request).await).await
+        read(api.edge.respond(CLIENT, request).await).await
     };
     const HTTP_11: Version = Version::HTTP_11;
     for (version, hosts, says) in [

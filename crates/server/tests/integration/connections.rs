@@ -69,7 +69,7 @@ async fn read_to_end(stream: &mut (impl AsyncRead + Unpin)) -> String {
 }
 
 /// Reads one response that has a `content-length` header.
-async fn read_answer(stream: &mut TcpStream) -> String {
+async fn read_response(stream: &mut TcpStream) -> String {
     let mut answer = String::new();
     loop {
         let mut buffer = [0; 1024];
@@ -168,7 +168,7 @@ async fn idle_connections_make_room_and_busy_ones_stay() {
     let server = serve(|settings| settings.http.max_connections = 8).await;
     let ask = async |stream: &mut TcpStream, request: &str| {
         stream.write_all(request.as_bytes()).await.unwrap();
-        let answer = read_answer(stream).await;
+        let answer = read_response(stream).await;
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     };
     let request = check("");
@@ -284,7 +284,7 @@ async fn stopping_answers_what_is_in_flight_and_closes_what_is_idle() {
     let server = serve(|_| {}).await;
     let mut idle = server.connect().await;
     idle.write_all(check("").as_bytes()).await.unwrap();
-    read_answer(&mut idle).await;
+    read_response(&mut idle).await;
     // Half a request is in flight: the server has read its head.
     let mut busy = server.connect().await;
     let request = check("expect: 100-continue\r\n");

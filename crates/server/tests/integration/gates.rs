@@ -10,7 +10,7 @@ use onceward_core::idempotency::{AbandonReply, Body as StoredBody, HeaderValues,
 use onceward_gateway::proxy::Proxy;
 use onceward_http::Listener;
 use onceward_settings::{Override, Settings, Sources, load};
-use onceward_shard::{BeginAnswer, ServiceError};
+use onceward_shard::{BeginOutcome, ServiceError};
 use ring::{
     hmac,
     rand::SystemRandom,
@@ -431,9 +431,9 @@ async fn a_retry_gets_the_stored_answer_or_what_to_do() {
     let stored = |headers: &[(&str, &str)]| {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), HeaderValues::One((*value).to_owned())));
         let response = Stored { status: 201, headers: headers.collect(), body: StoredBody::Text("ok".to_owned()) };
-        BeginAnswer::Completed(Replay { response, completed_wall_ms: WALL_MS })
+        BeginOutcome::Completed(Replay { response, completed_wall_ms: WALL_MS })
     };
-    let ask = async |begin: Result<BeginAnswer, ServiceError>| {
+    let ask = async |begin: Result<BeginOutcome, ServiceError>| {
         gate.api.fake.set(|script| script.begin = begin);
         gate.post("/payments", KEY, "").await
     };
@@ -442,9 +442,9 @@ async fn a_retry_gets_the_stored_answer_or_what_to_do() {
     assert!(replay.contains("x-own: 1") && replay.contains("cache-control: no-store"), "{replay}");
     for (begin, expected, code, retry) in [
         (Ok(stored(&[("onceward-answer-not-kept", "true")])), "409", "answer_not_kept", false),
-        (Ok(BeginAnswer::InProgress { retry_after_ms: 5 }), "409", "in_progress", true),
-        (Ok(BeginAnswer::Indeterminate), "409", "indeterminate", false),
-        (Ok(BeginAnswer::FingerprintMismatch), "422", "fingerprint_mismatch", false),
+        (Ok(BeginOutcome::InProgress { retry_after_ms: 5 }), "409", "in_progress", true),
+        (Ok(BeginOutcome::Indeterminate), "409", "indeterminate", false),
+        (Ok(BeginOutcome::FingerprintMismatch), "422", "fingerprint_mismatch", false),
         (
             Err(ServiceError::Unavailable { reason: "no quorum".into(), retry_after_ms: 1_000 }),
             "503",

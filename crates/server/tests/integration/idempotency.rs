@@ -10,10 +10,10 @@ use onceward_core::idempotency::{
     RecordSummary, RecordView, Replay, Response, SettleRecordReply,
 };
 use onceward_settings::Settings;
-use onceward_shard::{BeginAnswer, ServiceError};
+use onceward_shard::{BeginOutcome, ServiceError};
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Api, WALL_MS, api, api_with, call_as, large_replay, read, with_tokens};
+use crate::support::{Api, TestResponse, WALL_MS, api, api_with, call_as, large_replay, read, with_tokens};
 
 const BEGIN: &str = r#"{"account": "acme", "key": "k", "fingerprint": "f"}"#;
 const COMPLETE: &str = r#"{"account": "acme", "key": "k", "token": 4711, "response": {"status": 200}}"#;
@@ -22,11 +22,11 @@ const EXTEND: &str = r#"{"account": "acme", "key": "k", "token": 4711, "lease_ms
 const SETTLE: &str = r#"{"account": "acme", "key": "k", "response": {"status": 200}}"#;
 const AT: &str = "2026-01-02T03:04:05.006Z";
 
-async fn post(api: &Api, operation: &str, body: impl Into<Bytes>) -> Answer {
+async fn post(api: &Api, operation: &str, body: impl Into<Bytes>) -> TestResponse {
     api.call("POST", &format!("/v1/idempotency/{operation}"), body).await
 }
 
-fn text(answer: &Answer) -> &str {
+fn text(answer: &TestResponse) -> &str {
     std::str::from_utf8(&answer.body).unwrap()
 }
 
@@ -56,17 +56,17 @@ async fn a_begin_that_gets_the_key_is_201_with_its_token_and_lease() {
 #[tokio::test]
 async fn every_other_answer_of_begin_has_its_status_and_code() {
     let api = api();
-    api.fake.set(|script| script.begin = Ok(BeginAnswer::InProgress { retry_after_ms: 1_001 }));
+    api.fake.set(|script| script.begin = Ok(BeginOutcome::InProgress { retry_after_ms: 1_001 }));
     let answer = post(&api, "begin", BEGIN).await;
     answer.assert_problem(409, "in_progress");
     assert_eq!((&answer.json()["retry_after_ms"], answer.header("retry-after")), (&json!(1_001), Some("2")));
 
-    api.fake.set(|script| script.begin = Ok(BeginAnswer::Indeterminate));
+    api.fake.set(|script| script.begin = Ok(BeginOutcome::Indeterminate));
     let answer = post(&api, "begin", BEGIN).await;
     answer.assert_problem(409, "indeterminate");
     assert_eq!((answer.json().get("retry_after_ms"), answer.header("retry-after")), (None, None));
 
-    api.fake.set(|script| script.begin = Ok(BeginAnswer::FingerprintMismatch));
+    api.fake.set(|script| script.begin = Ok(BeginOutcome::FingerprintMismatch));
     let answer = post(&api, "begin", BEGIN).await;
     answer.assert_problem(422, "fingerprint_mismatch");
     assert_eq!(answer.header("retry-after"), None);
@@ -84,7 +84,7 @@ async fn a_replay_is_what_was_stored_byte_for_byte_and_says_so() {
         assert_eq!(post(&api, "complete", body).await.status, 200, "{response}");
         let stored = api.fake.stored().unwrap();
         let replay = Replay { response: stored, completed_wall_ms: WALL_MS };
-        api.fake.set(|script| script.begin = Ok(BeginAnswer::Completed(replay)));
+        api.fake.set(|script| script.begin = Ok(BeginOutcome::Completed(replay)));
         let answer = post(&api, "begin", BEGIN).await;
         assert_eq!((answer.status, answer.header("idempotent-replayed")), (200, Some("true")));
         assert_eq!(answer.json()["response"], serde_json::from_str::<Value>(response).unwrap());
@@ -857,14 +857,14 @@ async fn outcomes_are_counted() {
     post(&api, "begin", BEGIN).await;
     post(&api, "complete", COMPLETE).await;
     for begin in
-        [BeginAnswer::InProgress { retry_after_ms: 1 }, BeginAnswer::Indeterminate, BeginAnswer::FingerprintMismatch]
+        [BeginOutcome::InProgress { retry_after_ms: 1 }, BeginOutcome::Indeterminate, BeginOutcome::FingerprintMismatch]
     {
         api.fake.set(|script| script.begin = Ok(begin));
         post(&api, "begin", BEGIN).await;
     }
     let stored = api.fake.stored().unwrap();
     let replay = Replay { response: stored, completed_wall_ms: 0 };
-    api.fake.set(|script| script.begin = Ok(BeginAnswer::Completed(replay)));
+    api.fake.set(|script| script.begin = Ok(BeginOutcome::Completed(replay)));
     post(&api, "begin", BEGIN).await;
     for complete in [CompleteReply::Fenced, CompleteReply::AlreadyCompleted] {
         api.fake.set(|script| script.complete = Ok(complete));

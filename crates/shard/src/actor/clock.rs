@@ -84,7 +84,7 @@ pub(crate) fn reading(group: &Group) -> ClockReading {
 
 /// Encodes a clock reading as the response to `request`. A leader of an older release sends an empty request, and gets
 /// the reading without the `downtime` field, which it couldn't decode.
-pub(crate) fn answer(reading: ClockReading, request: &Bytes) -> Bytes {
+pub(crate) fn response(reading: ClockReading, request: &Bytes) -> Bytes {
     let reads_downtime = wire::decode(request).unwrap_or(false);
     wire::encode(&ClockReading { downtime: reading.downtime.filter(|_| reads_downtime), ..reading })
 }
@@ -160,9 +160,10 @@ mod tests {
     #[test]
     fn an_older_leader_gets_a_reading_that_it_can_decode() {
         let reading = rebooted(0, 7);
-        let older: (Option<u64>, Option<ShardTime>, ShardTime) = wire::decode(&answer(reading, &Bytes::new())).unwrap();
+        let older: (Option<u64>, Option<ShardTime>, ShardTime) =
+            wire::decode(&response(reading, &Bytes::new())).unwrap();
         assert_eq!(older, (Some(7), None, ShardTime(7_000)));
-        assert_eq!(wire::decode::<ClockReading>(&answer(reading, &wire::encode(&true))).unwrap(), reading);
+        assert_eq!(wire::decode::<ClockReading>(&response(reading, &wire::encode(&true))).unwrap(), reading);
     }
 
     #[test]

@@ -146,7 +146,7 @@ impl ClusterCalls for Node {
     fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
         Box::pin(async move {
             let (me, links) = (self.local.config.node, self.local.links());
-            let own = self.local.answer.get().map(|answer| (me, answer(&question)));
+            let own = self.local.broadcast_handler.get().map(|answer| (me, answer(&question)));
             let others = self.serving().map(|serving| serving.router.context.others()).unwrap_or_default();
             let ask = |node| {
                 let request = Request {

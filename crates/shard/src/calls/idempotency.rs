@@ -10,12 +10,12 @@ use tokio::time::Instant;
 use super::ResponseFuture;
 use crate::{
     node::Node,
-    services::idempotency::{BeginAnswer, BeginRequest},
+    services::idempotency::{BeginOutcome, BeginRequest},
 };
 
 pub trait IdempotencyCalls {
     /// Starts an attempt on a key, or returns why it can't start: another one runs, or the key is completed.
-    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginAnswer>;
+    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginOutcome>;
     /// Stores the outcome of a key's work.
     fn complete(&self, command: CompleteCommand, deadline: Instant) -> ResponseFuture<'_, CompleteReply>;
     fn abandon(&self, command: AbandonCommand, deadline: Instant) -> ResponseFuture<'_, AbandonReply>;
@@ -38,7 +38,7 @@ pub trait IdempotencyCalls {
 }
 
 impl IdempotencyCalls for Node {
-    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginAnswer> {
+    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginOutcome> {
         Box::pin(async move { self.serving()?.idempotency.begin(request).await })
     }
 

@@ -20,7 +20,7 @@ use onceward_core::{
     time::ShardTime,
     webhooks::{
         self, Action, AppRef, AppSpec, AppView, CreateApp, CreateEndpoint, DeliveryOutcome, EndpointKey, EndpointSpec,
-        Name, NewMessage, PageIn, Publish, ReceiverAnswer, RecordOutcomes, Sealed, Secret, SecretKind, Verdict,
+        Name, NewMessage, PageIn, Publish, ReceiverResponse, RecordOutcomes, Sealed, Secret, SecretKind, Verdict,
         WebhookAnswer, WebhookQuery, WebhookReply,
     },
 };
@@ -34,7 +34,7 @@ use tokio::{
 
 use super::*;
 use crate::{
-    CheckAnswer, ClusterCalls, GateCalls, LimitCalls, WebhookCalls,
+    CheckDecision, ClusterCalls, GateCalls, LimitCalls, WebhookCalls,
     actor::{
         shard_actor::{Message, RESUMED, Shard},
         shard_port::Recorded,
@@ -165,7 +165,7 @@ async fn put_policy(node: &Node) {
     node.put_policy(name, draft.check().unwrap(), None, deadline()).await.unwrap();
 }
 
-async fn check(node: &Node, key: &str) -> CheckAnswer {
+async fn check(node: &Node, key: &str) -> CheckDecision {
     let items = vec![CheckItem::new("p", key, 1)];
     let request = CheckRequest { mode: Mode::Enforce, items: &items, request_id: None, deadline: deadline() };
     node.check(request).await.unwrap()
@@ -701,7 +701,7 @@ async fn a_dispatcher_hears_of_what_came_due_on_its_shard_and_reports_what_came_
     let (due, _) = port.read(|rows| webhooks::due(rows, endpoint, now, None, 9)).unwrap();
     assert_eq!(due.iter().map(|due| due.item.message).collect::<Vec<_>>(), [message.id]);
 
-    let answer = ReceiverAnswer {
+    let answer = ReceiverResponse {
         status_code: 200,
         body: String::new(),
         truncated: false,

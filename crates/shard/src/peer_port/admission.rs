@@ -57,7 +57,7 @@ impl Doorkeeper for PeerPort {
         }
     }
 
-    fn answered(&self, peer: &Hello) {
+    fn on_peer_reached(&self, peer: &Hello) {
         self.node.upgrade().inspect(|node| node.handshakes.note(*peer, node.config.clock.as_ref()));
     }
 

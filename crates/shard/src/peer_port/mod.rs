@@ -61,7 +61,7 @@ impl PeerPort {
 }
 
 impl Handler for PeerPort {
-    fn answer_at_once(&self, method: u8, shard: ShardId, body: &Bytes) -> Option<Bytes> {
+    fn try_respond_inline(&self, method: u8, shard: ShardId, body: &Bytes) -> Option<Bytes> {
         let method = Method::from_code(method)?;
         let node = self.node.upgrade()?;
         let serving = node.serving.load();
@@ -104,12 +104,12 @@ impl Handler for PeerPort {
                     Ok(Bytes::new())
                 }
                 Some(Method::Witness) => match wire::decode(&request.body) {
-                    Ok(question) => Ok(wire::encode(&witnesses::answer(&node, &question))),
+                    Ok(question) => Ok(wire::encode(&witnesses::respond(&node, &question))),
                     Err(why) => Err(Refusal::new(RefusalCode::Invalid, why)),
                 },
                 Some(Method::Quarantine) => quarantine::obey(node, request).await,
                 Some(Method::Adopt) => adopt(&node, request).await,
-                Some(Method::Ask) => match node.answer.get() {
+                Some(Method::Ask) => match node.broadcast_handler.get() {
                     Some(answer) => Ok(answer(&request.body)),
                     None => Err(Refusal::new(RefusalCode::Unavailable, "the node is starting")),
                 },
@@ -159,7 +159,7 @@ impl PeerPort {
         if matches!(Method::from_code(request.method), Some(Method::Relay | Method::Relayed)) {
             return refuse("a relayed call in another call".to_owned());
         }
-        match self.answer_at_once(request.method, request.shard, &request.body) {
+        match self.try_respond_inline(request.method, request.shard, &request.body) {
             Some(answer) => Box::pin(ready(Ok(answer))),
             None => self.handle(request),
         }
@@ -178,7 +178,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
     }
     if method == Some(Method::Export) {
         let exported =
-            export::answer(router, &serving.exports, request.shard, wire::decode(&request.body).map_err(invalid)?)
+            export::response(router, &serving.exports, request.shard, wire::decode(&request.body).map_err(invalid)?)
                 .await;
         return exported.map(|it| wire::encode(&it)).map_err(|why| Refusal::new(RefusalCode::Unavailable, why));
     }
@@ -198,7 +198,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
                 return Err(Refusal::new(RefusalCode::Overloaded, "too many reads of the shard wait"));
             };
             request.caller.release_permit();
-            Ok(wire::encode(&match router::answer_here(&shard, &query).await {
+            Ok(wire::encode(&match router::query_local(&shard, &query).await {
                 Outcome::Applied(answer) => Queried::Answer(Box::new(answer)),
                 Outcome::NotApplied(NotApplied::NotLeader { hint }) => Queried::NotLeader { hint },
                 Outcome::NotApplied(NotApplied::Unreadable) => return Err(invalid(UNREADABLE.to_owned())),
@@ -226,10 +226,10 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
         }
         Some(Method::Gossip) => {
             let wanted: Vec<NodeId> = wire::decode(&request.body).map_err(invalid)?;
-            Ok(wire::encode(&router.context.mesh.gossip.answer(request.from.hello.node, &wanted)))
+            Ok(wire::encode(&router.context.mesh.gossip.respond(request.from.hello.node, &wanted)))
         }
         Some(Method::Notices) => Ok(wire::encode(&status::own_notices(router))),
-        Some(Method::Clock) => Ok(clock::answer(clock::reading(&shard.group), &request.body)),
+        Some(Method::Clock) => Ok(clock::response(clock::reading(&shard.group), &request.body)),
         Some(Method::Members) => Ok(wire::encode(&replacing::members_here(&shard))),
         Some(Method::HandOver) => {
             let to: NodeId = wire::decode(&request.body).map_err(invalid)?;

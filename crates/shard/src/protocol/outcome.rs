@@ -103,7 +103,7 @@ impl Outcome<Reply> {
 impl<T> Outcome<T> {
     /// Converts the reply to the expected type `R`. A reply of another type is logged as an error, and makes the
     /// outcome unknown.
-    pub(crate) fn answer<R: TryFrom<T>>(self) -> Outcome<R> {
+    pub(crate) fn downcast<R: TryFrom<T>>(self) -> Outcome<R> {
         self.take(R::try_from)
     }
 

@@ -513,7 +513,7 @@ mod tests {
         use crate::cluster::healing::{quarantine::QuarantineOrder, witnesses};
         let named = [
             ("question", encode(&witnesses::Question { about: NodeId(2), verify_for: Some(3) })),
-            ("answer", encode(&witnesses::Answer { hears_it: true, is_damaged: false, has_verified: true })),
+            ("answer", encode(&witnesses::WitnessResponse { hears_it: true, is_damaged: false, has_verified: true })),
             ("set-aside", encode(&QuarantineOrder { incarnation: 3, is_dry_run: true })),
         ];
         assert_golden("golden/format-7/healing.txt", named.map(|(name, body)| (name.to_owned(), body)).into());

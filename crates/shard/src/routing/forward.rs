@@ -54,10 +54,10 @@ const BUNDLE_COMMANDS_MAX: usize = onceward_core::command::BATCH_COMMANDS_MAX;
 const BUNDLE_BYTES_MAX: usize = 1 << 20;
 /// The leader gets a deadline that is this much earlier than the caller's, so that its "not applied" arrives before the
 /// caller has to report "unknown". If little time is left, the margin is a quarter of it.
-const ANSWER_MARGIN: Duration = Duration::from_millis(20);
+const RESPONSE_MARGIN: Duration = Duration::from_millis(20);
 /// How long a call with forwarded commands stays open after the last of their deadlines has passed. Receivers rely
 /// on it in [`sent_at`], so it must not shrink.
-const ANSWER_GRACE: Duration = Duration::from_millis(500);
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
 
 /// Sends commands to other nodes. It keeps one queue and one task for each destination.
 pub(crate) struct Forwarder {
@@ -198,7 +198,7 @@ impl Bundle {
 }
 
 fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
-    let timeout = last_deadline.saturating_duration_since(Instant::now()) + ANSWER_GRACE;
+    let timeout = last_deadline.saturating_duration_since(Instant::now()) + RESPONSE_GRACE;
     // The request's own shard is a placeholder, because each of its commands names its shard.
     let (shard, body) = (ShardId::SYSTEM, wire::encode(&Forward { items }));
     Request { class: TrafficClass::Data, method: Method::Forward.code(), shard, body, timeout }
@@ -208,7 +208,7 @@ fn bundle_request(items: Vec<ForwardItem>, last_deadline: Instant) -> Request {
 /// transit, even before a relay, are deducted from that deadline, but not from the commands' `remaining_ms`.
 pub(crate) fn sent_at(items: &[ForwardItem], call_deadline: Instant, now: Instant) -> Instant {
     let longest = Duration::from_millis(items.iter().map(|item| item.remaining_ms).max().unwrap_or(0).into());
-    let timeout = (longest + ANSWER_GRACE).min(CALL_TIMEOUT_MAX);
+    let timeout = (longest + RESPONSE_GRACE).min(CALL_TIMEOUT_MAX);
     call_deadline.checked_sub(timeout).map_or(now, |sent| sent.min(now))
 }
 
@@ -365,7 +365,7 @@ pub(crate) fn span_to(node: NodeId) -> Span {
 
 /// Returns how much of a caller's remaining time the leader gets. A small margin is kept for its reply to travel back.
 pub(crate) fn leaders_time(left: Duration) -> Duration {
-    left - ANSWER_MARGIN.min(left / 4)
+    left - RESPONSE_MARGIN.min(left / 4)
 }
 
 fn leaders_ms(deadline: Instant, now: Instant) -> u32 {

@@ -38,7 +38,7 @@ pub(crate) fn delay_by_load(lateness: Duration) -> Duration {
 pub(crate) struct Wait {
     since: Instant,
     /// The deadline for the shard's reply.
-    pub answer_by: Instant,
+    pub reply_by: Instant,
     /// If no reply comes, the deadline for deciding whether the shard is busy or down.
     verdict_by: Instant,
 }
@@ -46,14 +46,14 @@ pub(crate) struct Wait {
 impl Wait {
     pub(crate) fn new(timeout: Duration, deadline: Instant) -> Wait {
         let since = Instant::now();
-        Wait { since, answer_by: deadline.min(since + timeout), verdict_by: deadline }
+        Wait { since, reply_by: deadline.min(since + timeout), verdict_by: deadline }
     }
 
     /// Shortens the deadlines to half of the request's remaining time. So if one shard is down, a multi-shard check
     /// still has time to call the others.
     pub(crate) fn for_first_step(self) -> Wait {
         let half = self.since + self.verdict_by.saturating_duration_since(self.since) / 2;
-        Wait { answer_by: self.answer_by.min(half), verdict_by: half, ..self }
+        Wait { reply_by: self.reply_by.min(half), verdict_by: half, ..self }
     }
 }
 
@@ -72,7 +72,7 @@ pub(super) struct Liveness(Mutex<Observations>);
 
 #[derive(Default)]
 struct Observations {
-    answered_at: Option<Instant>,
+    replied_at: Option<Instant>,
     /// The shard's progress as timed-out checks have seen it, and since when it has been unchanged.
     unchanged: Option<(Progress, Instant)>,
     /// The worst recent lateness of this node's own timers, and when it was seen.
@@ -84,8 +84,8 @@ struct Observations {
 type Progress = (Option<Instant>, Option<u64>);
 
 impl Liveness {
-    pub(super) fn note_answer(&self) {
-        self.0.lock().answered_at = Some(Instant::now());
+    pub(super) fn record_reply(&self) {
+        self.0.lock().replied_at = Some(Instant::now());
     }
 
     /// Records how late a timer has fired, and returns how much extra silence to tolerate from the leader because this
@@ -101,7 +101,7 @@ impl Liveness {
     /// that noticed.
     fn stuck_for(&self, applied: Option<u64>, now: Instant) -> Duration {
         let mut seen = self.0.lock();
-        let progress = (seen.answered_at, applied);
+        let progress = (seen.replied_at, applied);
         let since = seen.unchanged.filter(|(known, _)| *known == progress).map_or(now, |(_, since)| since);
         seen.unchanged = Some((progress, since));
         now.saturating_duration_since(since)
@@ -121,17 +121,17 @@ impl Router {
         let (Some(leader), Some(liveness)) = (leader, self.liveness(shard)) else { return false };
         let (timing, began) = (&self.context.tuning.timing, Instant::now());
         // Only a sign of life from the second half of the wait counts. An earlier one may have been the leader's last.
-        let recent = wait.since + (began.min(wait.answer_by).saturating_duration_since(wait.since)) / 2;
-        let lateness = Some(began.saturating_duration_since(wait.answer_by)).filter(|late| *late > LATENESS_MIN);
+        let recent = wait.since + (began.min(wait.reply_by).saturating_duration_since(wait.since)) / 2;
+        let lateness = Some(began.saturating_duration_since(wait.reply_by)).filter(|late| *late > LATENESS_MIN);
         let listened_at = began + lateness.unwrap_or_default().min(SILENT_HEARTBEATS * timing.heartbeat);
-        let mut due = wait.answer_by;
+        let mut due = wait.reply_by;
         loop {
             let (local, now) = (self.settled(shard), Instant::now());
             let grace = liveness.grace(now.saturating_duration_since(due), now);
             let is_linked = leader == self.context.me.node || self.context.links.connected(leader);
             let leads = local.is_none() || self.believed_leader(shard) == Some(leader);
             let by_raft = local.as_ref().and_then(|local| now.checked_sub(local.group.silence()?));
-            let heard_at = liveness.0.lock().answered_at.max(by_raft);
+            let heard_at = liveness.0.lock().replied_at.max(by_raft);
             if is_linked && leads && heard_at.is_some_and(|at| at >= recent) {
                 // A leader whose disk hangs still sends heartbeats, so the shard must also have made progress.
                 let applied = local.map(|local| *local.group.applied_index().borrow());

@@ -299,7 +299,7 @@ impl Router {
         query: Query,
         deadline: Instant,
     ) -> Outcome<A> {
-        self.ask(shard, query, deadline).await.answer()
+        self.ask(shard, query, deadline).await.downcast()
     }
 
     /// Works like [`Router::query`], and returns the untyped answer.
@@ -316,7 +316,7 @@ impl Router {
         loop {
             let route = self.route(shard, backoff.number);
             let outcome = match &route {
-                Route::Here(local) => timeout_at(deadline, answer_here(local, &query))
+                Route::Here(local) => timeout_at(deadline, query_local(local, &query))
                     .await
                     .unwrap_or(Outcome::NotApplied(NotApplied::DeadlinePassed)),
                 Route::There(node) => self.query_there(*node, shard, &query, deadline).await,
@@ -430,7 +430,7 @@ impl Router {
 
     fn record_success(&self, shard: ShardId) {
         if let Some(view) = self.remote.get(&shard) {
-            view.liveness.note_answer();
+            view.liveness.record_reply();
             let mut leaderless = view.leaderless.lock();
             if leaderless.is_some() {
                 *leaderless = None;
@@ -535,7 +535,7 @@ impl Backoff {
 }
 
 /// Runs a linearizable query on this node's replica. It is refused unless that replica leads the shard.
-pub(crate) async fn answer_here(shard: &Shard, query: &Query) -> Outcome<Answer> {
+pub(crate) async fn query_local(shard: &Shard, query: &Query) -> Outcome<Answer> {
     if let Query::Peek(peek) = query
         && peek.request_id.is_none()
         && let Some(reply) = shard.answer_ahead(&peek.items, Mode::Peek)

@@ -143,7 +143,7 @@ impl Exporter {
         let Exporter { router, exports, node, shard } = self;
         let context = &router.context;
         if *node == context.me.node {
-            return answer(router, exports, *shard, call).await;
+            return response(router, exports, *shard, call).await;
         }
         let (method, body) = (Method::Export.code(), wire::encode(&call));
         let request = Request { class: TrafficClass::Snapshot, method, shard: *shard, body, timeout: CALL_TIMEOUT };
@@ -164,7 +164,7 @@ impl Drop for Reader {
 }
 
 /// Handles one step of an export that runs on this node.
-pub(crate) async fn answer(
+pub(crate) async fn response(
     router: &Router,
     exports: &Arc<Exports>,
     shard: ShardId,

@@ -213,7 +213,7 @@ impl GateView {
 }
 
 async fn write(router: &Router, command: SystemCommand, deadline: Instant) -> Result<GateReply, ServiceError> {
-    router.submit(ShardId::SYSTEM, command, deadline).await.answer().into_result()
+    router.submit(ShardId::SYSTEM, command, deadline).await.downcast().into_result()
 }
 
 fn draw_secret(entropy: &dyn Entropy) -> HashSecret {

@@ -44,9 +44,9 @@ const STALE_AFTER: Duration = Duration::from_millis(20);
 const LARGE_RESPONSE_BYTES: u32 = 16 << 10;
 /// The most large responses that this node fetches at once. They share the link with log entries and must not saturate
 /// it.
-const LARGE_ANSWERS_MAX: usize = 64;
+const LARGE_FETCHES_MAX: usize = 64;
 /// The most large responses that are fetched at once for one account.
-const LARGE_ANSWERS_OF_ACCOUNT_MAX: usize = 16;
+const LARGE_FETCHES_PER_ACCOUNT_MAX: usize = 16;
 /// The range of the interval at which a waiting call polls the leader, if this node's replica is missing or slow. The
 /// interval doubles from the minimum to the maximum.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(50);
@@ -70,7 +70,7 @@ pub struct BeginRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum BeginAnswer {
+pub enum BeginOutcome {
     /// The caller owns the key.
     Started {
         token: u64,
@@ -100,7 +100,7 @@ enum Waited {
 
 /// The result of one try to begin: either a final answer, or the lease of the attempt that holds the key.
 enum Tried {
-    Answered(BeginAnswer),
+    Answered(BeginOutcome),
     Held { token: u64, lease_remaining_us: u64 },
 }
 
@@ -109,7 +109,7 @@ pub(crate) struct Idempotency {
     context: Arc<MemberContext>,
     /// Limits how many calls may wait for another attempt at once.
     waiters: Semaphore,
-    large_answers: Permits<Account>,
+    large_fetches: Permits<Account>,
     /// Cancelled when the node stops.
     stopping: CancellationToken,
 }
@@ -120,7 +120,7 @@ impl Idempotency {
             waiters: Semaphore::new(context.tuning.waiters_max),
             router,
             context,
-            large_answers: Permits::new(LARGE_ANSWERS_MAX, LARGE_ANSWERS_OF_ACCOUNT_MAX),
+            large_fetches: Permits::new(LARGE_FETCHES_MAX, LARGE_FETCHES_PER_ACCOUNT_MAX),
             stopping: CancellationToken::new(),
         }
     }
@@ -130,7 +130,7 @@ impl Idempotency {
         self.stopping.cancel();
     }
 
-    pub(crate) async fn begin(&self, request: BeginRequest) -> Result<BeginAnswer, ServiceError> {
+    pub(crate) async fn begin(&self, request: BeginRequest) -> Result<BeginOutcome, ServiceError> {
         let now = Instant::now();
         let wait_max = request.deadline.saturating_duration_since(now);
         let wait_until = now + Duration::from_millis(request.wait_ms);
@@ -166,7 +166,7 @@ impl Idempotency {
         wait_max: Duration,
         wait_until: Instant,
         resent: &mut Resent,
-    ) -> Result<BeginAnswer, ServiceError> {
+    ) -> Result<BeginOutcome, ServiceError> {
         loop {
             command.wall_ms = self.context.clock.wall_ms();
             let (token, lease_remaining_us) =
@@ -188,7 +188,7 @@ impl Idempotency {
             let waited_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
             let retry_after_ms =
                 lease_remaining_us.saturating_sub(waited_us).div_ceil(1_000).clamp(1, ASK_AGAIN_MAX_MS);
-            return Ok(BeginAnswer::InProgress { retry_after_ms });
+            return Ok(BeginOutcome::InProgress { retry_after_ms });
         }
     }
 
@@ -203,21 +203,21 @@ impl Idempotency {
         if bytes.is_some()
             && let Some(replay) = self.replay(shard, command, bytes, deadline).await?
         {
-            return Ok(Tried::Answered(BeginAnswer::Completed(replay)));
+            return Ok(Tried::Answered(BeginOutcome::Completed(replay)));
         }
         loop {
             let (outcome, again) = self.router.submit_until_known(shard, command.clone(), deadline).await;
             resent.0 |= again.0;
             let answer = match outcome.into_result()? {
-                BeginReply::Started { token, lease } => BeginAnswer::Started { token, lease },
+                BeginReply::Started { token, lease } => BeginOutcome::Started { token, lease },
                 BeginReply::InProgress { token, lease_remaining_us } => {
                     return Ok(Tried::Held { token, lease_remaining_us });
                 }
-                BeginReply::Indeterminate => BeginAnswer::Indeterminate,
-                BeginReply::FingerprintMismatch => BeginAnswer::FingerprintMismatch,
-                BeginReply::Retired => BeginAnswer::Retired,
+                BeginReply::Indeterminate => BeginOutcome::Indeterminate,
+                BeginReply::FingerprintMismatch => BeginOutcome::FingerprintMismatch,
+                BeginReply::Retired => BeginOutcome::Retired,
                 BeginReply::Completed => match self.replay(shard, command, None, deadline).await? {
-                    Some(replay) => BeginAnswer::Completed(replay),
+                    Some(replay) => BeginOutcome::Completed(replay),
                     // The record expired or was deleted in between, so the next `begin` will not find it.
                     None if Instant::now() < deadline => continue,
                     None => return Err(NotApplied::DeadlinePassed.into()),
@@ -260,7 +260,7 @@ impl Idempotency {
     ) -> Result<A, ServiceError> {
         let _permit = match bytes {
             Some(..=LARGE_RESPONSE_BYTES) => None,
-            _ => Some(self.large_answers.take(account.clone(), deadline).await?),
+            _ => Some(self.large_fetches.take(account.clone(), deadline).await?),
         };
         self.router.query(shard, query, deadline).await.into_result()
     }

@@ -59,5 +59,5 @@ async fn ask<A: TryFrom<WebhookAnswer>>(
     query: WebhookQuery,
     deadline: Instant,
 ) -> Option<A> {
-    router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.answer().applied()
+    router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.downcast().applied()
 }

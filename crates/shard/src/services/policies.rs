@@ -112,7 +112,7 @@ pub(crate) async fn delete(
 }
 
 async fn write(router: &Router, command: SystemCommand, deadline: Instant) -> Result<PolicyReply, ServiceError> {
-    router.submit(ShardId::SYSTEM, command, deadline).await.answer().into_result()
+    router.submit(ShardId::SYSTEM, command, deadline).await.downcast().into_result()
 }
 
 pub(crate) async fn get(router: &Router, name: &str, deadline: Instant) -> Result<Option<Policy>, ServiceError> {

@@ -36,9 +36,9 @@ use crate::{
 
 /// The most list pages and payloads that this node fetches at once. A page takes up to two megabytes, and together they
 /// must not saturate the link.
-const LARGE_ANSWERS_MAX: usize = 16;
+const LARGE_FETCHES_MAX: usize = 16;
 /// The most list pages and payloads that are fetched at once for one application.
-const LARGE_ANSWERS_OF_APP_MAX: usize = 2;
+const LARGE_FETCHES_PER_APP_MAX: usize = 2;
 /// How long a long poll for messages relies on being woken, before it queries the leader again.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 /// How often a long poll queries the leader for messages, if this node has no usable replica of the shard.
@@ -66,7 +66,7 @@ pub(crate) struct Prepared {
 pub(crate) struct Webhooks {
     router: Arc<Router>,
     context: Arc<MemberContext>,
-    large_answers: Permits<(ShardId, Option<AppRef>)>,
+    large_fetches: Permits<(ShardId, Option<AppRef>)>,
     /// Limits how many long polls may wait for messages at once.
     waiters: Semaphore,
     /// Cancelled when the node stops.
@@ -76,7 +76,7 @@ pub(crate) struct Webhooks {
 impl Webhooks {
     pub(crate) fn new(router: Arc<Router>, context: Arc<MemberContext>) -> Webhooks {
         Webhooks {
-            large_answers: Permits::new(LARGE_ANSWERS_MAX, LARGE_ANSWERS_OF_APP_MAX),
+            large_fetches: Permits::new(LARGE_FETCHES_MAX, LARGE_FETCHES_PER_APP_MAX),
             waiters: Semaphore::new(context.tuning.waiters_max),
             stopping: CancellationToken::new(),
             router,
@@ -243,10 +243,10 @@ impl Webhooks {
         deadline: Instant,
     ) -> Result<A, ServiceError> {
         let _permit = match is_large(&query) {
-            true => Some(self.large_answers.take((shard, query.app().cloned()), deadline).await?),
+            true => Some(self.large_fetches.take((shard, query.app().cloned()), deadline).await?),
             false => None,
         };
-        self.router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.answer().into_result()
+        self.router.query::<WebhookAnswer>(shard, Query::Webhook(query), deadline).await.downcast().into_result()
     }
 
     /// Returns a page of all applications, ordered by creation time.

@@ -10,7 +10,7 @@ use super::*;
 use crate::context::Timing;
 use crate::limits::UNAUTHENTICATED_MAX;
 use crate::links::{Doorkeeper, Handler, Inbound, Links, NodeLinks as _, PROTOCOL_VERSION};
-use crate::outbox::Answers;
+use crate::outbox::ResponseQueue;
 use crate::tcp::{TcpConfig, TcpLinks};
 
 const SECRET: &[u8] = b"a secret of the cluster";
@@ -87,14 +87,14 @@ async fn accept_connections(
 /// Serves a connection correctly, by echoing each request.
 fn echo(stream: TcpStream, class: TrafficClass) {
     let (read, write) = stream.into_split();
-    let outbox = Arc::new(Answers::default());
+    let outbox = Arc::new(ResponseQueue::default());
     let writer = FrameWriter { half: Box::new(write), outbox: outbox.clone(), ping_every: None, dead_after: WAIT_MAX };
     tokio::spawn(writer.run());
     tokio::spawn(async move {
         let mut reader = FrameReader::new(Box::new(read), class, WAIT_MAX);
         while let Ok(frame) = reader.next().await {
             match frame {
-                Frame::Request { id, body, .. } => outbox.push(Frame::Answer { id, body }, None),
+                Frame::Request { id, body, .. } => outbox.push(Frame::Response { id, body }, None),
                 Frame::Ping => outbox.push(Frame::Pong, None),
                 other => panic!("a peer that dials sent {other:?}"),
             }
@@ -185,7 +185,7 @@ async fn the_snapshot_lane_is_dialled_by_a_call_and_closed_when_idle() {
             }
         };
         let mut answer = bytes::BytesMut::new();
-        Frame::Answer { id, body: Bytes::new() }.encode_head(&mut answer);
+        Frame::Response { id, body: Bytes::new() }.encode_head(&mut answer);
         stream.write_all(&answer).await.unwrap();
         assert_eq!(call.await.unwrap(), Ok(Bytes::new()));
         assert_eq!(stream.read_to_end(&mut Vec::new()).await.unwrap(), 0, "closed without another frame");

@@ -19,7 +19,7 @@ fn frames_keep_their_bytes() {
     let golden = [
         ("request", request((7, 3, ShardId(8), 250))),
         ("request_of_extremes", request(extremes)),
-        ("answer", Frame::Answer { id: 300, body: Bytes::new() }),
+        ("answer", Frame::Response { id: 300, body: Bytes::new() }),
         ("part", Frame::Part { id: 300, body: body.clone() }),
         ("refused", Frame::Refused { id: 1, code: RefusalCode::WrongMember, message: message.clone() }),
         ("lost", Frame::Lost { id: 1, message }),
@@ -75,7 +75,7 @@ fn frames() -> impl Strategy<Value = Frame> {
                 body
             }
         ),
-        (any::<u64>(), body()).prop_map(|(id, body)| Frame::Answer { id, body }),
+        (any::<u64>(), body()).prop_map(|(id, body)| Frame::Response { id, body }),
         (any::<u64>(), body()).prop_map(|(id, body)| Frame::Part { id, body }),
         (any::<u64>(), 1..=4u8, body()).prop_map(|(id, code, message)| Frame::Refused {
             id,

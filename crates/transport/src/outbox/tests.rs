@@ -117,13 +117,13 @@ async fn not_sent_is_told_of_exactly_the_calls_that_the_writer_never_took() {
 
 #[tokio::test]
 async fn answers_beyond_their_bound_end_the_connection() {
-    let answers = Answers::default();
+    let responses = ResponseQueue::default();
     let body = Bytes::from(vec![0; 8 << 20]);
     for id in 0..8 {
-        answers.push(Frame::Answer { id, body: body.clone() }, None);
+        responses.push(Frame::Response { id, body: body.clone() }, None);
     }
-    assert!(!answers.overflowed());
-    answers.push(Frame::Answer { id: 9, body }, None);
-    assert!(answers.overflowed());
-    assert!(drain(&answers).is_empty());
+    assert!(!responses.overflowed());
+    responses.push(Frame::Response { id: 9, body }, None);
+    assert!(responses.overflowed());
+    assert!(drain(&responses).is_empty());
 }

@@ -75,8 +75,8 @@ pub async fn list(console: &Console) -> FailingList {
     reports.retain(|report| !checked.outdated.contains(&key(report)));
     let (mut rows, deadline) = (Vec::new(), Instant::now() + CHECKS_TIMEOUT);
     for batch in reports.chunks(CHECKS_AT_ONCE) {
-        let answers = join_all(batch.iter().map(|report| check(&console.api, report, deadline))).await;
-        for (report, answer) in batch.iter().zip(answers) {
+        let results = join_all(batch.iter().map(|report| check(&console.api, report, deadline))).await;
+        for (report, answer) in batch.iter().zip(results) {
             match answer {
                 Ok(Some(row)) => rows.push(row),
                 Err(problem) if problem.code != Code::NotFound => {

@@ -67,10 +67,10 @@ impl Console {
 
     /// Starts recording the node's history, and returns the handler for queries from other nodes' consoles. The node
     /// keeps that handler, so it holds only a weak reference, to avoid a cycle.
-    pub fn answer(self: &Arc<Console>) -> impl Fn(&[u8]) -> Bytes + Send + Sync + use<> {
+    pub fn peer_request_handler(self: &Arc<Console>) -> impl Fn(&[u8]) -> Bytes + Send + Sync + use<> {
         history::record(self);
         let console = Arc::downgrade(self);
-        move |question| console.upgrade().map(|console| nodes::answer(&console, question)).unwrap_or_default()
+        move |question| console.upgrade().map(|console| nodes::response(&console, question)).unwrap_or_default()
     }
 }
 

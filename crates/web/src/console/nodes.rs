@@ -77,15 +77,15 @@ pub struct Replica {
     pub applied_index: u64,
 }
 
-type Answers = Arc<BTreeMap<NodeId, Bytes>>;
+type NodeResponses = Arc<BTreeMap<NodeId, Bytes>>;
 
 /// A cache of the nodes' responses from the last second, keyed by the encoded query.
 #[derive(Debug, Default)]
-pub struct Asked(Mutex<HashMap<Bytes, (Instant, Answers)>>);
+pub struct Asked(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 
 /// Returns this node's response to a console's query. It is empty if the query is unknown.
-pub fn answer(console: &Console, question: &[u8]) -> Bytes {
-    let answerers = [refused::answer, slowed::answer, token_renewal::answer];
+pub fn response(console: &Console, question: &[u8]) -> Bytes {
+    let answerers = [refused::answer, slowed::handle_peer_request, token_renewal::handle_peer_request];
     if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, question)) {
         return answer;
     }
@@ -150,17 +150,17 @@ async fn ask<T: DeserializeOwned>(console: &Console, question: Question) -> BTre
     let question = codec::encode(&question);
     let mut asked = console.asked.0.lock().await;
     asked.retain(|_, (at, _)| at.elapsed() < FRESH);
-    let answers = match asked.get(&question) {
-        Some((_, answers)) => answers.clone(),
+    let responses = match asked.get(&question) {
+        Some((_, responses)) => responses.clone(),
         None => {
-            let answers = Arc::new(console.api.service.ask_all(question.clone()).await);
-            asked.insert(question, (Instant::now(), answers.clone()));
-            answers
+            let responses = Arc::new(console.api.service.ask_all(question.clone()).await);
+            asked.insert(question, (Instant::now(), responses.clone()));
+            responses
         }
     };
     drop(asked);
     // Skip responses that can't be decoded, which a node of another version may send.
-    answers.iter().filter_map(|(node, answer)| Some((*node, codec::decode(answer).ok()?))).collect()
+    responses.iter().filter_map(|(node, answer)| Some((*node, codec::decode(answer).ok()?))).collect()
 }
 
 pub async fn now(console: &Console) -> Now {

@@ -97,7 +97,7 @@ fn wanted(name: &PolicyName, stored: &Value, form: &Form) -> Result<PolicySpec, 
 }
 
 fn as_json(policy: &Policy) -> Value {
-    serde_json::to_value(policies::answer_body(policy.clone(), &[])).expect("strings and numbers are JSON")
+    serde_json::to_value(policies::policy_body(policy.clone(), &[])).expect("strings and numbers are JSON")
 }
 
 pub async fn show(

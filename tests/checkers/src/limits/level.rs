@@ -70,7 +70,7 @@ struct Admitted {
 
 /// The reply that the model gives to a call.
 #[derive(PartialEq)]
-enum Answer {
+enum ModelReply {
     Checked { allowed: bool, remaining: u64 },
     Mismatch,
     Refunded,
@@ -93,7 +93,7 @@ impl<'a> Model for Level<'a> {
             Call::Refund { cost, request_id, .. } => next.refund(*cost, request_id, self.capacity),
             _ => {
                 (next.left, next.resets) = (self.capacity, next.resets + 1);
-                Answer::Reset
+                ModelReply::Reset
             }
         };
         if span(operation).returned_us.is_none() || answer.is(operation.reply()) { vec![next] } else { Vec::new() }
@@ -105,51 +105,51 @@ impl<'a> Model for Level<'a> {
 }
 
 impl<'a> State<'a> {
-    fn check(&mut self, cost: u64, mode: Mode, request_id: Option<&'a str>) -> Answer {
+    fn check(&mut self, cost: u64, mode: Mode, request_id: Option<&'a str>) -> ModelReply {
         let is_admitted = |earlier: &&Admitted| earlier.refunded.is_none();
         if let Some(earlier) = request_id.and_then(|id| self.admitted.get(id)).filter(is_admitted) {
             return match earlier.cost == cost {
-                true => Answer::Checked { allowed: true, remaining: earlier.remaining },
-                false => Answer::Mismatch,
+                true => ModelReply::Checked { allowed: true, remaining: earlier.remaining },
+                false => ModelReply::Mismatch,
             };
         }
         let before = self.left;
         let Some(after) = before.checked_sub(cost).filter(|_| mode != Mode::Peek) else {
-            return Answer::Checked { allowed: cost <= before, remaining: before };
+            return ModelReply::Checked { allowed: cost <= before, remaining: before };
         };
         self.left = after;
         if let Some(id) = request_id {
             let admitted = Admitted { cost, remaining: after, resets: self.resets, refunded: None };
             self.admitted.insert(id, admitted);
         }
-        Answer::Checked { allowed: true, remaining: after }
+        ModelReply::Checked { allowed: true, remaining: after }
     }
 
-    fn refund(&mut self, cost: u64, request_id: &str, capacity: u64) -> Answer {
-        let Some(admitted) = self.admitted.get_mut(request_id) else { return Answer::NotFound };
+    fn refund(&mut self, cost: u64, request_id: &str, capacity: u64) -> ModelReply {
+        let Some(admitted) = self.admitted.get_mut(request_id) else { return ModelReply::NotFound };
         match admitted.refunded {
-            Some(refunded) if refunded == cost => return Answer::Refunded,
-            Some(_) => return Answer::Mismatch,
-            None if cost > admitted.cost => return Answer::Mismatch,
+            Some(refunded) if refunded == cost => return ModelReply::Refunded,
+            Some(_) => return ModelReply::Mismatch,
+            None if cost > admitted.cost => return ModelReply::Mismatch,
             None => admitted.refunded = Some(cost),
         }
         if admitted.resets == self.resets {
             self.left = capacity.min(self.left.saturating_add(cost));
         }
-        Answer::Refunded
+        ModelReply::Refunded
     }
 }
 
-impl Answer {
+impl ModelReply {
     fn is(&self, reply: Option<&Reply>) -> bool {
         match (self, reply) {
-            (Answer::Checked { allowed, remaining }, Some(Reply::Checked { results, .. })) => {
+            (ModelReply::Checked { allowed, remaining }, Some(Reply::Checked { results, .. })) => {
                 results.first().is_some_and(|told| told.allowed == *allowed && told.remaining == *remaining)
             }
-            (Answer::Mismatch, Some(Reply::Mismatch))
-            | (Answer::Refunded, Some(Reply::Refunded))
-            | (Answer::NotFound, Some(Reply::NotFound))
-            | (Answer::Reset, Some(Reply::Reset)) => true,
+            (ModelReply::Mismatch, Some(Reply::Mismatch))
+            | (ModelReply::Refunded, Some(Reply::Refunded))
+            | (ModelReply::NotFound, Some(Reply::NotFound))
+            | (ModelReply::Reset, Some(Reply::Reset)) => true,
             _ => false,
         }
     }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use onceward_checkers::history::{Members, Record};
-use onceward_tests::{client::Answer, cluster::Cluster};
+use onceward_tests::{client::ApiResponse, cluster::Cluster};
 use serde_json::{Value, json};
 use tokio::{
     sync::OwnedMutexGuard,
     time::{sleep, timeout},
 };
 
-use super::{ANSWER_MAX, ASK_EVERY, Arena, READY_MAX};
+use super::{ASK_EVERY, Arena, READY_MAX, RESPONSE_TIMEOUT};
 
 /// The shards have this many replicas between two nemeses.
 pub const REPLICAS: u8 = 3;
@@ -64,7 +64,7 @@ impl Arena {
             let (host, _) = self.observer_of(node).url.rsplit_once(':').expect("a node has a port");
             let port = self.inner.cluster.lock().await.node(node).peer_port;
             let body = json!({ "peer_address": format!("{}:{port}", host.trim_start_matches("http://")) });
-            let is_in = |answer: &Answer| answer.status == 200 && answer.json()["state"] == "member";
+            let is_in = |answer: &ApiResponse| answer.status == 200 && answer.json()["state"] == "member";
             self.order("POST", &format!("/v1/cluster/nodes/{node}/join"), body, is_in).await?;
             self.inner.members.lock().insert(node);
             Ok(())
@@ -108,7 +108,7 @@ impl Arena {
         method: &str,
         path: &str,
         body: Value,
-        is_done: impl Fn(&Answer) -> bool,
+        is_done: impl Fn(&ApiResponse) -> bool,
     ) -> Result<()> {
         let mut last = String::new();
         let insist = async {
@@ -117,8 +117,8 @@ impl Arena {
                 let answer = self.observer_of(members[turn % members.len()]).try_json(method, path, &body).await;
                 match answer {
                     Ok(answer) if is_done(&answer) => return,
-                    Ok(Answer { status: 200 | 409 | 503 | 504, body, .. }) => last = body,
-                    Ok(Answer { status, body, .. }) => {
+                    Ok(ApiResponse { status: 200 | 409 | 503 | 504, body, .. }) => last = body,
+                    Ok(ApiResponse { status, body, .. }) => {
                         self.note_wrong(format!("{path} was answered with {status}: {body}"))
                     }
                     Err(_) => {}
@@ -139,7 +139,7 @@ impl Arena {
         nodes.iter().for_each(|node| self.launch(cluster, *node));
         let wait = async {
             for &node in nodes {
-                let ask = || timeout(ANSWER_MAX, self.observer_of(node).try_get("/readyz"));
+                let ask = || timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/readyz"));
                 while cluster.node(node).is_running() && !matches!(ask().await, Ok(Ok(_))) {
                     sleep(ASK_EVERY).await;
                 }

@@ -15,7 +15,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{ANSWER_MAX, Arena, Inner, layouts::Layouts};
+use super::{Arena, Inner, RESPONSE_TIMEOUT, layouts::Layouts};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
@@ -104,7 +104,7 @@ async fn look(inner: &Weak<Inner>) -> Option<()> {
     let arena = Arena { inner: inner.upgrade()? };
     let mut asked = JoinSet::new();
     for api in arena.direct() {
-        asked.spawn(async move { Some(timeout(ANSWER_MAX, api.try_get("/v1/cluster")).await.ok()?.ok()?.body) });
+        asked.spawn(async move { Some(timeout(RESPONSE_TIMEOUT, api.try_get("/v1/cluster")).await.ok()?.ok()?.body) });
     }
     let bodies: Vec<String> = asked.join_all().await.into_iter().flatten().collect();
     let statuses: Vec<ClusterStatus> = bodies.iter().filter_map(|body| serde_json::from_str(body).ok()).collect();

@@ -15,14 +15,14 @@ use onceward_checkers::{
     bounds::NEVER_HEALED_US,
     history::{Record, StateHash},
 };
-use onceward_tests::client::{Answer, Api, ClusterStatus, NoAnswer, Outcome, metric};
+use onceward_tests::client::{Api, ApiResponse, ClusterStatus, NoResponse, Outcome, metric};
 use serde_json::json;
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout},
 };
 
-use super::{ANSWER_MAX, Arena, READY_MAX};
+use super::{Arena, READY_MAX, RESPONSE_TIMEOUT};
 use crate::{
     wire::events::{self, Edits},
     workload::receiving::{has_subscribers, has_successors},
@@ -114,7 +114,7 @@ impl Arena {
     }
 
     /// Sends one probe: a check on a data shard, or a read from the system shard.
-    async fn probe(&self, api: &Api, shard: u16) -> Result<Answer, NoAnswer> {
+    async fn probe(&self, api: &Api, shard: u16) -> Result<ApiResponse, NoResponse> {
         let headers = [("content-type", "application/json"), ("onceward-timeout-ms", TRY_MS)];
         let asked = async {
             if shard == 0 {
@@ -124,9 +124,9 @@ impl Arena {
             let check = json!({ "checks": [{ "policy": PROBE_POLICY, "key": key }] });
             api.send("POST", "/v1/limits/check", &headers, check.to_string().into_bytes()).await
         };
-        let silent = || Err(NoAnswer::Lost("silence".to_owned()));
-        let answer = timeout(ANSWER_MAX, asked).await.unwrap_or_else(|_| silent());
-        if let (Outcome::Other(status), Ok(Answer { body, .. })) = (Outcome::of(&answer), &answer) {
+        let silent = || Err(NoResponse::Lost("silence".to_owned()));
+        let answer = timeout(RESPONSE_TIMEOUT, asked).await.unwrap_or_else(|_| silent());
+        if let (Outcome::Other(status), Ok(ApiResponse { body, .. })) = (Outcome::of(&answer), &answer) {
             self.note_wrong(format!("{} answered a probe of shard {shard} with {status}: {body}", api.url));
         }
         answer
@@ -197,7 +197,7 @@ impl Arena {
         let mode = if cost == 0 { "peek" } else { "enforce" };
         let check = json!({ "checks": [{ "policy": policy, "key": key, "cost": cost }], "mode": mode });
         for node in self.nodes() {
-            let answer = timeout(ANSWER_MAX, self.observer_of(node).try_check(&check)).await;
+            let answer = timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_check(&check)).await;
             if let Ok(Ok(answer)) = answer
                 && answer.status == 200
             {
@@ -209,7 +209,7 @@ impl Arena {
 
     /// Returns how many snapshots the node has installed since its process started, or 0 if it doesn't respond.
     pub(crate) async fn snapshots_installed(&self, node: u16) -> u64 {
-        match timeout(ANSWER_MAX, self.observer_of(node).try_get("/metrics")).await {
+        match timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/metrics")).await {
             Ok(Ok(answer)) => metric(&answer.body, "onceward_snapshots_installed_total") as u64,
             _ => 0,
         }
@@ -217,14 +217,14 @@ impl Arena {
 
     /// Whether a node says that it is not ready because its disk is full.
     pub(crate) async fn says_disk_full(&self, node: u16) -> bool {
-        match timeout(ANSWER_MAX, self.observer_of(node).try_get("/readyz")).await {
+        match timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/readyz")).await {
             Ok(Ok(answer)) => answer.status == 503 && answer.body.to_lowercase().contains("disk"),
             _ => false,
         }
     }
 
     pub(crate) async fn says_disk_slow(&self, node: u16) -> bool {
-        let metrics = timeout(ANSWER_MAX, self.observer_of(node).try_get("/metrics")).await;
+        let metrics = timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/metrics")).await;
         matches!(metrics, Ok(Ok(answer)) if metric(&answer.body, "onceward_disk_slow") > 0.0)
     }
 

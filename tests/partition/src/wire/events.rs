@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use onceward_checkers::history::{HandOver, Outcome, Reply};
 use onceward_tests::{
-    client::{Answer, Api, NoAnswer},
+    client::{Api, ApiResponse, NoResponse},
     providers::{GITHUB_ID, GITHUB_SIGNATURE, github},
     receiver::Delivery,
 };
@@ -96,7 +96,7 @@ fn body(event_id: &str, copy: u64) -> String {
     format!("{copy} of {event_id}")
 }
 
-pub(super) async fn send(gate: &Api, event_id: &str, copy: u64, is_forged: bool) -> Result<Answer, NoAnswer> {
+pub(super) async fn send(gate: &Api, event_id: &str, copy: u64, is_forged: bool) -> Result<ApiResponse, NoResponse> {
     let body = body(event_id, copy).into_bytes();
     let secrets = if is_forged { &["a guess"] } else { secrets_of(event_id) };
     let signatures = Vec::from_iter(secrets.iter().map(|secret| github(secret, &body))).join(" ");
@@ -106,7 +106,7 @@ pub(super) async fn send(gate: &Api, event_id: &str, copy: u64, is_forged: bool)
 }
 
 /// Returns the outcome if the answer is a gate's decision about an event.
-pub(super) fn decided(answer: &Answer) -> Option<Outcome> {
+pub(super) fn decided(answer: &ApiResponse) -> Option<Outcome> {
     let reply = match answer.status {
         200 => Reply::Received {
             message_id: answer.header(MESSAGE_ID)?.to_owned(),

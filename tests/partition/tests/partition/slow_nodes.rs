@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use onceward_partition::{arena::program, lasting::serve};
 use onceward_tests::{
-    client::{Answer, Api, metric, slow_syncs},
+    client::{Api, ApiResponse, metric, slow_syncs},
     cluster::{Builder, Cluster},
     failpoints::Failpoints,
     links::{Condition, Flow, FlowMode, NetworkKind},
@@ -26,7 +26,7 @@ struct Scene {
     keys: u32,
 }
 
-async fn begin(api: &Api, number: u32, wait_ms: u32) -> Answer {
+async fn begin(api: &Api, number: u32, wait_ms: u32) -> ApiResponse {
     let body = json!({ "account": format!("a{number}"), "key": "k", "fingerprint": "f", "wait_ms": wait_ms });
     api.try_json("POST", "/v1/idempotency/begin", &body).await.unwrap()
 }
@@ -41,7 +41,7 @@ impl Scene {
             .set_failpoints(node, &Failpoints { sync_delay_ms: delay.as_millis() as u64, ..Failpoints::default() });
     }
 
-    async fn begin(&mut self, through: u16) -> Answer {
+    async fn begin(&mut self, through: u16) -> ApiResponse {
         self.keys += 1;
         sleep(Duration::from_millis(50)).await;
         begin(&self.cluster.api(through), self.keys, 0).await

@@ -30,7 +30,7 @@ pub async fn run_all(onceward: &Onceward, node: Api) {
     credits_and_overage_are_billed(onceward).await;
     a_lease_is_extended_and_settled_by_hand(onceward).await;
     a_reservation_is_settled_when_it_is_dropped(onceward).await;
-    lost_answers_lose_no_slot(onceward, node).await;
+    lost_responses_leak_no_slot(onceward, node).await;
 }
 
 /// Returns the slots in use, and the tokens consumed.
@@ -157,7 +157,7 @@ async fn lossy(node: Api, lost: &'static [&str], retry_after: &'static str) -> (
     (Onceward::new([serve(Router::new().fallback(relay)).await]).unwrap().with_deadline(DEADLINE), seen)
 }
 
-async fn lost_answers_lose_no_slot(onceward: &Onceward, node: Api) {
+async fn lost_responses_leak_no_slot(onceward: &Onceward, node: Api) {
     let (client, seen) = lossy(node.clone(), &["check", "settle"], "0").await;
     client.reserve(&limits("retried"), HOUR).await.unwrap().settle().await.unwrap();
     assert_eq!(state(onceward, "retried").await, (0, 100));

@@ -13,7 +13,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::{Builder, Cluster},
     envoy,
     ports::free_port,
@@ -204,7 +204,7 @@ pub fn listening(builder: Builder, ports: &[u16]) -> Builder {
     (1..).zip(ports).fold(builder.nodes(ports.len() as u16), listen)
 }
 
-pub async fn put_domain(cluster: &Cluster, domain: &str, text: &str) -> Answer {
+pub async fn put_domain(cluster: &Cluster, domain: &str, text: &str) -> ApiResponse {
     cluster.api(1).send("PUT", &format!("/v1/envoy/domains/{domain}"), &[], text.into()).await.unwrap()
 }
 

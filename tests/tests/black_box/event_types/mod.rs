@@ -6,7 +6,7 @@ mod importing_again;
 mod schemas;
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ async fn patch(api: &Api, name: &str, body: Value) {
     api.webhooks("PATCH", &format!("/event-type/{name}"), &body).await.expect_status(200);
 }
 
-async fn publish(api: &Api, event_type: &str, payload: &Value) -> Answer {
+async fn publish(api: &Api, event_type: &str, payload: &Value) -> ApiResponse {
     api.webhooks("POST", "/app/acme/msg", &json!({ "eventType": event_type, "payload": payload })).await
 }
 
@@ -59,7 +59,7 @@ async fn validate(api: &Api, event_type: &str, wrong: &Value) {
 }
 
 #[track_caller]
-fn assert_refused(answer: Answer, says: &str) {
+fn assert_refused(answer: ApiResponse, says: &str) {
     assert!(answer.status == 422 && answer.body.contains(says), "expected 422 with {says:?}: {answer:?}");
 }
 

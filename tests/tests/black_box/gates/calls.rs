@@ -7,7 +7,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api, NoAnswer},
+    client::{Api, ApiResponse, NoResponse},
     cluster::Cluster,
     receiver::{Behaviour, Receiver},
     webhooks::Endpoint,
@@ -39,7 +39,7 @@ fn payments() -> Value {
     ])
 }
 
-async fn post(gate: &Api, path: &str, key: &str, body: &str) -> Result<Answer, NoAnswer> {
+async fn post(gate: &Api, path: &str, key: &str, body: &str) -> Result<ApiResponse, NoResponse> {
     gate.send("POST", path, &[USER, ("idempotency-key", key)], body.as_bytes().to_vec()).await
 }
 
@@ -191,7 +191,7 @@ async fn without_a_quorum_requests_pass_limits_follow_their_policies_and_keys_wa
     cluster.node(1).stop().await;
     cluster.start(1);
     let deadline = Instant::now() + WAIT_MAX;
-    while !matches!(post(gate, "/orders", "", "").await, Ok(Answer { status: 200, .. })) {
+    while !matches!(post(gate, "/orders", "", "").await, Ok(ApiResponse { status: 200, .. })) {
         assert!(Instant::now() < deadline, "the gate of the restarted node doesn't pass requests on");
         sleep(Duration::from_millis(50)).await;
     }

@@ -23,7 +23,10 @@ async fn every_way_out_of_a_call_frees_its_slot_and_settles_its_estimate() {
     let mut site = Site::start(cluster().set("gates.stop_timeout_ms", 100)).await;
     run_cases(&site, &[cases, super::plans::cases, super::usage::cases]).await;
     plain_rates_are_not_logged(&site).await;
-    until_undisturbed("an unknown outcome", async |number| a_check_has_no_answer(&mut site, number).await).await;
+    until_undisturbed("an unknown outcome", async |number| {
+        lease_of_a_timed_out_check_is_released(&mut site, number).await
+    })
+    .await;
     until_undisturbed("nodes end", async |number| nodes_end(&mut site, number).await).await;
 }
 
@@ -269,7 +272,7 @@ async fn plain_rates_are_not_logged(site: &Site) {
 }
 
 /// The leader's followers are paused, so the gate times out on a check that is committed later.
-async fn a_check_has_no_answer(site: &mut Site, number: u32) -> Result<(), Disturbed> {
+async fn lease_of_a_timed_out_check_is_released(site: &mut Site, number: u32) -> Result<(), Disturbed> {
     let watch = Watch::begin(&site.cluster.apis()).await;
     let paid = Paid::new(site, format!("unknown-{number}"), json!({}), json!({})).await;
     let (api, calls) = (&paid.gate.api, format!("unknown-{number}-calls"));

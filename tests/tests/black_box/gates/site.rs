@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use futures::future::LocalBoxFuture;
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::{Builder, Cluster},
 };
 use serde_json::{Value, json};
@@ -93,7 +93,7 @@ impl Gate {
 
     /// Sends a PUT of the gate. `spec` overrides the defaults, which are its own host and upstream, accounts by API
     /// key, and one exempt route.
-    pub async fn put(&self, spec: Value) -> Answer {
+    pub async fn put(&self, spec: Value) -> ApiResponse {
         self.put_exactly(&self.whole(spec)).await
     }
 
@@ -111,7 +111,7 @@ impl Gate {
         merged(whole, spec)
     }
 
-    pub async fn put_exactly(&self, spec: &Value) -> Answer {
+    pub async fn put_exactly(&self, spec: &Value) -> ApiResponse {
         self.api.try_json("PUT", &format!("/v1/gates/{}", self.name), spec).await.unwrap()
     }
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use onceward_tests::client::Answer;
+use onceward_tests::client::ApiResponse;
 use serde_json::{Value, json};
 
 use super::{
@@ -29,7 +29,7 @@ fn all(site: &Site) -> Vec<Case<'_>> {
     ]
 }
 
-fn warnings(answer: &Answer) -> String {
+fn warnings(answer: &ApiResponse) -> String {
     assert!(answer.status < 300, "{answer:?}");
     answer.json()["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }

@@ -13,7 +13,7 @@ mod refusals;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use onceward_tests::{
-    client::{Answer, Api, applied_indexes, indexes_at_rest},
+    client::{Api, ApiResponse, applied_indexes, indexes_at_rest},
     cluster::Cluster,
 };
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Makes a call that is safe to repeat, until its outcome is known.
-async fn call(api: &Api, method: &str, path: &str, body: Value) -> Answer {
+async fn call(api: &Api, method: &str, path: &str, body: Value) -> ApiResponse {
     let mut known = None;
     until(&format!("{method} {path} is answered"), WAIT_MAX, async || {
         let answer = if method == "GET" { api.try_get(path).await } else { api.try_json(method, path, &body).await };
@@ -41,17 +41,17 @@ fn item(policy: &str, key: &str, cost: u64) -> Value {
 }
 
 /// Sends a check with a new `request_id`.
-async fn check(api: &Api, checks: Value) -> Answer {
+async fn check(api: &Api, checks: Value) -> ApiResponse {
     static IDS: AtomicU64 = AtomicU64::new(0);
     let id = IDS.fetch_add(1, Ordering::Relaxed).to_string();
     call(api, "POST", "/v1/limits/check", json!({ "request_id": id, "checks": checks })).await
 }
 
-async fn reserve(api: &Api, id: &str, lease_ms: u64, checks: Value) -> Answer {
+async fn reserve(api: &Api, id: &str, lease_ms: u64, checks: Value) -> ApiResponse {
     call(api, "POST", "/v1/limits/check", json!({ "request_id": id, "lease_ms": lease_ms, "checks": checks })).await
 }
 
-async fn settle(api: &Api, id: &str, checks: Value) -> Answer {
+async fn settle(api: &Api, id: &str, checks: Value) -> ApiResponse {
     call(api, "POST", "/v1/limits/settle", json!({ "request_id": id, "checks": checks })).await
 }
 

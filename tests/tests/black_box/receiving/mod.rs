@@ -14,7 +14,7 @@ mod writing;
 use std::{collections::BTreeSet, time::SystemTime};
 
 use onceward_tests::{
-    client::{Answer, Api, NoAnswer, applied_indexes, indexes_at_rest},
+    client::{Api, ApiResponse, NoResponse, applied_indexes, indexes_at_rest},
     cluster::{Builder, Cluster},
     providers::stripe,
     receiver::{Behaviour, Delivery, Receiver},
@@ -45,7 +45,7 @@ fn route(path: &str, more: Value) -> Value {
 }
 
 /// Writes the gate `api` through node 1, until the outcome is known.
-async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> Answer {
+async fn put_routes(cluster: &Cluster, app: &Receiver, routes: Value) -> ApiResponse {
     let (gate, mut known) = (json!({ "upstream": app.url(""), "routes": routes }), None);
     until("the gate is written", WAIT_MAX, async || {
         known = cluster.api(1).try_json("PUT", "/v1/gates/api", &gate).await.ok().filter(|it| it.status < 500);
@@ -70,12 +70,12 @@ fn event(id: &str) -> Vec<u8> {
     json!({ "id": id, "type": "invoice.paid" }).to_string().into_bytes()
 }
 
-async fn try_send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Result<Answer, NoAnswer> {
+async fn try_send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Result<ApiResponse, NoResponse> {
     gate.send("POST", path, &[("stripe-signature", &stripe(secret, now_s(), &body))], body).await
 }
 
 /// Sends an event until its response has a status below 500, as a provider does.
-async fn send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> Answer {
+async fn send(gate: &Api, path: &str, secret: &str, body: Vec<u8>) -> ApiResponse {
     let mut known = None;
     until("the event is answered", WAIT_MAX, async || {
         known = try_send(gate, path, secret, body.clone()).await.ok().filter(|it| it.status < 500);

@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Builder,
     config::TOKEN,
     receiver::{Behaviour, Receiver},
@@ -54,7 +54,7 @@ pub async fn pay(gate: &Api, account: &str, key: &str) {
 }
 
 /// Begins a key, and completes it with a message.
-pub async fn complete(api: &Api, account: &str, payload: &Value) -> Answer {
+pub async fn complete(api: &Api, account: &str, payload: &Value) -> ApiResponse {
     let begin = json!({"account": account, "key": "direct", "fingerprint": "f"});
     let token = api.try_json("POST", "/v1/idempotency/begin", &begin).await.unwrap().json()["token"].take();
     let (response, messages) = (json!({"status": 200}), json!([{"eventType": "done", "payload": payload}]));

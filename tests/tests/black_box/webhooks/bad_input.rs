@@ -2,7 +2,7 @@
 //! part, and changes nothing.
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     cluster::Cluster,
     loopback::rerun_in_namespace,
 };
@@ -438,7 +438,7 @@ async fn every_wrong_call_of_the_webhooks_api_is_told_in_svix_form_and_changes_n
 }
 
 /// Returns what is wrong with the response, if anything.
-fn complaint(row: &Wrong, answer: &Answer) -> Option<String> {
+fn complaint(row: &Wrong, answer: &ApiResponse) -> Option<String> {
     let Ok(body) = serde_json::from_str::<Value>(&answer.body) else { return Some(format!("{answer:?}")) };
     let told = match body["detail"].as_array() {
         Some(items) => {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use onceward_tests::{
-    client::{Answer, Api, Outcome},
+    client::{Api, ApiResponse, Outcome},
     cluster::Cluster,
     config::TOKEN,
     draw::Draw,
@@ -42,7 +42,7 @@ async fn token(api: &Api, account: &str, key: &str) -> u64 {
     answer.expect_status(201).json()["token"].as_u64().unwrap()
 }
 
-async fn post(api: &Api, body: &Value) -> Answer {
+async fn post(api: &Api, body: &Value) -> ApiResponse {
     api.try_json("POST", "/v1/idempotency/complete", body).await.unwrap()
 }
 
@@ -269,7 +269,7 @@ async fn messages_of(api: &Api, done: &Try) -> Vec<Accepted> {
     found
 }
 
-async fn until_served(api: &Api, path: &str) -> Answer {
+async fn until_served(api: &Api, path: &str) -> ApiResponse {
     let deadline = Instant::now() + SOON;
     loop {
         let answer = api.get(path).await;

@@ -1,7 +1,7 @@
 //! Tests of the portal where customers manage their endpoints, in Chromium and as a browser without JavaScript uses it.
 
 use onceward_tests::{
-    client::{Answer, Api},
+    client::{Api, ApiResponse},
     loopback::rerun_in_namespace,
     receiver::{Behaviour, Receiver},
 };
@@ -37,12 +37,12 @@ impl Browser {
         Browser { cookie: format!("onceward-portal={token}") }
     }
 
-    async fn get(&self, api: &Api, path: &str) -> Answer {
+    async fn get(&self, api: &Api, path: &str) -> ApiResponse {
         api.send("GET", path, &[("cookie", &self.cookie)], Vec::new()).await.unwrap()
     }
 
     /// Polls a page until it contains `text`, and returns it.
-    async fn sees(&self, api: &Api, path: &str, text: &str) -> Answer {
+    async fn sees(&self, api: &Api, path: &str, text: &str) -> ApiResponse {
         let mut last = None;
         until(&format!("{path} has {text}"), WAIT_MAX, async || {
             last.insert(self.get(api, path).await).body.contains(text)
@@ -52,11 +52,11 @@ impl Browser {
     }
 
     /// Sends a form, and returns the page that follows.
-    async fn post(&self, api: &Api, path: &str, form: &str) -> Answer {
+    async fn post(&self, api: &Api, path: &str, form: &str) -> ApiResponse {
         self.post_from(api, path, form, "same-origin").await
     }
 
-    async fn post_from(&self, api: &Api, path: &str, form: &str, site: &str) -> Answer {
+    async fn post_from(&self, api: &Api, path: &str, form: &str, site: &str) -> ApiResponse {
         let kind = ("content-type", "application/x-www-form-urlencoded");
         let headers = [("cookie", self.cookie.as_str()), kind, ("sec-fetch-site", site)];
         api.send("POST", path, &headers, form.as_bytes().to_vec()).await.unwrap()
@@ -64,7 +64,7 @@ impl Browser {
 }
 
 /// Returns the text that follows `before` in a page, up to a quotation mark.
-fn after<'p>(page: &'p Answer, before: &str) -> &'p str {
+fn after<'p>(page: &'p ApiResponse, before: &str) -> &'p str {
     let start = page.body.find(before).unwrap_or_else(|| panic!("no {before} in {page:?}")) + before.len();
     page.body[start..].split('"').next().unwrap()
 }
@@ -152,12 +152,12 @@ async fn a_tab_of_one_customer_never_changes_another() {
 }
 
 /// Returns the ids of the messages listed on a page, in order.
-fn listed(page: &Answer) -> Vec<&str> {
+fn listed(page: &ApiResponse) -> Vec<&str> {
     page.body.split("<a id=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect()
 }
 
 /// The texts of a page's `pre` elements, without white space.
-fn blocks(page: &Answer) -> Vec<String> {
+fn blocks(page: &ApiResponse) -> Vec<String> {
     let texts = page.body.split("<pre tabindex=\"0\">").skip(1).map(|rest| rest.split("</pre>").next().unwrap());
     texts.map(|text| text.replace("&quot;", "\"").replace("&lt;", "<").split_whitespace().collect()).collect()
 }

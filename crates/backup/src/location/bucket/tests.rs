@@ -13,7 +13,7 @@ use crate::{Location, S3};
 
 /// Starts a mock S3 server that passes each request's head, in lower case, to `respond`, and closes the connection
 /// after the response. Returns its location and the request heads that it receives.
-async fn store(answer: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>) {
+async fn store(respond: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>) {
     let (listener, heads) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(Vec::new())));
     let s3 = S3 {
         endpoint: Some("http://s3.invalid".to_owned()),
@@ -33,9 +33,9 @@ async fn store(answer: fn(&str) -> String) -> (Location, Arc<Mutex<Vec<String>>>
                 let head = head.to_lowercase();
                 let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
                 stream.read_exact(&mut vec![0; length.map_or(0, |it| it.parse().unwrap())]).await.unwrap();
-                let answer = if is_tunnel { "200 OK\r\n\r\n".to_owned() } else { answer(&head) };
+                let respond = if is_tunnel { "200 OK\r\n\r\n".to_owned() } else { respond(&head) };
                 seen.lock().unwrap().push(head);
-                stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).await.unwrap();
+                stream.write_all(format!("HTTP/1.1 {respond}").as_bytes()).await.unwrap();
             }
         }
     });

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    last_answer::{LastAnswer, LastAnswers},
+    last_response::{LastResponse, LastResponseFinder},
     scheduler::Progress,
 };
 use crate::{
@@ -268,7 +268,7 @@ impl WebhookTx<'_> {
         if let Which::Waiting(by) = job.which {
             return self.continue_waking(id, job, by, capacity);
         }
-        let (looked_at_before, mut answers, mut filtered_bytes) = (job.looked_at, LastAnswers::default(), 0);
+        let (looked_at_before, mut answers, mut filtered_bytes) = (job.looked_at, LastResponseFinder::default(), 0);
         loop {
             let prefix = keys::rows_of_app(Kind::Message, job.app);
             let chunk = self.rows.scan(Table::State, &prefix, Some(&job.reached), CHUNK_ROWS)?;
@@ -304,9 +304,9 @@ impl WebhookTx<'_> {
                 }
                 if is_wanted && let Which::Chosen { status_code_class: Some(wanted), .. } = job.which {
                     is_wanted = match answers.find(self, endpoint, message_id, &mut job.searched_to)? {
-                        LastAnswer::Class(class) => class == u16::from(wanted),
-                        LastAnswer::NoAttempt => false,
-                        LastAnswer::Unknown => {
+                        LastResponse::Class(class) => class == u16::from(wanted),
+                        LastResponse::NoAttempt => false,
+                        LastResponse::Unknown => {
                             capacity = 0;
                             break;
                         }

@@ -3,5 +3,5 @@
 
 pub(super) mod clearing;
 pub(super) mod job;
-pub(super) mod last_answer;
+pub(super) mod last_response;
 pub(super) mod scheduler;

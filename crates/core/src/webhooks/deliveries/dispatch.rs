@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::outcome::{AttemptStatus, ReceiverAnswer};
+use super::outcome::{AttemptStatus, ReceiverResponse};
 use crate::{
     codec::keys::{self, Kind},
     id::{AppId, DeliveryAttemptId, EndpointId, Id, MessageId},
@@ -245,8 +245,8 @@ pub fn last_failures(
     rows: &dyn ReadRows,
     endpoint: EndpointKey,
     limit: usize,
-) -> Result<Vec<ReceiverAnswer>, RowsError> {
-    let (mut failures, mut before) = (Vec::<ReceiverAnswer>::new(), None::<Bytes>);
+) -> Result<Vec<ReceiverResponse>, RowsError> {
+    let (mut failures, mut before) = (Vec::<ReceiverResponse>::new(), None::<Bytes>);
     while failures.len() < limit
         && let Some((key, value)) =
             rows.scan_back(Table::State, &keys::attempts_of_endpoint(endpoint), before.as_deref(), 1)?.pop()

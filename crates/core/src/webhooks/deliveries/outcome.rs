@@ -44,13 +44,13 @@ pub struct DeliveryOutcome {
     pub asked: Option<u16>,
     /// The random part of the attempt's id, and of the ids of operational events about it.
     pub nonce: Nonce,
-    pub answer: ReceiverAnswer,
+    pub answer: ReceiverResponse,
     pub verdict: Verdict,
 }
 
 /// The receiver's HTTP response to an attempt, or the reason why there was none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReceiverAnswer {
+pub struct ReceiverResponse {
     /// The HTTP status code, or 0 if there was no response.
     pub status_code: u16,
     /// The beginning of the body, or an error message. It has at most [`crate::webhooks::bounds::RESPONSE_BYTES_MAX`]
@@ -124,7 +124,7 @@ pub struct AttemptView {
     pub status: AttemptStatus,
     /// Whether the attempt was requested manually, rather than made by the retry schedule.
     pub is_asked: bool,
-    pub answer: ReceiverAnswer,
+    pub answer: ReceiverResponse,
 }
 
 impl RecordOutcomes {

@@ -197,7 +197,7 @@ fn any_outcome() -> impl Strategy<Value = DeliveryOutcome> {
     (ids, tries, verdict, any::<u16>(), number()).prop_map(
         |((app, endpoint, message), tries_before, verdict, status_code, started_wall_ms)| {
             let key = EndpointKey { app, endpoint };
-            let answer = ReceiverAnswer { started_wall_ms, ..answered(status_code) };
+            let answer = ReceiverResponse { started_wall_ms, ..answered(status_code) };
             DeliveryOutcome { answer, ..outcome(key, message, tries_before, verdict) }
         },
     )
@@ -474,9 +474,9 @@ fn longest_completion() -> CompleteCommand {
 
 fn longest_outcome() -> DeliveryOutcome {
     let longest = FIXTURE_IDS.endpoints[0];
-    let answer = ReceiverAnswer {
+    let answer = ReceiverResponse {
         status_code: u16::MAX,
-        body: "b".repeat(ANSWER_BYTES_MAX),
+        body: "b".repeat(RESPONSE_BYTES_MAX),
         truncated: true,
         duration_ms: u32::MAX,
         started_wall_ms: u64::MAX,
@@ -509,7 +509,7 @@ fn the_size_of_a_command_of_webhooks_is_never_underestimated_and_the_largest_fit
         Command::RecordOutcomes(RecordOutcomes { outcomes, disable_after_us, retention_us, wall_ms })
     };
     let many_small = DeliveryOutcome {
-        answer: ReceiverAnswer { body: String::new(), url: String::new(), ..longest_outcome().answer },
+        answer: ReceiverResponse { body: String::new(), url: String::new(), ..longest_outcome().answer },
         ..longest_outcome()
     };
     let many_small = RecordOutcomes { outcomes: vec![many_small; OUTCOMES_MAX], ..shard().recording(vec![]) };

@@ -113,7 +113,7 @@ fn one_query_counts_a_long_history_and_finds_a_time_in_it() {
             },
             other => panic!("{other:?}"),
         });
-        let answer = ReceiverAnswer { started_wall_ms: shard.wall_ms(), ..answered(200) };
+        let answer = ReceiverResponse { started_wall_ms: shard.wall_ms(), ..answered(200) };
         shard.report(published.map(|it| DeliveryOutcome { answer: answer.clone(), ..it }).collect());
         shard.now += HOUR_US;
     }

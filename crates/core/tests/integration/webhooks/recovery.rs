@@ -109,7 +109,7 @@ fn a_job_finds_the_last_answer_of_its_endpoint_behind_more_attempts_than_a_piece
         let id = shard.publish(message("{}"));
         shard.report_one(endpoint, id, 0, RETRY);
         shard.report_one(endpoint, id, 1, last);
-        let large = ReceiverAnswer { body: "x".repeat(bounds::ANSWER_BYTES_MAX), ..answered(404) };
+        let large = ReceiverResponse { body: "x".repeat(bounds::RESPONSE_BYTES_MAX), ..answered(404) };
         let noise = |tries| DeliveryOutcome { answer: large.clone(), ..outcome(noisy, id, tries, RETRY) };
         assert_eq!(shard.report((0..150).map(noise).collect()), 150);
         id

@@ -9,7 +9,7 @@ use onceward_core::{
     rows::{ReadRows, Row, Rows, RowsError, Table},
     time::ShardTime,
     webhooks::{
-        bounds::{ANSWER_BYTES_MAX, PAYLOAD_BYTES_MAX},
+        bounds::{PAYLOAD_BYTES_MAX, RESPONSE_BYTES_MAX},
         *,
     },
 };
@@ -174,7 +174,7 @@ fn a_removal_goes_on_where_it_was_and_reads_little_at_a_time() {
         let message = shard.publish(NewMessage { payload: payload.clone(), ..message("") });
         for tries in 0..20 {
             let mut failed = outcome(busy, message, tries, RETRY);
-            failed.answer.body = "x".repeat(ANSWER_BYTES_MAX);
+            failed.answer.body = "x".repeat(RESPONSE_BYTES_MAX);
             assert_eq!(shard.report(vec![failed]), 1);
         }
         shard.report_one(other, message, 0, RETRY);

@@ -89,8 +89,8 @@ pub fn message_with_id(event_id: &str, payload: &str) -> NewMessage {
     NewMessage { event_id: Some(name(event_id)), ..message(payload) }
 }
 
-pub fn answered(status_code: u16) -> ReceiverAnswer {
-    ReceiverAnswer {
+pub fn answered(status_code: u16) -> ReceiverResponse {
+    ReceiverResponse {
         status_code,
         body: "body".to_owned(),
         truncated: false,

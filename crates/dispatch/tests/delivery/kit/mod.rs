@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 use onceward_core::seams::{Clock, Entropy};
 use onceward_dispatch::{Dispatch, DispatchConfig, Feed, Guard, Resolve, Sender, Transport};
 use parking_lot::Mutex;
-pub use receiver::{Answer, Received, Receiver, ok};
+pub use receiver::{MockResponse, Received, Receiver, ok};
 pub use shard::{Fault, Shard, acme, secret};
 use tokio::time::{Instant, sleep};
 

@@ -22,7 +22,7 @@ use tokio_rustls::TlsAcceptor;
 
 /// How the mock receiver responds to a request.
 #[derive(Debug, Clone)]
-pub enum Answer {
+pub enum MockResponse {
     /// Sends these bytes, and keeps the connection open.
     Bytes(Vec<u8>),
     /// Sends these bytes, and closes the connection.
@@ -40,8 +40,8 @@ pub enum Answer {
 }
 
 /// Returns a response with this status and no body.
-pub fn ok(status: u16) -> Answer {
-    Answer::Bytes(format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n").into_bytes())
+pub fn ok(status: u16) -> MockResponse {
+    MockResponse::Bytes(format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n").into_bytes())
 }
 
 #[derive(Debug, Clone)]
@@ -68,16 +68,16 @@ pub struct Receiver {
     accepting: AbortHandle,
 }
 
-type Behaviour = dyn Fn(usize, &Received) -> Answer + Send + Sync;
+type Behaviour = dyn Fn(usize, &Received) -> MockResponse + Send + Sync;
 
 impl Receiver {
     /// Starts a receiver that calls `behaviour` with each request and its number, counted from 0.
-    pub async fn start(behaviour: impl Fn(usize, &Received) -> Answer + Send + Sync + 'static) -> Receiver {
+    pub async fn start(behaviour: impl Fn(usize, &Received) -> MockResponse + Send + Sync + 'static) -> Receiver {
         Receiver::start_with(behaviour, None).await
     }
 
     pub async fn start_with(
-        behaviour: impl Fn(usize, &Received) -> Answer + Send + Sync + 'static,
+        behaviour: impl Fn(usize, &Received) -> MockResponse + Send + Sync + 'static,
         tls: Option<TlsAcceptor>,
     ) -> Receiver {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -88,7 +88,7 @@ impl Receiver {
         Receiver { address, log, accepting }
     }
 
-    pub async fn always(answer: Answer) -> Receiver {
+    pub async fn always(answer: MockResponse) -> Receiver {
         Receiver::start(move |_, _| answer.clone()).await
     }
 
@@ -157,37 +157,37 @@ async fn serve(mut stream: impl Stream, log: &Log, behaviour: &Behaviour) -> io:
             all.len() - 1
         };
         match behaviour(number, &received) {
-            Answer::Bytes(bytes) => stream.write_all(&bytes).await?,
-            Answer::Last(bytes) => {
+            MockResponse::Bytes(bytes) => stream.write_all(&bytes).await?,
+            MockResponse::Last(bytes) => {
                 stream.write_all(&bytes).await?;
                 return stream.shutdown().await;
             }
-            Answer::Late(bytes, after) => {
+            MockResponse::Late(bytes, after) => {
                 sleep(after).await;
                 stream.write_all(&bytes).await?;
             }
-            Answer::ThenClose(bytes, after) => {
+            MockResponse::ThenClose(bytes, after) => {
                 stream.write_all(&bytes).await?;
                 sleep(after).await;
                 return stream.shutdown().await;
             }
-            Answer::Drip(bytes, every) => {
+            MockResponse::Drip(bytes, every) => {
                 stream.write_all(&bytes).await?;
                 loop {
                     sleep(every).await;
                     stream.write_all(b"x").await?;
                 }
             }
-            Answer::Abrupt(bytes) => {
+            MockResponse::Abrupt(bytes) => {
                 stream.write_all(&bytes).await?;
                 return stream.flush().await;
             }
-            Answer::Hang => {
+            MockResponse::Hang => {
                 // Wait until the sender closes the connection.
                 while stream.read(&mut [0; 64]).await? > 0 {}
                 return Ok(());
             }
-            Answer::Reset => {
+            MockResponse::Reset => {
                 stream.reset_on_close();
                 return Ok(());
             }

@@ -146,10 +146,10 @@ async fn decide(
     // A preflight has no entry in `plan.limits`. Its limit is the gate's own, so it doesn't matter which keys the
     // proxy's API token is bound to.
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {
-        let needs_answer = limit.options.field_for_answer();
-        if needs_answer.is_some() && found.is_shadow(limit) {
+        let needs_response = limit.options.field_needing_response();
+        if needs_response.is_some() && found.is_shadow(limit) {
             context.list_unreadable(limit);
-        } else if let Some(field) = needs_answer {
+        } else if let Some(field) = needs_response {
             let problem = Problem::invalid(format!(
                 "the route {} has a limit with {field}, which needs the answer of the API: its requests must pass through the gate",
                 found.route.path

@@ -122,12 +122,12 @@ impl FetchedKeys {
 async fn fetch(upstreams: &Upstreams, url: &str) -> Result<KeySet, String> {
     let mut url = Url::parse(url).map_err(|error| error.to_string())?;
     for _ in 0..=REDIRECTS_MAX {
-        let answer = get(upstreams, &url).await?;
+        let response = get(upstreams, &url).await?;
         let location =
-            answer.headers().get(header::LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
-        match (answer.status(), location) {
+            response.headers().get(header::LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
+        match (response.status(), location) {
             (StatusCode::OK, _) => {
-                let body = Limited::new(answer.into_body(), KEYS_BYTES_MAX).collect().await;
+                let body = Limited::new(response.into_body(), KEYS_BYTES_MAX).collect().await;
                 let body = body.map_err(|error| error.to_string())?.to_bytes();
                 return KeySet::parse(&body).map_err(|why| format!("the answer must be {why}"));
             }
@@ -150,6 +150,6 @@ async fn get(upstreams: &Upstreams, url: &Url) -> Result<UpstreamResponse, Strin
     let uri: Uri = url.as_str().parse().map_err(|_| "the URL is invalid")?;
     let headers = [(header::ACCEPT, "application/jwk-set+json, application/json"), (header::USER_AGENT, USER_AGENT)];
     let headers = HeaderMap::from_iter(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
-    let answer = upstreams.pass(&target, request_to(&Method::GET, &uri, headers, Body::empty())).await;
-    answer.map_err(|_| format!("{origin} can't be reached, or didn't answer"))
+    let response = upstreams.pass(&target, request_to(&Method::GET, &uri, headers, Body::empty())).await;
+    response.map_err(|_| format!("{origin} can't be reached, or didn't answer"))
 }

@@ -6,25 +6,25 @@ use onceward_api::webhooks::message;
 use onceward_core::webhooks::{GateEvent, Name, NewMessage};
 use sha2::{Digest, Sha256};
 
-use super::{KeyedRequest, answer::ApiAnswer, hex};
+use super::{KeyedRequest, hex, response::BufferedResponse};
 
 /// The response headers in which the upstream names an event's type and id. The response body is the payload.
 const EVENT: HeaderName = HeaderName::from_static("onceward-event");
 const EVENT_ID: HeaderName = HeaderName::from_static("onceward-event-id");
 
 impl KeyedRequest {
-    pub(super) fn event(&self, token: u64, answer: &ApiAnswer) -> Option<GateEvent> {
-        let event_type = String::from_utf8_lossy(answer.headers.get(EVENT)?.as_bytes());
+    pub(super) fn event(&self, token: u64, response: &BufferedResponse) -> Option<GateEvent> {
+        let event_type = String::from_utf8_lossy(response.headers.get(EVENT)?.as_bytes());
         let event_type: String = event_type.chars().take(256).collect();
-        let message = self.message(token, &event_type, answer);
+        let message = self.message(token, &event_type, response);
         Some(GateEvent { gate: self.gate.clone(), event_type, message })
     }
 
-    fn message(&self, token: u64, event_type: &str, answer: &ApiAnswer) -> Result<NewMessage, String> {
+    fn message(&self, token: u64, event_type: &str, response: &BufferedResponse) -> Result<NewMessage, String> {
         let listed = self.spec.events.iter().find(|listed| listed.as_str() == event_type);
         let event_type = listed.ok_or("the route doesn't list this type in idempotency.events")?.clone();
-        let body = answer.whole().ok_or("the answer is too large")?;
-        let event_id = match answer.headers.get(EVENT_ID) {
+        let body = response.whole().ok_or("the answer is too large")?;
+        let event_id = match response.headers.get(EVENT_ID) {
             Some(id) => Name::parse(&String::from_utf8_lossy(id.as_bytes()))
                 .map_err(|error| format!("Onceward-Event-Id {error}"))?,
             None => {

@@ -1,15 +1,14 @@
 //! Handles requests with an idempotency key. This node calls the upstream once and stores the response, which retries
 //! then get. The call continues if the client disconnects.
 
-mod answer;
 mod budget;
 mod event;
 mod fingerprint;
 mod relay;
+mod response;
 
 use std::{convert::Infallible, mem, sync::Arc, time::Duration};
 
-use answer::{ApiAnswer, replay};
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header},
@@ -28,7 +27,8 @@ use onceward_http::{
     bounds::DEADLINE_MS_MAX,
     problem::{Code, Problem},
 };
-use onceward_shard::{BeginAnswer, BeginRequest, ServiceError};
+use onceward_shard::{BeginOutcome, BeginRequest, ServiceError};
+use response::{BufferedResponse, replay};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
@@ -120,24 +120,24 @@ impl KeyedRequest {
             let _ = self.call(0, None).await;
         }
         let mut begun = self.begin().await;
-        if matches!(begun, Ok(BeginAnswer::FingerprintMismatch)) {
+        if matches!(begun, Ok(BeginOutcome::FingerprintMismatch)) {
             mem::swap(&mut self.fingerprints.current, &mut self.fingerprints.other);
             begun = self.begin().await;
         }
         // If the upstream won't be called, drop the lease guard now, so that the leases are settled at no cost before
         // the client gets its response.
-        let lease_guard = lease_guard.filter(|_| matches!(begun, Ok(BeginAnswer::Started { .. })));
+        let lease_guard = lease_guard.filter(|_| matches!(begun, Ok(BeginOutcome::Started { .. })));
         let answer = match begun {
-            Ok(BeginAnswer::Started { token, .. }) => return self.work(token, lease_guard, client).await,
-            Ok(BeginAnswer::Completed(done)) => replay(done.response, &self.request.headers),
+            Ok(BeginOutcome::Started { token, .. }) => return self.work(token, lease_guard, client).await,
+            Ok(BeginOutcome::Completed(done)) => replay(done.response, &self.request.headers),
             // `Retired` can't be meant for this call, because an attempt is retired only after its last `begin`.
-            Ok(BeginAnswer::InProgress { .. } | BeginAnswer::Retired) => Err(outstanding()),
-            Ok(BeginAnswer::Indeterminate) => Err(Problem::new(
+            Ok(BeginOutcome::InProgress { .. } | BeginOutcome::Retired) => Err(outstanding()),
+            Ok(BeginOutcome::Indeterminate) => Err(Problem::new(
                 Code::Indeterminate,
                 "an earlier request with this Idempotency-Key ended without an answer: it may or may not have been done, \
                  and a person or the API's own records must decide",
             )),
-            Ok(BeginAnswer::FingerprintMismatch) => Err(Problem::new(
+            Ok(BeginOutcome::FingerprintMismatch) => Err(Problem::new(
                 Code::FingerprintMismatch,
                 "Idempotency-Key is already used: it belongs to a request with another gate, method, path or body",
             )),
@@ -155,7 +155,7 @@ impl KeyedRequest {
 
     /// Claims the key, retrying if a reply is lost. Returns `ServiceError::Unknown` if at the deadline one of the tries
     /// may have claimed the key, or may still do so.
-    async fn begin(&self) -> Result<BeginAnswer, ServiceError> {
+    async fn begin(&self) -> Result<BeginOutcome, ServiceError> {
         let until = Instant::now() + DEADLINE;
         let mut is_unclear = false;
         loop {
@@ -192,7 +192,7 @@ impl KeyedRequest {
         let until = Instant::now() + REPEAT_FOR;
         while Instant::now() < until {
             match self.gateway.api.service.begin(self.beginning(0)).await {
-                Ok(BeginAnswer::Started { token, .. }) => return self.free(token).await,
+                Ok(BeginOutcome::Started { token, .. }) => return self.free(token).await,
                 Ok(_) => return,
                 Err(_) => sleep(REPEAT_PAUSE).await,
             }
@@ -227,7 +227,7 @@ impl KeyedRequest {
     }
 
     /// Streams the response to the client while it is read. The client sees its end only after it has been stored.
-    async fn stream(&self, token: u64, mut answer: ApiAnswer, client: Client) {
+    async fn stream(&self, token: u64, mut answer: BufferedResponse, client: Client) {
         let (relay, response) = answer.begin_response();
         let _ = client.send(Ok(response));
         if self.holding(token, answer.follow(&relay)).await.is_err() {
@@ -243,7 +243,7 @@ impl KeyedRequest {
         self.holding(token, self.complete(command, tell)).await;
     }
 
-    async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<ApiAnswer, CallError> {
+    async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<BufferedResponse, CallError> {
         let ApiRequest { method, uri, headers, body } = &self.request;
         let mut headers = headers.clone();
         let body = lease_guard
@@ -265,7 +265,7 @@ impl KeyedRequest {
             Some(lease_guard) => lease_guard.watch(call).await,
             None => call.await,
         };
-        ApiAnswer::read(response?, self.target.timeout).await
+        BufferedResponse::read(response?, self.target.timeout).await
     }
 
     /// Runs `work`, and renews the key's lease meanwhile.
@@ -313,7 +313,7 @@ impl KeyedRequest {
         }
     }
 
-    fn completion(&self, token: u64, answer: &ApiAnswer) -> CompleteCommand {
+    fn completion(&self, token: u64, answer: &BufferedResponse) -> CompleteCommand {
         let publishing = Publishing {
             retention_us: self.gateway.api.webhooks.retention_us(),
             event: self.event(token, answer).map(Box::new),

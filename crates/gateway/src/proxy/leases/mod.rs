@@ -26,7 +26,7 @@ use onceward_core::{
     limits::{CheckItem, ItemResult, Metered, Mode, Refusal},
 };
 use onceward_http::problem::Problem;
-use onceward_shard::{CheckAnswer, CheckError, Checked, ServiceError};
+use onceward_shard::{CheckDecision, CheckError, Checked, ServiceError};
 use onceward_trace::{Span, SpanKind};
 pub use quotas::TakenQuotas;
 use read_on::ReadOn;
@@ -124,7 +124,7 @@ impl Leases {
     /// has one so that it charges only calls that may have reached the upstream.
     fn is_leased(&self, gateway: &Gateway, limit: &LimitSpec) -> bool {
         let policy = limit.policy.as_str();
-        limit.options.awaits_answer()
+        limit.options.cost_depends_on_response()
             || self.slots.load().contains(policy)
             || gateway.api.service.policy_here(policy).is_some_and(|policy| policy.spec.uses_billing())
     }
@@ -162,7 +162,7 @@ impl Leases {
         self.tasks.spawn(async move { span.around(task.run(asked, tell, settling, &unsure)).await }.in_current_span());
         // The sender is dropped without a result only if the task panicked.
         let checked: Checked = told.await.unwrap_or(Err(CheckError::Service(ServiceError::Unknown)));
-        if let Ok(answer @ CheckAnswer { decision, .. }) = &checked
+        if let Ok(answer @ CheckDecision { decision, .. }) = &checked
             && decision.allowed
         {
             for ((item, result), degraded) in checks.iter().zip(&decision.results).zip(&answer.degraded) {

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use onceward_core::limits::{CheckItem, GiveBackCommand, Metered, RefundCommand, RefundReply};
 use onceward_http::bounds::DEADLINE_MS_MAX;
-use onceward_shard::{CheckAnswer, ServiceError};
+use onceward_shard::{CheckDecision, ServiceError};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -22,7 +22,7 @@ pub struct TakenQuotas {
 }
 
 impl TakenQuotas {
-    pub(super) fn of(items: &[CheckItem], answer: &CheckAnswer, request_id: Option<String>) -> TakenQuotas {
+    pub(super) fn of(items: &[CheckItem], answer: &CheckDecision, request_id: Option<String>) -> TakenQuotas {
         let mut taken: Vec<CheckItem> = Vec::new();
         for (item, result) in items.iter().zip(&answer.decision.results) {
             let is_quota = result.usage.as_ref().is_some_and(|usage| matches!(usage.metered, Metered::Quota(_)));

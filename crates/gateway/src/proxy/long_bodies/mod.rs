@@ -158,7 +158,7 @@ fn add_uncharged(context: &RequestContext<'_>, plan: Plan<'_>, charged: &mut Pla
         let cost @ 1.. = check.cost.saturating_sub(paid) else { continue };
         let policy = context.gateway.api.service.policy_here(&check.policy);
         if policy.is_some_and(|it| it.spec.kind == PolicyKind::Slots)
-            || (limit.options.awaits_answer() && limit.options.resets.is_empty())
+            || (limit.options.cost_depends_on_response() && limit.options.resets.is_empty())
         {
             return None;
         }

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use onceward_core::{
     gates::{HostHeader, RouteSpec},
     system::Gate,
-    webhooks::{Inbox, bounds::ANSWER_BYTES_MAX},
+    webhooks::{Inbox, bounds::RESPONSE_BYTES_MAX},
 };
 use onceward_dispatch::{InboxEvent, InboxLimits, Unanswered, Upstreams};
 use onceward_schemes::{
@@ -94,14 +94,14 @@ async fn hand_on(gateway: &Gateway, inbox: &Inbox, event: InboxEvent) -> Result<
         headers::frame(&mut headers, &Method::POST, &body);
         Ok::<_, String>(request_to(&Method::POST, &uri, headers, body))
     };
-    let mut answer = call(gateway, gate, route, signed(target).map_err(Unanswered::unsent)?).await?;
-    if let Some(other) = other_target.filter(|_| matches!(answer.status().as_u16(), 300..400 | 404 | 405)) {
-        answer = call(gateway, gate, route, signed(other).map_err(Unanswered::unsent)?).await?;
+    let mut response = call(gateway, gate, route, signed(target).map_err(Unanswered::unsent)?).await?;
+    if let Some(other) = other_target.filter(|_| matches!(response.status().as_u16(), 300..400 | 404 | 405)) {
+        response = call(gateway, gate, route, signed(other).map_err(Unanswered::unsent)?).await?;
     }
     if let Some((_, secret)) = token {
-        hide(answer.body_mut(), secret);
+        hide(response.body_mut(), secret);
     }
-    Ok(answer.map(BytesMut::freeze))
+    Ok(response.map(BytesMut::freeze))
 }
 
 fn headers_of(event: &InboxEvent, gate: &Gate) -> HeaderMap {
@@ -126,16 +126,16 @@ async fn call(
     let target = gateway
         .target(gate, route)
         .map_err(|_| Unanswered::unsent("gates.upstreams of this node doesn't allow the upstream"))?;
-    let answer = gateway.upstreams.pass(&target, request).await.map_err(|error| match error {
+    let response = gateway.upstreams.pass(&target, request).await.map_err(|error| match error {
         CallError::NotSent => Unanswered::unsent("the upstream can't be reached; the node's log says why"),
         CallError::Lost | CallError::BrokenRequest | CallError::Unmetered => {
             Unanswered { why: "the upstream didn't answer; the node's log says why".to_owned(), was_sent: true }
         }
     })?;
-    let ((head, mut body), mut kept) = (answer.into_parts(), BytesMut::new());
+    let ((head, mut body), mut kept) = (response.into_parts(), BytesMut::new());
     // Only the status decides about success, so a truncated body is not a failure.
     let reading = async {
-        while kept.len() <= ANSWER_BYTES_MAX
+        while kept.len() <= RESPONSE_BYTES_MAX
             && let Some(Ok(frame)) = body.frame().await
         {
             kept.extend(frame.into_data());

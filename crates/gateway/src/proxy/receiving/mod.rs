@@ -68,7 +68,7 @@ pub(super) struct Reception<'r> {
 }
 
 pub(super) enum Received {
-    Answered(Response),
+    Responded(Response),
     /// The request is verified, but needs the upstream's own response instead of being stored. The value is its body.
     ForUpstream(Bytes),
 }
@@ -117,7 +117,7 @@ fn unusable(inbox: &Inbox, why: &str) -> Problem {
 impl Reception<'_> {
     /// Verifies and stores the webhook, and returns the response for the provider. `headers` are those that the
     /// upstream will get.
-    pub(super) async fn answer(&self, headers: HeaderMap, body: Body) -> Received {
+    pub(super) async fn respond(&self, headers: HeaderMap, body: Body) -> Received {
         let (gateway, inbox) = (self.context.gateway, Inbox::new(&self.context.gate.name, &self.spec.inbox));
         let (local, signer) =
             (gateway.inboxes.get(&inbox), Signer::of(self.spec, &gateway.api.vault, self.context.gates));
@@ -127,7 +127,7 @@ impl Reception<'_> {
         };
         let scheme_has = |has: fn(&Scheme) -> bool| signer.as_ref().is_ok_and(|signer| has(&signer.scheme));
         let count = |outcome| gateway.api.frontend.metrics.received(inbox.as_str(), outcome);
-        Received::Answered(match taken {
+        Received::Responded(match taken {
             Ok(Taken::Event { message, is_duplicate }) => {
                 count(if is_duplicate { "duplicate" } else { "stored" });
                 let headers = [(MESSAGE_ID, message.to_string()), (DUPLICATE, is_duplicate.to_string())];

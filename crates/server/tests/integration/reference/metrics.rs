@@ -9,7 +9,7 @@ use std::{
 
 use onceward_core::{format::Format, webhooks::Inbox};
 use onceward_dispatch::{Backlog, DispatchStats};
-use onceward_shard::{CheckAnswer, Degraded, NodeStats};
+use onceward_shard::{CheckDecision, Degraded, NodeStats};
 use onceward_transport::Build;
 
 use crate::support::{allowed, answer, api};
@@ -31,7 +31,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     // A metric with labels appears only once it has a value.
     let metrics = &api.frontends.frontend.metrics;
     metrics.shadowed("api", "allowed");
-    metrics.checked(&CheckAnswer { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });
+    metrics.checked(&CheckDecision { degraded: vec![Some(Degraded::Local)], ..answer(vec![allowed()]) });
     metrics.begun("started");
     metrics.completed("completed");
     metrics.published("published");
@@ -40,7 +40,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     metrics.identified("known");
     metrics.received("shop/hooks", "stored");
     metrics.certificate_expires("http.tls", 0);
-    metrics.answered_envoy("ok", Duration::ZERO);
+    metrics.record_envoy_request("ok", Duration::ZERO);
     metrics.asked_unknown_domain("api");
     api.call("GET", "/livez", "").await;
     let backlogs = vec![Backlog { inbox: Inbox::of_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];

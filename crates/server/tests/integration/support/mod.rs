@@ -39,7 +39,7 @@ use onceward_http::Edge;
 use onceward_server::Frontends;
 use onceward_settings::{List, Permission, Role, Secret, Settings, TokenSettings};
 use onceward_shard::{
-    BeginAnswer, BeginRequest, Build, CheckAnswer, CheckError, CheckRequest, ClusterCalls, ClusterStatus, Cursor,
+    BeginOutcome, BeginRequest, Build, CheckDecision, CheckError, CheckRequest, ClusterCalls, ClusterStatus, Cursor,
     DomainWrite, Encrypt, GateCalls, GateWrite, Gates, IdempotencyCalls, LimitCalls, NodeStats, NodeStatus,
     PolicyWrite, Readiness, Reencrypted, ResponseFuture, ServiceError, ShardStatus, StateHashStatus, Upgrade,
     WebhookCall, WebhookCalls,
@@ -66,10 +66,10 @@ pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The replies that the fake service returns, and a record of the calls that it has received.
 pub struct Script {
-    pub check: Result<CheckAnswer, CheckError>,
+    pub check: Result<CheckDecision, CheckError>,
     pub refund: Result<RefundReply, ServiceError>,
     pub reset: Result<ResetReply, ServiceError>,
-    pub begin: Result<BeginAnswer, ServiceError>,
+    pub begin: Result<BeginOutcome, ServiceError>,
     /// Whether a `begin` with `wait_ms` returns only after that time.
     pub waits: bool,
     pub complete: Result<CompleteReply, ServiceError>,
@@ -153,7 +153,7 @@ impl Fake {
 }
 
 impl LimitCalls for Fake {
-    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Result<CheckAnswer, CheckError>> {
+    fn check<'a>(&'a self, request: CheckRequest<'a>) -> BoxFuture<'a, Result<CheckDecision, CheckError>> {
         let what = format!("check {:?} {:?} {:?}", request.mode, request.items, request.request_id);
         if request.items.iter().all(|item| item.policy.starts_with('=')) {
             // Policies for inline rates aren't stored, so the in-memory shard decides these checks without a script.
@@ -298,7 +298,7 @@ impl LimitCalls for Fake {
 }
 
 impl IdempotencyCalls for Fake {
-    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginAnswer> {
+    fn begin(&self, request: BeginRequest) -> ResponseFuture<'_, BeginOutcome> {
         let (deadline, wait_ms) = (request.deadline, request.wait_ms);
         let what = format!(
             "begin {:?} {:?} {:?} ttl {} lease {} {:?} {:?} wait {wait_ms}",
@@ -631,14 +631,14 @@ pub fn denied() -> ItemResult {
 }
 
 /// Returns a replay whose body takes six times `text_bytes` in JSON.
-pub fn large_replay(text_bytes: usize) -> BeginAnswer {
+pub fn large_replay(text_bytes: usize) -> BeginOutcome {
     let response = Stored { status: 200, headers: Vec::new(), body: StoredBody::Text("\u{1}".repeat(text_bytes)) };
-    BeginAnswer::Completed(Replay { response, completed_wall_ms: WALL_MS })
+    BeginOutcome::Completed(Replay { response, completed_wall_ms: WALL_MS })
 }
 
-pub fn answer(results: Vec<ItemResult>) -> CheckAnswer {
+pub fn answer(results: Vec<ItemResult>) -> CheckDecision {
     let degraded = vec![None; results.len()];
-    CheckAnswer { decision: Decision { allowed: results.iter().all(|result| result.allowed), results }, degraded }
+    CheckDecision { decision: Decision { allowed: results.iter().all(|result| result.allowed), results }, degraded }
 }
 
 /// The HTTP API on top of a fake service.
@@ -667,7 +667,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
         check: Ok(answer(vec![allowed()])),
         refund: Ok(RefundReply::Refunded { credited: 1, limit: 20, remaining: 20 }),
         reset: Ok(ResetReply::Done),
-        begin: Ok(BeginAnswer::Started { token: 4711, lease: lease() }),
+        begin: Ok(BeginOutcome::Started { token: 4711, lease: lease() }),
         waits: false,
         complete: Ok(CompleteReply::Completed {
             completed_wall_ms: WALL_MS,
@@ -721,13 +721,13 @@ impl UrlGuard for SlowNames {
 }
 
 /// An HTTP response whose body has been read.
-pub struct Answer {
+pub struct TestResponse {
     pub status: u16,
     pub headers: axum::http::HeaderMap,
     pub body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {:?}", self.body))
     }
@@ -779,14 +779,14 @@ fn validation_error_text(place: &Value) -> String {
 
 impl Api {
     /// Sends a request, and adds a Host header if it has none.
-    pub async fn send(&self, request: Request<impl Into<Bytes>>) -> Answer {
+    pub async fn send(&self, request: Request<impl Into<Bytes>>) -> TestResponse {
         let mut request = request.map(|body| Full::new(body.into()));
         request.headers_mut().entry(HOST).or_insert(HeaderValue::from_static("localhost"));
-        read(self.edge.answer(CLIENT, request).await).await
+        read(self.edge.respond(CLIENT, request).await).await
     }
 
     /// Sends a request, with a JSON content type if there is a body.
-    pub async fn call(&self, method: &str, target: &str, body: impl Into<Bytes>) -> Answer {
+    pub async fn call(&self, method: &str, target: &str, body: impl Into<Bytes>) -> TestResponse {
         read(self.unread(method, target, body, &[]).await).await
     }
 
@@ -806,10 +806,10 @@ impl Api {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        self.edge.answer(CLIENT, request.body(Full::new(body)).unwrap()).await
+        self.edge.respond(CLIENT, request.body(Full::new(body)).unwrap()).await
     }
 
-    pub async fn check(&self, body: &str) -> Answer {
+    pub async fn check(&self, body: &str) -> TestResponse {
         self.call("POST", "/v1/limits/check", body.to_owned()).await
     }
 }
@@ -837,14 +837,14 @@ pub fn with_tokens() -> Settings {
 }
 
 /// Sends a request with the named token of [`with_tokens`], or without a token if `name` is empty.
-pub async fn call_as(api: &Api, name: &str, method: &str, target: &str, body: &str) -> Answer {
+pub async fn call_as(api: &Api, name: &str, method: &str, target: &str, body: &str) -> TestResponse {
     let token = format!("Bearer {name}-secret");
     let headers = if name.is_empty() { vec![] } else { vec![("authorization", token.as_str())] };
     read(api.unread(method, target, body.to_owned(), &headers).await).await
 }
 
-pub async fn read(response: Response<Body>) -> Answer {
+pub async fn read(response: Response<Body>) -> TestResponse {
     let (parts, body) = response.into_parts();
     let body = body.collect().await.unwrap().to_bytes();
-    Answer { status: parts.status.as_u16(), headers: parts.headers, body }
+    TestResponse { status: parts.status.as_u16(), headers: parts.headers, body }
 }

@@ -19,7 +19,7 @@ use onceward_core::{
         WebhookCommand, WebhookQuery, WebhookReply, validated_types,
     },
 };
-use onceward_shard::{CheckAnswer, WebhookCall};
+use onceward_shard::{CheckDecision, WebhookCall};
 
 use super::WALL_MS;
 
@@ -137,7 +137,7 @@ impl Shards {
         }
     }
 
-    pub fn check(&mut self, mode: Mode, items: Vec<CheckItem>) -> CheckAnswer {
+    pub fn check(&mut self, mode: Mode, items: Vec<CheckItem>) -> CheckDecision {
         let reply = match mode {
             Mode::Peek => {
                 let query = Query::Peek(PeekQuery { items, request_id: None, hold: None });

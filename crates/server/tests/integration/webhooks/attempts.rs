@@ -13,7 +13,7 @@ async fn record(api: &Api, message: &str, tries_before: u16, status_code: u16, v
         tries_before,
         asked: None,
         nonce: [9; 6],
-        answer: ReceiverAnswer {
+        answer: ReceiverResponse {
             status_code,
             body: "said".to_owned(),
             truncated: false,

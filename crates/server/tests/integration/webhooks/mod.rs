@@ -14,7 +14,7 @@ use onceward_api::bounds::PAYLOAD_DEPTH_MAX;
 use onceward_core::{
     idempotency::{CompleteReply, PublishedMessage},
     webhooks::{
-        AppId, DeliveryOutcome, EndpointId, MessageId, ReceiverAnswer, RecordOutcomes, Refusal, Verdict,
+        AppId, DeliveryOutcome, EndpointId, MessageId, ReceiverResponse, RecordOutcomes, Refusal, Verdict,
         bounds::PAYLOAD_BYTES_MAX,
     },
 };
@@ -22,22 +22,22 @@ use onceward_settings::Settings;
 use onceward_shard::ServiceError;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Api, WALL_MS, api, api_with, api_with_slow_names, call_as, with_tokens};
+use crate::support::{Api, TestResponse, WALL_MS, api, api_with, api_with_slow_names, call_as, with_tokens};
 
 const WHSEC: &str = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
 
-async fn call(api: &Api, method: &str, path: &str, body: Value) -> Answer {
+async fn call(api: &Api, method: &str, path: &str, body: Value) -> TestResponse {
     let body = if body.is_null() { String::new() } else { body.to_string() };
     api.call(method, &format!("/api/v1{path}"), body).await
 }
 
-async fn get(api: &Api, path: &str) -> Answer {
+async fn get(api: &Api, path: &str) -> TestResponse {
     call(api, "GET", path, Value::Null).await
 }
 
 /// Asserts the status of a response, and returns its JSON body.
 #[track_caller]
-fn made(answer: Answer, status: u16) -> Value {
+fn made(answer: TestResponse, status: u16) -> Value {
     assert_eq!(answer.status, status, "{:?}", answer.body);
     if answer.body.is_empty() { Value::Null } else { answer.json() }
 }

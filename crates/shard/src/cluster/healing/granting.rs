@@ -119,8 +119,9 @@ impl Case<'_> {
         let question = Question { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };
         let ask = async |other: &NodeId| Some((*other, witnesses::ask(self.node, *other, &question).await?));
         let answers = Vec::from_iter(join_all(live.iter().map(ask)).await.into_iter().flatten());
-        let those =
-            |has: fn(&witnesses::Answer) -> bool| answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect();
+        let those = |has: fn(&witnesses::WitnessResponse) -> bool| {
+            answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect()
+        };
         let [all, hearing, undamaged, verified]: [BTreeSet<NodeId>; 4] =
             [those(|_| true), those(|it| it.hears_it), those(|it| !it.is_damaged), those(|it| it.has_verified)];
         replacing::expect_majorities(self.router, id, &all)?;
@@ -166,7 +167,7 @@ impl Case<'_> {
         };
         let outcome =
             router.submit(ShardId::SYSTEM, SystemCommand::GrantPermit(permit), Instant::now() + STEP_TIMEOUT).await;
-        match outcome.answer().into_result().map_err(|error| error.to_string())? {
+        match outcome.downcast().into_result().map_err(|error| error.to_string())? {
             NodeReply::Recorded(_) => warn!(node = %id, cause, "the node may heal itself"),
             _ => return Err("the cluster has changed meanwhile".to_owned()),
         }

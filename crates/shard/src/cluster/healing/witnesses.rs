@@ -18,7 +18,7 @@ pub(crate) struct Question {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct WitnessResponse {
     /// Whether a serving member with the node's id has recently called the witness.
     pub hears_it: bool,
     pub is_damaged: bool,
@@ -26,19 +26,19 @@ pub(crate) struct Answer {
     pub has_verified: bool,
 }
 
-pub(super) async fn ask(node: &LocalNode, witness: NodeId, question: &Question) -> Option<Answer> {
+pub(super) async fn ask(node: &LocalNode, witness: NodeId, question: &Question) -> Option<WitnessResponse> {
     if witness == node.config.node {
-        return Some(answer(node, question));
+        return Some(respond(node, question));
     }
     wire::decode(&wire::call_with(node.links().as_ref(), witness, Method::Witness, wire::encode(question)).await.ok()?)
         .ok()
 }
 
-pub(crate) fn answer(node: &LocalNode, question: &Question) -> Answer {
+pub(crate) fn respond(node: &LocalNode, question: &Question) -> WitnessResponse {
     let integrity = node.config.store.integrity();
     let has_ended = question.verify_for.is_some_and(|damaged| node.verifications.has_ended(damaged, integrity));
     let is_damaged = integrity.damaged_file().is_some();
-    Answer {
+    WitnessResponse {
         hears_it: node.mesh.gossip.askers().contains(&question.about),
         is_damaged,
         has_verified: has_ended && !is_damaged,

@@ -90,5 +90,5 @@ async fn put(router: &Router, mut changed: Layout, deadline: Instant) -> Result<
         formats::upgrade_data_shards(router, Capability::MovingReplicas.format(), deadline).await?;
     }
     changed.revision += 1;
-    router.submit(ShardId::SYSTEM, SystemCommand::PutLayout(Box::new(changed)), deadline).await.answer().into_result()
+    router.submit(ShardId::SYSTEM, SystemCommand::PutLayout(Box::new(changed)), deadline).await.downcast().into_result()
 }

@@ -59,7 +59,7 @@ pub(crate) struct LocalNode {
     /// The reason why this node can't bootstrap its cluster yet.
     pub founding_waits: Mutex<Option<String>>,
     /// The server's handler for requests that another node broadcasts to all nodes.
-    pub answer: OnceLock<Box<AskHandler>>,
+    pub broadcast_handler: OnceLock<Box<AskHandler>>,
 }
 
 pub(crate) type AskHandler = dyn Fn(&[u8]) -> Bytes + Send + Sync;
@@ -85,7 +85,7 @@ impl LocalNode {
             quarantined: SetOnce::new(),
             background: Arc::default(),
             founding_waits: Mutex::default(),
-            answer: OnceLock::new(),
+            broadcast_handler: OnceLock::new(),
             config,
         }
     }

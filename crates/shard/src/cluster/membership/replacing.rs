@@ -155,7 +155,7 @@ pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> 
 }
 
 async fn ask(router: &Router, command: SystemCommand, deadline: Instant) -> Result<NodeReply, ServiceError> {
-    router.submit(ShardId::SYSTEM, command, deadline).await.answer().into_result()
+    router.submit(ShardId::SYSTEM, command, deadline).await.downcast().into_result()
 }
 
 /// Runs the loop that adopts joining nodes and carries out replacements, until this node stops.
@@ -227,7 +227,7 @@ async fn admit(router: &Router, record: &NodeRecord) {
     }
     // The registry assigns the next generation itself, and ignores the one passed here.
     let entry = probed.entry(node, record.entry.generation);
-    let admitted = submit(router, SystemCommand::AdmitReplacement { entry }).await.answer();
+    let admitted = submit(router, SystemCommand::AdmitReplacement { entry }).await.downcast();
     if let Outcome::Applied(NodeReply::Recorded(record)) = admitted {
         info!(%node, generation = record.entry.generation.0, "an empty directory becomes the node's next generation");
     }

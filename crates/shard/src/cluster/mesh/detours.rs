@@ -34,7 +34,7 @@ pub(crate) struct Relayed {
 }
 
 /// A relay's response. `None` means that the call's outcome is unknown, which a refusal couldn't express.
-type RelayAnswer = Option<Bytes>;
+type RelayResponse = Option<Bytes>;
 
 /// A wrapper around a node's direct links that sends calls through a relay where the direct link is bad.
 pub(crate) struct Detours {
@@ -48,9 +48,9 @@ impl Detours {
     fn route(&self, to: NodeId, request: Request, call: impl FnOnce(NodeId, Request) -> Call) -> Call {
         let Some(relay) = self.mesh.relay_to(to) else { return call(to, request) };
         let body = wire::encode(&Relay { to, method: request.method, body: request.body });
-        let unwrap = move |answer: Bytes| {
-            let answer: RelayAnswer = wire::decode(&answer).map_err(CallError::Lost)?;
-            answer.ok_or_else(|| CallError::Lost(format!("node {relay} got no answer from node {to}")))
+        let unwrap = move |response: Bytes| {
+            let response: RelayResponse = wire::decode(&response).map_err(CallError::Lost)?;
+            response.ok_or_else(|| CallError::Lost(format!("node {relay} got no answer from node {to}")))
         };
         call(relay, Request { method: Method::Relay.code(), body, ..request })
             .map(move |it| it.and_then(unwrap))
@@ -71,7 +71,7 @@ pub(crate) async fn relay(direct: &dyn NodeLinks, request: Inbound) -> Result<By
     match direct.call_in_parts(to, request, Arc::new(move |part| caller.send_part(part))).await {
         Err(CallError::NotSent(why)) => Err(Refusal::new(RefusalCode::Unavailable, why)),
         Err(CallError::Refused { code, message }) => Err(Refusal { code, message }),
-        answer => Ok(wire::encode::<RelayAnswer>(&answer.ok())),
+        response => Ok(wire::encode::<RelayResponse>(&response.ok())),
     }
 }
 

@@ -13,7 +13,7 @@ use super::map::Health;
 
 /// How long a gossip response stays valid. It expires before a link counts as bad, so a dead node is never mistaken for
 /// a better leader.
-const ANSWER_LASTS: Duration = Duration::from_millis(1_400);
+const RESPONSE_TTL: Duration = Duration::from_millis(1_400);
 /// How many links a health report may cross. A leader must learn about the neighbours of each follower that it reaches
 /// through a relay.
 const HOPS_MAX: u8 = 3;
@@ -29,13 +29,13 @@ pub(crate) struct Rumour {
 #[derive(Default)]
 pub(crate) struct Gossip {
     /// The latest gossip response of each node, including this one, with the time of its arrival.
-    answers: Mutex<BTreeMap<NodeId, (Instant, Vec<Rumour>)>>,
+    responses: Mutex<BTreeMap<NodeId, (Instant, Vec<Rumour>)>>,
     asked_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Gossip {
     pub(super) fn note(&self, from: NodeId, rumours: Vec<Rumour>) {
-        self.answers.lock().insert(from, (Instant::now(), rumours));
+        self.responses.lock().insert(from, (Instant::now(), rumours));
     }
 
     /// Returns the health of each node about which there is a recent report.
@@ -45,7 +45,7 @@ impl Gossip {
 
     /// Builds the gossip response for `requester`: this node's health, and that of the `wanted` nodes. It omits the
     /// reports that came from `requester` itself.
-    pub(crate) fn answer(&self, asker: NodeId, wanted: &[NodeId]) -> Vec<Rumour> {
+    pub(crate) fn respond(&self, asker: NodeId, wanted: &[NodeId]) -> Vec<Rumour> {
         self.asked_at.lock().insert(asker, Instant::now());
         let told =
             self.nearest(|from, it| it.hops == 0 || from != asker && it.hops < HOPS_MAX && wanted.contains(&it.node));
@@ -54,13 +54,13 @@ impl Gossip {
 
     /// Returns the nodes that have recently requested gossip from this one.
     pub(crate) fn askers(&self) -> Vec<NodeId> {
-        self.asked_at.lock().iter().filter(|(_, at)| at.elapsed() < ANSWER_LASTS).map(|(node, _)| *node).collect()
+        self.asked_at.lock().iter().filter(|(_, at)| at.elapsed() < RESPONSE_TTL).map(|(node, _)| *node).collect()
     }
 
     /// Returns the best report about each node: the one with the fewest hops, and among those the newest.
     fn nearest(&self, is_wanted: impl Fn(NodeId, &Rumour) -> bool) -> impl Iterator<Item = Rumour> {
         let mut found = Vec::new();
-        for (from, (at, rumours)) in self.answers.lock().iter().filter(|(_, (at, _))| at.elapsed() < ANSWER_LASTS) {
+        for (from, (at, rumours)) in self.responses.lock().iter().filter(|(_, (at, _))| at.elapsed() < RESPONSE_TTL) {
             found.extend(rumours.iter().filter(|it| is_wanted(*from, it)).map(|it| (it.clone(), at.elapsed())));
         }
         found.sort_by_key(|(rumour, age)| (rumour.node, rumour.hops, *age));

@@ -58,7 +58,7 @@ struct Probed {
     to: NodeId,
     class: TrafficClass,
     sent: Instant,
-    answer: Result<Bytes, CallError>,
+    response: Result<Bytes, CallError>,
 }
 
 #[derive(Default)]
@@ -175,24 +175,24 @@ impl Prober {
                     Request { class, method: method.code(), shard: ShardId::SYSTEM, body, timeout: PROBE_TIMEOUT };
                 let (sent, call) = (Instant::now(), self.node.direct_links().call(to, request));
                 probes.waiting.push_back(sent);
-                self.probes.push(call.map(move |answer| Probed { to, class, sent, answer }).boxed());
+                self.probes.push(call.map(move |response| Probed { to, class, sent, response }).boxed());
             }
         }
     }
 
-    fn note(&mut self, Probed { to, class, sent, answer }: Probed) {
+    fn note(&mut self, Probed { to, class, sent, response }: Probed) {
         let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.classes.get_mut(&class)) else { return };
         let MemberContext { mesh, speeds, .. } = self.context.as_ref();
-        if answer == Err(CallError::TimedOut) && probes.last_ms < NEVER_MS && mesh.relay_to(to).is_some() {
+        if response == Err(CallError::TimedOut) && probes.last_ms < NEVER_MS && mesh.relay_to(to).is_some() {
             // Drop the connections, so that the calls that hang on this link fail and can be retried through the relay.
             self.node.direct_links().drop_connections_of(to);
         }
         probes.waiting.retain(|at| *at != sent);
-        probes.last_ms = match answer {
+        probes.last_ms = match response {
             Ok(_) | Err(CallError::Refused { .. }) => millis(sent.elapsed()),
             Err(_) => NEVER_MS,
         };
-        match answer {
+        match response {
             _ if class != TrafficClass::Control => {}
             Ok(body) => mesh.gossip.note(to, wire::decode(&body).unwrap_or_default()),
             // An older release doesn't support the gossip request.

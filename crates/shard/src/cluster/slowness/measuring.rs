@@ -41,8 +41,8 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
         if is_at_rest && !verdict.is_open() {
             continue;
         }
-        let (sync, answers) = join(probe.time(), join_all(nodes.iter().map(|node| exchange(&context, *node)))).await;
-        let (round_trips, others): (Vec<Duration>, Vec<Speed>) = answers.into_iter().flatten().unzip();
+        let (sync, responses) = join(probe.time(), join_all(nodes.iter().map(|node| exchange(&context, *node)))).await;
+        let (round_trips, others): (Vec<Duration>, Vec<Speed>) = responses.into_iter().flatten().unzip();
         let round_trip = round_trips.into_iter().min().unwrap_or_default();
         // Subtract the delay from this node's own load. That is no reason to give up leaderships, because the load
         // would follow them.

@@ -52,16 +52,16 @@ impl Limits {
         check: Check<'_>,
         wait: impl FnOnce() -> Wait,
     ) -> ShardReply {
-        if let Some(reply) = self.answer_here(shard, check) {
+        if let Some(reply) = self.decide_from_memory(shard, check) {
             return reply.into();
         }
         let wait = wait();
-        self.ask(shard, wait, || self.router.submit_check(shard, check, wait.answer_by)).await
+        self.ask(shard, wait, || self.router.submit_check(shard, check, wait.reply_by)).await
     }
 
     /// Decides a check from this node's memory. Returns `None` if it doesn't lead the shard, or if the check needs a
     /// log entry.
-    pub(super) fn answer_here(&self, shard: ShardId, check: Check<'_>) -> Option<CheckReply> {
+    pub(super) fn decide_from_memory(&self, shard: ShardId, check: Check<'_>) -> Option<CheckReply> {
         self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, Mode::Enforce)
     }
 

@@ -5,7 +5,7 @@ use futures::future::join_all;
 use onceward_core::limits::{BanCause, BanCommand, BanReply, CheckItem, Decision, ItemResult, Mark, Mode};
 use tokio::time::Instant;
 
-use super::{CheckAnswer, CheckRequest, Limits, pause_before};
+use super::{CheckDecision, CheckRequest, Limits, pause_before};
 use crate::protocol::outcome::ServiceError;
 
 pub(super) fn are_owed(mode: Mode, decision: &Decision) -> bool {
@@ -24,7 +24,7 @@ impl Limits {
 
     /// Bans the keys whose denials the shards have marked for it, and adds the bans to the results. If a shard doesn't
     /// confirm a ban in time, the result stays an ordinary denial, and the key's next denial tries again.
-    pub(super) async fn ban_refused(&self, request: CheckRequest<'_>, mut answer: CheckAnswer) -> CheckAnswer {
+    pub(super) async fn ban_refused(&self, request: CheckRequest<'_>, mut answer: CheckDecision) -> CheckDecision {
         let results = request.items.iter().zip(&mut answer.decision.results);
         let owing = results.filter(|(_, result)| result.mark == Mark::OwesBan);
         join_all(owing.map(|(item, result)| self.ban_key(item, result, request.deadline))).await;

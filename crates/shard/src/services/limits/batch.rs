@@ -53,12 +53,12 @@ impl Limits {
             }
         }
         for (node, sent) in elsewhere {
-            let checks = sent.iter().map(|(index, asked)| (asked.shard, batch.check(*index), asked.wait.answer_by));
+            let checks = sent.iter().map(|(index, asked)| (asked.shard, batch.check(*index), asked.wait.reply_by));
             let forwarded = ForwardedChecks::send(&self.context, node, checks);
             rest.push(batch.receive(sent, forwarded).boxed());
         }
         for (index, shard) in here {
-            match self.answer_here(shard, batch.check(index)) {
+            match self.decide_from_memory(shard, batch.check(index)) {
                 Some(CheckReply::Decided(decision)) => batch.report(index, decision),
                 // No tokens have been taken in these cases, so the check can safely start over as a single check.
                 Some(CheckReply::AwaitsHolds(_) | CheckReply::Refused(_)) | None => rest.push(batch.alone(index)),
@@ -75,7 +75,7 @@ impl<'b> Batch<'b> {
     }
 
     fn report(self, index: usize, decision: Decision) {
-        (self.on_checked)(index, Ok(self.limits.answered(self.requests[index].items, decision.into())));
+        (self.on_checked)(index, Ok(self.limits.record_for_fallback(self.requests[index].items, decision.into())));
     }
 
     fn alone(self, index: usize) -> BoxFuture<'b, ()> {
@@ -87,7 +87,7 @@ impl<'b> Batch<'b> {
     async fn receive(self, sent: Vec<Sent>, mut forwarded: ForwardedChecks) {
         let mut open: Vec<Option<Sent>> = sent.into_iter().map(Some).collect();
         let mut rest = FuturesUnordered::new();
-        while let Some(due) = open.iter().flatten().map(|(_, asked)| asked.wait.answer_by).min() {
+        while let Some(due) = open.iter().flatten().map(|(_, asked)| asked.wait.reply_by).min() {
             let outcomes = tokio::select! {
                 biased;
                 outcomes = timeout_at(due, forwarded.next()) => outcomes,
@@ -95,7 +95,7 @@ impl<'b> Batch<'b> {
             };
             let outcomes = outcomes.unwrap_or_else(|_| {
                 let now = tokio::time::Instant::now();
-                let is_due = |position: &usize| open[*position].is_some_and(|(_, asked)| asked.wait.answer_by <= now);
+                let is_due = |position: &usize| open[*position].is_some_and(|(_, asked)| asked.wait.reply_by <= now);
                 (0..open.len()).filter(is_due).map(|position| (position, Outcome::Unknown)).collect()
             });
             for (position, outcome) in outcomes {

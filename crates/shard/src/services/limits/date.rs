@@ -59,17 +59,17 @@ impl Clocks {
             };
             Some((node, wall_ms, Instant::now()))
         };
-        let (mut asked, mut answers) = (nodes.iter().copied().map(read).collect::<FuturesUnordered<_>>(), Vec::new());
+        let (mut asked, mut readings) = (nodes.iter().copied().map(read).collect::<FuturesUnordered<_>>(), Vec::new());
         while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
-            answers.extend(answer);
-            if answers.len() > nodes.len() / 2 {
+            readings.extend(answer);
+            if readings.len() > nodes.len() / 2 {
                 deadline = deadline.min(Instant::now() + GRACE);
             }
         }
         let now = |(node, wall_ms, at): (NodeId, u64, Instant)| {
             (node, wall_ms.saturating_add(at.elapsed().as_millis() as u64))
         };
-        Clocks(answers.into_iter().map(now).collect())
+        Clocks(readings.into_iter().map(now).collect())
     }
 
     /// Returns the latest time that a majority of the voters' wall clocks have reached, which is their median if all

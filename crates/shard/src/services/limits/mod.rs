@@ -93,7 +93,7 @@ pub struct CheckRequest<'r> {
 
 /// The result of a rate-limit check. For each item whose shard was down, `degraded` says how it was decided instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CheckAnswer {
+pub struct CheckDecision {
     pub decision: Decision,
     pub degraded: Vec<Option<Degraded>>,
 }
@@ -123,12 +123,12 @@ pub enum CheckError {
     /// The check can't be decided under these policies, for example because one doesn't exist. No tokens were taken.
     Refused(Refusal),
     /// A shard is down, and its policy is set to fail closed. No tokens were taken.
-    DeniedUnavailable(CheckAnswer),
+    DeniedUnavailable(CheckDecision),
     Service(ServiceError),
 }
 
 /// The outcome of a rate-limit check. A denial by a limit is `Ok`.
-pub type Checked = Result<CheckAnswer, CheckError>;
+pub type Checked = Result<CheckDecision, CheckError>;
 
 /// A callback that gets the outcome of each check in a batch, with the check's index. It is called once for each, in
 /// any order.
@@ -181,16 +181,16 @@ impl Limits {
                     }
                 }
                 Ok(answer) if bans::are_owed(mode, &answer.decision) => {
-                    return Ok(self.answered(items, Box::pin(self.ban_refused(request, answer)).await));
+                    return Ok(self.record_for_fallback(items, Box::pin(self.ban_refused(request, answer)).await));
                 }
-                answer => return answer.map(|answer| self.answered(items, answer)),
+                answer => return answer.map(|answer| self.record_for_fallback(items, answer)),
             }
         }
     }
 
     /// Passes the shards' results to this node's fallback buckets, which use them if a shard goes down. Returns the
     /// answer unchanged.
-    fn answered(&self, items: &[CheckItem], answer: CheckAnswer) -> CheckAnswer {
+    fn record_for_fallback(&self, items: &[CheckItem], answer: CheckDecision) -> CheckDecision {
         let results = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
         // Exempt and blocked keys have no bucket, so their results say nothing about one.
         for ((item, result), _) in
@@ -286,8 +286,8 @@ fn shard_timeout(policies: &PolicySnapshot, items: &[CheckItem]) -> Duration {
     items.iter().filter_map(timeout_ms).min().map_or(UNKNOWN_POLICY_TIMEOUT, |ms| Duration::from_millis(ms.into()))
 }
 
-impl From<Decision> for CheckAnswer {
-    fn from(decision: Decision) -> CheckAnswer {
-        CheckAnswer { degraded: vec![None; decision.results.len()], decision }
+impl From<Decision> for CheckDecision {
+    fn from(decision: Decision) -> CheckDecision {
+        CheckDecision { degraded: vec![None; decision.results.len()], decision }
     }
 }

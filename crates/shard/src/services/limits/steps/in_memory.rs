@@ -54,7 +54,7 @@ pub(super) async fn decide(
     wait: Wait,
 ) -> Result<InMemory, CheckError> {
     let asked: Vec<_> = parts.iter().map(|part| router.begin_call(part.shard, wait)).collect();
-    let answer = hold_all(router, parts, others, wait.answer_by).await;
+    let answer = hold_all(router, parts, others, wait.reply_by).await;
     if let InMemory::Undecided(undecided) = &answer {
         let silent = asked.into_iter().filter(|asked| undecided.silent.contains(&asked.shard));
         if join_all(silent.map(|asked| router.is_busy(asked))).await.contains(&true) {

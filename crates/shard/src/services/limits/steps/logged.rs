@@ -135,7 +135,7 @@ impl Coordinator {
             tokio::spawn(self.attempt.commit(self.limits.router.clone(), holders, decided_by.filter(|_| !lapses)));
         let waits = if lapses { self.request.request_id.is_some() } else { decided_by.is_none() };
         if waits {
-            drop(timeout_at(self.wait().answer_by, commit).await);
+            drop(timeout_at(self.wait().reply_by, commit).await);
         }
     }
 }

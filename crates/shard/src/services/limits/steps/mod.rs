@@ -35,7 +35,7 @@ use tracing::{Instrument, error};
 
 use self::in_memory::{InMemory, Undecided};
 use super::{
-    CheckAnswer, CheckError, CheckRequest, Checked, Degraded, Limits,
+    CheckDecision, CheckError, CheckRequest, Checked, Degraded, Limits,
     asking::{ShardReply, overloaded},
     attempt::Attempt,
     placing::{Part, Placing},
@@ -93,7 +93,7 @@ impl Limits {
     }
 
     async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> ShardReply {
-        let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.answer_by);
+        let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.reply_by);
         match self.ask(shard, wait, query).await {
             ShardReply::Silent { .. } => ShardReply::Silent { may_have_counted: false },
             ShardReply::Overloaded { .. } => ShardReply::Overloaded { may_have_counted: false },
@@ -198,7 +198,7 @@ impl Coordinator {
 
     /// Runs the check to its end. A multi-shard check always reads its buckets before it takes tokens, and
     /// `peeks_first` makes a check on one shard do that too.
-    async fn finish(self, mut parts: Vec<Part>, peeks_first: bool) -> Result<CheckAnswer, CheckError> {
+    async fn finish(self, mut parts: Vec<Part>, peeks_first: bool) -> Result<CheckDecision, CheckError> {
         if !self.attempt.lapses {
             // The last shard records the decision, so put a shard with a fail-closed policy last, if there is one. The
             // check can't be admitted while that shard is down, so its admission is then always recorded.
@@ -221,9 +221,9 @@ impl Coordinator {
         }
     }
 
-    async fn decide(mut self, parts: &[Part], mut peeks_first: bool) -> Result<CheckAnswer, CheckError> {
+    async fn decide(mut self, parts: &[Part], mut peeks_first: bool) -> Result<CheckDecision, CheckError> {
         let entropy = self.limits.context.entropy.clone();
-        let mut backoff = Backoff::new(self.wait().answer_by);
+        let mut backoff = Backoff::new(self.wait().reply_by);
         loop {
             let mut verdict = match peeks_first {
                 true => self.peek_all(parts).await.map_err(|error| client_error(self.is_all_released, error))?,
@@ -322,7 +322,7 @@ impl Coordinator {
             |&position: &usize| self.results[position].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
         let owing = parts.iter().filter(|part| part.positions.iter().any(owes));
         let note = |part: &Part| NoteRefusal { items: part.items.clone() };
-        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().answer_by))).await;
+        join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().reply_by))).await;
     }
 
     /// Prepares another try of the check. It gets a new attempt id, so that shards can recognise and refuse delayed
@@ -388,18 +388,18 @@ impl Coordinator {
         Verdict::Denied
     }
 
-    fn denied(self) -> Result<CheckAnswer, CheckError> {
+    fn denied(self) -> Result<CheckDecision, CheckError> {
         if self.degraded.contains(&Some(Degraded::Denied)) && self.request.mode != Mode::Shadow {
             return Err(client_error(self.is_all_released, CheckError::DeniedUnavailable(self.answer())));
         }
         Ok(self.answer())
     }
 
-    fn answer(self) -> CheckAnswer {
+    fn answer(self) -> CheckDecision {
         let results: Vec<ItemResult> =
             self.results.into_iter().map(|result| result.expect("every part was noted")).collect();
         let allowed = results.iter().all(|result| result.allowed);
-        CheckAnswer { decision: Decision { allowed, results }, degraded: self.degraded }
+        CheckDecision { decision: Decision { allowed, results }, degraded: self.degraded }
     }
 }
 

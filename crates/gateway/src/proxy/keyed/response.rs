@@ -49,7 +49,7 @@ const FOR_NOW: [HeaderName; 7] = [
 ];
 
 /// An upstream's response, with as much of its body as has been read so far.
-pub struct ApiAnswer {
+pub struct BufferedResponse {
     pub status: StatusCode,
     pub headers: HeaderMap,
     /// The part of the body that has been read.
@@ -58,10 +58,10 @@ pub struct ApiAnswer {
     rest: Option<Body>,
 }
 
-impl ApiAnswer {
+impl BufferedResponse {
     /// Buffers the body, unless it turns out to be a stream or too large to store. A body of known length must arrive
     /// within `timeout`.
-    pub async fn read(response: Response, timeout: Duration) -> Result<ApiAnswer, CallError> {
+    pub async fn read(response: Response, timeout: Duration) -> Result<BufferedResponse, CallError> {
         let (head, body) = response.into_parts();
         let length = body.size_hint().exact();
         let (has_length, read) =
@@ -69,7 +69,7 @@ impl ApiAnswer {
         let kind = head.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         let kind = kind.split(';').next().unwrap_or_default().trim();
         let is_stream = !has_length && STREAMS.iter().any(|stream| kind.eq_ignore_ascii_case(stream));
-        let mut answer = ApiAnswer { status: head.status, headers: head.headers, read, rest: Some(body) };
+        let mut answer = BufferedResponse { status: head.status, headers: head.headers, read, rest: Some(body) };
         if !is_stream {
             let until = Instant::now() + if has_length { timeout } else { STREAM_AFTER };
             match timeout_at(until, answer.read_on(None)).await {
@@ -175,8 +175,8 @@ fn response(status: StatusCode, mut headers: HeaderMap, body: Body) -> Response 
     response
 }
 
-impl From<ApiAnswer> for Response {
-    fn from(answer: ApiAnswer) -> Response {
+impl From<BufferedResponse> for Response {
+    fn from(answer: BufferedResponse) -> Response {
         if answer.rest.is_none() {
             return response(answer.status, answer.headers, Body::from(answer.read.freeze()));
         }

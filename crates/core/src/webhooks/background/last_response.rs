@@ -22,11 +22,11 @@ const CHUNK_ROWS: usize = 8;
 
 /// Searches for last responses within the read budget of one batch.
 #[derive(Default)]
-pub(crate) struct LastAnswers {
+pub(crate) struct LastResponseFinder {
     read_bytes: usize,
 }
 
-pub(crate) enum LastAnswer {
+pub(crate) enum LastResponse {
     /// The first digit of the status code, or 0 if there was no response.
     Class(u16),
     NoAttempt,
@@ -34,7 +34,7 @@ pub(crate) enum LastAnswer {
     Unknown,
 }
 
-impl LastAnswers {
+impl LastResponseFinder {
     /// Finds the endpoint's last response for a message, among the attempts older than the key `searched_to`. If the
     /// budget runs out, `searched_to` is set to where the search continues.
     pub(crate) fn find(
@@ -43,7 +43,7 @@ impl LastAnswers {
         endpoint: EndpointKey,
         message: MessageId,
         searched_to: &mut Option<Bytes>,
-    ) -> Result<LastAnswer, RowsError> {
+    ) -> Result<LastResponse, RowsError> {
         let prefix = keys::attempts_of(endpoint.app, message);
         // Ignore a cursor that belongs to another message, as the message of an unfinished search may have been removed
         // since.
@@ -57,15 +57,15 @@ impl LastAnswers {
             for (key, value) in &chunk {
                 let attempt: AttemptRow = decode(key, value)?;
                 if attempt.endpoint == endpoint.endpoint {
-                    return Ok(LastAnswer::Class(attempt.answer.status_code / 100));
+                    return Ok(LastResponse::Class(attempt.answer.status_code / 100));
                 }
             }
             match chunk.get(CHUNK_ROWS - 1) {
                 Some((oldest, _)) => before = Some(oldest.clone()),
-                None => return Ok(LastAnswer::NoAttempt),
+                None => return Ok(LastResponse::NoAttempt),
             }
         }
         *searched_to = before;
-        Ok(LastAnswer::Unknown)
+        Ok(LastResponse::Unknown)
     }
 }
