@@ -92,7 +92,7 @@ fuzz_target!(|input: &[u8]| {
             }
             pass(&gate, &request);
         }
-        ask(written, &request);
+        envoy_lookup(written, &request);
         // Looking up a value in a JSON or form body must not panic, whatever its capitalization.
         for name in ["email", "Email"] {
             let _ = (json_value(written.as_bytes(), name), form_value(written, name));
@@ -148,7 +148,7 @@ fn spelled_otherwise(path: &str) -> String {
 }
 
 /// Simulates an Envoy's rate limit request, with the request's parts as the entries of the descriptor.
-fn ask(written: &str, request: &Request<'_>) {
+fn envoy_lookup(written: &str, request: &Request<'_>) {
     let Ok(domain) = Domain::parse(written) else { return };
     let descriptor: Vec<(&str, &str)> = request.parts.iter().map(|(name, values)| (*name, values[0])).collect();
     if let Some((limit, key)) = domain.find(&descriptor) {

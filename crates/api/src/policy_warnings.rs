@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::{
     App,
     limits::{named_keys, refused},
-    webhooks::call::ask,
+    webhooks::call::run_query,
 };
 
 /// The timeout for reading the operational endpoints. The policy is already stored by then, so a warning is not worth
@@ -159,6 +159,6 @@ pub async fn unheard_events(app: &App, spec: &PolicySpec, planned: Option<&[Endp
 async fn operational_endpoints(app: &App) -> Option<Vec<EndpointSpec>> {
     let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
     let query = WebhookQuery::Endpoints { app: AppRef::Operational, page };
-    let found: Page<EndpointView> = ask(app, query, Instant::now() + ENDPOINTS_WAIT).await.ok()?;
+    let found: Page<EndpointView> = run_query(app, query, Instant::now() + ENDPOINTS_WAIT).await.ok()?;
     Some(found.items.into_iter().map(|endpoint| endpoint.spec).collect())
 }

@@ -42,7 +42,7 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
     loop {
         let question = ApiRequest::get(&["v1", "audit"]).query("after", after);
         let question = section.iter().fold(question, |question, section| question.query("section", section));
-        let page = match client.ask(&question).await {
+        let page = match client.send(&question).await {
             Err(_) | Ok(ApiResponse { status: 500.., .. }) if is_following => String::new(),
             response => response?.succeeded()?.text,
         };

@@ -201,10 +201,10 @@ impl Client {
 
     /// Sends the request to the first node that responds. A request that may have been processed is tried on another
     /// node only if it is a GET.
-    pub async fn ask(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
+    pub async fn send(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
         let mut reasons = Vec::new();
         for node in &self.nodes {
-            let reason = match self.ask_node(node, question).await {
+            let reason = match self.send_to_node(node, question).await {
                 Ok(node_response) => return Ok(node_response),
                 Err(Unanswered::NotSent(reason)) => reason,
                 Err(Unanswered::Lost(reason)) if question.method == Method::GET => reason,
@@ -259,7 +259,7 @@ impl Client {
         }
     }
 
-    async fn ask_node(&self, node: &Uri, question: &ApiRequest) -> Result<ApiResponse, Unanswered> {
+    async fn send_to_node(&self, node: &Uri, question: &ApiRequest) -> Result<ApiResponse, Unanswered> {
         self.download_from(node, question).await?.whole().await.map_err(Unanswered::Lost)
     }
 

@@ -128,7 +128,7 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
         EndpointCommand::Wake(one) => resend::wake(&one.target.client()?, &one.account, &one.endpoint).await,
         EndpointCommand::Delete(OneEndpoint { account, endpoint, target }) => {
             let question = ApiRequest::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
-            target.client()?.ask(&question).await?.succeeded()?;
+            target.client()?.send(&question).await?.succeeded()?;
             print(&format!("deleted the endpoint {endpoint}"))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -138,13 +138,13 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
 async fn set_disabled(one: OneEndpoint, disabled: bool, done: &str) -> Result<ExitCode, Failure> {
     let path = ["api", "v1", "app", &one.account, "endpoint", &one.endpoint];
     let question = ApiRequest::new(Method::PATCH, &path, Some(json!({ "disabled": disabled })));
-    one.target.client()?.ask(&question).await?.succeeded()?;
+    one.target.client()?.send(&question).await?.succeeded()?;
     print(done).map(|()| ExitCode::SUCCESS)
 }
 
 async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Result<ExitCode, Failure> {
     let (client, path) = (one.target.client()?, ["api", "v1", "app", &one.account, "endpoint", &one.endpoint]);
-    let stored: Endpoint = client.ask(&ApiRequest::get(&path)).await?.succeeded()?.parse()?;
+    let stored: Endpoint = client.send(&ApiRequest::get(&path)).await?.succeeded()?.parse()?;
     let mut fields = options.fields(stored.oauth)?;
     for (name, field) in OPTIONS.into_iter().filter(|(name, _)| remove.iter().any(|it| it == name)) {
         if fields.insert(field, raw(())).is_some() {
@@ -163,18 +163,18 @@ async fn set(one: OneEndpoint, options: &OptionFlags, remove: &[String]) -> Resu
 async fn add(account: &str, fields: &Fields, target: Target) -> Result<ExitCode, Failure> {
     let client = target.client()?;
     let application = ApiRequest::post(&["api", "v1", "app"], json!({ "name": account, "uid": account }));
-    client.ask(&application.query("get_if_exists", true)).await?.succeeded()?;
+    client.send(&application.query("get_if_exists", true)).await?.succeeded()?;
     let endpoints = ["api", "v1", "app", account, "endpoint"];
     let Endpoint { id, url, .. } = write(&client, ApiRequest::new(Method::POST, &endpoints, None), fields).await?;
     let secret = ApiRequest::get(&["api", "v1", "app", account, "endpoint", &id, "secret"]);
-    let Secret { key } = client.ask(&secret).await?.succeeded()?.parse()?;
+    let Secret { key } = client.send(&secret).await?.succeeded()?.parse()?;
     print(&pairs([("endpoint", Some(id)), ("url", Some(url)), ("secret", Some(key))]))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Sends the request with these fields as its body, and prints the node's warnings about them.
 async fn write(client: &Client, request: ApiRequest, fields: &Fields) -> Result<Endpoint, Failure> {
-    let written: Endpoint = client.ask(&request.with_body(fields)?).await?.succeeded()?.parse()?;
+    let written: Endpoint = client.send(&request.with_body(fields)?).await?.succeeded()?.parse()?;
     warnings(&written.warnings).lines().for_each(note);
     Ok(written)
 }

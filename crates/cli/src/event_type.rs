@@ -131,7 +131,7 @@ pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
         EventTypeCommand::Create(args) => create(args).await,
         EventTypeCommand::Import(args) => import(args).await,
         EventTypeCommand::Archive { name, target } => {
-            let response = target.client()?.ask(&ApiRequest::delete(&["api", "v1", "event-type", &name])).await?;
+            let response = target.client()?.send(&ApiRequest::delete(&["api", "v1", "event-type", &name])).await?;
             let advice = "`onceward event-type list` shows all event types.";
             response.succeeded().map_err(|failure| failure.advise("not_found", advice))?;
             print(&format!("archived the event type {name}"))?;
@@ -146,7 +146,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
     let (client, path) = (target.client()?, ["api", "v1", "event-type", &name]);
     // An invalid name (422) is rejected by the request below. An empty name makes this call return the list, which
     // fails to parse.
-    let archived = match client.ask(&ApiRequest::get(&path)).await? {
+    let archived = match client.send(&ApiRequest::get(&path)).await? {
         ApiResponse { status: 404 | 422, .. } => None,
         stored => stored.succeeded()?.parse::<EventType>().ok().filter(|stored| stored.archived),
     };
@@ -167,7 +167,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
         newest = schemas.keys().filter_map(|version| version.parse::<u64>().ok()).max();
         fields.insert("schemas", raw(schemas));
     }
-    let response = client.ask(&question.with_body(&fields)?).await?.succeeded()?;
+    let response = client.send(&question.with_body(&fields)?).await?.succeeded()?;
     if let Some(version @ 2..) = newest {
         let remedy = "change it with `onceward apply`";
         note(&format!("warning: --schema sets version 1, but validation and examples use version {version}; {remedy}"));
@@ -179,7 +179,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
 async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "specRaw": Lines::open(&file)?.whole()?, "replaceAll": replace_all, "dryRun": dry_run });
     let question = ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
-    let response = target.client()?.ask(&question).await?.succeeded()?;
+    let response = target.client()?.send(&question).await?.succeeded()?;
     let Imported { data } = response.parse()?;
     let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
     let line = |verb: &str, names: &[String]| {

@@ -197,13 +197,13 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
         GateCommand::Put { name, file, format, target } => {
             let gate = input::document(&file, Node::restore_templates)?;
             let question = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
-            let response = target.client()?.ask(&question).await?;
+            let response = target.client()?.send(&question).await?;
             format.print(&response, &described(&response)?)?;
             Ok(ExitCode::SUCCESS)
         }
         GateCommand::Delete { name, target } => {
             let client = target.client()?;
-            let response = client.ask(&ApiRequest::delete(&["v1", "gates", &name])).await?;
+            let response = client.send(&ApiRequest::delete(&["v1", "gates", &name])).await?;
             let pending = if found(&response)?.status == 202 { format!("; {PENDING}") } else { String::new() };
             print(&format!("deleted the gate {name}{pending}"))?;
             inbox::left_waiting(&client, &name).await.iter().try_for_each(|line| print(line))?;
@@ -216,7 +216,7 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
                 _ => credential,
             };
             let question = ApiRequest::post(&["v1", "gates", &name, "account"], json!({ "credential": credential }));
-            let response = target.client()?.ask(&question).await?.succeeded()?;
+            let response = target.client()?.send(&question).await?.succeeded()?;
             format.print(&response, &response.parse::<NamedAccount>()?.account)?;
             Ok(ExitCode::SUCCESS)
         }

@@ -109,7 +109,7 @@ pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
 
 /// Returns a line for each inbox of a deleted gate that still has undelivered events.
 pub async fn left_waiting(client: &Client, gate: &str) -> Vec<String> {
-    let listed = client.ask(&of_gate(gate)).await.and_then(|response| match response.status {
+    let listed = client.send(&of_gate(gate)).await.and_then(|response| match response.status {
         404 => Ok(Inboxes { inboxes: Vec::new() }),
         _ => response.succeeded()?.parse(),
     });
@@ -133,7 +133,7 @@ fn of_gate(gate: &str) -> ApiRequest {
 
 /// Returns the ids of an inbox's application and endpoint.
 async fn find(client: &Client, gate: &str, name: &str) -> Result<(String, String), Failure> {
-    let Inboxes { inboxes } = client.ask(&of_gate(gate)).await?.succeeded()?.parse()?;
+    let Inboxes { inboxes } = client.send(&of_gate(gate)).await?.succeeded()?.parse()?;
     let inbox = inboxes.into_iter().find(|inbox| inbox.name == name).ok_or_else(|| {
         Failure::new(format!("there is no inbox {name}. `onceward inbox list {}` shows all inboxes.", argument(gate)))
     })?;

@@ -243,7 +243,7 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, Failure> {
             (question, target, format!("{key} is free again"))
         }
     };
-    target.client()?.ask(&question).await?.succeeded()?;
+    target.client()?.send(&question).await?.succeeded()?;
     print(&done)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -253,7 +253,7 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
     let body =
         json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease, "wait_ms": wait });
     let question = ApiRequest::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
-    let api_response = target.client()?.ask(&question).await?;
+    let api_response = target.client()?.send(&question).await?;
     let (text, code) = match api_response.status {
         200 | 201 => match api_response.parse()? {
             Begun::Started { token } => {

@@ -35,7 +35,7 @@ pub struct JoinArgs {
     #[arg(value_name = "HOST:PORT")]
     peer_address: String,
     #[command(flatten)]
-    asking: Asking,
+    asking: LayoutChangeOptions,
 }
 
 /// The nodes may be down. The token needs the permission `cluster`.
@@ -45,7 +45,7 @@ pub struct DrainArgs {
     #[arg(value_name = "NODE_ID", required = true, value_parser = clap::value_parser!(u16).range(1..))]
     nodes: Vec<u16>,
     #[command(flatten)]
-    asking: Asking,
+    asking: LayoutChangeOptions,
 }
 
 /// The token needs the permission `cluster`.
@@ -55,11 +55,11 @@ pub struct ReplicasArgs {
     #[arg(value_name = "COUNT")]
     replicas: u8,
     #[command(flatten)]
-    asking: Asking,
+    asking: LayoutChangeOptions,
 }
 
 #[derive(Args)]
-struct Asking {
+struct LayoutChangeOptions {
     /// Returns once the cluster has accepted the change. It continues in the background, even after Ctrl-C.
     #[arg(long)]
     no_wait: bool,
@@ -90,7 +90,7 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
 
 pub async fn drain(DrainArgs { nodes, asking }: DrainArgs) -> Result<ExitCode, Failure> {
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
-    let cluster: Cluster = client.ask(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
+    let cluster: Cluster = client.send(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
     if waits && nodes.contains(&cluster.node_id) {
         let why =
             format!("node {} can't tell how its own draining ends: ask a node that stays, with --url", cluster.node_id);
@@ -129,13 +129,13 @@ pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result
 }
 
 async fn order(client: &Client, question: ApiRequest) -> Result<(), Failure> {
-    let mut response = client.ask(&question).await?;
+    let mut response = client.send(&question).await?;
     for _ in 1..TRIES_MAX {
         if !matches!(response.status, 503 | 504) && !response.text.contains("are down") {
             break;
         }
         sleep(LOOK_EVERY).await;
-        response = client.ask(&question).await?;
+        response = client.send(&question).await?;
     }
     match response.status {
         200 => Ok(()),
@@ -156,7 +156,7 @@ async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<Stri
     };
     let (mut told, mut silent) = (Vec::new(), 0);
     loop {
-        let response = client.ask(&ApiRequest::get(&["v1", "cluster"])).await;
+        let response = client.send(&ApiRequest::get(&["v1", "cluster"])).await;
         match response.and_then(|response| response.succeeded()?.parse::<Cluster>()) {
             Ok(cluster) => {
                 if let Some(outcome) = outcome(&cluster) {

@@ -138,7 +138,7 @@ async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
     })?;
     let question = ApiRequest::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
     let api_response =
-        target.client()?.ask(&question.with_body(&NewMessage { event_type, event_id, payload })?).await?;
+        target.client()?.send(&question.with_body(&NewMessage { event_type, event_id, payload })?).await?;
     let api_response = api_response.succeeded().map_err(|failure| failure.advise("not_found", no_account(&account)))?;
     let Message { id, .. } = api_response.parse()?;
     let text =

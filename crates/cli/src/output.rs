@@ -52,7 +52,7 @@ impl Reading {
         text: impl Fn(&ApiResponse) -> Result<(String, ExitCode), Failure>,
     ) -> Result<ExitCode, Failure> {
         self.repeat(async |json| {
-            let response = client.ask(&question).await?;
+            let response = client.send(&question).await?;
             let (text, code) = text(&response)?;
             Ok((if json { response.text } else { text }, code))
         })

@@ -48,7 +48,7 @@ pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<
     let first = || list().query("limit", PAGE_MAX);
     let (mut all, mut question) = (Vec::new(), first());
     loop {
-        let response = client.ask(&question).await?.succeeded()?;
+        let response = client.send(&question).await?.succeeded()?;
         let Page::<Box<RawValue>> { data, iterator, done } = response.parse()?;
         all.extend(data);
         let Some(iterator) = iterator.filter(|_| !done) else {

@@ -27,9 +27,9 @@ struct Page {
 pub async fn run(ReencryptArgs { target }: ReencryptArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
     let first = || ApiRequest::new(Method::POST, &["v1", "cluster", "reencrypt"], None);
-    let mut all: Page = client.ask(&first()).await?.succeeded()?.parse()?;
+    let mut all: Page = client.send(&first()).await?.succeeded()?.parse()?;
     while let Some(cursor) = all.next {
-        let page: Page = client.ask(&first().query("cursor", cursor)).await?.succeeded()?.parse()?;
+        let page: Page = client.send(&first().query("cursor", cursor)).await?.succeeded()?.parse()?;
         if page.key != all.key {
             let keys = format!("the nodes encrypt with different keys, {} and {}", all.key, page.key);
             return Err(Failure::new(keys).with_advice("Give all nodes the same webhooks.keys."));

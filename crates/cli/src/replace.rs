@@ -28,7 +28,7 @@ pub async fn run(ReplaceArgs { node, cancel, target }: ReplaceArgs) -> Result<Ex
         false => (Method::POST, "can come back: start it with an empty data directory"),
     };
     let question = ApiRequest::new(method, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
-    let response = target.client()?.ask(&question).await?.succeeded()?;
+    let response = target.client()?.send(&question).await?.succeeded()?;
     print(&format!("node {node} {done}. {}", response.text))?;
     Ok(ExitCode::SUCCESS)
 }

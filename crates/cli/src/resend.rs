@@ -94,7 +94,7 @@ pub async fn one(OneArgs { account, message, mut endpoints, target }: OneArgs) -
 pub async fn to(client: &Client, account: &str, message: &str, endpoint: &str) -> Result<(), Failure> {
     let path = ["api", "v1", "app", account, "msg", message, "endpoint", endpoint, "resend"];
     client
-        .ask(&ApiRequest::new(Method::POST, &path, None))
+        .send(&ApiRequest::new(Method::POST, &path, None))
         .await?
         .succeeded()
         .map_err(|failure| failure.at(endpoint))?;
@@ -132,7 +132,7 @@ pub async fn wake(client: &Client, account: &str, endpoint: &str) -> Result<Exit
 
 /// Starts a background job, waits for it to finish, and returns a summary of what it did.
 async fn finish(client: &Client, start: &ApiRequest) -> Result<String, Failure> {
-    let mut job: Job = client.ask(start).await?.succeeded()?.parse()?;
+    let mut job: Job = client.send(start).await?.succeeded()?.parse()?;
     while job.status == "running" {
         tokio::time::sleep(JOB_PAUSE).await;
         let response = client.insist(&ApiRequest::get(&["api", "v1", "background-task", &job.id])).await?;

@@ -52,7 +52,7 @@ pub async fn run(RestoredArgs { action, format, target }: RestoredArgs) -> Resul
         Some(Action::ReleaseDeliveries) => post("release-deliveries"),
         Some(Action::TrustUnknownKeys) => post("trust-unknown-keys"),
     };
-    let response = target.client()?.ask(&question).await?.succeeded()?;
+    let response = target.client()?.send(&question).await?.succeeded()?;
     format.print(&response, &text(response.parse()?))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -42,7 +42,7 @@ impl Target {
     /// its last attempt.
     pub async fn reached(self) -> Result<Client, Failure> {
         let client = self.client()?;
-        client.ask(&ApiRequest::get(&["livez"])).await?;
+        client.send(&ApiRequest::get(&["livez"])).await?;
         Ok(client)
     }
 }

@@ -140,17 +140,17 @@ impl Onceward {
     /// Sends a completion. If it has the account's first message, this creates the account's application and sends it
     /// again.
     pub(crate) async fn send_completion(&self, account: &str, body: &Value) -> Result<Answer, Error> {
-        let answer = self.ask_to_complete(account, body).await?;
+        let answer = self.post_completion(account, body).await?;
         if answer.status != 404 {
             return Ok(answer);
         }
         let app = json!({ "name": account, "uid": account });
         let created = self.request(Method::POST, "/api/v1/app?get_if_exists=true", Some(&app)).await?;
-        if matches!(created.status, 200 | 201) { self.ask_to_complete(account, body).await } else { Ok(created) }
+        if matches!(created.status, 200 | 201) { self.post_completion(account, body).await } else { Ok(created) }
     }
 
     /// Posts a completion. A long response body is sent raw, unless an older node or a proxy rejects that.
-    async fn ask_to_complete(&self, account: &str, body: &Value) -> Result<Answer, Error> {
+    async fn post_completion(&self, account: &str, body: &Value) -> Result<Answer, Error> {
         let response = &body["response"];
         if let Some(text) = response["body"].as_str()
             && text.len() > BATCHED_BYTES_MAX

@@ -6,7 +6,7 @@ use onceward_api::{
     App,
     bounds::WEBHOOKS_BODY_BYTES_MAX,
     webhooks::{
-        call::{Owner, ask},
+        call::{Owner, run_query},
         confidential::{open_client_secret, open_header, open_secret},
         endpoint::{
             self, Described,
@@ -54,7 +54,7 @@ pub async fn compare(
     deadline: impl Fn() -> Instant,
 ) -> Result<Vec<EndpointSpec>, Problem> {
     let page = PageIn { cursor: None, backwards: false, descending: false, limit: OPERATIONAL_ENDPOINTS_MAX };
-    let found: Page<EndpointView> = ask(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
+    let found: Page<EndpointView> = run_query(app, WebhookQuery::Endpoints { app: OWNER, page }, deadline()).await?;
     let stored: BTreeMap<_, _> = found.items.into_iter().map(|endpoint| (name_of(&endpoint), endpoint)).collect();
     let mut after = Vec::new();
     for (name, endpoint) in stored.iter().filter(|(name, _)| !listed.contains_key(*name)) {
@@ -115,17 +115,20 @@ async fn described(
     deadline: Instant,
 ) -> Result<Described, Problem> {
     let endpoint = EndpointRef::Id(stored.id);
-    let sealed: Headers = ask(app, WebhookQuery::Headers { app: OWNER, endpoint: endpoint.clone() }, deadline).await?;
+    let sealed: Headers =
+        run_query(app, WebhookQuery::Headers { app: OWNER, endpoint: endpoint.clone() }, deadline).await?;
     let headers = sealed.into_iter().map(|(name, value)| Ok((name, open_header(app, &value)?)));
     let headers = headers.collect::<Result<_, Problem>>()?;
     let secret = match with_secret {
-        true => Some(open_secret(app, &ask(app, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?)?),
+        true => {
+            Some(open_secret(app, &run_query(app, WebhookQuery::Secret { app: OWNER, endpoint }, deadline).await?)?)
+        }
         false => None,
     };
     let mut spec = stored.spec.clone();
     if let Some(oauth) = &mut spec.options.oauth {
         let query = WebhookQuery::ClientSecret { app: OWNER, endpoint: EndpointRef::Id(stored.id) };
-        oauth.client_secret = ask(app, query, deadline).await?;
+        oauth.client_secret = run_query(app, query, deadline).await?;
     }
     Ok(Described { uid: None, spec, headers, secret })
 }

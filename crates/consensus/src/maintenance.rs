@@ -70,7 +70,7 @@ pub(crate) async fn bound_log(
     log: Log,
     state: Arc<ReplicaState>,
     lagging: Arc<Lagging>,
-    asked: Arc<Notify>,
+    requested: Arc<Notify>,
     config: GroupConfig,
 ) -> Option<String> {
     let mut grown = log.grown();
@@ -79,7 +79,7 @@ pub(crate) async fn bound_log(
         let mut keep_bytes = config.keep_bytes;
         tokio::select! {
             now = grown.wait_for(|now| is_enough(cut, *now, &config)) => cut = *now.ok()?,
-            () = asked.notified() => {}
+            () = requested.notified() => {}
             worth_bytes = outgrown(&log, &state) => keep_bytes = keep_bytes.min(worth_bytes),
         }
         // openraft purges only what a snapshot covers. Building a snapshot here merely flushes the applied rows.

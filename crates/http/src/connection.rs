@@ -178,9 +178,9 @@ impl<F: Front> Connections<F> {
         let unread = Arc::new(AtomicBool::new(false));
         let upgraded = &Mutex::new(None);
         // A new connection is not idle, because its first request may be on the way.
-        let has_asked = AtomicBool::new(false);
+        let has_sent_request = AtomicBool::new(false);
         let answer = |request: Request<Incoming>| {
-            has_asked.store(true, Ordering::Relaxed);
+            has_sent_request.store(true, Ordering::Relaxed);
             let in_use = in_use.clone();
             let request = request.map(|body| RequestBody::new(body, unread.clone(), Some(in_use.clone())));
             let answering = match slot {
@@ -208,7 +208,8 @@ impl<F: Front> Connections<F> {
                 Pin::new(&mut serving).graceful_shutdown();
             }
             let polled = serving.poll_without_shutdown(context);
-            let is_idle = polled.is_pending() && has_asked.load(Ordering::Relaxed) && Arc::strong_count(in_use) == 1;
+            let is_idle =
+                polled.is_pending() && has_sent_request.load(Ordering::Relaxed) && Arc::strong_count(in_use) == 1;
             if is_idle && let Ok(slot) = slot {
                 slot.offer(context.waker());
             }

@@ -134,7 +134,7 @@ pub fn run() -> ExitCode {
     // Make new files readable only by their owner, because data directories contain signing secrets.
     umask(Mode::RWXG | Mode::RWXO);
     let outcome = match Cli::parse().command {
-        Command::Client(command) => ask(command),
+        Command::Client(command) => run_client_command(command),
         Command::Start(StartArgs { settings, parent }) => with_settings(settings, |sources, settings| {
             parent.map_or(Ok(()), stop_with)?;
             start(sources, settings)
@@ -166,7 +166,7 @@ fn report(failure: Failure) -> u8 {
     failure.exit_code()
 }
 
-fn ask(command: onceward_cli::Command) -> Result<ExitCode, Failure> {
+fn run_client_command(command: onceward_cli::Command) -> Result<ExitCode, Failure> {
     runtime()?.block_on(onceward_cli::run(command)).map_err(|failure| Failure::Start(failure.to_string()))
 }
 

@@ -37,7 +37,7 @@ type Run = watch::Receiver<Option<(Instant, Arc<Hashes>)>>;
 impl Hashing {
     /// Returns the result of the current run, starting one with `hash` if there is none. Returns `None` if the result
     /// isn't ready within [`WAIT_MAX`]; the caller may try again later.
-    pub async fn ask<F>(&self, hash: impl FnOnce() -> F) -> Option<Arc<Hashes>>
+    pub async fn get_or_start<F>(&self, hash: impl FnOnce() -> F) -> Option<Arc<Hashes>>
     where
         F: Future<Output = Hashes> + Send + 'static,
     {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     impl Runs {
-        async fn ask(&self) -> Option<Arc<Hashes>> {
+        async fn get_or_start(&self) -> Option<Arc<Hashes>> {
             let takes = self.takes;
             let hash = || {
                 let applied_index = u64::from(1 + self.begun.fetch_add(1, Ordering::Relaxed));
@@ -98,7 +98,7 @@ mod tests {
                     Hashes::from([(ShardId(1), StateHashStatus { applied_index, hash: String::new() })])
                 }
             };
-            self.hashing.ask(hash).await
+            self.hashing.get_or_start(hash).await
         }
     }
 
@@ -113,29 +113,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn who_asks_meanwhile_shares_the_run_and_who_asks_later_gets_another() {
         let runs = runs(WAIT_MAX / 2);
-        let (first, second) = join(runs.ask(), runs.ask()).await;
+        let (first, second) = join(runs.get_or_start(), runs.get_or_start()).await;
         assert_eq!((index(first), index(second)), (Some(1), Some(1)));
-        assert_eq!(index(runs.ask().await), Some(2));
+        assert_eq!(index(runs.get_or_start().await), Some(2));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_long_run_holds_up_nobody_and_its_result_waits_for_the_next_who_asks() {
         let runs = runs(WAIT_MAX * 5 / 2);
         let asked = Instant::now();
-        assert_eq!((index(runs.ask().await), index(runs.ask().await)), (None, None));
+        assert_eq!((index(runs.get_or_start().await), index(runs.get_or_start().await)), (None, None));
         assert_eq!(asked.elapsed(), WAIT_MAX * 2);
-        assert_eq!(index(runs.ask().await), Some(1));
+        assert_eq!(index(runs.get_or_start().await), Some(1));
         // The second run's result isn't fetched until it has expired.
-        assert_eq!(index(runs.ask().await), None);
+        assert_eq!(index(runs.get_or_start().await), None);
         sleep(KEPT * 2).await;
-        assert_eq!((index(runs.ask().await), runs.begun.load(Ordering::Relaxed)), (None, 3));
+        assert_eq!((index(runs.get_or_start().await), runs.begun.load(Ordering::Relaxed)), (None, 3));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_run_that_dies_keeps_nobody_from_another() {
         let hashing = Hashing::default();
         let dies = || async { panic!("as a test wants it") };
-        assert_eq!(hashing.ask(dies).await, None);
-        assert_eq!(hashing.ask(|| ready(Hashes::new())).await, Some(Arc::default()));
+        assert_eq!(hashing.get_or_start(dies).await, None);
+        assert_eq!(hashing.get_or_start(|| ready(Hashes::new())).await, Some(Arc::default()));
     }
 }

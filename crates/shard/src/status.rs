@@ -216,7 +216,7 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
     let awaited = join_all(layout.awaited.keys().map(async |id| (*id, why_awaited(node, *id).await)));
     let hashes = async {
         let hash = || hash_all(router.clone());
-        if state_hash { node.hashing.ask(hash).await.unwrap_or_default() } else { Arc::default() }
+        if state_hash { node.hashing.get_or_start(hash).await.unwrap_or_default() } else { Arc::default() }
     };
     let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
     let told = join(notices_of_all(router, &layout), settings_of_all(context, &layout));
@@ -245,7 +245,7 @@ async fn find_leader(router: &Router, layout: &Layout, shard: ShardId) -> Option
         return believed;
     }
     let leads = async |node| {
-        let members = timeout(PROBE_TIMEOUT, replacing::ask_for_members(router, shard, node)).await.ok()??;
+        let members = timeout(PROBE_TIMEOUT, replacing::query_members(router, shard, node)).await.ok()??;
         members.led_here.then_some(node)
     };
     join_all(layout.voters(shard).into_iter().map(leads)).await.into_iter().flatten().next()
@@ -301,7 +301,7 @@ fn replacements(router: &Router) -> impl Iterator<Item = String> {
 }
 
 /// Calls `method` on a node, and returns its response if it arrives in time.
-async fn ask<T: DeserializeOwned>(context: &MemberContext, node: NodeId, method: Method) -> Option<T> {
+async fn query_node<T: DeserializeOwned>(context: &MemberContext, node: NodeId, method: Method) -> Option<T> {
     let round_trip = Duration::from_millis(context.mesh.map.load().most_ms(context.me.node, node).into());
     let time = PROBE_TIMEOUT + if round_trip < ROUND_TRIP_MAX { round_trip } else { Duration::ZERO };
     let request = Request {
@@ -315,14 +315,18 @@ async fn ask<T: DeserializeOwned>(context: &MemberContext, node: NodeId, method:
 }
 
 /// Calls `method` on all other members, and returns the responses that arrive in time.
-async fn ask_others<T: DeserializeOwned>(context: &MemberContext, layout: &Layout, method: Method) -> Vec<(NodeId, T)> {
-    let ask = async |id| Some((id, ask(context, id, method).await?));
+async fn query_other_nodes<T: DeserializeOwned>(
+    context: &MemberContext,
+    layout: &Layout,
+    method: Method,
+) -> Vec<(NodeId, T)> {
+    let ask = async |id| Some((id, query_node(context, id, method).await?));
     let others = layout.nodes.keys().copied().filter(|id| *id != context.me.node);
     join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
 async fn notices_of_all(router: &Router, layout: &Layout) -> Vec<String> {
-    let others = ask_others::<Vec<String>>(&router.context, layout, Method::Notices).await;
+    let others = query_other_nodes::<Vec<String>>(&router.context, layout, Method::Notices).await;
     own_notices(router).into_iter().chain(others.into_iter().flat_map(|(_, notices)| notices)).collect()
 }
 
@@ -340,7 +344,7 @@ pub(crate) fn last_backup_ms(router: &Router) -> Option<u64> {
 }
 
 async fn settings_of_all(context: &MemberContext, layout: &Layout) -> BTreeMap<NodeId, CommonSettings> {
-    let others = ask_others(context, layout, Method::CommonSettings).await;
+    let others = query_other_nodes(context, layout, Method::CommonSettings).await;
     others.into_iter().chain([(context.me.node, context.tuning.common.clone())]).collect()
 }
 
@@ -409,7 +413,7 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
     let (probed, not_ready) = if entry.id == context.me.node {
         (Some((node.probed(), 0)), Some(readiness(node).why_not()))
     } else {
-        join(probe(context, entry.id), ask(context, entry.id, Method::Readiness)).await
+        join(probe(context, entry.id), query_node(context, entry.id, Method::Readiness)).await
     };
     let (http_address, peer_address) = match (&probed, node.config.peers.get(&entry.id)) {
         (Some((probed, _)), _) => (&probed.http_address, &probed.peer_address),
@@ -435,7 +439,7 @@ async fn node_status(node: &LocalNode, router: &Router, entry: &NodeEntry) -> No
 async fn probe(context: &MemberContext, node: NodeId) -> Option<(Probed, i64)> {
     let clock = &context.clock;
     let sent_ms = clock.wall_ms();
-    let probed: Probed = ask(context, node, Method::Probe).await?;
+    let probed: Probed = query_node(context, node, Method::Probe).await?;
     let here_ms = sent_ms.midpoint(clock.wall_ms());
     let offset_ms = i64::try_from(probed.wall_ms).ok()?.saturating_sub(i64::try_from(here_ms).ok()?);
     Some((probed, offset_ms))

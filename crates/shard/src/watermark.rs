@@ -102,8 +102,8 @@ async fn hand_over(router: &Router) {
 async fn nodes_with_free_space(context: &MemberContext) -> BTreeSet<NodeId> {
     let links: &dyn Links = context.links.as_ref();
     let others = context.others().into_iter();
-    let asked = others.map(|node| async move { (node, wire::probe(links, node).await) });
+    let probes = others.map(|node| async move { (node, wire::probe(links, node).await) });
     let has_free_space =
         |(node, probed): (NodeId, Option<Probed>)| probed.filter(|probed| !probed.disk_is_low).map(|_| node);
-    join_all(asked).await.into_iter().filter_map(has_free_space).collect()
+    join_all(probes).await.into_iter().filter_map(has_free_space).collect()
 }

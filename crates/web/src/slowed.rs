@@ -33,7 +33,7 @@ pub fn handle_peer_request(app: &App, question: &[u8]) -> Option<Bytes> {
 /// Returns the throttled endpoints of one application, or of all. The rates of several nodes are summed, because they
 /// all deliver to an operational endpoint.
 pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
-    let responses = app.service.ask_all([QUESTION, &codec::encode(&owner)[..]].concat().into()).await;
+    let responses = app.service.query_all_nodes([QUESTION, &codec::encode(&owner)[..]].concat().into()).await;
     let mut all = BTreeMap::new();
     for slowed in responses.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
         let sum = all.entry(slowed.endpoint).or_insert(SlowedEndpoint { per_second: 0.0, ..slowed });

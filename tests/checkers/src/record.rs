@@ -52,7 +52,7 @@ pub(crate) fn judge<'a>(
             continue;
         }
         let returned_us = reply.map(|_| operation.returned_us);
-        spans.push(Span { invoked_us: operation.invoked_us, returned_us, call: Some(Asked { operation, reply }) });
+        spans.push(Span { invoked_us: operation.invoked_us, returned_us, call: Some(RecordCall { operation, reply }) });
         spans.extend(second_win(operation));
     }
     let judgement = linear::judge(&Record(PhantomData), &spans);
@@ -71,15 +71,15 @@ pub(crate) fn may_be_deleted(operations: &[&Operation]) -> bool {
 /// the outcome of a `begin` resends it with the same attempt id. A copy that the network delayed acquires the key if
 /// the key is free again, because it was abandoned or deleted or its lease expired. So one call can acquire a key
 /// twice.
-fn second_win(operation: &Operation) -> Option<Span<Option<Asked<'_>>>> {
+fn second_win(operation: &Operation) -> Option<Span<Option<RecordCall<'_>>>> {
     let Call::Begin { .. } = &operation.call else { return None };
     let took_us = operation.returned_us - operation.invoked_us;
     let may_be_resent = operation.reply().is_none() || took_us >= RESEND_PAUSE_US;
-    let call = Some(Asked { operation, reply: None });
+    let call = Some(RecordCall { operation, reply: None });
     may_be_resent.then_some(Span { invoked_us: operation.invoked_us, returned_us: None, call })
 }
 
-struct Asked<'a> {
+struct RecordCall<'a> {
     operation: &'a Operation,
     /// `None` if the reply is not known.
     reply: Option<&'a Reply>,
@@ -116,14 +116,14 @@ struct Holding<'a> {
 
 impl<'a> Model for Record<'a> {
     /// `None` stands for a restore.
-    type Call = Option<Asked<'a>>;
+    type Call = Option<RecordCall<'a>>;
     type State = State<'a>;
 
     fn initial(&self) -> State<'a> {
         State { token_max: 0, record: RecordState::Absent }
     }
 
-    fn step(&self, state: &State<'a>, asked: &Option<Asked<'a>>, until_us: u64) -> Vec<State<'a>> {
+    fn step(&self, state: &State<'a>, asked: &Option<RecordCall<'a>>, until_us: u64) -> Vec<State<'a>> {
         let absent = State { record: RecordState::Absent, ..state.clone() };
         let views = std::iter::once(state.clone()).chain(state.may_be_gone(until_us).then_some(absent));
         match asked {
@@ -150,7 +150,7 @@ impl<'a> State<'a> {
         self
     }
 
-    fn after(self, asked: &Asked<'a>, until_us: u64) -> Vec<State<'a>> {
+    fn after(self, asked: &RecordCall<'a>, until_us: u64) -> Vec<State<'a>> {
         let (operation, reply) = (asked.operation, asked.reply);
         match &operation.call {
             Call::Begin { .. } => self.begin(operation, reply, until_us),

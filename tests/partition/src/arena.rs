@@ -53,7 +53,7 @@ const STOP_MAX: Duration = Duration::from_secs(10);
 /// occurs several times a second under a test's load.
 const UNAPPLIED_EVERY: Duration = Duration::from_millis(1);
 const UNAPPLIED_MAX: Duration = Duration::from_secs(2);
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The longest wait for the answer of a node whose state is not known.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -355,7 +355,7 @@ impl Arena {
             if let Some(leader) = leader.filter(|leader| !self.inner.faults.lock().down.contains(leader)) {
                 return leader;
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         1
     }
@@ -371,7 +371,7 @@ impl Arena {
         let all_led = || self.observed(|observed| self.shards().iter().all(|shard| observed.leader(*shard).is_some()));
         let wait = async {
             while !all_led() {
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         timeout(READY_MAX, wait).await.context("a shard of the new cluster has no leader")
@@ -521,7 +521,7 @@ impl Arena {
             if Instant::now() >= deadline {
                 return false;
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.inner.cluster.lock().await.gone(node);
         true
@@ -573,7 +573,7 @@ impl Arena {
     pub(crate) async fn wait_ready(&self, node: u16) -> bool {
         let wait = async {
             while self.is_member(node) && !self.is_ready(node).await {
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         timeout(READY_MAX, wait).await.is_ok()

@@ -24,7 +24,7 @@ use onceward_tests::draw::Draw;
 /// How long to wait for deliveries to finish. It is longer than the retry schedule of these runs.
 const SETTLE_MAX: Duration = Duration::from_secs(30);
 /// How many deliveries are polled in each round.
-const ASKED_MAX: usize = 100;
+const POLLED_MAX: usize = 100;
 /// The numbers of these statuses in Svix's API.
 const PENDING: u8 = 1;
 const SENDING: u8 = 3;
@@ -57,7 +57,7 @@ pub async fn settle(load: &Arc<Load>) {
             resend_blocker(&mut operator, app, endpoint).await;
         }
         draw.shuffle(&mut open);
-        for delivery in open.into_iter().take(ASKED_MAX) {
+        for delivery in open.into_iter().take(POLLED_MAX) {
             if is_over(load, &delivery).await {
                 over.insert(delivery);
             }

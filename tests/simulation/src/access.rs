@@ -33,9 +33,11 @@ struct SimulatedAccess {
 
 impl SimulatedAccess {
     /// Sends a request, and returns the complete response. If there is none, the error is the outcome of the call.
-    async fn ask(&self, method: &'static str, path: String, body: String) -> Result<HttpResponse, Outcome> {
+    async fn send(&self, method: &'static str, path: String, body: String) -> Result<HttpResponse, Outcome> {
         self.travel().await;
-        let Some(answer) = self.controls.ask(self.node, method, path, body).await else { return Err(Outcome::Refused) };
+        let Some(answer) = self.controls.call(self.node, method, path, body).await else {
+            return Err(Outcome::Refused);
+        };
         let Ok(Ok(answer)) = timeout(WAIT_MAX, answer).await else { return Err(Outcome::Unknown) };
         self.travel().await;
         Ok(answer)
@@ -50,7 +52,7 @@ impl NodeAccess for SimulatedAccess {
     fn perform<'c>(&'c self, targets: &'c Targets, call: &'c Call) -> BoxFuture<'c, Outcome> {
         Box::pin(async move {
             let (method, path, body) = wire::request(targets, call);
-            match self.ask(method, path, body.map(|body| body.to_string()).unwrap_or_default()).await {
+            match self.send(method, path, body.map(|body| body.to_string()).unwrap_or_default()).await {
                 Ok((status, body)) => wire::outcome(call, status, &body),
                 Err(outcome) => outcome,
             }
@@ -59,7 +61,7 @@ impl NodeAccess for SimulatedAccess {
 
     fn send_batch<'c>(&'c self, batch: Batch, recorder: &'c Recorder) -> BoxFuture<'c, Result<Received, Outcome>> {
         Box::pin(async move {
-            let (status, body) = self.ask("POST", batch.path.to_owned(), batch.body).await?;
+            let (status, body) = self.send("POST", batch.path.to_owned(), batch.body).await?;
             Ok(Received::whole(status, body, recorder.now_us()))
         })
     }

@@ -113,7 +113,7 @@ impl Controls {
 
     /// Calls a node's HTTP API without a network in between. `None` means that the node isn't listening. The response
     /// may never arrive.
-    pub async fn ask(
+    pub async fn call(
         &self,
         node: NodeId,
         method: &'static str,
@@ -262,7 +262,7 @@ impl Cluster {
                 Order::Drift { every } => machine.set_drift(every),
                 Order::SyncSpike { ms } => machine.set_sync_spike(ms),
                 // The sender of the command may have given up.
-                Order::Ask { method, path, body, reply } => drop(reply.send(machine.ask(method, path, body))),
+                Order::Ask { method, path, body, reply } => drop(reply.send(machine.call(method, path, body))),
                 Order::Status { reply } => drop(reply.send(machine.status())),
             }
         }

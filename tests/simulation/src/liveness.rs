@@ -112,7 +112,7 @@ struct DirectCaller<'c> {
 impl Caller for DirectCaller<'_> {
     fn call(&self, method: &'static str, path: &'static str, body: String) -> BoxFuture<'_, Option<(u16, String)>> {
         Box::pin(async move {
-            timeout(CALL_MAX, self.controls.ask(self.node, method, path.to_owned(), body).await?).await.ok()?.ok()
+            timeout(CALL_MAX, self.controls.call(self.node, method, path.to_owned(), body).await?).await.ok()?.ok()
         })
     }
 }

@@ -289,7 +289,7 @@ impl Machine {
 
     /// Calls the node's HTTP API. If the process exits first, the response never arrives. `None` means that the node
     /// isn't listening.
-    pub fn ask(&self, method: &'static str, path: String, body: String) -> Option<oneshot::Receiver<HttpResponse>> {
+    pub fn call(&self, method: &'static str, path: String, body: String) -> Option<oneshot::Receiver<HttpResponse>> {
         let process = self.process.as_ref()?;
         let edge = process.live.get()?.edge.clone();
         let (sender, answer) = oneshot::channel();

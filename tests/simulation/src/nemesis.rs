@@ -113,7 +113,7 @@ pub async fn spoil_disk(controls: Controls, mut draw: Draw, within: Duration) {
         controls.order(node, Order::Damage);
     }
     loop {
-        if let Some(answer) = controls.ask(node, "GET", "/metrics".to_owned(), String::new()).await
+        if let Some(answer) = controls.call(node, "GET", "/metrics".to_owned(), String::new()).await
             && answer.await.is_ok_and(|(_, metrics)| metrics.contains("\nonceward_nodes_healed 1"))
         {
             break;
@@ -241,7 +241,7 @@ async fn replace(controls: &Controls, lost: NodeId) {
     let others = controls.nodes.iter().filter(|node| **node != lost);
     for node in others.cycle() {
         let path = format!("/v1/cluster/nodes/{lost}/replace");
-        let answer = controls.ask(*node, "POST", path, String::new()).await;
+        let answer = controls.call(*node, "POST", path, String::new()).await;
         if let Some(answer) = answer
             && let Ok(Ok((200, _))) = timeout(REPLACE_ASK_MAX, answer).await
         {

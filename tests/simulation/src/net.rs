@@ -89,11 +89,11 @@ struct Connection {
     to_be_dialled: bool,
     refusal: Option<String>,
     /// The calls that wait for an answer.
-    calls: BTreeMap<u64, Asked>,
+    calls: BTreeMap<u64, PendingCall>,
 }
 
 /// The caller of a call that waits for its answer.
-struct Asked {
+struct PendingCall {
     answer: oneshot::Sender<Answer>,
     on_part: Option<OnPart>,
 }
@@ -374,7 +374,7 @@ impl Net {
                 let caller = connection.and_then(|connection| connection.calls.remove(&call));
                 drop(state);
                 // The caller may have given up, or its connection may have died.
-                let Some(Asked { answer: caller, on_part }) = caller else { return };
+                let Some(PendingCall { answer: caller, on_part }) = caller else { return };
                 if let Some(on_part) = on_part {
                     parts.into_iter().for_each(|part| on_part(part));
                 }
@@ -424,7 +424,7 @@ impl Net {
         let (on, connection) = connection.ok_or_else(|| CallError::NotSent("not connected".to_owned()))?;
         *calls += 1;
         let (sender, answer) = oneshot::channel();
-        connection.calls.insert(*calls, Asked { answer: sender, on_part });
+        connection.calls.insert(*calls, PendingCall { answer: sender, on_part });
         Ok((on, *calls, answer))
     }
 

@@ -249,7 +249,7 @@ async fn all_ready(controls: &Controls) -> Result<(), onceward_core::cluster::No
     let deadline = Instant::now() + READY_MAX;
     for node in &controls.nodes {
         loop {
-            let answer = controls.ask(*node, "GET", "/readyz".to_owned(), String::new()).await;
+            let answer = controls.call(*node, "GET", "/readyz".to_owned(), String::new()).await;
             if let Some(answer) = answer
                 && answer.await.is_ok_and(|(status, _)| status == 200)
             {

@@ -87,7 +87,7 @@ async fn every_query_of_the_board_and_the_alerts_finds_data_in_a_real_prometheus
 }
 
 /// Sends a request as a browser that has this token in its cookie.
-async fn ask(api: &Api, token: &str, method: &str, path: &str, site: &str) -> ApiResponse {
+async fn browser_request(api: &Api, token: &str, method: &str, path: &str, site: &str) -> ApiResponse {
     let cookie = format!("onceward-console={token}");
     let kind = ("content-type", "application/x-www-form-urlencoded");
     api.send(method, path, &[("cookie", &cookie), ("sec-fetch-site", site), kind], Vec::new()).await.unwrap()
@@ -126,30 +126,31 @@ async fn only_tokens_with_the_right_open_the_console_and_no_other_site_can_use_i
         let page = format!("/console{page}");
         let stranger = api.get(&page).await.expect_status(401);
         assert!(stranger.body.contains("Sign in") && stranger.header("content-security-policy").is_some(), "{page}");
-        ask(&api, "wrong", "GET", &page, own).await.expect_status(401);
-        ask(&api, "the-secret-of-service", "GET", &page, own).await.expect_status(403);
+        browser_request(&api, "wrong", "GET", &page, own).await.expect_status(401);
+        browser_request(&api, "the-secret-of-service", "GET", &page, own).await.expect_status(403);
     }
     let status = async |name: &str, page: &str| {
-        ask(&api, &format!("the-secret-of-{name}"), "GET", &format!("/console{page}"), own).await.status
+        browser_request(&api, &format!("the-secret-of-{name}"), "GET", &format!("/console{page}"), own).await.status
     };
     assert_eq!(status("operator", "/policies").await, 200);
     for hidden in needs_a_right {
         assert_eq!(status("nodes", hidden).await, 403, "{hidden}");
     }
-    let first = ask(&api, "the-secret-of-nodes", "GET", "/console", own).await.expect_status(200);
+    let first = browser_request(&api, "the-secret-of-nodes", "GET", "/console", own).await.expect_status(200);
     assert!(first.body.contains("Nodes up"), "{first:?}");
     assert!(["Checks", "Deliver", "Policies"].iter().all(|hidden| !first.body.contains(hidden)), "{first:?}");
-    let customer =
-        ask(&api, "the-secret-of-operator", "GET", "/console/customer?key=ann", own).await.expect_status(200);
+    let customer = browser_request(&api, "the-secret-of-operator", "GET", "/console/customer?key=ann", own)
+        .await
+        .expect_status(200);
     let has_part = |name: &str| customer.body.contains(&format!("<h2>{name}</h2>"));
     assert_eq!(["Usage", "Endpoints", "Idempotency keys"].map(has_part), [true, false, false]);
     for change in ["/console/policies/new", "/console/customer/plan"] {
-        ask(&api, "the-secret-of-operator", "POST", change, own).await.expect_status(403);
+        browser_request(&api, "the-secret-of-operator", "POST", change, own).await.expect_status(403);
     }
     let fill = "/console/policy/api/fill";
-    assert!(ask(&api, "the-secret-of-operator", "POST", fill, own).await.body.contains("policies"));
+    assert!(browser_request(&api, "the-secret-of-operator", "POST", fill, own).await.body.contains("policies"));
     for site in ["cross-site", "same-site"] {
-        let refused = ask(&api, "the-secret-of-operator", "POST", fill, site).await.expect_status(403);
+        let refused = browser_request(&api, "the-secret-of-operator", "POST", fill, site).await.expect_status(403);
         assert!(refused.body.contains("another site"), "{refused:?}");
     }
 }

@@ -89,7 +89,7 @@ fn accepted(receiver: &Receiver) -> BTreeMap<u64, Delivery> {
 }
 
 /// Runs a command against a node until it succeeds, and returns what it printed.
-async fn ask(cluster: &Cluster, node: u16, arguments: &[&str]) -> String {
+async fn run_until_success(cluster: &Cluster, node: u16, arguments: &[&str]) -> String {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         match command(cluster, node, arguments) {
@@ -147,7 +147,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     let open_token = start(&api, "shop", "open").await;
     assert_eq!(api.get("/v1/cluster/restored").await.json()["restored"], false);
     post(&api, "/v1/cluster/restored/release-deliveries", json!({})).await.expect_status(409);
-    ask(&old, 1, &["backup", "--to", text(&place)]).await;
+    run_until_success(&old, 1, &["backup", "--to", text(&place)]).await;
     let (lost_token, old_id) = (pay(&api, "shop", "lost").await, api.cluster().await.cluster_id.unwrap());
     old.kill_all();
     receiver.behave("/", Behaviour::Answer(204));
@@ -165,7 +165,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     let status = api.cluster().await;
     assert_ne!(status.cluster_id.unwrap(), old_id);
     assert!(status.shards.iter().all(|shard| shard.members.len() == 3), "{:?}", status.shards);
-    let shown: Value = serde_json::from_str(&ask(&new, 1, &["restored", "--json"]).await).unwrap();
+    let shown: Value = serde_json::from_str(&run_until_success(&new, 1, &["restored", "--json"]).await).unwrap();
     let fields = ["former_cluster_id", "indeterminate_keys", "deliveries_held", "unknown_keys_doubted"];
     assert_eq!(json!(fields.map(|field| &shown[field])), json!([old_id, 1, true, true]));
     assert!(shown["lost_from"].as_str() < shown["restored_at"].as_str(), "{shown}");
@@ -183,7 +183,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     assert_eq!(post(&api, "/v1/idempotency/abandon", abandon).await.json()["code"], "fenced");
     let settle = json!({ "account": "shop", "key": "lost", "response": { "status": 201, "body": "lost" } });
     post(&api, "/v1/idempotency/settle", settle).await.expect_status(200);
-    ask(&new, 1, &["restored", "trust-unknown-keys"]).await;
+    run_until_success(&new, 1, &["restored", "trust-unknown-keys"]).await;
     assert_eq!(begin(&api, "shop", "lost").await.expect_status(200).json()["response"]["body"], "lost");
     let new_token = start(&api, "shop", "new").await;
     assert!(lost_token < new_token && new_token < 1 << 53, "{new_token}");
@@ -191,7 +191,7 @@ async fn a_restored_cluster_of_another_size_gives_no_token_or_number_twice_and_h
     publish(&api, "new").await;
     tokio::time::sleep(Duration::from_millis(500)).await;
     assert!(accepted(&receiver).is_empty(), "{:?}", receiver.deliveries("/"));
-    assert!(ask(&new, 1, &["restored", "release-deliveries"]).await.contains("released"));
+    assert!(run_until_success(&new, 1, &["restored", "release-deliveries"]).await.contains("released"));
     until("both messages arrive", WAIT_MAX, async || accepted(&receiver).len() == 2).await;
     let sent = accepted(&receiver);
     let (&number, jumped) = sent.last_key_value().unwrap();
@@ -221,7 +221,7 @@ async fn a_backup_that_cannot_be_restored_is_refused_and_leaves_nothing() {
     let (api, place, temporary) = (old.api(1), old.dir().join("backups"), old.dir().join("temporary"));
     api.create_app("shop").await;
     api.create_endpoint("shop", &receiver, "/", json!({})).await;
-    ask(&old, 1, &["backup", "--to", text(&place)]).await;
+    run_until_success(&old, 1, &["backup", "--to", text(&place)]).await;
     fs::create_dir(&temporary).unwrap();
     let restore = ["restore", "--from", text(&place)];
     let verify = ["backup", "verify", "--from", text(&place), "--temp-dir", text(&temporary)];
@@ -352,7 +352,7 @@ async fn two_directories_of_five_make_a_cluster_of_their_most_advanced_replicas(
                 assert!(is_kept || answer.json()["token"].as_u64() > Some(old_token), "{answer:?}");
             }
         }
-        assert!(ask(cluster, 1, &["restored"]).await.contains("held until"));
+        assert!(run_until_success(cluster, 1, &["restored"]).await.contains("held until"));
     }
 }
 
@@ -363,7 +363,7 @@ async fn a_restore_keeps_to_a_pace_that_was_set_shows_its_progress_and_goes_on_a
     for key in 0..100 {
         space::store(&old.api(1), key, 3_600_000).await;
     }
-    ask(&old, 1, &["backup", "--to", text(&place)]).await;
+    run_until_success(&old, 1, &["backup", "--to", text(&place)]).await;
     // At this rate, the copies would take ten minutes.
     let mut new = builder(3).set("cluster.move_bytes_per_s", 65_536).prepare();
     assert_says(offline(new.node(1), &["restore", "--from", text(&place)]), 0, "may be missing");

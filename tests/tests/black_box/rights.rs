@@ -18,7 +18,7 @@ const PERMISSIONS: [&str; 11] =
 
 /// The authorization that an operation requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Asks {
+enum RequiredAuth {
     Nothing,
     /// Any token.
     Token,
@@ -29,11 +29,11 @@ enum Asks {
     /// One of these permissions or roles, for all accounts.
     OneOf(&'static [&'static str]),
 }
-use Asks::{Nothing, OneOf, Permission, Token, Unbound};
+use RequiredAuth::{Nothing, OneOf, Permission, Token, Unbound};
 
 /// Every operation with its required authorization, as in the table of the API contract. The requests are for the
 /// account `acme`.
-const OPERATIONS: &[(&str, &str, Asks)] = &[
+const OPERATIONS: &[(&str, &str, RequiredAuth)] = &[
     ("GET", "/livez", Nothing),
     ("GET", "/readyz", Nothing),
     ("GET", "/metrics", Permission("metrics")),

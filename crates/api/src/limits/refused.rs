@@ -141,7 +141,7 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
     }
     let (mut sum, mut incomplete) = (RefusalList::default(), Vec::new());
     let mut late_starts = Vec::new();
-    for (node, answer) in ask_nodes(app, search, &mut incomplete).await {
+    for (node, answer) in query_nodes(app, search, &mut incomplete).await {
         if answer.started_ms + REFUSALS_KEPT_MS > now_ms() {
             late_starts.push(format!("node {node} at {}", Instant::of_wall_ms(answer.started_ms)));
         }
@@ -173,7 +173,7 @@ pub async fn list(app: &App, search: &Search) -> Result<RefusalsBody, Problem> {
 }
 
 /// Returns the response of each node, and adds a sentence to `incomplete` for those that are missing.
-async fn ask_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> BTreeMap<NodeId, NodeRefusals> {
+async fn query_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> BTreeMap<NodeId, NodeRefusals> {
     if !app.service.format().has(Capability::Support) {
         incomplete.push("only this node was asked, because `onceward upgrade finish` has not run yet".to_owned());
         return [(NodeId(app.frontend.node), local_refusals(app, search))].into();
@@ -183,7 +183,7 @@ async fn ask_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -> 
         search.selection = Selection::default();
     }
     let question = Bytes::from([QUESTION, &codec::encode(&search)[..]].concat());
-    let (answers, status) = tokio::join!(app.service.ask_all(question), app.service.cluster(false));
+    let (answers, status) = tokio::join!(app.service.query_all_nodes(question), app.service.cluster(false));
     let answers = BTreeMap::from_iter(answers.iter().filter_map(|(node, it)| Some((*node, codec::decode(it).ok()?))));
     let silent = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));
     incomplete.extend(silent.map(|node| format!("node {} did not answer", node.id)));

@@ -25,7 +25,7 @@ use utoipa::ToSchema;
 
 use super::{
     app_filter::Excluded,
-    call::{Call, Owner, ask, change},
+    call::{Call, Owner, change, run_query},
     described::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoApp, RepeatWithKey},
     fields,
     fields::{Describes, MetadataIn, removable},
@@ -246,7 +246,7 @@ pub async fn get_app(
     Owner(named): Owner,
     Deadline(deadline): Deadline,
 ) -> Result<Json<AppOut>, Problem> {
-    Ok(Json(out(ask(&app, WebhookQuery::App { app: named }, deadline).await?)))
+    Ok(Json(out(run_query(&app, WebhookQuery::App { app: named }, deadline).await?)))
 }
 
 /// Replaces an application, or creates it if the path names a new uid.

@@ -17,7 +17,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, ask, ask_page, change},
+    call::{At, Call, Owner, change, query_page, run_query},
     delivery::Status,
     described::{
         AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery,
@@ -122,7 +122,7 @@ async fn list(
     let Deadline(deadline) = deadline;
     let query = |page| query(list.filter.clone(), page);
     let owner = query(list.page).app().cloned().filter(|_| list.with_msg);
-    let mut found: Page<AttemptView> = ask_page(app, list.page, query, deadline).await?;
+    let mut found: Page<AttemptView> = query_page(app, list.page, query, deadline).await?;
     if list.never {
         found = Page { items: Vec::new(), done: true, cursor: None };
     }
@@ -266,7 +266,7 @@ pub async fn get_attempt(
     At(attempt): At<DeliveryAttemptId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<AttemptOut>, Problem> {
-    let found = ask(&app, WebhookQuery::Attempt { app: owner, message, attempt }, deadline).await?;
+    let found = run_query(&app, WebhookQuery::Attempt { app: owner, message, attempt }, deadline).await?;
     Ok(Json(out(found, true)))
 }
 

@@ -240,7 +240,7 @@ where
 }
 
 /// Runs a query. A missing object is converted to a 404 error.
-pub async fn ask<A>(app: &App, query: WebhookQuery, deadline: Instant) -> Result<A, Problem>
+pub async fn run_query<A>(app: &App, query: WebhookQuery, deadline: Instant) -> Result<A, Problem>
 where
     A: TryFrom<WebhookAnswer, Error = OtherReply>,
 {
@@ -252,7 +252,7 @@ where
 
 /// Reads a page of a filtered list. A shard scans only a limited number of rows per query, so this repeats the query
 /// while nothing has matched, for up to half of the remaining time.
-pub async fn ask_page<T>(
+pub async fn query_page<T>(
     app: &App,
     mut page: PageIn,
     query: impl Fn(PageIn) -> WebhookQuery,
@@ -262,11 +262,11 @@ where
     Page<T>: TryFrom<WebhookAnswer, Error = OtherReply>,
 {
     let until = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
-    let mut found: Page<T> = ask(app, query(page), deadline).await?;
+    let mut found: Page<T> = run_query(app, query(page), deadline).await?;
     while !found.done && found.items.is_empty() && Instant::now() < until {
         page.cursor = found.cursor;
         // An empty page is a valid response, so don't fail if the shard is too busy for another query.
-        let Ok(next) = ask(app, query(page), deadline).await else { break };
+        let Ok(next) = run_query(app, query(page), deadline).await else { break };
         found = next;
     }
     Ok(found)

@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Owner, ask},
+    call::{At, Owner, run_query},
     described::{AppPath, Invalid, IteratorQuery, LimitQuery, MessagePath},
     endpoint::{EndpointCommonOut, common},
     page::{ListBody, Parameters},
@@ -98,7 +98,8 @@ pub async fn list_deliveries(
 ) -> Result<Json<ListBody<DeliveryOut>>, Problem> {
     let page = parameters.page(false, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;
-    let found: Page<DeliveryView> = ask(&app, WebhookQuery::Deliveries { app: owner, message, page }, deadline).await?;
+    let found: Page<DeliveryView> =
+        run_query(&app, WebhookQuery::Deliveries { app: owner, message, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
     let list = ListBody::new(found, page.backwards, text, |delivery| delivery.endpoint_id.0, out);
     Ok(Json(ListBody {

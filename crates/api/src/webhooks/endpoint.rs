@@ -34,7 +34,7 @@ use utoipa::ToSchema;
 
 use self::warnings::Write;
 use super::{
-    call::{At, Call, Owner, Segment, ask, change},
+    call::{At, Call, Owner, Segment, change, run_query},
     confidential::{seal_headers, seal_password, seal_secret},
     credentials,
     described::{AppPath, EndpointPath, Invalid, IteratorQuery, LimitQuery, NoApp, NoEndpoint, RepeatWithKey},
@@ -324,7 +324,7 @@ async fn check_types(
     let names: Vec<Name> = types.iter().cloned().collect();
     let unknown: Vec<Name> = match owner.0 {
         AppRef::Operational => names.into_iter().filter(|name| !OPERATIONAL_TYPES.contains(&name.as_str())).collect(),
-        _ => ask(app, WebhookQuery::UnknownEventTypes { names }, deadline).await?,
+        _ => run_query(app, WebhookQuery::UnknownEventTypes { names }, deadline).await?,
     };
     if unknown.is_empty() {
         return Ok(());
@@ -455,7 +455,7 @@ pub async fn list_endpoints(
     let descending = parameters.descending(true);
     let page = parameters.page(descending, |text| EndpointId::parse(text).map(|id| id.0));
     let page = parameters.finish(page)?;
-    let found: Page<EndpointView> = ask(&app, WebhookQuery::Endpoints { app: owner, page }, deadline).await?;
+    let found: Page<EndpointView> = run_query(&app, WebhookQuery::Endpoints { app: owner, page }, deadline).await?;
     let text = |id| EndpointId(id).to_string();
     Ok(Json(ListBody::new(found, page.backwards, text, |endpoint| endpoint.id.0, |it| out(&caller, it))))
 }
@@ -557,7 +557,7 @@ pub async fn get_endpoint(
     At(endpoint): At<EndpointRef>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<EndpointOut>, Problem> {
-    Ok(Json(out(&caller, ask(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?)))
+    Ok(Json(out(&caller, run_query(&app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline).await?)))
 }
 
 /// Replaces an endpoint, or creates it if the path names a new uid.

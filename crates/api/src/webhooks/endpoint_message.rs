@@ -22,7 +22,7 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, ask, ask_page, change},
+    call::{At, Call, Owner, change, query_page, run_query},
     delivery::Status,
     described::{
         AppPath, EndpointPath, ExpandedStatusesQuery, Invalid, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
@@ -101,12 +101,12 @@ pub async fn list_endpoint_messages(
     mut parameters: Parameters,
 ) -> Result<Json<ListBody<EndpointMessageOut>>, Problem> {
     let page = parameters.page(true, |text| MessageId::parse(text).map(|id| id.0));
-    let asked = parameters.parsed("status", "0, 1, 2 or 3", |value| number(value).filter(|status| *status <= 3));
+    let requested = parameters.parsed("status", "0, 1, 2 or 3", |value| number(value).filter(|status| *status <= 3));
     let filter = parameters.messages();
     let with_payload = parameters.flag("with_content", true);
     parameters.expanded_statuses();
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
-    let status = asked.map(|status| match status {
+    let status = requested.map(|status| match status {
         0 => DeliveryStatus::Succeeded,
         2 => DeliveryStatus::Failed,
         _ => DeliveryStatus::Pending,
@@ -115,11 +115,13 @@ pub async fn list_endpoint_messages(
         let (app, endpoint, filter) = (owner.clone(), endpoint.clone(), filter.clone());
         WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status, with_payload, page }
     };
-    let mut found: Page<EndpointMessageView> = ask_page(&app, page, query, deadline).await?;
+    let mut found: Page<EndpointMessageView> = query_page(&app, page, query, deadline).await?;
     // The shard can't tell "pending" from "sending" by its filter, because that depends only on the endpoint. So filter
     // here.
     found.items.retain(|message| {
-        asked.is_none_or(|asked| asked == u32::from(Status::of(message.status, message.next_attempt_wall_ms).number))
+        requested.is_none_or(|requested| {
+            requested == u32::from(Status::of(message.status, message.next_attempt_wall_ms).number)
+        })
     });
     let text = |id| MessageId(id).to_string();
     let out = |message| out(message, with_payload);
@@ -173,13 +175,13 @@ pub async fn get_stats(
         return Err(Problem::invalid("since must be at most 28 days ago"));
     }
     let found = WebhookQuery::Endpoint { app: owner.clone(), endpoint: endpoint.clone() };
-    let found: EndpointView = ask(&app, found, deadline).await?;
+    let found: EndpointView = run_query(&app, found, deadline).await?;
     let (since_wall_ms, until_wall_ms) = (since.unwrap_or(0), until.unwrap_or(u64::MAX));
     let (mut sum, mut before) = (Tally::default(), None);
     loop {
         let (app_ref, endpoint) = (owner.clone(), endpoint.clone());
         let query = WebhookQuery::Tally { app: app_ref, endpoint, since_wall_ms, until_wall_ms, before };
-        let counted: Tally = ask(&app, query, deadline).await?;
+        let counted: Tally = run_query(&app, query, deadline).await?;
         sum.succeeded += counted.succeeded;
         sum.pending += counted.pending;
         sum.failed += counted.failed;
@@ -276,7 +278,7 @@ pub async fn publish_example(
 async fn example_message(app: &App, event_type: Name, index: u64, deadline: Until) -> Result<NewMessage, Problem> {
     let payload = match event_type.as_str() {
         PING => Bytes::from_static(br#"{"success":true}"#),
-        _ => example_at(ask(app, WebhookQuery::EventType { name: event_type.clone() }, deadline).await?, index)?,
+        _ => example_at(run_query(app, WebhookQuery::EventType { name: event_type.clone() }, deadline).await?, index)?,
     };
     Ok(new_message(event_type, payload))
 }

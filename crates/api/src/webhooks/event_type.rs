@@ -26,7 +26,7 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, EVENT_TYPE_SCOPE, ask, change},
+    call::{At, Call, EVENT_TYPE_SCOPE, change, run_query},
     described::{Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, RepeatWithKey},
     fields,
     fields::{Describes, Removable, SetIn, removable},
@@ -250,7 +250,7 @@ pub async fn list_event_types(
     let with_content = parameters.flag("with_content", false);
     let limit = parameters.limit();
     let query = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
-    let mut found: Page<EventTypeView, Name> = ask(&app, parameters.finish(query)?, deadline).await?;
+    let mut found: Page<EventTypeView, Name> = run_query(&app, parameters.finish(query)?, deadline).await?;
     found.items.retain(|event_type| caller.sees(&event_type.spec));
     let text = |name: Name| behind(name.as_str());
     let out = |found| out(found, with_content);
@@ -277,7 +277,7 @@ pub async fn walk<T>(
     loop {
         let query =
             WebhookQuery::EventTypes { cursor, backwards: false, descending: false, include_archived, limit: PAGE_MAX };
-        let page: Page<EventTypeView, Name> = ask(app, query, deadline()).await?;
+        let page: Page<EventTypeView, Name> = run_query(app, query, deadline()).await?;
         all.extend(page.items.into_iter().filter_map(&mut take));
         cursor = page.cursor;
         if page.done || cursor.is_none() {
@@ -352,7 +352,7 @@ pub async fn get_event_type(
     At(name): At<Name>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<EventTypeOut>, Problem> {
-    let found: EventTypeView = ask(&app, WebhookQuery::EventType { name }, deadline).await?;
+    let found: EventTypeView = run_query(&app, WebhookQuery::EventType { name }, deadline).await?;
     match caller.sees(&found.spec) {
         true => Ok(Json(out(found, true))),
         false => Err(missing(Missing::EventType)),
@@ -411,7 +411,7 @@ pub async fn patch_event_type(
         (Some(schemas), Some(validates)) => check_schemas(&app, schemas.as_deref(), validates)?,
         (Some(Some(_)), None) | (None, Some(true)) => {
             let EventTypeView { spec, .. } =
-                ask(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
+                run_query(&app, WebhookQuery::EventType { name: name.clone() }, deadline).await?;
             let schemas = patch.schemas.as_ref().unwrap_or(&spec.schemas);
             check_schemas(&app, schemas.as_deref(), patch.validates.unwrap_or(spec.validates))?;
         }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, ask, change},
+    call::{At, Call, Owner, change, run_query},
     confidential::{open_header, seal_headers},
     credentials,
     described::{AppPath, EndpointPath, Invalid, NoEndpoint},
@@ -89,7 +89,7 @@ pub struct HeadersOut {
 
 /// Returns the headers of an endpoint, without the values of credentials.
 pub async fn read(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: Instant) -> Result<HeadersOut, Problem> {
-    let headers: Headers = ask(app, WebhookQuery::Headers { app: owner, endpoint }, deadline).await?;
+    let headers: Headers = run_query(app, WebhookQuery::Headers { app: owner, endpoint }, deadline).await?;
     let is_sensitive = |name: &str| SENSITIVE.iter().any(|sensitive| name.eq_ignore_ascii_case(sensitive));
     let (sensitive, headers): (Headers, Headers) = headers.into_iter().partition(|(name, _)| is_sensitive(name));
     let headers = headers.into_iter().map(|(name, value)| Ok((name, open_header(app, &value)?)));

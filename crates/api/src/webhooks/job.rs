@@ -19,7 +19,7 @@ use tokio::time::Instant as Until;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, Segment, ask, change},
+    call::{At, Call, Owner, Segment, change, run_query},
     described::{
         AppPath, EndpointPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, NoEndpoint, RepeatWithKey,
     },
@@ -390,7 +390,7 @@ pub async fn list_jobs(
     let status = parameters.one_of("status", &STATUSES);
     let task = parameters.one_of("task", &TASKS);
     let page = parameters.finish(page)?;
-    let found: Page<JobView> = ask(&app, WebhookQuery::Jobs { page }, deadline).await?;
+    let found: Page<JobView> = run_query(&app, WebhookQuery::Jobs { page }, deadline).await?;
     let mut list = ListBody::new(found, page.backwards, |id| JobId(id).to_string(), |job| job.id.0, out);
     list.data
         .retain(|job| status.is_none_or(|status| job.status == status) && task.is_none_or(|task| job.task == task));
@@ -412,7 +412,7 @@ pub async fn get_job(
     At(job): At<JobId>,
     Deadline(deadline): Deadline,
 ) -> Result<Json<JobOut>, Problem> {
-    Ok(Json(out(ask(&app, WebhookQuery::Job { job }, deadline).await?)))
+    Ok(Json(out(run_query(&app, WebhookQuery::Job { job }, deadline).await?)))
 }
 
 /// Cancels a job. Messages that it has sent stay sent.

@@ -31,7 +31,7 @@ use utoipa::ToSchema;
 use super::{
     app,
     app::AppBody,
-    call::{At, Call, Owner, ask, ask_page, change},
+    call::{At, Call, Owner, change, query_page, run_query},
     described::{AppPath, Invalid, InvalidOrMismatch, IteratorQuery, LimitQuery, MessagePath, NoApp},
     fields,
     fields::SetIn,
@@ -402,7 +402,7 @@ pub async fn list_messages(
     let with_payload = parameters.flag("with_content", true);
     let (filter, with_payload) = parameters.finish((filter, with_payload))?;
     let query = |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload, page };
-    let found: Page<MessageView> = ask_page(&app, page, query, deadline).await?;
+    let found: Page<MessageView> = query_page(&app, page, query, deadline).await?;
     let text = |id| MessageId(id).to_string();
     let out = |message| out(message, with_payload);
     Ok(Json(ListBody::new(found, page.backwards, text, |message| message.id.0, out)))
@@ -432,7 +432,7 @@ pub async fn get_message(
 ) -> Result<Json<MessageOut>, Problem> {
     let with_payload = parameters.flag("with_content", true);
     let with_payload = parameters.finish_tolerantly(with_payload)?;
-    let found = ask(&app, WebhookQuery::Message { app: owner, message, with_payload }, deadline).await?;
+    let found = run_query(&app, WebhookQuery::Message { app: owner, message, with_payload }, deadline).await?;
     Ok(Json(out(found, with_payload)))
 }
 

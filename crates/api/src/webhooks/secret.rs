@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::{
-    call::{At, Call, Owner, ask, change},
+    call::{At, Call, Owner, change, run_query},
     confidential::{open_secret, seal_secret},
     described::{AppPath, EndpointPath, InvalidOrMismatch, NoEndpoint, RepeatWithKey},
     fields::Describes,
@@ -135,7 +135,7 @@ pub async fn get_secret(
 
 /// Returns an endpoint's newest secret, in the form that its receiver needs to verify signatures.
 pub async fn newest(app: &App, owner: AppRef, endpoint: EndpointRef, deadline: Instant) -> Result<String, Problem> {
-    let secret = ask(app, WebhookQuery::Secret { app: owner, endpoint }, deadline).await?;
+    let secret = run_query(app, WebhookQuery::Secret { app: owner, endpoint }, deadline).await?;
     let SigningKey { kind, key } = open_secret(app, &secret)?;
     let (prefix, key) = match kind {
         SecretKind::Hmac => (PREFIX, &key[..]),

@@ -11,7 +11,7 @@ use onceward_core::{
 use onceward_http::problem::Problem;
 use tokio::time::Instant;
 
-use super::call::ask;
+use super::call::run_query;
 use crate::App;
 
 /// The prefix of the notification to the nodes, which is followed by the encoded endpoint. Nodes of older releases
@@ -20,11 +20,11 @@ const ALLOW: &[u8] = b"renew token!";
 
 pub(super) async fn allow(app: &App, owner: &AppRef, endpoint: &EndpointRef, until: Instant) -> Result<(), Problem> {
     let query = WebhookQuery::Endpoint { app: owner.clone(), endpoint: endpoint.clone() };
-    let endpoint: EndpointView = ask(app, query, until).await?;
+    let endpoint: EndpointView = run_query(app, query, until).await?;
     if endpoint.spec.options.oauth.is_some() {
-        let owner: AppView = ask(app, WebhookQuery::App { app: owner.clone() }, until).await?;
+        let owner: AppView = run_query(app, WebhookQuery::App { app: owner.clone() }, until).await?;
         let key = codec::encode(&EndpointKey { app: owner.id, endpoint: endpoint.id });
-        app.service.ask_all([ALLOW, &key[..]].concat().into()).await;
+        app.service.query_all_nodes([ALLOW, &key[..]].concat().into()).await;
     }
     Ok(())
 }

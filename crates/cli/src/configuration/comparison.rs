@@ -85,7 +85,7 @@ struct Refusal {
 }
 
 impl Comparison {
-    pub async fn ask(
+    pub async fn fetch(
         client: &Client,
         configuration: &Configuration,
         prune: bool,

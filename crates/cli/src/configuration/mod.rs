@@ -49,7 +49,7 @@ pub struct FileArgs {
 
 pub async fn diff(FileArgs { files, prune, target }: FileArgs) -> Result<ExitCode, Failure> {
     let configuration = Configuration::read(&files, prune)?;
-    let comparison = Comparison::ask(&target.reached().await?, &configuration, prune, true).await?;
+    let comparison = Comparison::fetch(&target.reached().await?, &configuration, prune, true).await?;
     comparison.print(&configuration)?;
     if comparison.changes.is_empty() {
         print(NO_DIFFERENCE)?;
@@ -64,7 +64,7 @@ pub async fn run_apply(FileArgs { files, prune, target }: FileArgs) -> Result<Ex
 }
 
 pub async fn apply(client: &Client, configuration: &Configuration, prune: bool) -> Result<ExitCode, Failure> {
-    let comparison = Comparison::ask(client, configuration, prune, false).await?;
+    let comparison = Comparison::fetch(client, configuration, prune, false).await?;
     comparison.print(configuration)?;
     let changes = &comparison.changes;
     if changes.is_empty() {

@@ -375,7 +375,7 @@ fn client_of(url: &str, token: Option<String>) -> Result<Client, Failure> {
 async fn wait_ready(url: &str) -> Result<(), Failure> {
     let client = client_of(url, None)?;
     let end = Instant::now() + READY_MAX;
-    while !client.ask(&ApiRequest::get(&["readyz"])).await.is_ok_and(|response| response.is_success()) {
+    while !client.send(&ApiRequest::get(&["readyz"])).await.is_ok_and(|response| response.is_success()) {
         if Instant::now() > end {
             return Err(Failure::new(format!("{url} is not ready after {READY_MAX:?}")));
         }

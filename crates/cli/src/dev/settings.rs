@@ -76,7 +76,7 @@ pub async fn check_shards(given: &[Setting], client: &Client) -> Result<(), Fail
     let wanted =
         given.iter().rfind(|it| it.name == "cluster.data_shards").and_then(|it| it.value.trim().parse::<usize>().ok());
     let Some(wanted) = wanted else { return Ok(()) };
-    let Cluster { shards } = client.ask(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
+    let Cluster { shards } = client.send(&ApiRequest::get(&["v1", "cluster"])).await?.succeeded()?.parse()?;
     // One of them is the system shard.
     match shards.len().saturating_sub(1) {
         has if has == wanted => Ok(()),

@@ -46,7 +46,7 @@ struct Listed {
 pub async fn run(AssignmentsArgs { policy, json, target }: AssignmentsArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
     let first = || ApiRequest::get(&["v1", "policies", &policy, "assignments"]).query("limit", PAGE_LENGTH);
-    let response = client.ask(&first()).await?.succeeded();
+    let response = client.send(&first()).await?.succeeded();
     let mut response = response.map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     if !json {
         print("key,plan,anchor")?;

@@ -33,7 +33,7 @@ pub async fn run(BanArgs { bucket: Bucket { policy, key }, ban_ms, target }: Ban
     let before = Usage::of(&client, &policy, &key).await;
     let request =
         ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &key, "ban"], Some(json!({ "ban_ms": ban_ms })));
-    let response = client.ask(&request).await?;
+    let response = client.send(&request).await?;
     response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     print(&format!("{} is banned for {}", escape::line(&key), duration(ban_ms)))?;
     if let Some(doubt) = before.and_then(|usage| usage.doubt(&key)) {

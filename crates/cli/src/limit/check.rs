@@ -142,7 +142,7 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
     let check = given(json!({ "checks": checks, "lease_ms": lease, "request_id": request_id }));
     let client = target.client()?;
     key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
-    let response = client.ask(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
+    let response = client.send(&ApiRequest::post(&["v1", "limits", "check"], check)).await?;
     let (text, code) = limits.checked(&response, plan.is_some())?;
     format.print(&response, &text)?;
     Ok(code)
@@ -158,7 +158,7 @@ pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Resul
 
 pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "request_id": request_id, "lease_ms": lease, "checks": limits.items(None, None) });
-    let response = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
+    let response = target.client()?.send(&ApiRequest::post(&["v1", "limits", "extend"], body)).await?.succeeded()?;
     let Checked { results } = response.parse()?;
     format.print(&response, &limits.lines(&results, |result| format!("extended: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)
@@ -166,7 +166,7 @@ pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: Ex
 
 pub async fn settle(SettleArgs { limits, request_id, cost, format, target }: SettleArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "request_id": request_id, "checks": limits.items(cost, None) });
-    let response = target.client()?.ask(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
+    let response = target.client()?.send(&ApiRequest::post(&["v1", "limits", "settle"], body)).await?.succeeded()?;
     let Checked { results } = response.parse()?;
     format.print(&response, &limits.lines(&results, |result| format!("settled: {}", result.left())))?;
     Ok(ExitCode::SUCCESS)

@@ -30,7 +30,7 @@ pub fn show(found: &[String]) {
 /// Fetches and prints the warnings from the key's usage, for a call whose own response has none. Errors are ignored,
 /// because the API token may lack the permission.
 pub async fn look_up(client: &Client, policy: &str, key: &str) {
-    if let Ok(response) = client.ask(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
+    if let Ok(response) = client.send(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
         show(&of(&response));
     }
 }

@@ -113,7 +113,7 @@ impl Period {
 
 pub async fn history(HistoryArgs { policy, key, paging, format, target }: HistoryArgs) -> Result<ExitCode, Failure> {
     let client = target.client()?;
-    let response = client.ask(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
+    let response = client.send(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
     let response = response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     key_warnings::look_up(&client, &policy, &key).await;
     let Page { data, iterator, .. } = response.parse()?;

@@ -61,7 +61,7 @@ struct Revocation {
 pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) -> Result<ExitCode, Failure> {
     let question = paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
     let client = target.client()?;
-    let response = client.ask(&question).await?.succeeded()?;
+    let response = client.send(&question).await?.succeeded()?;
     key_warnings::look_up(&client, &policy, &key).await;
     let Page::<Purchase> { data, iterator, .. } = response.parse()?;
     let row = |it: Purchase| {

@@ -55,7 +55,7 @@ pub async fn run(RefusedArgs { text, policy, by_count, reading, target }: Refuse
     let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
     let request = given.fold(ApiRequest::get(&["v1", "refusals"]), |request, (name, value)| request.query(name, value));
     let read = async |as_json: bool| {
-        let response = client.ask(&request).await?.succeeded()?;
+        let response = client.send(&request).await?.succeeded()?;
         let text = if as_json { response.text } else { described(response.parse()?) };
         Ok((text, ExitCode::SUCCESS))
     };

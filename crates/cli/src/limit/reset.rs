@@ -37,7 +37,7 @@ impl Usage {
     /// Fetches the usage. Returns `None` if that fails, because an API token may be allowed to change a key but not to
     /// read it.
     pub(super) async fn of(client: &Client, policy: &str, key: &str) -> Option<Usage> {
-        let response = client.ask(&ApiRequest::get(&["v1", "limits", policy, key])).await;
+        let response = client.send(&ApiRequest::get(&["v1", "limits", policy, key])).await;
         response.and_then(ApiResponse::succeeded).and_then(|response| response.parse()).ok()
     }
 
@@ -58,7 +58,7 @@ impl Usage {
 pub async fn run(ResetArgs { bucket: Bucket { policy, key }, target }: ResetArgs) -> Result<ExitCode, Failure> {
     let (client, policy) = (target.client()?, in_path(&policy));
     let before = Usage::of(&client, &policy, &key).await;
-    let response = client.ask(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;
+    let response = client.send(&ApiRequest::delete(&["v1", "limits", &policy, &key])).await?;
     response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
     let shown = escape::line(&key);
     print(&match before {

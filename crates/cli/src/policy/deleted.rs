@@ -69,7 +69,7 @@ pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Resul
     let client = target.client()?;
     let mut response = match id {
         Some(id) => purge_deleted(&client, &name, Some(id)).await?,
-        None => client.ask(&ApiRequest::delete(&["v1", "policies", &name]).query("purge", purge)).await?,
+        None => client.send(&ApiRequest::delete(&["v1", "policies", &name]).query("purge", purge)).await?,
     };
     if purge && id.is_none() && response.status == 404 {
         response = purge_deleted(&client, &name, None).await?;
@@ -97,10 +97,10 @@ async fn purge_deleted(client: &Client, name: &str, id: Option<u64>) -> Result<A
     let meant: Vec<_> = all.iter().filter(|it| id.map_or(it.last, |id| it.id == id)).collect();
     match (&meant[..], all.len()) {
         // Before format 6, a cluster can only purge all deleted policies of a name at once.
-        ([_], 1) => client.ask(&ApiRequest::delete(&["v1", "policies", name, "deleted"])).await,
+        ([_], 1) => client.send(&ApiRequest::delete(&["v1", "policies", name, "deleted"])).await,
         ([only], _) => {
             let response =
-                client.ask(&ApiRequest::delete(&["v1", "policies", name, "deleted", &only.id.to_string()])).await?;
+                client.send(&ApiRequest::delete(&["v1", "policies", name, "deleted", &only.id.to_string()])).await?;
             let advice = format!(
                 "Until `onceward upgrade finish`, only DELETE /v1/policies/{name}/deleted purges them, all at once."
             );

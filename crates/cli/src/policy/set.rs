@@ -42,7 +42,7 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
     let (client, path) = (target.client()?, ["v1", "policies", name.as_str()]);
     let (mut tries, mut confirmed) = (0, None);
     let response = loop {
-        let stored = client.ask(&ApiRequest::get(&path)).await?;
+        let stored = client.send(&ApiRequest::get(&path)).await?;
         let (before, etag) = match stored.status {
             404 => (Map::new(), None),
             _ => stored.succeeded().and_then(|stored| Ok((stored.parse()?, stored.etag)))?,
@@ -83,8 +83,8 @@ async fn write(
 ) -> Result<ApiResponse, Failure> {
     let condition = if is_new { Some((IF_NONE_MATCH, "*".to_owned())) } else { etag.map(|etag| (IF_MATCH, etag)) };
     let put = ApiRequest::new(Method::PUT, path, Some(policy.into())).only_if(condition);
-    match client.ask(&put).await? {
-        response if is_new && response.status == 409 => client.ask(&put.only_if(None)).await,
+    match client.send(&put).await? {
+        response if is_new && response.status == 409 => client.send(&put.only_if(None)).await,
         response => Ok(response),
     }
 }

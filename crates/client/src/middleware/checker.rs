@@ -56,7 +56,7 @@ impl Checker {
         if let Some(refusal) = lock(&self.refusals).repeat(&text, asked) {
             return Checked::Answered(refusal);
         }
-        let checked = self.ask(&mut Call::post(&about, CHECK, &body), timeout).await;
+        let checked = self.send_check(&mut Call::post(&about, CHECK, &body), timeout).await;
         if let Checked::Answered(answer) = &checked {
             lock(&self.refusals).note(text, answer, asked, Instant::now());
         }
@@ -73,7 +73,7 @@ impl Checker {
     ) -> Checked {
         let (asked, about, body) = Lease::new(&self.onceward, limits, length);
         let mut call = Call::post(&about, CHECK, &body);
-        let checked = self.ask(&mut call, timeout).await;
+        let checked = self.send_check(&mut call, timeout).await;
         let answer = if let Checked::Answered(answer) = &checked { Some(answer) } else { None };
         *lease = asked.admitted(&call, answer, RENEW_MAX);
         checked
@@ -92,12 +92,12 @@ impl Checker {
 
     /// Tries each node once. If none responds although one of them is alive, it tries them all again, for up to
     /// [`ROUNDS_MAX`] rounds.
-    async fn ask(&self, call: &mut Call<'_>, timeout: Duration) -> Checked {
+    async fn send_check(&self, call: &mut Call<'_>, timeout: Duration) -> Checked {
         call.skips_silent = true;
         let (transport, mut reason) = (&self.onceward.transport, String::new());
         let signs = transport.signs();
         for _ in 0..ROUNDS_MAX {
-            let (mut last_node, mut is_busy, mut is_pause_asked, mut denial) = (None, false, false, None);
+            let (mut last_node, mut is_busy, mut has_retry_after, mut denial) = (None, false, false, None);
             for _ in 0..transport.node_count() {
                 match self.onceward.try_next(&mut last_node, call, timeout).await {
                     Ok(Ok(answer)) if answer.status < 500 => return Checked::Answered(answer),
@@ -105,7 +105,7 @@ impl Checker {
                     Ok(Ok(answer)) if answer.decision().is_some() => denial = Some(answer),
                     Ok(Ok(answer)) => (is_busy, reason) = (true, answer.refused().to_string()),
                     Ok(Err(failure)) if !is_busy => {
-                        is_pause_asked |= !failure.failed.retry_after.is_zero();
+                        has_retry_after |= !failure.failed.retry_after.is_zero();
                         reason = failure.failed.reason;
                     }
                     Ok(Err(_)) => {}
@@ -124,7 +124,7 @@ impl Checker {
                 }
                 return Checked::Outage;
             }
-            if is_pause_asked {
+            if has_retry_after {
                 break;
             }
         }

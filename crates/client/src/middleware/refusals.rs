@@ -34,7 +34,7 @@ impl Refusals {
     }
 
     /// Records a node's response to a check that was sent at `sent_at`.
-    pub(super) fn note(&mut self, check: String, answer: &Answer, asked: Instant, now: Instant) {
+    pub(super) fn note(&mut self, check: String, answer: &Answer, sent_at: Instant, now: Instant) {
         let decision =
             (answer.status == 429 && !answer.headers.contains_key(FAKE)).then(|| answer.decision()).flatten();
         let Some(decision) = decision.filter(|it| it.results.iter().all(|result| result.degraded.is_none())) else {
@@ -51,7 +51,7 @@ impl Refusals {
         }
         streak.length += 1;
         if streak.length >= STREAK_MIN {
-            let wait_end = decision.retry_after.and_then(|wait| asked.checked_add(wait));
+            let wait_end = decision.retry_after.and_then(|wait| sent_at.checked_add(wait));
             let until = wait_end.map_or(now + REPEAT_FOR, |end| end.min(now + REPEAT_FOR));
             streak.repeated = Some((answer.clone(), until));
         }

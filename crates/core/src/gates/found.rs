@@ -121,11 +121,11 @@ impl<'g, 'r> Found<'g, 'r> {
         let is_new = |limit: &LimitSpec| {
             (limit.key.slots().any(is_of_route) || !self.route.limits.contains(limit)) && !self.is_shadow(limit)
         };
-        let asks_more = |Guess { route, .. }: Guess<'_>| {
+        let is_stricter = |Guess { route, .. }: Guess<'_>| {
             self.routes().all(|known| !ptr::eq(known, route))
                 && (route.limits.iter().any(is_new) || (route.idempotency.is_some() && self.idempotency().is_none()))
         };
-        let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(asks_more);
+        let adds_route = |method| self.paths().filter_map(|path| self.guess(method, path)).any(is_stricter);
         let resets = |limit: &LimitSpec| !limit.options.resets.is_empty();
         // The empty method stands for all methods that no route lists.
         self.may_guess() && (self.limits().any(resets) || self.named_methods().chain([""]).any(adds_route))

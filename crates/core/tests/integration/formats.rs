@@ -2,14 +2,14 @@
 
 use std::{fs, path::Path};
 
-fn files_that_ask(folder: &Path) -> Vec<String> {
+fn files_with_capability_checks(folder: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         if path.file_name().unwrap().to_string_lossy().starts_with("format") {
             continue;
         }
         if path.is_dir() {
-            found.extend(files_that_ask(&path));
+            found.extend(files_with_capability_checks(&path));
         } else if fs::read_to_string(&path).unwrap().contains(".has(Capability::") {
             found.push(path.display().to_string());
         }
@@ -19,5 +19,5 @@ fn files_that_ask(folder: &Path) -> Vec<String> {
 
 #[test]
 fn only_the_files_of_former_formats_ask_for_a_capability() {
-    assert_eq!(files_that_ask(Path::new("src")), [""; 0]);
+    assert_eq!(files_with_capability_checks(Path::new("src")), [""; 0]);
 }

@@ -80,7 +80,7 @@ fn revision(reply: GateReply) -> (u64, bool) {
 }
 
 fn page(shard: &Shard, after: Option<&str>) -> GatePage {
-    match shard.ask(Query::Gates { after: after.map(|name| GateName::parse(name).unwrap()) }) {
+    match shard.run_query(Query::Gates { after: after.map(|name| GateName::parse(name).unwrap()) }) {
         Answer::Gates(page) => page,
         other => panic!("{other:?}"),
     }
@@ -90,7 +90,7 @@ fn page(shard: &Shard, after: Option<&str>) -> GatePage {
 fn each_write_has_a_revision_and_a_host_has_one_gate() {
     let mut shard = Shard::system();
     assert_eq!(page(&shard, None), GatePage { gates: vec![], more: false });
-    assert_eq!(shard.ask(Query::GatesHead), Answer::GatesHead(None));
+    assert_eq!(shard.run_query(Query::GatesHead), Answer::GatesHead(None));
     assert_eq!(revision(apply(&mut shard, put("a", "one"))), (1, true));
     assert_eq!(revision(apply(&mut shard, put("a", "one"))), (1, false));
     assert_eq!(revision(apply(&mut shard, put("a", "two"))), (2, false));
@@ -138,7 +138,7 @@ fn the_first_secret_stays() {
     }
     apply(&mut shard, put_with("a", "one", 3));
     let head = GatesHead { revision: 5, secret: HashSecret::new([1; 32]) };
-    assert_eq!(shard.ask(Query::GatesHead), Answer::GatesHead(Some(head)));
+    assert_eq!(shard.run_query(Query::GatesHead), Answer::GatesHead(Some(head)));
 }
 
 #[test]

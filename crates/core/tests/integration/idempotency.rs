@@ -441,7 +441,7 @@ fn what_waits_for_a_person_is_listed_over_all_accounts_until_it_is_settled() {
         shard.start(BeginCommand { account: account(of), key: key(name), ..shard.holding("1") });
     }
     shard.start(BeginCommand { key: key("taken over"), ..shard.beginning("1") });
-    let unsettled = |shard: &Shard, limit| match shard.ask(Query::Unsettled { limit }) {
+    let unsettled = |shard: &Shard, limit| match shard.run_query(Query::Unsettled { limit }) {
         Answer::Unsettled(found) => {
             let name = |found: &Unsettled| format!("{}/{}", found.account.as_str(), found.record.key.as_str());
             found.iter().map(name).collect::<Vec<_>>()
@@ -611,7 +611,7 @@ fn an_attempt_has_moved_on_only_as_far_as_the_rows_know() {
     assert!(!shard.has_moved_on(token));
     assert!(!behind.has_moved_on(token));
     assert_eq!(
-        shard.ask(Query::HasMovedOn { account: account("acme"), key: key("k"), token }),
+        shard.run_query(Query::HasMovedOn { account: account("acme"), key: key("k"), token }),
         Answer::HasMovedOn(false)
     );
 
@@ -670,7 +670,7 @@ fn commands_of_one_entry_see_each_other() {
 fn the_system_shard_has_no_records() {
     let mut shard = Shard::system();
     assert_eq!(shard.apply(Command::Begin(shard.beginning("1"))), Reply::Misrouted);
-    assert_eq!(shard.ask(Query::Record { account: account("acme"), key: key("k") }), Answer::Misrouted);
+    assert_eq!(shard.run_query(Query::Record { account: account("acme"), key: key("k") }), Answer::Misrouted);
 }
 
 /// Returns the largest possible completions, one for each shape that headers can have.

@@ -79,8 +79,9 @@ fn delete_policy(system: &mut Shard, name: &str) {
 
 /// Copies the missing policy changes to the data shard, as the leader of the system shard does.
 fn copy(system: &Shard, data: &mut Shard) {
-    let since = data.ask(Query::SyncedRevision).try_into().unwrap();
-    let changes: CopyPolicies = system.ask(Query::PolicyChanges { since, bytes_max: u32::MAX }).try_into().unwrap();
+    let since = data.run_query(Query::SyncedRevision).try_into().unwrap();
+    let changes: CopyPolicies =
+        system.run_query(Query::PolicyChanges { since, bytes_max: u32::MAX }).try_into().unwrap();
     data.apply(changes.into());
 }
 
@@ -284,7 +285,7 @@ fn the_system_shard_forgets_the_old_nodes_and_backups() {
     restore_with(&mut system, &mut data, &restored_at(RESTORED_MS));
 
     let new = manifest(8, &[2]);
-    let (layout, nodes): (Option<Box<Layout>>, Vec<NodeRecord>) = system.ask(Query::Layout).try_into().unwrap();
+    let (layout, nodes): (Option<Box<Layout>>, Vec<NodeRecord>) = system.run_query(Query::Layout).try_into().unwrap();
     assert_eq!(*layout.unwrap(), Layout::restored(&new, 3, Default::default()));
     assert_eq!(nodes.into_iter().map(|node| node.entry).collect::<Vec<_>>(), new.nodes);
     assert_eq!(system.rows.state[&keys::MANIFEST], bytes_of(&new));

@@ -39,14 +39,14 @@ fn delete(shard: &mut Shard, policy: &str) -> PolicyReply {
     }
 }
 
-fn ask(shard: &Shard, query: Query) -> Answer {
+fn query_shard(shard: &Shard, query: Query) -> Answer {
     answer(shard.id, &shard.rows, &query).unwrap()
 }
 
 /// Queries the policy changes after `since`. Returns the revision reached, each change's revision and whether its
 /// policy still exists, and the newest revision.
 fn changes(shard: &Shard, since: u64, bytes_max: u32) -> (u64, Vec<(u64, bool)>, u64) {
-    match ask(shard, Query::PolicyChanges { since, bytes_max }) {
+    match query_shard(shard, Query::PolicyChanges { since, bytes_max }) {
         Answer::PolicyChanges { to, changes, head, .. } => {
             (to, changes.iter().map(|change| (change.revision, change.policy.is_some())).collect(), head)
         }
@@ -70,7 +70,7 @@ fn a_policy_deleted_and_made_again_is_another_one() {
     put(&mut shard, "a", 1);
     assert_eq!(delete(&mut shard, "a"), PolicyReply::Deleted { revision: 2 });
     assert_eq!(delete(&mut shard, "a"), PolicyReply::NotFound);
-    assert_eq!(ask(&shard, Query::Policy { name: "a".into() }), Answer::Policy(None));
+    assert_eq!(query_shard(&shard, Query::Policy { name: "a".into() }), Answer::Policy(None));
     let (again, created) = put(&mut shard, "a", 1);
     assert_eq!((again.revision, again.created_revision, created), (3, 3, true));
     assert_eq!(changes(&shard, 0, u32::MAX), (3, vec![(3, true)], 3));
@@ -110,13 +110,15 @@ fn policies_are_listed_by_name_in_pages() {
         put(&mut shard, &format!("p{n:03}"), 1);
     }
     delete(&mut shard, "p001");
-    let page =
-        |after: Option<&str>, limit| match ask(&shard, Query::Policies { after: after.map(str::to_owned), limit }) {
-            Answer::Policies { policies, more } => {
-                (policies.iter().map(|policy| policy.name.to_string()).collect::<Vec<_>>(), more)
-            }
-            other => panic!("{other:?}"),
-        };
+    let page = |after: Option<&str>, limit| match query_shard(
+        &shard,
+        Query::Policies { after: after.map(str::to_owned), limit },
+    ) {
+        Answer::Policies { policies, more } => {
+            (policies.iter().map(|policy| policy.name.to_string()).collect::<Vec<_>>(), more)
+        }
+        other => panic!("{other:?}"),
+    };
     assert_eq!(page(None, 2), (vec!["p000".into(), "p002".into()], true));
     assert_eq!(page(Some("p147"), 2), (vec!["p148".into(), "p149".into()], false));
     assert_eq!(page(None, u32::MAX).0.len(), 149);
@@ -155,12 +157,14 @@ fn there_is_a_bound_on_the_bytes_of_all_policies() {
     assert_eq!(stored as u64, POLICIES_BYTES_MAX / 251_600);
 
     // A page of large policies ends early, and the next page continues after it.
-    let Answer::Policies { policies, more } = ask(&shard, Query::Policies { after: None, limit: u32::MAX }) else {
+    let Answer::Policies { policies, more } = query_shard(&shard, Query::Policies { after: None, limit: u32::MAX })
+    else {
         panic!()
     };
     assert_eq!((policies.len(), more), (4, true));
     let after = policies.last().map(|policy| policy.name.to_string());
-    let Answer::Policies { policies: next, .. } = ask(&shard, Query::Policies { after, limit: u32::MAX }) else {
+    let Answer::Policies { policies: next, .. } = query_shard(&shard, Query::Policies { after, limit: u32::MAX })
+    else {
         panic!()
     };
     assert!(next[0].name > policies[3].name);
@@ -212,7 +216,7 @@ fn a_node_comes_back_under_the_next_generation_and_every_step_can_be_repeated() 
     }
     // Recording the bootstrap manifest again doesn't undo the replacement.
     apply(&mut shard, SystemCommand::RecordManifest { manifest });
-    let Answer::Nodes(nodes) = ask(&shard, Query::Nodes) else { panic!() };
+    let Answer::Nodes(nodes) = query_shard(&shard, Query::Nodes) else { panic!() };
     assert_eq!(nodes.iter().map(|node| node.entry.incarnation).collect::<Vec<_>>(), [11, 99]);
     assert_eq!(node(&mut shard, SystemCommand::BeginReplace { node: NodeId(3) }), NodeReply::NotFound);
 }
@@ -268,15 +272,15 @@ fn permits_to_heal_are_granted_one_at_a_time_for_one_directory_and_once_a_day() 
         shard.now += after_us;
         assert_eq!(matches!(node(&mut shard, command), NodeReply::Recorded(_)), is_accepted, "step {step}");
     }
-    let audited = ask(&shard, Query::Audit(AuditQuery { section: None, from: Cursor::NEWEST, limit: 10 }));
+    let audited = query_shard(&shard, Query::Audit(AuditQuery { section: None, from: Cursor::NEWEST, limit: 10 }));
     assert!(matches!(&audited, Answer::Audit(page) if page.0.len() == 3), "{audited:?}");
 }
 
 #[test]
 fn queries_know_their_kind_of_shard() {
     let (system, data) = (Shard::system(), Shard::with("1/s", 1));
-    assert_eq!(ask(&system, Query::SyncedRevision), Answer::Misrouted);
-    assert_eq!(ask(&data, Query::SyncedRevision), Answer::SyncedRevision(1));
-    assert_eq!(ask(&data, Query::Nodes), Answer::Misrouted);
-    assert!(matches!(ask(&data, Query::Clock), Answer::Clock { next_due: None, .. }));
+    assert_eq!(query_shard(&system, Query::SyncedRevision), Answer::Misrouted);
+    assert_eq!(query_shard(&data, Query::SyncedRevision), Answer::SyncedRevision(1));
+    assert_eq!(query_shard(&data, Query::Nodes), Answer::Misrouted);
+    assert!(matches!(query_shard(&data, Query::Clock), Answer::Clock { next_due: None, .. }));
 }

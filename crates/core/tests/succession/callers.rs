@@ -239,7 +239,7 @@ impl World {
     }
 
     /// Retries the checks that wait for holds.
-    pub fn ask_again(&mut self) {
+    pub fn retry_waiting_checks(&mut self) {
         for Waiting { term, items, since_us } in std::mem::take(&mut self.callers.waiting).into_iter().take(QUEUE_MAX) {
             if let Some(at) = self.leader_of(term)
                 && self.answer(at, &items, since_us).is_none()

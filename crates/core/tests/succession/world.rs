@@ -75,7 +75,7 @@ impl World {
     pub fn run(mut self, tally: &mut Tally) -> Result<(), String> {
         for _ in 0..TICKS {
             self.pass_time();
-            self.ask_again();
+            self.retry_waiting_checks();
             self.move_entries();
             self.administer();
             self.change_leaders();

@@ -48,7 +48,7 @@ pub(super) enum Outcome {
 }
 
 /// The kind of limit that applies to a descriptor.
-enum Asked {
+enum DescriptorLimit {
     /// No rule matches the descriptor.
     Nothing,
     Unlimited,
@@ -123,7 +123,7 @@ impl Limits {
     }
 
     /// Finds the limit of each descriptor.
-    fn read(&self, caller: &Caller, request: &RateLimitRequest) -> Result<Vec<Asked>, Problem> {
+    fn read(&self, caller: &Caller, request: &RateLimitRequest) -> Result<Vec<DescriptorLimit>, Problem> {
         // No client of Envoy can cause this: Envoy's configuration must name a domain, and it never calls without a
         // descriptor.
         if request.domain.is_empty() || request.descriptors.is_empty() {
@@ -133,7 +133,7 @@ impl Limits {
         let gates = gates.ok_or_else(|| Problem::unavailable("this node doesn't know the limits yet"))?;
         let Some(domain) = self.domains.named(&request.domain, &gates) else {
             self.domains.report_unknown(&request.domain, &self.app.frontend.metrics);
-            return Ok(request.descriptors.iter().map(|_| Asked::Nothing).collect());
+            return Ok(request.descriptors.iter().map(|_| DescriptorLimit::Nothing).collect());
         };
         let mut found = Vec::with_capacity(request.descriptors.len());
         for descriptor in &request.descriptors {
@@ -147,13 +147,13 @@ impl Limits {
         let replaced: BTreeSet<String> = found.iter().flatten().flat_map(|(limit, _)| limit.replaces.clone()).collect();
         let asked = found.into_iter().zip(&request.descriptors).map(|(found, descriptor)| {
             let Some((limit, key)) = found.filter(|(limit, _)| !replaced.contains(&limit.name)) else {
-                return Ok(Asked::Nothing);
+                return Ok(DescriptorLimit::Nothing);
             };
-            let Some(rate) = limit.rate else { return Ok(Asked::Unlimited) };
+            let Some(rate) = limit.rate else { return Ok(DescriptorLimit::Unlimited) };
             caller.check_limit_key(&key)?;
             let hits = hits(request, descriptor);
             let Limit { name, is_shadow, is_quota, .. } = limit;
-            Ok(Asked::Counted(Counted {
+            Ok(DescriptorLimit::Counted(Counted {
                 rate,
                 name,
                 is_shadow,
@@ -166,11 +166,11 @@ impl Limits {
         asked.collect()
     }
 
-    async fn decide(&self, asked: Asked, deadline: Instant, is_overloaded: bool) -> Decided {
+    async fn decide(&self, asked: DescriptorLimit, deadline: Instant, is_overloaded: bool) -> Decided {
         let counted = match asked {
-            Asked::Counted(counted) => counted,
-            Asked::Nothing | Asked::Unlimited => {
-                let left = if matches!(asked, Asked::Unlimited) { u32::MAX } else { 0 };
+            DescriptorLimit::Counted(counted) => counted,
+            DescriptorLimit::Nothing | DescriptorLimit::Unlimited => {
+                let left = if matches!(asked, DescriptorLimit::Unlimited) { u32::MAX } else { 0 };
                 let status = answer::Status { code: Verdict::Ok.into(), limit_remaining: left, ..Default::default() };
                 return Decided {
                     status,

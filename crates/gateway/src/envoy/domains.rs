@@ -54,7 +54,7 @@ impl Domains {
         let domain: String = name.chars().take(DOMAIN_BYTES_MAX).collect();
         let mut unknown = self.unknown.lock();
         let label = if unknown.len() < UNKNOWN_MAX || unknown.contains_key(&domain) { &domain } else { "" };
-        metrics.asked_unknown_domain(label);
+        metrics.record_unknown_domain(label);
         if unknown.get(label).is_none_or(|told_at| told_at.elapsed() >= TELL_EVERY) {
             unknown.insert(label.to_owned(), Instant::now());
             warn!(domain, "an Envoy asks about an unknown domain, so its requests have no limits");

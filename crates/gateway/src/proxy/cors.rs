@@ -41,7 +41,7 @@ impl Cors {
 
     /// Returns the headers for the gate's own response if the request is a preflight from an allowed origin.
     pub fn preflight(&self, head: &Head) -> Option<HeaderMap> {
-        if self.allowed.is_none() || asked_method(head).is_none() {
+        if self.allowed.is_none() || preflight_method(head).is_none() {
             return None;
         }
         let mut headers = HeaderMap::new();
@@ -99,7 +99,7 @@ fn merge(headers: &mut HeaderMap, name: HeaderName, ours: &'static str) {
 }
 
 /// If the request is a CORS preflight, returns the method that the web page wants to use.
-pub fn asked_method(head: &Head) -> Option<&str> {
+pub fn preflight_method(head: &Head) -> Option<&str> {
     let headers = &head.headers;
     let has_body =
         || headers.contains_key(TRANSFER_ENCODING) || headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0");

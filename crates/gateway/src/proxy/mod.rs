@@ -126,7 +126,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{Instrument, debug, error_span, warn};
 use traffic::RouteId;
 use upstreams::{CallError, Target, Upstreams, request_to};
-use usage::UsageAsked;
+use usage::UsageInjector;
 
 use crate::{Gateway, bounds::KEYS_BODY_BYTES_MIN};
 
@@ -414,7 +414,7 @@ impl ProxyState {
         }
         headers.extend(account.as_ref().and_then(headers::account_header));
         if let Some(lease_guard) = lease_guard.as_mut().filter(|_| !body.is_end_stream() && found.asks_for_usage()) {
-            lease_guard.usage_asked = Some(UsageAsked::default());
+            lease_guard.usage_asked = Some(UsageInjector::default());
         }
         let blame = |problem: Problem| {
             let is_of_key = matches!(problem.status.as_u16(), 400..=499);

@@ -56,7 +56,7 @@ impl<'v> RequestContext<'v> {
         let (method, path) = (self.head.method.as_str(), self.head.uri.path());
         let find =
             |method| self.gate.spec.find(method, path).map_err(|error| Problem::invalid(format!("the path {error}")));
-        let found = match (find(method)?, cors::asked_method(self.head)) {
+        let found = match (find(method)?, cors::preflight_method(self.head)) {
             (None, Some(asked)) => find(asked)?,
             (found, _) => found,
         };
@@ -159,7 +159,7 @@ impl<'v> RequestContext<'v> {
     }
 
     async fn plan_with(&self, found: &Found<'v, '_>, body: &[u8], is_refused: bool) -> Result<Plan<'v>, Problem> {
-        let is_preflight = cors::asked_method(self.head).is_some();
+        let is_preflight = cors::preflight_method(self.head).is_some();
         if is_preflight && !found.route.has_method(self.head.method.as_str()) {
             return Ok(self.plan_preflight());
         }
@@ -220,7 +220,8 @@ impl<'v> RequestContext<'v> {
         match policy.spec.overrides.get(&check.key) {
             Some(own) => denies(own),
             None if policy.spec.plans.values().any(denies) => {
-                let peeked = ask(self.gateway, Mode::Peek, &[CheckItem { cost: 0, ..check.clone() }], None).await;
+                let peeked =
+                    check_limits(self.gateway, Mode::Peek, &[CheckItem { cost: 0, ..check.clone() }], None).await;
                 let mut results = peeked.iter().flat_map(|answer| &answer.decision.results);
                 results.any(|it| it.reason() == Some(Reason::NoPlan) && it.usage_or_plain().plan.is_some())
             }
@@ -242,7 +243,7 @@ impl<'v> RequestContext<'v> {
         if plan.checks.is_empty() {
             return Ok(());
         }
-        match ask(self.gateway, Mode::Enforce, &plan.checks, None).await {
+        match check_limits(self.gateway, Mode::Enforce, &plan.checks, None).await {
             Err(CheckError::Refused(Refusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
                 "the policy {policy:?} counts slots, which a proxy can't free: its requests must pass through the gate"
             ))),
@@ -279,7 +280,7 @@ impl<'v> RequestContext<'v> {
     }
 }
 
-pub async fn ask(gateway: &Gateway, mode: Mode, items: &[CheckItem], request_id: Option<&str>) -> Checked {
+pub async fn check_limits(gateway: &Gateway, mode: Mode, items: &[CheckItem], request_id: Option<&str>) -> Checked {
     let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
     gateway.api.check(CheckRequest { mode, items, request_id, deadline }).await
 }

@@ -318,7 +318,7 @@ impl Metrics {
     }
 
     /// Counts an Envoy request for an unknown domain. The caller must bound the number of distinct names.
-    pub fn asked_unknown_domain(&self, domain: &str) {
+    pub fn record_unknown_domain(&self, domain: &str) {
         self.unknown_domains.get_or_create(&[("domain", domain.to_owned())]).inc();
     }
 

@@ -32,7 +32,7 @@ impl Remote {
     }
 
     /// Sends a request, and returns the response if it is a success.
-    async fn ask(&self, question: ApiRequest) -> Result<Download, Error> {
+    async fn send(&self, question: ApiRequest) -> Result<Download, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
         let response = self.client.download(&question.waits(SILENCE), self.turn.load(Relaxed)).await;
         let response = response.map_err(|failure| match is_first {
@@ -53,7 +53,7 @@ impl Remote {
 #[async_trait::async_trait]
 impl Source for Remote {
     async fn cluster(&self) -> Result<Cluster, Error> {
-        let response = self.ask(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
+        let response = self.send(ApiRequest::get(&["v1", "cluster", "backup"])).await?;
         response
             .whole()
             .await
@@ -63,7 +63,7 @@ impl Source for Remote {
     }
 
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error> {
-        let response = self.ask(ApiRequest::get(&["v1", "cluster", "backup", "shards", &shard.to_string()])).await?;
+        let response = self.send(ApiRequest::get(&["v1", "cluster", "backup", "shards", &shard.to_string()])).await?;
         let number = |name| response.header(name)?.parse().ok();
         let (Some(cluster_id), Some(term), Some(index)) = (
             response.header("onceward-cluster-id").map(str::to_owned),
@@ -80,6 +80,6 @@ impl Source for Remote {
 
     async fn note(&self, manifest: &Manifest) -> Result<(), Error> {
         let body = json!({ "id": manifest.id, "began_ms": manifest.began_ms, "bytes": manifest.bytes() });
-        self.ask(ApiRequest::new(Method::PUT, &["v1", "cluster", "backup", "last"], Some(body))).await.map(drop)
+        self.send(ApiRequest::new(Method::PUT, &["v1", "cluster", "backup", "last"], Some(body))).await.map(drop)
     }
 }

@@ -29,7 +29,7 @@ use super::{RETRY_FOR, clear_text_warning, s3};
 const LEASE_S_MIN: u32 = 3;
 const LEASE_S_MAX: u32 = 60;
 /// The delay before a node tries again to get the lease if the cluster is unavailable.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Schedule {
@@ -97,7 +97,7 @@ impl Running {
             match if is_supported { self.take_turn().await.ok() } else { None } {
                 Some(BackupReply::Done) => return,
                 Some(BackupReply::Wait { us }) => sleep(Duration::from_micros(us)).await,
-                None => sleep(ASK_AGAIN).await,
+                None => sleep(RETRY_DELAY).await,
             }
         }
     }

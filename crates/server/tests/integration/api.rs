@@ -42,7 +42,7 @@ async fn an_allowed_check_is_200_with_results_and_headers() {
     let reset: u64 = answer.header("ratelimit-reset").unwrap().parse().unwrap();
     assert!((now..=now + 2).contains(&reset), "{reset} at {now}");
     assert_eq!(
-        api.fake.asked(),
+        api.fake.calls(),
         [format!("check Enforce {:?} None", [onceward_core::limits::CheckItem::new("api", "key_123", 1)])]
     );
     assert!((1_900..=2_000).contains(&api.fake.time_left_ms()));
@@ -288,9 +288,9 @@ async fn refunds_and_resets_answer_as_the_contract_says() {
         api.fake.set(|script| script.refund = Ok(reply));
         api.call("POST", "/v1/limits/refund", refund).await.assert_problem(status, code);
     }
-    api.fake.asked();
+    api.fake.calls();
     assert_eq!(api.call("DELETE", "/v1/limits/api/a%2Fb%20%C3%A4%00", "").await.status, 204);
-    assert_eq!(api.fake.asked(), [r#"ResetCommand { policy: "api", key: "a/b ä\0", only_rates: false }"#]);
+    assert_eq!(api.fake.calls(), [r#"ResetCommand { policy: "api", key: "a/b ä\0", only_rates: false }"#]);
     api.fake.set(|script| script.reset = Ok(ResetReply::PolicyNotFound { policy: "api".to_owned() }));
     api.call("DELETE", "/v1/limits/api/k", "").await.assert_problem(404, "not_found");
 }
@@ -393,7 +393,7 @@ async fn a_bound_token_uses_the_limits_of_its_account_alone() {
             }
         }
     }
-    assert_eq!(api.fake.asked().len(), 4);
+    assert_eq!(api.fake.calls().len(), 4);
 }
 
 #[tokio::test]
@@ -440,7 +440,7 @@ async fn a_node_without_tokens_serves_no_web_page() {
         assert_eq!(status("GET", "/livez", header).await, 200);
         assert_eq!(status("GET", "/readyz", header).await, 200);
     }
-    assert!(api.fake.asked().is_empty());
+    assert!(api.fake.calls().is_empty());
 }
 
 #[tokio::test]
@@ -454,7 +454,7 @@ async fn requests_over_the_bound_in_flight_are_503_but_health_is_not() {
     for method in ["GET", "HEAD"] {
         assert_eq!(api.call(method, "/livez", "").await.status, 200);
     }
-    assert!(api.fake.asked().is_empty());
+    assert!(api.fake.calls().is_empty());
 }
 
 #[tokio::test]

@@ -149,7 +149,7 @@ async fn every_wrong_body_is_refused_in_words_that_help() {
             }
         }
     }
-    assert!(api.fake.asked().is_empty());
+    assert!(api.fake.calls().is_empty());
 }
 
 #[tokio::test]
@@ -232,7 +232,7 @@ async fn bodies_that_are_not_utf8_or_too_large_are_refused() {
     assert!(answer.detail().contains("65536"), "{}", answer.detail());
     api.call("PUT", "/v1/policies/api", spaces((1 << 20) + 1)).await.assert_problem(413, "too_large");
     api.call("PUT", "/v1/policies/api", spaces(1 << 20)).await.assert_problem(400, "invalid_request");
-    assert!(api.fake.asked().is_empty());
+    assert!(api.fake.calls().is_empty());
 }
 
 #[tokio::test]

@@ -105,7 +105,7 @@ async fn pipelined_requests_are_answered_in_order_on_one_connection() {
     assert_eq!(answers.matches("HTTP/1.1 200 OK").count(), 3);
     let at = |id: &str| answers.find(&format!("x-request-id: {id}")).unwrap();
     assert!(at("one") < at("two") && at("two") < at("three"));
-    assert_eq!(server.api.fake.asked().len(), 3);
+    assert_eq!(server.api.fake.calls().len(), 3);
 }
 
 #[tokio::test]

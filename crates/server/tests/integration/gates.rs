@@ -138,7 +138,7 @@ impl Gate {
         spec["upstream"] = behind.url.clone().into();
         let stored = api.call("PUT", "/v1/gates/g", spec.to_string()).await;
         assert_eq!(stored.status, 201, "{}", stored.json());
-        api.fake.asked();
+        api.fake.calls();
         let listener = Listener::bind_gates(settings).await.unwrap().unwrap();
         let (address, stop) = (listener.address().unwrap(), CancellationToken::new());
         Proxy::new(api.frontends.gateway.clone()).serve(listener, stop.clone());
@@ -162,11 +162,11 @@ impl Gate {
     /// Returns the first word of each call that the fake service has received.
     fn asked(&self) -> Vec<String> {
         let words = |what: &String| what.split(' ').next().unwrap_or_default().to_owned();
-        self.api.fake.asked().iter().map(words).collect()
+        self.api.fake.calls().iter().map(words).collect()
     }
 
     /// Waits until the fake service has received a call of this kind.
-    async fn wait_asked(&self, what: &str) -> Vec<String> {
+    async fn wait_for_call(&self, what: &str) -> Vec<String> {
         let mut asked = Vec::new();
         timeout(WAIT_MAX, async {
             while !asked.iter().any(|asked| asked == what) {
@@ -316,7 +316,7 @@ async fn a_limit_refuses_before_the_api_and_tells_how_long() {
     let refused = gate.post("/login", "", r#"{"email": "Ann@example.com"}"#).await;
     assert_eq!(status(&refused), "429");
     assert!(refused.contains("retry-after: 2\r\n") && refused.contains("ratelimit-remaining: 0\r\n"), "{refused}");
-    let asked = gate.api.fake.asked().remove(0);
+    let asked = gate.api.fake.calls().remove(0);
     assert!(asked.contains("\"ann@example.com\"") && asked.contains("\"127.0.0.1\""), "{asked}");
     assert!(gate.behind.got().is_empty());
     for (headers, body, expected) in [
@@ -381,9 +381,9 @@ async fn a_client_that_leaves_does_not_end_its_call() {
     let request = format!("POST /payments HTTP/1.1\r\nhost: a\r\ncontent-length: 0\r\n{KEY}\r\n");
     let mut stream = TcpStream::connect(gate.address).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
-    gate.wait_asked("begin").await;
+    gate.wait_for_call("begin").await;
     drop(stream);
-    gate.wait_asked("complete").await;
+    gate.wait_for_call("complete").await;
     assert_eq!(gate.behind.got().len(), 1);
 }
 
@@ -415,13 +415,13 @@ async fn what_the_api_did_decides_about_the_key() {
         let gate = Gate::before(answer, Duration::ZERO, keyed()).await;
         gate.api.fake.set(|script| script.abandon = Ok(AbandonReply::Abandoned));
         assert_eq!(status(&gate.post("/payments", KEY, "").await), expected, "{answer}");
-        assert_eq!(gate.wait_asked(asked).await, ["begin", asked], "{answer}");
+        assert_eq!(gate.wait_for_call(asked).await, ["begin", asked], "{answer}");
     }
     let gate = Gate::before("", Duration::ZERO, keyed()).await;
     gate.behind.task.abort();
     sleep(Duration::from_millis(50)).await;
     assert_eq!(status(&gate.post("/payments", KEY, "").await), "503");
-    let asked = gate.api.fake.asked();
+    let asked = gate.api.fake.calls();
     assert!(matches!(&asked[..], [begin, abandon] if begin.starts_with("begin") && abandon.ends_with("and retire")));
 }
 
@@ -599,7 +599,7 @@ async fn explain_says_what_would_happen_and_does_nothing() {
     assert!(paid["detail"].as_str().unwrap().contains("once"), "{paid}");
     let nobody = explain(json!({"method": "POST", "path": "/payments"})).await;
     assert_eq!((&nobody["status"], &nobody["code"]), (&json!(401), &json!("unauthorized")));
-    assert!(gate.api.fake.asked().iter().all(|asked| asked.contains("Peek") || asked.starts_with("read")));
+    assert!(gate.api.fake.calls().iter().all(|asked| asked.contains("Peek") || asked.starts_with("read")));
     assert!(gate.behind.got().is_empty());
 }
 
@@ -682,7 +682,7 @@ async fn a_token_says_who_calls_only_if_its_signature_and_its_claims_are_right()
         async |token: &str| status(&gate.post("/", &format!("authorization: Bearer {token}\r\n"), "").await).to_owned();
     let right = token(&own, json!({}));
     assert_eq!(ask(&right).await, "201");
-    assert!(gate.api.fake.asked()[0].contains("\"ann\""));
+    assert!(gate.api.fake.calls()[0].contains("\"ann\""));
 
     // Somebody who knows the public key takes it for a secret, or leaves the signature out.
     let public = hmac::Key::new(hmac::HMAC_SHA256, keys["keys"][0]["x"].as_str().unwrap().as_bytes());
@@ -705,7 +705,7 @@ async fn a_token_says_who_calls_only_if_its_signature_and_its_claims_are_right()
     ] {
         assert_eq!(ask(&wrong).await, "401", "{what}");
     }
-    assert!(gate.api.fake.asked().is_empty());
+    assert!(gate.api.fake.calls().is_empty());
 }
 
 #[tokio::test]

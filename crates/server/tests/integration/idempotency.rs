@@ -43,7 +43,7 @@ async fn a_begin_that_gets_the_key_is_201_with_its_token_and_lease() {
         "on_lease_expiry": "hold", "attempt_id": "a", "wait_ms": 30000}"#;
     assert_eq!(post(&api, "begin", all).await.status, 201);
     assert_eq!(
-        api.fake.asked(),
+        api.fake.calls(),
         [
             r#"begin "acme" "k" "f" ttl 86400000 lease 30000 Takeover None wait 0"#,
             r#"begin "ä b" "a\"b" "f" ttl 1000 lease 100 Hold Some("a") wait 30000"#,
@@ -116,7 +116,7 @@ async fn complete_abandon_and_extend_answer_as_the_contract_says() {
     let expected = format!(r#"{{"lease_expires_at":"{AT}","lease_remaining_ms":29999}}"#);
     assert_eq!((answer.status, text(&answer)), (200, expected.as_str()));
     assert_eq!(
-        api.fake.asked(),
+        api.fake.calls(),
         [r#"complete "acme" "k" 4711"#, r#"abandon "acme" "k" 4711"#, r#"extend "acme" "k" 4711 1000"#]
     );
 
@@ -240,7 +240,7 @@ async fn a_key_is_read_by_either_form_and_its_token_never_shown() {
             (200, format!(r#"{{"account":"acme","key":"k/1",{rest}}}"#).as_str())
         );
     }
-    api.fake.asked();
+    api.fake.calls();
     // Whether percent-encoded, quoted or with awkward characters, the key in the response names the same record again.
     for (segment, bare, shown) in [
         ("k", "k", "k"),
@@ -254,7 +254,7 @@ async fn a_key_is_read_by_either_form_and_its_token_never_shown() {
         let answer = api.call("GET", &format!("/v1/idempotency/a%2Fc/{segment}"), "").await;
         assert_eq!((answer.status, &answer.json()["key"]), (200, &json!(shown)), "{segment}");
         assert_eq!(answer.json()["account"], "a/c");
-        assert_eq!(api.fake.asked(), [format!("read \"a/c\" {bare:?}")]);
+        assert_eq!(api.fake.calls(), [format!("read \"a/c\" {bare:?}")]);
     }
     api.fake.set(|script| script.record = Ok(None));
     let answer = api.call("GET", "/v1/idempotency/acme/k", "").await;
@@ -267,7 +267,7 @@ async fn a_key_is_deleted_once() {
     let api = api();
     let answer = api.call("DELETE", "/v1/idempotency/acme/%22k%22", "").await;
     assert_eq!((answer.status, answer.body.len()), (204, 0));
-    assert_eq!(api.fake.asked(), [r#"delete "acme" "k""#]);
+    assert_eq!(api.fake.calls(), [r#"delete "acme" "k""#]);
     api.fake.set(|script| script.delete_record = Ok(DeleteRecordReply::NotFound));
     api.call("DELETE", "/v1/idempotency/acme/k", "").await.assert_problem(404, "not_found");
 }
@@ -292,7 +292,7 @@ async fn a_list_goes_on_from_page_to_page_behind_any_key() {
     let list = "/v1/idempotency/acme";
     let answer = api.call("GET", list, "").await;
     assert_eq!((answer.status, text(&answer)), (200, r#"{"data":[],"iterator":null,"done":true}"#));
-    assert_eq!(api.fake.asked(), [r#"list "acme" None None 50"#]);
+    assert_eq!(api.fake.calls(), [r#"list "acme" None None 50"#]);
     let long = "ü".repeat(127);
     for quoted in ["k", r#""\"k\"""#, "ü / ?&=+%", &long] {
         let next = Key::parse(quoted).unwrap();
@@ -307,22 +307,22 @@ async fn a_list_goes_on_from_page_to_page_behind_any_key() {
         assert_eq!((&answer["data"], &answer["done"]), (&json!([first, second]), &json!(false)));
         let iterator = answer["iterator"].as_str().unwrap();
         assert!(iterator.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{iterator}");
-        api.fake.asked();
+        api.fake.calls();
         // An empty page that is not the last one.
         api.fake.set(|script| script.records = Ok(RecordPage { records: Vec::new(), next: Some(next.clone()) }));
         let answer = api.call("GET", &format!("{list}?iterator={iterator}&limit=250"), "").await.json();
         assert_eq!(answer, json!({"data": [], "iterator": iterator, "done": false}));
-        assert_eq!(api.fake.asked(), [format!("list \"acme\" None Some({:?}) 250", next.as_str())]);
+        assert_eq!(api.fake.calls(), [format!("list \"acme\" None Some({:?}) 250", next.as_str())]);
     }
     for (state, asked) in
         [("in_progress", "InProgress"), ("completed", "Completed"), ("indeterminate", "Indeterminate")]
     {
         assert_eq!(api.call("GET", &format!("{list}?state={state}"), "").await.status, 200);
-        assert_eq!(api.fake.asked(), [format!("list \"acme\" Some({asked}) None 50")]);
+        assert_eq!(api.fake.calls(), [format!("list \"acme\" Some({asked}) None 50")]);
     }
     // An account that has the name of an operation.
     assert_eq!(api.call("GET", "/v1/idempotency/%62egin", "").await.status, 200);
-    assert_eq!(api.fake.asked(), [r#"list "begin" None None 50"#]);
+    assert_eq!(api.fake.calls(), [r#"list "begin" None None 50"#]);
 }
 
 #[tokio::test]
@@ -362,7 +362,7 @@ async fn wrong_queries_of_a_list_are_refused_by_name() {
     }
     let long = format!("/v1/idempotency/acme?iterator={}", "A".repeat(5_000));
     api.call("GET", &long, "").await.assert_problem(400, "invalid_request");
-    assert!(api.fake.asked().is_empty());
+    assert!(api.fake.calls().is_empty());
 }
 
 /// Invalid bodies for each operation, with the texts that the error's detail must contain.
@@ -601,7 +601,7 @@ async fn every_wrong_body_is_refused_in_words_that_help_and_reaches_nobody() {
     ] {
         assert_eq!(api.call("GET", target, "").await.status, status, "{target}");
     }
-    assert!(api.fake.asked().is_empty());
+    assert!(api.fake.calls().is_empty());
 }
 
 #[tokio::test]
@@ -631,7 +631,7 @@ async fn names_are_taken_up_to_their_bounds_and_not_a_byte_more() {
     api.call("GET", &format!("/v1/idempotency/a/{long}"), "").await.assert_problem(413, "too_large");
     api.call("DELETE", &format!("/v1/idempotency/a/{long}"), "").await.assert_problem(413, "too_large");
     api.call("GET", &format!("/v1/idempotency/{long}"), "").await.assert_problem(400, "invalid_request");
-    assert_eq!(api.fake.asked().len(), 1);
+    assert_eq!(api.fake.calls().len(), 1);
 }
 
 fn complete(response: &str) -> String {
@@ -679,7 +679,7 @@ async fn the_largest_response_is_taken_however_it_is_written_and_a_byte_more_is_
     let escapes = of_max.bytes().map(|byte| format!("\\u{byte:04x}")).collect::<String>();
     assert_eq!(post(&api, "complete", base64(escapes)).await.status, 200);
     assert_eq!(api.fake.stored().unwrap().body.bytes().len(), MAX);
-    api.fake.asked();
+    api.fake.calls();
 
     let many = |count: usize| {
         let members: Vec<String> = (0..count).map(|n| format!(r#""h{n}": "x""#)).collect();
@@ -714,7 +714,7 @@ async fn the_largest_response_is_taken_however_it_is_written_and_a_byte_more_is_
     assert_eq!(post(&api, "complete", many(32)).await.status, 200);
     post(&api, "complete", " ".repeat(COMPLETE_BODY_BYTES_MAX + 1)).await.assert_problem(413, "too_large");
     post(&api, "begin", " ".repeat((64 << 10) + 1)).await.assert_problem(413, "too_large");
-    assert_eq!(api.fake.asked().len(), 1);
+    assert_eq!(api.fake.calls().len(), 1);
 }
 
 /// A request for every operation, on the account `acme`.
@@ -786,12 +786,12 @@ async fn a_token_for_one_account_learns_nothing_of_any_other() {
     // A duplicate `account` field with the token's own account doesn't bypass the check, in either order.
     let twice = r#"{"account": "acme", "account": "other", "key": "k", "fingerprint": "f"}"#;
     call_as(&api, "acme", "POST", "/v1/idempotency/begin", twice).await.assert_problem(400, "invalid_request");
-    assert!(api.fake.asked().is_empty());
+    assert!(api.fake.calls().is_empty());
     for target in ["/v1/idempotency/%61cme/k", "/v1/idempotency/acme"] {
         let status = call_as(&api, "acme", "GET", target, "").await.status;
         assert!(status == 404 || status == 200, "{target}: {status}");
     }
-    assert_eq!(api.fake.asked().len(), 2);
+    assert_eq!(api.fake.calls().len(), 2);
 }
 
 #[tokio::test]
@@ -823,7 +823,7 @@ async fn settle_answers_what_became_of_the_key() {
     let answer = post(&api, "settle", SETTLE).await;
     let expected = json!({"state": "completed", "completed_at": AT, "expires_at": "2026-01-02T03:04:06.006Z"});
     assert_eq!((answer.status, answer.json()), (200, expected));
-    assert_eq!(api.fake.asked(), [r#"settle "acme" "k" 200"#]);
+    assert_eq!(api.fake.calls(), [r#"settle "acme" "k" 200"#]);
     for (reply, status, code, retry_after) in [
         (SettleRecordReply::InProgress { lease_remaining_us: 1_500_001 }, 409, "in_progress", Some("2")),
         (SettleRecordReply::AlreadyCompleted, 409, "already_completed", None),
@@ -847,7 +847,7 @@ async fn a_call_is_no_account_but_an_account_may_be_named_like_one() {
         }
         let encoded = format!("/v1/idempotency/%{:x}{}", name.as_bytes()[0], &name[1..]);
         assert_eq!(api.call("GET", &encoded, "").await.status, 200, "{encoded}");
-        assert_eq!(api.fake.asked(), [format!("list {name:?} None None 50")]);
+        assert_eq!(api.fake.calls(), [format!("list {name:?} None None 50")]);
     }
 }
 

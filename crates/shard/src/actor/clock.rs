@@ -22,9 +22,9 @@ use crate::{
     protocol::wire::{self, ClockReading, Method},
 };
 
-const ASK_TIMEOUT: Duration = Duration::from_millis(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
 /// The backoff before the leader requests the clocks again, if too few replicas have responded.
-const ASK_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Two estimates of the shard time count as agreeing if they differ by at most this much, which correct wall clocks do.
 const GUESSES_APART_MAX_US: u64 = 5_000_000;
 
@@ -35,7 +35,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
     let voters: BTreeSet<NodeId> = sets.iter().flatten().map(|voter| voter.node).collect();
     let own = reading(group);
     let mut others = Vec::new();
-    let mut asked: FuturesUnordered<_> = voters
+    let mut requests: FuturesUnordered<_> = voters
         .iter()
         .filter(|node| **node != context.me.node)
         .map(|node| {
@@ -44,12 +44,12 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
                 method: Method::Clock.code(),
                 shard,
                 body: wire::encode(&true),
-                timeout: ASK_TIMEOUT,
+                timeout: REQUEST_TIMEOUT,
             };
             context.links.call(*node, request).map(move |answer| (*node, answer))
         })
         .collect();
-    while let Some((node, answer)) = asked.next().await {
+    while let Some((node, answer)) = requests.next().await {
         if let Some(reading) = answer.ok().and_then(|body| wire::decode::<ClockReading>(&body).ok()) {
             others.push((node, reading));
         }
@@ -69,7 +69,7 @@ pub(crate) async fn recover(group: &Group, shard: ShardId, context: &MemberConte
         }
         None => {
             warn!(%shard, "no majority to recover the shard clock from");
-            sleep(ASK_PAUSE).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// How long the other nodes may take to respond to [`ClusterCalls::query_all_nodes`].
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+const BROADCAST_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub trait ClusterCalls {
     /// Returns the cluster's status as this node sees it. With `state_hash`, it also hashes every local replica. If
@@ -69,7 +69,7 @@ pub trait ClusterCalls {
     /// Returns the status of each shard from this node's own knowledge, without calling other nodes.
     fn shards(&self) -> Vec<ShardStatus>;
     /// Sends a request to all nodes, including this one, and returns the responses that arrive within a short timeout.
-    fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
+    fn query_all_nodes(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
     /// The wall clock of this node, in milliseconds since 1970.
     fn wall_ms(&self) -> u64;
     fn readiness(&self) -> Readiness;
@@ -112,7 +112,7 @@ impl ClusterCalls for Node {
     }
 
     fn query(&self, shard: ShardId, query: Query, deadline: Instant) -> ResponseFuture<'_, Answer> {
-        Box::pin(async move { self.serving()?.router.ask(shard, query, deadline).await.into_result() })
+        Box::pin(async move { self.serving()?.router.query_any(shard, query, deadline).await.into_result() })
     }
 
     fn format(&self) -> Format {
@@ -143,7 +143,7 @@ impl ClusterCalls for Node {
         self.local.serving.load().as_ref().map_or_else(Vec::new, |serving| status::shards(&serving.router))
     }
 
-    fn ask_all(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
+    fn query_all_nodes(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
         Box::pin(async move {
             let (me, links) = (self.local.config.node, self.local.links());
             let own = self.local.broadcast_handler.get().map(|answer| (me, answer(&question)));
@@ -151,10 +151,10 @@ impl ClusterCalls for Node {
             let ask = |node| {
                 let request = Request {
                     class: TrafficClass::Data,
-                    method: Method::Ask.code(),
+                    method: Method::Broadcast.code(),
                     shard: ShardId::SYSTEM,
                     body: question.clone(),
-                    timeout: ASK_TIMEOUT,
+                    timeout: BROADCAST_TIMEOUT,
                 };
                 async move { Some((node, links.call(node, request).await.ok()?)) }
             };

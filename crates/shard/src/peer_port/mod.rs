@@ -109,7 +109,7 @@ impl Handler for PeerPort {
                 },
                 Some(Method::Quarantine) => quarantine::obey(node, request).await,
                 Some(Method::Adopt) => adopt(&node, request).await,
-                Some(Method::Ask) => match node.broadcast_handler.get() {
+                Some(Method::Broadcast) => match node.broadcast_handler.get() {
                     Some(answer) => Ok(answer(&request.body)),
                     None => Err(Refusal::new(RefusalCode::Unavailable, "the node is starting")),
                 },

@@ -46,7 +46,7 @@ pub(crate) enum Method {
     Gates,
     /// Carries an opaque request that one node's server sends to all others, see
     /// [`crate::ClusterCalls::query_all_nodes`]: bytes → bytes.
-    Ask,
+    Broadcast,
     /// Wraps another call with a trace context: [`TracedCall`] → the response of the inner call.
     Traced,
     /// Fetches the reason why the receiver is not ready: no body → `Option<String>`. The release of format 2 refuses
@@ -107,7 +107,7 @@ impl Method {
             Method::Members,
             Method::Check,
             Method::Gates,
-            Method::Ask,
+            Method::Broadcast,
             Method::Traced,
             Method::Readiness,
             Method::Mark,
@@ -291,11 +291,11 @@ pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
 
 /// Fetches a node's identity and state, or returns `None` if it doesn't respond.
 pub(crate) async fn probe(links: &dyn Links, node: NodeId) -> Option<Probed> {
-    ask(links, node, Method::Probe).await
+    fetch(links, node, Method::Probe).await
 }
 
 /// Calls a method that takes no body, and decodes the response. Returns `None` if the call fails.
-pub(crate) async fn ask<T: DeserializeOwned>(links: &dyn Links, node: NodeId, method: Method) -> Option<T> {
+pub(crate) async fn fetch<T: DeserializeOwned>(links: &dyn Links, node: NodeId, method: Method) -> Option<T> {
     decode(&call(links, node, method).await.ok()?).ok()
 }
 

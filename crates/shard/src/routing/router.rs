@@ -299,11 +299,11 @@ impl Router {
         query: Query,
         deadline: Instant,
     ) -> Outcome<A> {
-        self.ask(shard, query, deadline).await.downcast()
+        self.query_any(shard, query, deadline).await.downcast()
     }
 
     /// Works like [`Router::query`], and returns the untyped answer.
-    pub(crate) async fn ask(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
+    pub(crate) async fn query_any(&self, shard: ShardId, query: Query, deadline: Instant) -> Outcome<Answer> {
         if let Err(why) = self.expect_format(query.needs()) {
             return Outcome::NotApplied(why);
         }

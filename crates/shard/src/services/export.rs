@@ -113,7 +113,7 @@ pub(crate) async fn begin(
         return Ok(None);
     }
     // Find the shard's leader by running a query, which only the leader serves.
-    let (answer, leader) = noting_leader(router.ask(shard, Query::Clock, deadline)).await;
+    let (answer, leader) = noting_leader(router.query_any(shard, Query::Clock, deadline)).await;
     answer.into_result()?;
     let id = context.entropy.nonce();
     let reader = Reader(Exporter { router, exports, node: leader.unwrap_or(context.me.node), shard }, id);

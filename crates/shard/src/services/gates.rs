@@ -176,7 +176,7 @@ impl GateView {
         let reached = join_all(layout.nodes.keys().map(|&node| async move {
             let reached = match node == me {
                 true => self.reach(revision, deadline).await,
-                false => ask_to_reach(router, node, revision, deadline).await,
+                false => wait_for_remote_revision(router, node, revision, deadline).await,
             };
             (node, reached)
         }));
@@ -221,7 +221,7 @@ fn draw_secret(entropy: &dyn Entropy) -> HashSecret {
     HashSecret::new(std::array::from_fn(|at| halves[at / 16][at % 16]))
 }
 
-async fn ask_to_reach(router: &Router, node: NodeId, revision: u64, deadline: Instant) -> bool {
+async fn wait_for_remote_revision(router: &Router, node: NodeId, revision: u64, deadline: Instant) -> bool {
     let last_try = deadline.min(Instant::now() + RELINK_MAX);
     loop {
         let request = Request {

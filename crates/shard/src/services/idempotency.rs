@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The longest `retry_after` that is reported for a key in progress. Most work finishes well before its lease ends.
-const ASK_AGAIN_MAX_MS: u64 = 1_000;
+const RETRY_AFTER_MAX_MS: u64 = 1_000;
 /// How long a waiting call relies on being woken, before it retries by itself.
 const WAIT_SLICE: Duration = Duration::from_secs(5);
 /// After a wait of more than this, an "in progress" result is confirmed with the leader before it is returned.
@@ -187,7 +187,7 @@ impl Idempotency {
             }
             let waited_us = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
             let retry_after_ms =
-                lease_remaining_us.saturating_sub(waited_us).div_ceil(1_000).clamp(1, ASK_AGAIN_MAX_MS);
+                lease_remaining_us.saturating_sub(waited_us).div_ceil(1_000).clamp(1, RETRY_AFTER_MAX_MS);
             return Ok(BeginOutcome::InProgress { retry_after_ms });
         }
     }

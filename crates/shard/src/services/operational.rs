@@ -46,14 +46,14 @@ impl Copied for OperationalEndpoints {
 }
 
 async fn revision_of(router: &Router, shard: ShardId, deadline: Instant) -> Option<u64> {
-    ask(router, shard, WebhookQuery::OperationalRevision, deadline).await
+    query_shard(router, shard, WebhookQuery::OperationalRevision, deadline).await
 }
 
 async fn all(router: &Router, deadline: Instant) -> Option<CopyOperational> {
-    ask(router, ShardId::SYSTEM, WebhookQuery::Operational, deadline).await
+    query_shard(router, ShardId::SYSTEM, WebhookQuery::Operational, deadline).await
 }
 
-async fn ask<A: TryFrom<WebhookAnswer>>(
+async fn query_shard<A: TryFrom<WebhookAnswer>>(
     router: &Router,
     shard: ShardId,
     query: WebhookQuery,

@@ -80,8 +80,8 @@ pub(crate) async fn store(
 /// Queries all data shards for whether any key has stored state under a policy, and which plans are in use.
 pub(crate) async fn holdings(router: &Router, policy: &PolicyName, deadline: Instant) -> Holdings {
     let shards = router.context.manifest.shards().filter(|shard| !shard.is_system());
-    let ask = |shard| router.query::<Holdings>(shard, Query::Holdings { policy: policy.clone() }, deadline);
-    join_all(shards.map(ask)).await.into_iter().map(Outcome::applied).fold(Holdings::default(), Holdings::and)
+    let query_shard = |shard| router.query::<Holdings>(shard, Query::Holdings { policy: policy.clone() }, deadline);
+    join_all(shards.map(query_shard)).await.into_iter().map(Outcome::applied).fold(Holdings::default(), Holdings::and)
 }
 
 /// Deletes a policy. Returns the shards that still have it, or `None` if there was no such policy.

@@ -40,7 +40,7 @@ const LARGE_FETCHES_MAX: usize = 16;
 /// The most list pages and payloads that are fetched at once for one application.
 const LARGE_FETCHES_PER_APP_MAX: usize = 2;
 /// How long a long poll for messages relies on being woken, before it queries the leader again.
-const ASK_AGAIN: Duration = Duration::from_secs(5);
+const WAKE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a long poll queries the leader for messages, if this node has no usable replica of the shard.
 const LOOK_EVERY: Duration = Duration::from_millis(400);
 /// The scope of the request keys that are generated for calls without an `idempotency-key`. It can't collide with a
@@ -113,7 +113,7 @@ impl Webhooks {
                     // Subscribe, and query once more before waiting, because a message may have arrived in between.
                     (Some(replica), None) => waiter = Some(replica.waiting.join(keys::endpoint_state(endpoint))),
                     // This replica may lag behind the leader's, so also query the leader periodically.
-                    (_, Some(waiter)) => drop(timeout(ASK_AGAIN, waiter.woken()).await),
+                    (_, Some(waiter)) => drop(timeout(WAKE_UP_TIMEOUT, waiter.woken()).await),
                     (None, None) => sleep(LOOK_EVERY).await,
                 }
             };
@@ -223,7 +223,7 @@ impl Webhooks {
             }
             WebhookQuery::Inboxes { .. } => {
                 let shards = manifest.shards().filter(|shard| !shard.is_system());
-                let lists = shards.map(|shard| self.ask::<Vec<InboxView>>(shard, query.clone(), deadline));
+                let lists = shards.map(|shard| self.query_shard::<Vec<InboxView>>(shard, query.clone(), deadline));
                 return Ok(WebhookAnswer::Inboxes(try_join_all(lists).await?.concat()));
             }
             WebhookQuery::Job { job } => (manifest.id_shard(&job.0), Missing::Job),
@@ -231,12 +231,12 @@ impl Webhooks {
             of_app => (of_app.app().map_or(Some(ShardId::SYSTEM), |app| self.app_shard(app)), Missing::App),
         };
         match shard {
-            Some(shard) => self.ask(shard, query, deadline).await,
+            Some(shard) => self.query_shard(shard, query, deadline).await,
             None => Ok(WebhookAnswer::NotFound(missing)),
         }
     }
 
-    async fn ask<A: TryFrom<WebhookAnswer>>(
+    async fn query_shard<A: TryFrom<WebhookAnswer>>(
         &self,
         shard: ShardId,
         query: WebhookQuery,
@@ -267,7 +267,7 @@ impl Webhooks {
         Page<T>: TryFrom<WebhookAnswer>,
     {
         let shards = self.context.manifest.shards().filter(|shard| !shard.is_system());
-        let pages = shards.map(|shard| self.ask::<Page<T>>(shard, query(page), deadline));
+        let pages = shards.map(|shard| self.query_shard::<Page<T>>(shard, query(page), deadline));
         Ok(merge(try_join_all(pages).await?, page, id))
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Verifier {
 /// The number of the last round that was explicitly requested, and of the last such round that has finished.
 #[derive(Default)]
 struct Rounds {
-    asked: AtomicU64,
+    requested: AtomicU64,
     ended: AtomicU64,
 }
 
@@ -59,7 +59,7 @@ impl Verifier {
     }
 
     pub(super) fn begin_round(&self) -> u64 {
-        let round = self.rounds.asked.fetch_add(1, SeqCst) + 1;
+        let round = self.rounds.requested.fetch_add(1, SeqCst) + 1;
         self.thread.iter().for_each(|(wake, _)| _ = wake.send(()));
         round
     }
@@ -98,10 +98,11 @@ impl Worker {
     /// Verifies the next batch of rows. Returns the delay before the next step, or `None` if nothing can be read for
     /// now.
     fn step(&mut self) -> Option<Duration> {
-        let (now_s, asked) = (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), self.rounds.asked.load(SeqCst));
+        let (now_s, requested) =
+            (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), self.rounds.requested.load(SeqCst));
         let time_used = |progress: &Progress| now_s.abs_diff(progress.began_s) as f64 / self.every.as_secs_f64();
-        if asked > self.round || self.progress.next.is_none() && time_used(&self.progress) >= 1.0 {
-            (self.round, self.progress) = (asked, Progress { began_s: now_s, next: Some((0, Vec::new())) });
+        if requested > self.round || self.progress.next.is_none() && time_used(&self.progress) >= 1.0 {
+            (self.round, self.progress) = (requested, Progress { began_s: now_s, next: Some((0, Vec::new())) });
         }
         let is_urgent = self.round > self.rounds.ended.load(SeqCst);
         let rest_factor = if is_urgent { 1.0 } else { (REST_FACTOR_MAX * (1.0 - time_used(&self.progress))).max(1.0) };

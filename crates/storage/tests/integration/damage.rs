@@ -288,9 +288,9 @@ fn verification_finds_damage_that_nobody_reads_and_only_marks_the_store() {
         let byte = fs::read(&file).unwrap()[offset];
         fs::File::options().write(true).open(&file).unwrap().write_all_at(&[byte ^ 1], offset as u64).unwrap();
         // With a weekly interval, no verification round starts unless one is requested.
-        let asked = (every_s > 1).then(|| store.begin_verifying());
+        let requested = (every_s > 1).then(|| store.begin_verifying());
         until(name, || store.damaged_file().as_deref() == file.to_str());
-        assert!(asked.is_none_or(|round| !store.has_verified(round)) && reported.try_recv().is_err());
+        assert!(requested.is_none_or(|round| !store.has_verified(round)) && reported.try_recv().is_err());
         drop(store);
         if matches!(name, "sst" | "blob") {
             assert_eq!(open(dir.path()).unwrap().damaged_file().as_deref(), file.to_str());

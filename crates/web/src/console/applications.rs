@@ -9,7 +9,7 @@ use axum::{
 use maud::Markup;
 use onceward_api::{
     App,
-    webhooks::{call::ask, portal_token},
+    webhooks::{call::run_query, portal_token},
 };
 use onceward_core::webhooks::{AppId, AppRef, AppView, EndpointView, Page, PageIn, WebhookQuery, bounds::PAGE_MAX};
 use onceward_http::{
@@ -95,7 +95,7 @@ pub async fn find(app: &App, name: &str, deadline: Instant) -> Result<Option<App
     let Some(owner) = AppRef::parse(name).ok().filter(|owner| owner.format() <= app.service.format()) else {
         return Ok(None);
     };
-    match ask(app, WebhookQuery::App { app: owner }, deadline).await {
+    match run_query(app, WebhookQuery::App { app: owner }, deadline).await {
         Err(problem) if problem.code == Code::NotFound => Ok(None),
         found => found.map(Some),
     }

@@ -8,7 +8,7 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::webhooks::call::{ask, change};
+use onceward_api::webhooks::call::{change, run_query};
 use onceward_core::webhooks::{
     Action, AppId, AppRef, AppView, EndpointRef, EndpointView, MessageId, MessageRef, Resend, WebhookQuery,
 };
@@ -38,8 +38,8 @@ pub async fn show(
     session.check(Either(Permission::Webhooks, Permission::Support))?;
     let (app, (owner, endpoint)) = (&console.api, names(&shown.app, &shown.endpoint)?);
     let (owner, endpoint): (AppView, EndpointView) = tokio::try_join!(
-        ask(app, WebhookQuery::App { app: owner.clone() }, deadline),
-        ask(app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline),
+        run_query(app, WebhookQuery::App { app: owner.clone() }, deadline),
+        run_query(app, WebhookQuery::Endpoint { app: owner, endpoint }, deadline),
     )?;
     let deliveries = Deliveries { app, owner: owner.id, endpoint: &endpoint, deadline };
     let before = MessageId::parse(&shown.before).map(|id| id.0);

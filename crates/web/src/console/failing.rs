@@ -6,7 +6,7 @@
 use std::{collections::HashSet, time::Duration};
 
 use futures::future::join_all;
-use onceward_api::{App, webhooks::call::ask};
+use onceward_api::{App, webhooks::call::run_query};
 use onceward_core::webhooks::{
     AppId, AppRef, AppView, AttemptFilter, AttemptStatus, AttemptView, EndpointId, EndpointRef, EndpointView, Inbox,
     Page, PageIn, WebhookQuery,
@@ -104,17 +104,17 @@ async fn check(api: &App, report: &FailingEndpoint, deadline: Instant) -> Result
     let app = owner(report.app);
     let endpoint = EndpointRef::Id(report.endpoint);
     let query = WebhookQuery::Endpoint { app: app.clone(), endpoint: endpoint.clone() };
-    let found: EndpointView = ask(api, query, deadline).await?;
+    let found: EndpointView = run_query(api, query, deadline).await?;
     let page = PageIn { cursor: None, backwards: false, descending: true, limit: 1 };
     let query = WebhookQuery::AttemptsOfEndpoint { app: app.clone(), endpoint, filter: AttemptFilter::default(), page };
-    let last: Page<AttemptView> = ask(api, query, deadline).await?;
+    let last: Page<AttemptView> = run_query(api, query, deadline).await?;
     let has_recovered = last.items.first().is_some_and(|attempt| {
         attempt.status == AttemptStatus::Succeeded && attempt.answer.started_wall_ms > report.last_wall_ms
     });
     if has_recovered || found.spec.url != report.url {
         return Ok(None);
     }
-    let view: AppView = ask(api, WebhookQuery::App { app }, deadline).await?;
+    let view: AppView = run_query(api, WebhookQuery::App { app }, deadline).await?;
     let (address, account) = (address(&found, true), Some(view.account()));
     Ok(Some(FailingRow { reported: report.clone(), address, account, is_disabled: found.spec.disabled }))
 }
@@ -132,10 +132,10 @@ pub async fn slowed_rows(api: &App) -> (Vec<SlowedRow>, usize) {
     let row = async |slowed: &SlowedEndpoint| {
         let (app, endpoint) = (owner(slowed.endpoint.app), EndpointRef::Id(slowed.endpoint.endpoint));
         let found: EndpointView =
-            ask(api, WebhookQuery::Endpoint { app: app.clone(), endpoint }, deadline).await.ok()?;
+            run_query(api, WebhookQuery::Endpoint { app: app.clone(), endpoint }, deadline).await.ok()?;
         let account = match app {
             AppRef::Operational => None,
-            app => Some(ask::<AppView>(api, WebhookQuery::App { app }, deadline).await.ok()?.account()),
+            app => Some(run_query::<AppView>(api, WebhookQuery::App { app }, deadline).await.ok()?.account()),
         };
         (!found.spec.disabled).then(|| SlowedRow { slowed: *slowed, address: address(&found, true), account })
     };

@@ -7,7 +7,7 @@ use axum::{
     response::Redirect,
 };
 use maud::Markup;
-use onceward_api::webhooks::call::{ask, change};
+use onceward_api::webhooks::call::{change, run_query};
 use onceward_core::{
     gates::GateName,
     webhooks::{
@@ -78,7 +78,7 @@ pub async fn show(
     let events = match &stored {
         Some(InboxView { endpoint: EndpointKey { app, endpoint }, .. }) => {
             let query = WebhookQuery::Endpoint { app: AppRef::Id(*app), endpoint: EndpointRef::Id(*endpoint) };
-            let endpoint: EndpointView = ask(api, query, deadline).await?;
+            let endpoint: EndpointView = run_query(api, query, deadline).await?;
             let before: Option<Id> = MessageId::parse(&shown.before).map(|id| id.0);
             let deliveries = Deliveries { app: api, owner: *app, endpoint: &endpoint, deadline };
             deliveries.list(shown.q.trim(), shown.status == "failed", before).await?
@@ -104,7 +104,7 @@ pub async fn show_event(
     let (app, message) = (AppRef::Id(endpoint.app), MessageRef::Id(event));
     let attempts = attempts_of_message(&console.api, (endpoint, event), &shown.before, deadline).await?;
     let event: MessageView =
-        ask(&console.api, WebhookQuery::Message { app, message, with_payload: true }, deadline).await?;
+        run_query(&console.api, WebhookQuery::Message { app, message, with_payload: true }, deadline).await?;
     let content = pages::inbox::event(&inbox, &event, &attempts, &shown.done);
     Ok(session.page_in(pages::GATES, event.event_type.as_str(), content))
 }

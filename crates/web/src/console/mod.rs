@@ -54,15 +54,15 @@ pub struct Console {
     pub(crate) api: App,
     gateway: Arc<Gateway>,
     /// The cached responses to the console's recent queries of all nodes.
-    asked: nodes::Asked,
+    response_cache: nodes::ResponseCache,
     failing: failing::Cache,
     history: history::History,
 }
 
 impl Console {
     pub fn new(api: App, gateway: Arc<Gateway>) -> Arc<Console> {
-        let (asked, failing, history) = Default::default();
-        Arc::new(Console { api, gateway, asked, failing, history })
+        let (response_cache, failing, history) = Default::default();
+        Arc::new(Console { api, gateway, response_cache, failing, history })
     }
 
     /// Starts recording the node's history, and returns the handler for queries from other nodes' consoles. The node

@@ -81,7 +81,7 @@ type NodeResponses = Arc<BTreeMap<NodeId, Bytes>>;
 
 /// A cache of the nodes' responses from the last second, keyed by the encoded query.
 #[derive(Debug, Default)]
-pub struct Asked(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
+pub struct ResponseCache(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 
 /// Returns this node's response to a console's query. It is empty if the query is unknown.
 pub fn response(console: &Console, question: &[u8]) -> Bytes {
@@ -146,14 +146,14 @@ fn failing_here(console: &Console) -> Vec<FailingEndpoint> {
     console.api.dispatch.get().map(Dispatch::failing).unwrap_or_default()
 }
 
-async fn ask<T: DeserializeOwned>(console: &Console, question: Question) -> BTreeMap<NodeId, T> {
+async fn query_all_nodes<T: DeserializeOwned>(console: &Console, question: Question) -> BTreeMap<NodeId, T> {
     let question = codec::encode(&question);
-    let mut asked = console.asked.0.lock().await;
+    let mut asked = console.response_cache.0.lock().await;
     asked.retain(|_, (at, _)| at.elapsed() < FRESH);
     let responses = match asked.get(&question) {
         Some((_, responses)) => responses.clone(),
         None => {
-            let responses = Arc::new(console.api.service.ask_all(question.clone()).await);
+            let responses = Arc::new(console.api.service.query_all_nodes(question.clone()).await);
             asked.insert(question, (Instant::now(), responses.clone()));
             responses
         }
@@ -165,14 +165,16 @@ async fn ask<T: DeserializeOwned>(console: &Console, question: Question) -> BTre
 
 pub async fn now(console: &Console) -> Now {
     let mut sum = Now::default();
-    ask::<Now>(console, Question::Now).await.into_values().for_each(|now| sum.add(now));
+    query_all_nodes::<Now>(console, Question::Now).await.into_values().for_each(|now| sum.add(now));
     sum
 }
 
 /// Returns the check counts of each policy in the last hour, summed over all nodes.
 pub async fn policies(console: &Console) -> BTreeMap<String, Tally> {
     let mut sum: BTreeMap<String, Tally> = BTreeMap::new();
-    for (name, tally) in ask::<BTreeMap<String, Tally>>(console, Question::Policies).await.into_values().flatten() {
+    for (name, tally) in
+        query_all_nodes::<BTreeMap<String, Tally>>(console, Question::Policies).await.into_values().flatten()
+    {
         let known = sum.entry(name).or_default();
         *known = [*known, tally].into_iter().sum();
     }
@@ -180,14 +182,14 @@ pub async fn policies(console: &Console) -> BTreeMap<String, Tally> {
 }
 
 pub async fn hour(console: &Console, policy: &str) -> Hour {
-    let mut hours = ask::<Hour>(console, Question::Policy(policy.to_owned())).await.into_values();
+    let mut hours = query_all_nodes::<Hour>(console, Question::Policy(policy.to_owned())).await.into_values();
     let mut sum = hours.next().unwrap_or_default();
     hours.for_each(|hour| sum.add(hour));
     sum
 }
 
 pub async fn reports(console: &Console) -> BTreeMap<NodeId, NodeReport> {
-    ask(console, Question::Node).await
+    query_all_nodes(console, Question::Node).await
 }
 
 /// The recent activity of each node, by time slot.
@@ -199,7 +201,7 @@ pub async fn activity(console: &Console) -> Activities {
     if !console.api.service.format().has(Capability::NodeActivity) {
         return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
     }
-    ask(console, Question::Activity).await
+    query_all_nodes(console, Question::Activity).await
 }
 
 /// Returns each node's gate statistics. Before format 5, only this node's are returned.
@@ -207,14 +209,14 @@ pub async fn gates(console: &Console) -> Vec<GatesReport> {
     if !console.api.service.format().has(Capability::GateTraffic) {
         return vec![gates_here(console)];
     }
-    ask(console, Question::Gates).await.into_values().collect()
+    query_all_nodes(console, Question::Gates).await.into_values().collect()
 }
 
 /// Returns the requests that were refused for an inbox, summed over all nodes.
 pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
     let mut sum = Refusals::new();
     for (cause, mut refused) in
-        ask::<Refusals>(console, Question::Refusals(inbox.clone())).await.into_values().flatten()
+        query_all_nodes::<Refusals>(console, Question::Refusals(inbox.clone())).await.into_values().flatten()
     {
         let known = sum.entry(cause).or_default();
         refused.count += known.count;
@@ -231,7 +233,7 @@ pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
 /// the latest attempt wins.
 pub async fn failing(console: &Console) -> Vec<FailingEndpoint> {
     let mut all: Vec<FailingEndpoint> =
-        ask::<Vec<FailingEndpoint>>(console, Question::Failing).await.into_values().flatten().collect();
+        query_all_nodes::<Vec<FailingEndpoint>>(console, Question::Failing).await.into_values().flatten().collect();
     all.sort_by_key(|found| (found.app, found.endpoint, std::cmp::Reverse(found.last_wall_ms)));
     all.dedup_by_key(|found| (found.app, found.endpoint));
     all.sort_by_key(|found| found.since_wall_ms);

@@ -5,7 +5,7 @@
 use futures::future::try_join_all;
 use onceward_api::{
     App, now_ms,
-    webhooks::call::{ask, ask_page},
+    webhooks::call::{query_page, run_query},
 };
 use onceward_core::webhooks::{
     AppId, AppRef, AttemptFilter, AttemptStatus, AttemptView, DeliveryAttemptId, DeliveryStatus, DeliveryView,
@@ -106,7 +106,7 @@ impl Deliveries<'_> {
         for _ in 0..QUERIES_MAX {
             let ((app, endpoint), before) = (self.names(), messages.next);
             let query = WebhookQuery::Tally { app, endpoint, since_wall_ms, until_wall_ms: u64::MAX, before };
-            let counted: Tally = ask(self.app, query, self.deadline).await?;
+            let counted: Tally = run_query(self.app, query, self.deadline).await?;
             messages.succeeded += counted.succeeded;
             messages.pending += counted.pending;
             messages.failed += counted.failed;
@@ -159,7 +159,8 @@ impl Deliveries<'_> {
             let page = newest(found.cursor, if only_failed { PAGE_MAX } else { MESSAGES });
             let query =
                 WebhookQuery::MessagesOfEndpoint { app, endpoint, filter, status: None, with_payload: false, page };
-            let Page::<EndpointMessageView> { mut items, done, cursor } = ask(self.app, query, self.deadline).await?;
+            let Page::<EndpointMessageView> { mut items, done, cursor } =
+                run_query(self.app, query, self.deadline).await?;
             items.retain(|message| !only_failed || has_ended_undelivered(message) || self.may_be_retrying(message));
             found.items.append(&mut items);
             (found.done, found.cursor) = (done, cursor);
@@ -197,7 +198,7 @@ impl Deliveries<'_> {
     /// Returns the delivery of one message, or `None` if there is no such message or it was not for this endpoint.
     async fn one(self, message: MessageRef) -> Result<Option<Delivery>, Problem> {
         let query = WebhookQuery::Message { app: AppRef::Id(self.owner), message, with_payload: false };
-        let message: MessageView = match ask(self.app, query, self.deadline).await {
+        let message: MessageView = match run_query(self.app, query, self.deadline).await {
             Err(problem) if problem.code == Code::NotFound => return Ok(None),
             found => found?,
         };
@@ -205,7 +206,7 @@ impl Deliveries<'_> {
         loop {
             let query =
                 WebhookQuery::Deliveries { app: AppRef::Id(self.owner), message: MessageRef::Id(message.id), page };
-            let found: Page<DeliveryView> = ask(self.app, query, self.deadline).await?;
+            let found: Page<DeliveryView> = run_query(self.app, query, self.deadline).await?;
             if let Some(own) = found.items.iter().find(|delivery| delivery.endpoint_id == self.endpoint.id) {
                 let DeliveryView { status, next_attempt_wall_ms, blocks, .. } = *own;
                 let message = EndpointMessageView { message, status, next_attempt_wall_ms, blocks };
@@ -244,13 +245,13 @@ impl Deliveries<'_> {
         let filter = AttemptFilter { endpoint: Some(endpoint), ..AttemptFilter::default() };
         let (id, page) = (MessageRef::Id(message.message.id), newest(None, 1));
         let query = WebhookQuery::AttemptsOfMessage { app, message: id, filter, page };
-        let mut found: Page<AttemptView> = ask(self.app, query, self.deadline).await?;
+        let mut found: Page<AttemptView> = run_query(self.app, query, self.deadline).await?;
         Ok(Delivery { message, last_attempt: found.items.pop() })
     }
 
     async fn attempts(self, filter: AttemptFilter, page: PageIn) -> Result<Page<AttemptView>, Problem> {
         let (app, endpoint) = self.names();
-        ask(self.app, WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }, self.deadline).await
+        run_query(self.app, WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }, self.deadline).await
     }
 }
 
@@ -264,7 +265,7 @@ pub async fn endpoints(
     /// The page size. Each endpoint takes one more query.
     const ENDPOINTS: u32 = 50;
     let query = WebhookQuery::Endpoints { app: AppRef::Id(owner), page: newest(before, ENDPOINTS) };
-    let found: Page<EndpointView> = ask(app, query, deadline).await?;
+    let found: Page<EndpointView> = run_query(app, query, deadline).await?;
     let all = Vec::from_iter(found.items.iter().map(|endpoint| Deliveries { app, owner, endpoint, deadline }));
     let (attempts, slowed) =
         tokio::join!(try_join_all(all.iter().map(|it| it.last_attempt())), slowed::find(app, Some(owner)));
@@ -286,7 +287,7 @@ pub async fn attempts_of_message(
         let filter = AttemptFilter { endpoint: Some(EndpointRef::Id(key.endpoint)), ..AttemptFilter::default() };
         WebhookQuery::AttemptsOfMessage { app: AppRef::Id(key.app), message: MessageRef::Id(message), filter, page }
     };
-    ask_page(app, newest(DeliveryAttemptId::parse(before).map(|id| id.0), PAGE_DEFAULT), query, deadline).await
+    query_page(app, newest(DeliveryAttemptId::parse(before).map(|id| id.0), PAGE_DEFAULT), query, deadline).await
 }
 
 pub fn has_failed(attempt: &AttemptView) -> bool {

@@ -22,7 +22,7 @@ use maud::Markup;
 use onceward_api::{
     App,
     webhooks::{
-        call::{Owner, ask, change},
+        call::{Owner, change, run_query},
         endpoint, endpoint_message, event_type, headers, secret,
     },
 };
@@ -185,7 +185,7 @@ async fn one_endpoint(
     endpoint: &str,
     deadline: Instant,
 ) -> Result<EndpointView, Problem> {
-    ask(app, WebhookQuery::Endpoint { app: session.owner(), endpoint: named(endpoint)? }, deadline).await
+    run_query(app, WebhookQuery::Endpoint { app: session.owner(), endpoint: named(endpoint)? }, deadline).await
 }
 
 async fn edit_page(
@@ -256,7 +256,7 @@ async fn messages(
     let before = MessageId::parse(&shown.before).map(|id| id.0);
     let found = deliveries.list(shown.q.trim(), shown.only_failed(), before).await?;
     let job = match JobId::parse(&shown.job) {
-        Some(job) => Some(ask::<JobView>(app, WebhookQuery::Job { job }, deadline).await?),
+        Some(job) => Some(run_query::<JobView>(app, WebhookQuery::Job { job }, deadline).await?),
         None => None,
     };
     let job = job.filter(|job| job.app == session.app.id);
@@ -379,7 +379,7 @@ async fn message_page(
 ) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     let query = WebhookQuery::Message { app: session.owner(), message: one_message(&message)?, with_payload: true };
-    let told: MessageView = ask(&app, query, deadline).await?;
+    let told: MessageView = run_query(&app, query, deadline).await?;
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
     let attempts = deliveries::attempts_of_message(&app, (key, told.id), &shown.before, deadline).await?;
     Ok(page(Some(&session), "Message", pages::messages::message(&found, &told, &attempts, &shown.done)))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use onceward_api::{
     App,
-    webhooks::{call::ask_page, endpoint},
+    webhooks::{call::query_page, endpoint},
 };
 use onceward_core::webhooks::{
     AppRef, EndpointOptions, Event, Filter, MessageFilter, MessageView, OptionsRefusal, Page, PageIn, WebhookQuery,
@@ -42,7 +42,7 @@ pub async fn of(
         let page = PageIn { cursor: None, backwards: false, descending: true, limit: MESSAGES_SHOWN };
         let query =
             |page| WebhookQuery::Messages { app: owner.clone(), filter: filter.clone(), with_payload: true, page };
-        let found: Page<MessageView> = ask_page(app, page, query, deadline).await?;
+        let found: Page<MessageView> = query_page(app, page, query, deadline).await?;
         latest.extend(found.items.into_iter().map(|message| (message.id, message)));
     }
     let filter = options.filter.as_ref().and_then(|text| Filter::parse(text).ok());

@@ -8,12 +8,12 @@ use super::most::{Admission, Gift};
 /// The calls with a request_id on one bucket that may have taken effect.
 #[derive(Default)]
 pub(super) struct Identified {
-    checks: Vec<Asked>,
+    checks: Vec<PossibleAdmission>,
     refunds: Vec<Refund>,
 }
 
 /// A check that may have been admitted.
-struct Asked {
+struct PossibleAdmission {
     invoked_us: u64,
     /// `None` if it is not known whether or when the check was admitted.
     admitted_us: Option<u64>,
@@ -34,8 +34,8 @@ impl Refund {
 }
 
 impl Identified {
-    pub(super) fn asked(&mut self, invoked_us: u64, admitted_us: Option<u64>, cost: u64) {
-        self.checks.push(Asked { invoked_us, admitted_us, cost });
+    pub(super) fn record_check(&mut self, invoked_us: u64, admitted_us: Option<u64>, cost: u64) {
+        self.checks.push(PossibleAdmission { invoked_us, admitted_us, cost });
     }
 
     pub(super) fn refunded(&mut self, invoked_us: u64, refunded_us: Option<u64>, cost: u64) {
@@ -58,7 +58,7 @@ impl Identified {
         // certainly was.
         let (mut free_us, mut since_us): (u64, Option<u64>) = (0, None);
         loop {
-            let began = |check: &&Asked| since_us.is_none_or(|since_us| check.invoked_us > since_us);
+            let began = |check: &&PossibleAdmission| since_us.is_none_or(|since_us| check.invoked_us > since_us);
             let Some(until_us) = checks().filter(began).filter_map(|check| check.admitted_us).min() else { break };
             // The check that took the tokens may have been sent before the refund, and may have arrived after it.
             let may_be_charged = checks().filter(|check| check.admitted_us.is_none_or(|at_us| at_us >= free_us));

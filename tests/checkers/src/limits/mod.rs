@@ -163,7 +163,11 @@ impl<'a> Bucket<'a> {
         match (request_id, admitted) {
             (None, Some(true)) => self.admissions.push(admission),
             (Some(id), Some(true)) => {
-                self.identified.entry(id).or_default().asked(operation.invoked_us, Some(operation.returned_us), cost);
+                self.identified.entry(id).or_default().record_check(
+                    operation.invoked_us,
+                    Some(operation.returned_us),
+                    cost,
+                );
             }
             (_, Some(false)) => {}
             (id, None) => self.may_be_admitted(operation, cost, id),
@@ -173,7 +177,7 @@ impl<'a> Bucket<'a> {
     /// Records a check that may have been admitted, because later checks with its request_id may be retries of it.
     fn may_be_admitted(&mut self, operation: &Operation, cost: u64, request_id: Option<&'a str>) {
         if let Some(id) = request_id {
-            self.identified.entry(id).or_default().asked(operation.invoked_us, None, cost);
+            self.identified.entry(id).or_default().record_check(operation.invoked_us, None, cost);
         }
     }
 

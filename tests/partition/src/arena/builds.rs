@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{ASK_EVERY, Arena, FAULT_VARIABLE, READY_MAX};
+use super::{Arena, FAULT_VARIABLE, POLL_INTERVAL, READY_MAX};
 
 const MAX_FORMAT_VARIABLE: &str = "ONCEWARD_NODE__MAX_FORMAT";
 /// The format of the release whose responses don't report any format.
@@ -164,7 +164,7 @@ impl Arena {
             if let Some(formats) = ask().await {
                 return Some(formats);
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
         None
     }
@@ -201,7 +201,7 @@ impl Arena {
         while !open.is_empty() && !self.has_diverged() && Instant::now() < deadline {
             sleep(COMPARE_EVERY).await;
             let mut round = Comparison::default();
-            self.ask_hashes().await.iter().for_each(|told| round.add(self.builds().of(told.node), told));
+            self.fetch_hashes().await.iter().for_each(|told| round.add(self.builds().of(told.node), told));
             open.retain(|shard| round.compared(*shard) == 0);
         }
     }

@@ -12,7 +12,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{ASK_EVERY, Arena, READY_MAX, RESPONSE_TIMEOUT};
+use super::{Arena, POLL_INTERVAL, READY_MAX, RESPONSE_TIMEOUT};
 
 /// The shards have this many replicas between two nemeses.
 pub const REPLICAS: u8 = 3;
@@ -84,7 +84,7 @@ impl Arena {
         let members = self.inner.members.lock().clone();
         let wait = async {
             while !self.observed(|observed| observed.layouts.are_settled(&members, replicas)) {
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         timeout(CHANGE_MAX, wait).await.map_err(|_| self.stuck(&format!("the nodes {members:?} don't settle")))?;
@@ -141,7 +141,7 @@ impl Arena {
             for &node in nodes {
                 let ask = || timeout(RESPONSE_TIMEOUT, self.observer_of(node).try_get("/readyz"));
                 while cluster.node(node).is_running() && !matches!(ask().await, Ok(Ok(_))) {
-                    sleep(ASK_EVERY).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         };

@@ -169,7 +169,7 @@ impl Arena {
     }
 
     /// Sends requests to shards through these clients in turn and counts the answers, until the future is dropped.
-    pub(crate) async fn keep_asking(&self, apis: Vec<Api>, shards: Vec<u16>, slow_after: Duration, tally: Arc<Tally>) {
+    pub(crate) async fn keep_probing(&self, apis: Vec<Api>, shards: Vec<u16>, slow_after: Duration, tally: Arc<Tally>) {
         loop {
             for &shard in &shards {
                 for api in &apis {
@@ -231,7 +231,7 @@ impl Arena {
     /// Asks all nodes several times for the hashes of their replicas, and records them.
     pub(crate) async fn record_hashes(&self) {
         for _ in 0..HASH_ROUNDS {
-            self.ask_hashes().await;
+            self.fetch_hashes().await;
             sleep(HASH_PAUSE).await;
         }
     }
@@ -241,7 +241,7 @@ impl Arena {
     pub(crate) async fn wait_level(&self) -> Vec<String> {
         let deadline = Instant::now() + LEVEL_MAX;
         loop {
-            let hashes = self.ask_hashes().await;
+            let hashes = self.fetch_hashes().await;
             let apart: Vec<String> =
                 self.shards().into_iter().filter_map(|shard| apart(shard, &self.voters(shard), &hashes)).collect();
             if apart.is_empty() || Instant::now() >= deadline {
@@ -252,7 +252,7 @@ impl Arena {
     }
 
     /// Asks all nodes at about the same time, and records their hashes.
-    pub(super) async fn ask_hashes(&self) -> Vec<StateHash> {
+    pub(super) async fn fetch_hashes(&self) -> Vec<StateHash> {
         let mut asked = JoinSet::new();
         for api in self.direct() {
             asked.spawn(async move {

@@ -21,7 +21,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// The cost that the clock-rate probe takes from its bucket, which then needs hours to refill.
 const SPENT: u64 = 10_000;
 /// How many readings are taken. The one with the shortest round trip has the most precise time.
-const ASKED_TIMES: usize = 5;
+const READINGS: usize = 5;
 /// The error from rounding two readings to whole milliseconds.
 const ROUNDED_MS: u64 = 2;
 
@@ -130,7 +130,7 @@ struct Reading {
 impl Reading {
     async fn take(turn: &Turn, key: &str) -> Option<Reading> {
         let mut readings = Vec::new();
-        for _ in 0..ASKED_TIMES {
+        for _ in 0..READINGS {
             let asked = Instant::now();
             if let Some(full_after_ms) = turn.arena.reset_after_ms(SLOW_POLICY, key, 0).await {
                 readings.push(Reading { full_after_ms, asked, answered: Instant::now() });

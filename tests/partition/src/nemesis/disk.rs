@@ -44,7 +44,7 @@ pub async fn slow_fsync(turn: &mut Turn) -> Bite {
     }
     let shards: Vec<u16> = turn.arena.shards().into_iter().filter(|shard| *shard > 0).collect();
     let through = vec![turn.arena.observer_of(spared).clone()];
-    let tally = turn.last_asking_slow(Duration::MAX, through, &shards, delay).await;
+    let tally = turn.wait_probing_latency(Duration::MAX, through, &shards, delay).await;
     for node in &slow {
         turn.arena.fail(*node, |failpoints| failpoints.sync_delay_ms = 0).await;
     }

@@ -15,7 +15,7 @@ const REPLACED_MAX: Duration = Duration::from_secs(60);
 const HEALED_MAX: Duration = Duration::from_secs(90);
 /// How many processes are killed while a node heals.
 const KILLS: usize = 3;
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn replace_node(turn: &mut Turn) -> Bite {
     replace(turn, None).await
@@ -61,7 +61,7 @@ async fn replace(turn: &mut Turn, damage: Option<Damage>) -> Bite {
     turn.arena.wipe(node).await;
     turn.last().await;
     turn.found_again(loss).await;
-    let asked = ask(turn, node, &others).await;
+    let asked = request_replacement(turn, node, &others).await;
     turn.arena.start_node(node).await;
     let ready = turn.arena.wait_ready(node).await;
     // The time until the node is ready depends on how much state must be sent.
@@ -83,7 +83,7 @@ async fn heal(turn: &mut Turn, node: u16, damage: Option<Damage>) -> Bite {
     let supervise = async || {
         arena.supervise(node).await;
         while !arena.is_ready(node).await {
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
             arena.supervise(node).await;
         }
     };
@@ -125,7 +125,7 @@ async fn expect_refusal(turn: &Turn, node: u16, damage: Damage) {
 }
 
 /// Asks one of the other nodes to let the empty node come back.
-async fn ask(turn: &Turn, node: u16, others: &[u16]) -> bool {
+async fn request_replacement(turn: &Turn, node: u16, others: &[u16]) -> bool {
     let path = format!("/v1/cluster/nodes/{node}/replace");
     let deadline = Instant::now() + REPLACED_MAX;
     while Instant::now() < deadline {
@@ -135,7 +135,7 @@ async fn ask(turn: &Turn, node: u16, others: &[u16]) -> bool {
                 return true;
             }
         }
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     false
 }

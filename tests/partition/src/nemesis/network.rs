@@ -32,7 +32,7 @@ pub async fn leader_isolated(turn: &mut Turn) -> Bite {
         let from_us = turn.recorder.now_us();
         let loss = turn.lost(began, &led, &others);
         let shards = turn.arena.shards();
-        let asked = turn.last_asking(time, vec![turn.arena.observer_of(leader).clone()], &shards).await;
+        let asked = turn.wait_probing(time, vec![turn.arena.observer_of(leader).clone()], &shards).await;
         refused += asked.refused();
         turn.found_again(loss).await;
         let until_us = turn.recorder.now_us();
@@ -63,7 +63,7 @@ pub async fn random_halves(turn: &mut Turn) -> Bite {
     turn.arena.lay(turn.layer, &across(minority, majority), condition).await;
     let loss = turn.lost(began, &led, majority);
     let asked = minority.iter().map(|node| turn.arena.observer_of(*node).clone()).collect();
-    let tally = turn.last_asking(Duration::MAX, asked, &turn.arena.shards()).await;
+    let tally = turn.wait_probing(Duration::MAX, asked, &turn.arena.shards()).await;
     turn.found_again(loss).await;
     turn.arena.lift(turn.layer).await;
     turn.undone().await;
@@ -174,7 +174,7 @@ pub async fn client_links(turn: &mut Turn) -> Bite {
     let condition = drawn_cut(turn);
     turn.arena.lay(turn.layer, &flows, condition).await;
     let client = vec![turn.arena.client_of(node).clone()];
-    let tally = turn.last_asking(Duration::MAX, client, &turn.arena.shards()).await;
+    let tally = turn.wait_probing(Duration::MAX, client, &turn.arena.shards()).await;
     turn.arena.lift(turn.layer).await;
     turn.undone().await;
     // A cut link lets nothing through. If the node refuses requests, another nemesis is the reason.

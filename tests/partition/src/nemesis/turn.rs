@@ -97,12 +97,12 @@ impl Turn {
     }
 
     /// Waits for this long, and meanwhile sends requests to shards through some nodes.
-    pub async fn last_asking(&self, at_most: Duration, through: Vec<Api>, shards: &[u16]) -> Arc<Tally> {
-        self.last_asking_slow(at_most, through, shards, Duration::MAX).await
+    pub async fn wait_probing(&self, at_most: Duration, through: Vec<Api>, shards: &[u16]) -> Arc<Tally> {
+        self.wait_probing_latency(at_most, through, shards, Duration::MAX).await
     }
 
     /// Like [`NemesisContext::wait_probing`], but responses that take at least `slow` are counted as slow.
-    pub async fn last_asking_slow(
+    pub async fn wait_probing_latency(
         &self,
         at_most: Duration,
         through: Vec<Api>,
@@ -112,7 +112,7 @@ impl Turn {
         let tally = Arc::new(Tally::default());
         tokio::select! {
             () = self.last_for(at_most) => {}
-            () = self.arena.keep_asking(through, shards.to_vec(), slow, tally.clone()) => {}
+            () = self.arena.keep_probing(through, shards.to_vec(), slow, tally.clone()) => {}
         }
         tally
     }

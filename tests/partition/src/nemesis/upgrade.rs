@@ -21,7 +21,7 @@ const FINISH_PATH: &str = "/v1/cluster/upgrade/finish";
 /// How long a healthy cluster on a busy machine may take to accept the request to finish the upgrade, and then to
 /// upgrade its format.
 const FINISH_MAX: Duration = Duration::from_secs(60);
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The changes of builds that one nemesis has made.
 struct Changes {
@@ -128,7 +128,7 @@ async fn have_same_format(turn: &Turn, one: u16, other: u16) -> bool {
 async fn upgrade_format(turn: &mut Turn) -> Result<u64, String> {
     let deadline = Instant::now() + FINISH_MAX;
     let wait_or = async |wrong: String| {
-        sleep(ASK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         if Instant::now() < deadline { Ok(()) } else { Err(format!("{wrong} within {FINISH_MAX:?}")) }
     };
     let asked = turn.draw_node();

@@ -78,7 +78,7 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
         changed: Rotation::new("c", 2, USES),
         changing: AtomicU64::default(),
     });
-    spawn(load, "ahead", CLIENTS, rate, clients, |client| ask(client, shared.clone()));
+    spawn(load, "ahead", CLIENTS, rate, clients, |client| run_client(client, shared.clone()));
     clients.spawn(change(load.client("changes ahead", CHANGES_PER_SECOND), shared));
 }
 
@@ -86,7 +86,7 @@ fn item(policy: &str, key: String) -> Item {
     Item { policy: policy.to_owned(), key, cost: 1 }
 }
 
-async fn ask(mut client: Client, shared: Arc<Shared>) {
+async fn run_client(mut client: Client, shared: Arc<Shared>) {
     while client.turn().await {
         let changing = changing(shared.changing.load(Ordering::Relaxed));
         let (policy, keys) = match client.draw.below(20) {

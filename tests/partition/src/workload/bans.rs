@@ -22,11 +22,11 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
         let terms = PolicyLimit { ban_ms, ..terms.clone() };
         set_up(&mut first, Call::PutPolicy { policy: policy.to_owned(), terms }).await;
     }
-    spawn(load, "bans", CLIENTS, rate, clients, ask);
+    spawn(load, "bans", CLIENTS, rate, clients, run_client);
 }
 
 /// Bans a new key now and then, and checks the earlier ones in between.
-async fn ask(mut client: Client) {
+async fn run_client(mut client: Client) {
     let mut banned: Vec<Item> = Vec::new();
     while client.turn().await {
         if banned.is_empty() || client.draw.chance(20) {

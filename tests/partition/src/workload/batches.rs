@@ -58,10 +58,12 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
         rated: Rotation::new("r", 2, 16),
         quotas: Rotation::new("batched", 2, 24),
     });
-    spawn(load, "batches", CLIENTS, rate / CALLS_PER_TURN, clients, |client| ask(client, keys.clone(), has_format_3));
+    spawn(load, "batches", CLIENTS, rate / CALLS_PER_TURN, clients, |client| {
+        run_client(client, keys.clone(), has_format_3)
+    });
 }
 
-async fn ask(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
+async fn run_client(mut client: Client, keys: Arc<Keys>, has_format_3: bool) {
     let mut identified = VecDeque::new();
     while client.turn().await {
         let size = match client.draw.below(100) {

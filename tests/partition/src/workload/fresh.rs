@@ -55,10 +55,10 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     for Policy { name, terms, .. } in policies() {
         set_up(&mut first, Call::PutPolicy { policy: name.to_owned(), terms }).await;
     }
-    spawn(load, "fresh", CLIENTS, rate / CALLS_PER_TURN, clients, ask);
+    spawn(load, "fresh", CLIENTS, rate / CALLS_PER_TURN, clients, run_client);
 }
 
-async fn ask(mut client: Client) {
+async fn run_client(mut client: Client) {
     let policies = policies();
     let mut waiting: Vec<Begun> = Vec::new();
     while client.turn().await {

@@ -98,11 +98,11 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
         changing: AtomicUsize::default(),
         ids: Mutex::default(),
     });
-    spawn(load, "limits", CLIENTS, rate, clients, |client| ask(client, shared.clone()));
+    spawn(load, "limits", CLIENTS, rate, clients, |client| run_client(client, shared.clone()));
     clients.spawn(change(load.client("changes of policies", 0.25), shared));
 }
 
-async fn ask(mut client: Client, shared: Arc<Shared>) {
+async fn run_client(mut client: Client, shared: Arc<Shared>) {
     while client.turn().await {
         match client.draw.below(100) {
             0..20 => single(&mut client, "fast", "hot").await,

@@ -40,11 +40,11 @@ pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>, has_f
     }
     let rates = RATES.into_iter().filter(|_| has_format_3);
     let names: Vec<&str> = policies().into_iter().map(|(name, _)| name).chain(rates).collect();
-    spawn(load, "local", CLIENTS, rate, clients, |client| ask(client, names.clone()));
+    spawn(load, "local", CLIENTS, rate, clients, |client| run_client(client, names.clone()));
     clients.spawn(change(load.client("changes of a local policy", CHANGES_PER_SECOND)));
 }
 
-async fn ask(mut client: Client, policies: Vec<&str>) {
+async fn run_client(mut client: Client, policies: Vec<&str>) {
     while client.turn().await {
         let policy = *client.draw.pick(&policies);
         let key = if client.draw.chance(50) { client.unique("k") } else { format!("lasting-{}", client.draw.below(3)) };

@@ -14,10 +14,10 @@ const CHECKS: &[&[&str]] = &[&["monthly"], &["monthly"], &["monthly-lenient"], &
 pub async fn start(load: &Arc<Load>, rate: f64, clients: &mut JoinSet<()>) {
     meters::create(load, "quotas", CHECKS).await;
     let keys = Arc::new(Rotation::new("subscriber", 4, 40));
-    spawn(load, "quotas", CLIENTS, rate, clients, |client| ask(client, keys.clone()));
+    spawn(load, "quotas", CLIENTS, rate, clients, |client| run_client(client, keys.clone()));
 }
 
-async fn ask(mut client: Client, keys: Arc<Rotation>) {
+async fn run_client(mut client: Client, keys: Arc<Rotation>) {
     while client.turn().await {
         let mut items = meters::charges(&mut client, CHECKS, &keys);
         match client.draw.below(20) {

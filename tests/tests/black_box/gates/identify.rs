@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Stores a gate with `identify`, and a quota that has the gate's name.
-async fn asking(site: &Site, name: &str, identify: Value) -> Gate {
+async fn identifying_gate(site: &Site, name: &str, identify: Value) -> Gate {
     let gate = site.draft(name).await;
     let plans = json!({"pro": {"rate": "5000/month"}});
     gate.api.settle_policy(name, strict(json!({"algorithm": "calendar", "rate": "1000/month", "plans": plans}))).await;
@@ -45,7 +45,7 @@ async fn the_api_says_who_calls() {
     let mut site = Site::start(cluster()).await;
     run_cases(&site, &[cases]).await;
 
-    let gate = asking(&site, "killed", json!({})).await;
+    let gate = identifying_gate(&site, "killed", json!({})).await;
     says(&gate, 200, json!({"account": "ann"}));
     await_status(&gate, "sk-secret", 200).await;
     says(&gate, 500, json!({}));
@@ -73,7 +73,7 @@ fn cases(site: &Site) -> Vec<Case<'_>> {
 
 async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
     attempt("rotation", &site.cluster.apis(), async |number| {
-        let gate = asking(site, &format!("rotate-{number}"), json!({})).await;
+        let gate = identifying_gate(site, &format!("rotate-{number}"), json!({})).await;
         says(&gate, 200, json!({"account": "Zoë", "plan": "pro"}));
         for (node, key, left) in [(1, "sk-old", "4999"), (1, " sk-old", "4998"), (2, "sk-new", "4997")] {
             same(call(&gate, node, key).await.header("ratelimit-remaining").as_str(), left)?;
@@ -86,7 +86,7 @@ async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
         gate.send("GET /call", &[], "").await.expect_status(401);
 
         // Cached identities are not shared with another gate, or with this one after its URL changes.
-        let other = asking(site, &format!("rotate-other-{number}"), json!({})).await;
+        let other = identifying_gate(site, &format!("rotate-other-{number}"), json!({})).await;
         says(&other, 401, json!({}));
         same(call(&other, 1, "sk-old").await.status(), 401)?;
         let moved = spec(&gate, json!({"url": format!("{}/who", other.upstream.url)}));
@@ -97,7 +97,7 @@ async fn all_keys_of_a_customer_share_the_count_and_the_plan(site: &Site) {
 }
 
 async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Site) {
-    let gate = asking(site, "revoke", json!({"cache_ms": 100})).await;
+    let gate = identifying_gate(site, "revoke", json!({"cache_ms": 100})).await;
     says(&gate, 200, json!({"account": "ann"}));
     await_status(&gate, "sk-ann", 200).await;
     for status in [401, 404] {
@@ -127,7 +127,7 @@ async fn a_revoked_key_stops_working_and_an_outage_stops_only_new_keys(site: &Si
 
 async fn concurrent_misses_make_one_call(site: &Site) {
     attempt("one call", &site.cluster.apis(), async |number| {
-        let gate = asking(site, &format!("misses-{number}"), json!({})).await;
+        let gate = identifying_gate(site, &format!("misses-{number}"), json!({})).await;
         gate.upstream.hold("/who");
         let open = async || gate.open(1, "GET /call", &["authorization: Bearer sk-ann"], "").await;
         let (first, mut api) = (open().await, gate.upstream.held().await);
@@ -145,7 +145,7 @@ async fn concurrent_misses_make_one_call(site: &Site) {
 }
 
 async fn made_up_keys_are_limited_before_they_cause_a_call(site: &Site) {
-    let gate = asking(site, "guess", json!({"unknown_rate": "20/d"})).await;
+    let gate = identifying_gate(site, "guess", json!({"unknown_rate": "20/d"})).await;
     says(&gate, 200, json!({"account": "ann"}));
     for key in 0..25 {
         await_status(&gate, &format!("sk-real-{key}"), 200).await;
@@ -158,14 +158,14 @@ async fn made_up_keys_are_limited_before_they_cause_a_call(site: &Site) {
     assert!((1..=20).contains(&(gate.upstream.count("/who") - asked)));
     await_status(&gate, "sk-real-0", 200).await;
 
-    let gate = asking(site, "broken", json!({"unknown_rate": "5/d"})).await;
+    let gate = identifying_gate(site, "broken", json!({"unknown_rate": "5/d"})).await;
     says(&gate, 422, json!({}));
     for _ in 0..20 {
         assert_eq!(call(&gate, 1, "sk-real").await.status(), 503, "one key is one guess");
     }
     assert!(gate.upstream.count("/who") < 20);
 
-    let gate = asking(site, "malformed", json!({"unknown_rate": "5/d"})).await;
+    let gate = identifying_gate(site, "malformed", json!({"unknown_rate": "5/d"})).await;
     says(&gate, 422, json!({}));
     for key in 0..20 {
         call(&gate, 1, &format!("sk-{key}")).await;
@@ -175,7 +175,7 @@ async fn made_up_keys_are_limited_before_they_cause_a_call(site: &Site) {
 
 async fn real_keys_are_no_guesses(site: &Site) {
     attempt("real keys", &site.cluster.apis(), async |number| {
-        let gate = asking(site, &format!("real-{number}"), json!({"unknown_rate": "20/d"})).await;
+        let gate = identifying_gate(site, &format!("real-{number}"), json!({"unknown_rate": "20/d"})).await;
         for status in [503, 200] {
             says(&gate, status, json!({"account": "ann"}));
             let calls = (0..60).map(async |key| call(&gate, key % 3 + 1, &format!("sk-{key}")).await.status());
@@ -188,7 +188,7 @@ async fn real_keys_are_no_guesses(site: &Site) {
 
 async fn an_upgrade_ends_a_refusal_at_once(site: &Site) {
     attempt("an upgrade", &site.cluster.apis(), async |number| {
-        let gate = asking(site, &format!("upgrade-{number}"), json!({})).await;
+        let gate = identifying_gate(site, &format!("upgrade-{number}"), json!({})).await;
         let quota = json!({"algorithm": "calendar", "rate": "1/month", "plans": {"pro": {"rate": "2/month"}}});
         gate.api.settle_policy(&gate.name, strict(quota)).await;
         for plan in ["free", "pro"] {
@@ -206,7 +206,7 @@ async fn an_upgrade_ends_a_refusal_at_once(site: &Site) {
 }
 
 async fn what_cannot_work_is_refused(site: &Site) {
-    let gate = asking(site, "wrong", json!({})).await;
+    let gate = identifying_gate(site, "wrong", json!({})).await;
     assert_eq!(gate.stored().await["identify"]["cache_ms"], 60_000);
     assert!(gate.stored().await["warnings"].to_string().contains("lets clients call /who"));
     for (spec, words) in [

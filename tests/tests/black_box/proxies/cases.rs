@@ -213,7 +213,7 @@ pub async fn the_upstream_learns_the_account(site: &Site, proxy: &Proxy) -> Resu
             received.headers.iter().filter(|(name, _)| name.to_lowercase().ends_with("account")).collect();
         ensure!(told.iter().map(|(_, value)| value.as_str()).collect::<String>() == account, "{line}: {told:?}");
     }
-    let status = proxy.ask("PUT /orders", FORGED).await?.status();
+    let status = proxy.fetch("PUT /orders", FORGED).await?.status();
     ensure!(status == 401, "the status without a key is {status}");
     Ok(())
 }

@@ -53,7 +53,7 @@ impl Site {
             }
         }
         for proxy in &proxies {
-            let serves = async || proxy.ask("GET /files/a", &[]).await.is_ok_and(|response| response.status() == 200);
+            let serves = async || proxy.fetch("GET /files/a", &[]).await.is_ok_and(|response| response.status() == 200);
             until(&format!("{} serves", proxy.name), WAIT_MAX, serves).await;
         }
         Site { proxies, upstream, admin, failures: RefCell::default() }

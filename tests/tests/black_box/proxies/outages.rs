@@ -66,7 +66,7 @@ async fn finish(site: &Site, call: &mut Call, is_cut_off: bool) -> Result<(), St
 /// must be refused, which shows that the proxy doesn't just let everything pass.
 async fn round(proxy: &Proxy) -> Result<Vec<(&'static str, u16)>, String> {
     let requests = [[("GET /files/a", 200); 4], [("POST /files/a", 200); 4], [("PUT /orders", 401); 4]].concat();
-    let responses = join_all(requests.iter().map(|(line, _)| proxy.ask(line, &[]))).await;
+    let responses = join_all(requests.iter().map(|(line, _)| proxy.fetch(line, &[]))).await;
     let mut wrong = Vec::new();
     for ((line, expected), response) in requests.into_iter().zip(responses) {
         let status = response?.status();
@@ -146,7 +146,7 @@ pub async fn a_node_freezes(site: &Site, cluster: &mut Cluster) {
 pub async fn all_nodes_die(site: &Site, cluster: &mut Cluster) {
     cluster.kill_all();
     site.for_all("no node", async |proxy: &Proxy| {
-        let status = proxy.ask("POST /files/a", &[]).await?.status();
+        let status = proxy.fetch("POST /files/a", &[]).await?.status();
         ensure!(matches!(status, 502..=504), "the status is {status}");
         Ok(())
     })

@@ -86,7 +86,7 @@ impl Proxy {
         self.send_from(1, line, headers).await
     }
 
-    pub async fn ask(&self, line: &str, headers: &[&str]) -> Result<Head, String> {
+    pub async fn fetch(&self, line: &str, headers: &[&str]) -> Result<Head, String> {
         self.send(line, headers).await?.response().await
     }
 }

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use tokio::time::Instant;
 
 use super::EndpointBody;
-use crate::{App, webhooks::call::ask};
+use crate::{App, webhooks::call::run_query};
 
 /// Fields that only responses have. They get no warning, because a program may send back what it has read.
 const READ_ONLY: [&str; 4] = ["id", "createdAt", "updatedAt", "warnings"];
@@ -155,8 +155,10 @@ async fn of_types(
         include_archived: true,
         limit: 1,
     };
-    let (unknown, described): (Vec<Name>, Page<EventTypeView, Name>) =
-        tokio::try_join!(ask(app, WebhookQuery::UnknownEventTypes { names }, deadline), ask(app, first, deadline))?;
+    let (unknown, described): (Vec<Name>, Page<EventTypeView, Name>) = tokio::try_join!(
+        run_query(app, WebhookQuery::UnknownEventTypes { names }, deadline),
+        run_query(app, first, deadline)
+    )?;
     let warn = |name: &str| match OPERATIONAL_TYPES.contains(&name) {
         true => Some(format!("the cluster sends {name:?} only to operational endpoints; create one of those")),
         false => (!described.items.is_empty())

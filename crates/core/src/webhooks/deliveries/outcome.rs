@@ -149,10 +149,10 @@ impl RecordOutcomes {
         }
         // If a manual resend was requested while this attempt was running, this attempt doesn't count as that resend.
         let is_overtaken = delivery.asked_from.is_some() && outcome.asked != Some(delivery.asked);
-        let is_the_asked_one = delivery.asked_from.is_some() && !is_overtaken;
+        let is_requested_resend = delivery.asked_from.is_some() && !is_overtaken;
         // A previous leader may have made the same attempt concurrently. A success always counts, but a failure has
         // already been recorded.
-        let is_duplicate = delivery.tries != outcome.tries_before && !is_the_asked_one;
+        let is_duplicate = delivery.tries != outcome.tries_before && !is_requested_resend;
         if is_duplicate && (is_overtaken || outcome.verdict != Verdict::Succeeded) {
             return Ok(false);
         }
@@ -171,7 +171,7 @@ impl RecordOutcomes {
         delivery.tries = delivery.tries.saturating_add(1);
         delivery.resends.tries = delivery.resends.tries.saturating_add(is_extra.into());
         if is_overtaken {
-            self.keep_for_asked(tx, outcome.verdict, settled, &mut delivery)?;
+            self.defer_until_after_resend(tx, outcome.verdict, settled, &mut delivery)?;
         } else {
             self.end_or_repeat(tx, endpoint, outcome, settled, &mut delivery)?;
         }
@@ -215,7 +215,7 @@ impl RecordOutcomes {
 
     /// Handles an attempt during which a manual resend was requested. The delivery stays due for that resend, and this
     /// attempt's retry time or final status is saved for afterwards.
-    fn keep_for_asked(
+    fn defer_until_after_resend(
         &self,
         tx: &WebhookTx<'_>,
         verdict: Verdict,

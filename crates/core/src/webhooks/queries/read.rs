@@ -388,7 +388,7 @@ impl MessageFilter {
             && self.after_wall_ms.is_none_or(|after| wall_ms >= after)
     }
 
-    fn asks_for_message(&self) -> bool {
+    fn has_message_conditions(&self) -> bool {
         self.event_types.is_some() || self.channel.is_some() || self.tag.is_some()
     }
 }
@@ -450,7 +450,7 @@ impl AttemptFilter {
         let takes_attempt = self.status.is_none_or(takes_status)
             && self.status_code_class.is_none_or(|wanted| u16::from(wanted) == class)
             && self.message.takes_time(attempt.answer.started_wall_ms);
-        if !takes_attempt || !self.message.asks_for_message() {
+        if !takes_attempt || !self.message.has_message_conditions() {
             return Ok(takes_attempt);
         }
         let of = MessageFilter { before_wall_ms: None, after_wall_ms: None, ..self.message.clone() };

@@ -51,7 +51,7 @@ fn format_8_lists_bans() {
     let query =
         Query::Bans(BansQuery { policy: Some("api".into()), texts, after: Some(keys::ban("api", "")), limit: 1 });
     assert_eq!(query.needs(), Format::EIGHT);
-    let answer = as_others_read_it(shard.ask(as_others_read_it(query.clone())));
+    let answer = as_others_read_it(shard.run_query(as_others_read_it(query.clone())));
     let value = shard.rows.state[&row].clone();
     let lines = [("Key", row), ("Ban", value), ("Query", bytes_of(&query)), ("Answer", bytes_of(&answer))];
     assert_golden("format-8/bans.hex", &lines.map(|(name, it)| (name.to_owned(), it)));

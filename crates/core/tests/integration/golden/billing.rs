@@ -34,7 +34,8 @@ fn format_4_adds_periods_overage_and_credits() {
             limit: 1,
             created_revision: None,
         });
-        lines.extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.ask(query)))]);
+        lines
+            .extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.run_query(query)))]);
     }
     let is_new = |tag: u8| tag >= Kind::Period as u8 || tag == Kind::Quota as u8 || tag == Kind::PolicyChain as u8;
     let rows = shard.rows.state.into_iter().filter(|(key, _)| is_new(key[0]));
@@ -97,9 +98,10 @@ fn format_5_adds_purchases_deleted_policies_and_owners() {
         (&system, Query::Owners { section: "policies".into() }),
         (&system, changes.clone()),
     ] {
-        lines.extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&asked.ask(query)))]);
+        lines
+            .extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&asked.run_query(query)))]);
     }
-    shard.apply(CopyPolicies::try_from(system.ask(changes)).unwrap().into());
+    shard.apply(CopyPolicies::try_from(system.run_query(changes)).unwrap().into());
     shard.check(1);
     let kinds = [Kind::PolicyChain, Kind::Quota, Kind::Leases].map(|kind| kind as u8);
     let rows = shard.rows.state.into_iter().chain(system.rows.state);
@@ -150,7 +152,8 @@ fn format_6_adds_journals_namesakes_and_ranges() {
         [Query::Periods(periods), Query::Namesakes(OtherGenerationsQuery { policy: name.clone(), except: 3, span })]
     {
         assert_eq!([query.needs(), purge.needs()], [Format::SIX; 2]);
-        lines.extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.ask(query)))]);
+        lines
+            .extend([("Query".to_owned(), bytes_of(&query)), ("Answer".to_owned(), bytes_of(&shard.run_query(query)))]);
     }
     shard.copy("api", None);
     shard.idle(2 * DAY_US);

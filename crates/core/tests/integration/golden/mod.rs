@@ -526,7 +526,7 @@ fn completions_written_before_they_could_publish_are_completions_without_message
     }
     assert_ne!(older.rows, shard.rows);
     for (name, response) in [("text", text_response()), ("binary", binary_response())] {
-        let of = |shard: &Shard| shard.ask(Query::Record { account: account("acme"), key: key(name) });
+        let of = |shard: &Shard| shard.run_query(Query::Record { account: account("acme"), key: key(name) });
         assert_eq!(of(&older), of(&shard));
         assert!(matches!(of(&older), Answer::Record(Some(view)) if view.response == Some(response)));
     }
@@ -569,10 +569,10 @@ fn gates() {
         ("host-taken", reply(GateReply::HostTaken { host: "a".into(), gate: name })),
         ("too-many", reply(GateReply::TooMany { max: 100 })),
         ("head-query", bytes_of(&Query::GatesHead)),
-        ("head", bytes_of(&shard.ask(Query::GatesHead))),
+        ("head", bytes_of(&shard.run_query(Query::GatesHead))),
         ("query", bytes_of(&query)),
-        ("answer", bytes_of(&shard.ask(Query::Gates { after: None }))),
-        ("end", bytes_of(&shard.ask(query))),
+        ("answer", bytes_of(&shard.run_query(Query::Gates { after: None }))),
+        ("end", bytes_of(&shard.run_query(query))),
         ("put-domain", bytes_of(&put_domain)),
         ("delete-domain", bytes_of(&SystemCommand::DeleteDomain { name: "api".into() })),
         ("domain-stored", bytes_of(&domain_stored)),

@@ -77,7 +77,10 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
     let page = WhichAssignments::Page { after: Some("a".into()), limit: 9 };
     for (name, which) in [("assignment", WhichAssignments::Key("k".into())), ("assignments", page)] {
         let query = Query::Assignments(AssignmentsQuery { policy: "api".into(), which });
-        lines.extend([(name.to_owned(), bytes_of(&query)), (format!("{name}-answer"), bytes_of(&shard.ask(query)))]);
+        lines.extend([
+            (name.to_owned(), bytes_of(&query)),
+            (format!("{name}-answer"), bytes_of(&shard.run_query(query))),
+        ]);
     }
     lines.push(("units".to_owned(), bytes_of(&[PeriodUnit::Day, PeriodUnit::Week, PeriodUnit::Month])));
     let new = [Kind::Assignment, Kind::Quota, Kind::Slots, Kind::Leases, Kind::Date, Kind::Zone];

@@ -401,13 +401,13 @@ impl Trial {
             let (name, account, key) = (name_of(slot), account(of), key(text));
             let record = self.reference.records.get(&name);
             let query = Query::Record { account: account.clone(), key: key.clone() };
-            assert_eq!(self.shard.ask(query), Answer::Record(record.map(Record::view)));
+            assert_eq!(self.shard.run_query(query), Answer::Record(record.map(Record::view)));
             let mut is_replayed = false;
             for fingerprint in FINGERPRINTS {
                 let expected = record.and_then(|record| record.replay(fingerprint));
                 is_replayed |= expected.is_some();
                 let (account, key, fingerprint) = (account.clone(), key.clone(), fingerprint.to_owned());
-                let answer = self.shard.ask(Query::Replay { account, key, fingerprint });
+                let answer = self.shard.run_query(Query::Replay { account, key, fingerprint });
                 assert_eq!(codec::encode(&answer), codec::encode(&Answer::Replay(expected)), "byte for byte");
             }
             assert_eq!(completed_bytes(&self.shard.rows, &account, &key).unwrap().is_some(), is_replayed);
@@ -419,7 +419,7 @@ impl Trial {
         }
         self.assert_lists();
         let (clock, next_due) = (ShardTime(now), self.shard.machine.next_due(&self.shard.rows).unwrap());
-        assert_eq!(self.shard.ask(Query::Clock), Answer::Clock { clock, next_due });
+        assert_eq!(self.shard.run_query(Query::Clock), Answer::Clock { clock, next_due });
     }
 
     fn assert_lists(&self) {

@@ -31,7 +31,7 @@ impl Both {
     }
 
     pub fn deleted(&self) -> Vec<DeletedPolicy> {
-        self.system.ask(Query::DeletedPolicies { name: name() }).try_into().unwrap()
+        self.system.run_query(Query::DeletedPolicies { name: name() }).try_into().unwrap()
     }
 
     /// Returns shards in which the key has a plan, credits, a final period and an open period.
@@ -60,7 +60,7 @@ impl Both {
     }
 
     pub fn copy(&mut self) {
-        let changes = self.system.ask(Query::PolicyChanges { since: self.data.revision, bytes_max: u32::MAX });
+        let changes = self.system.run_query(Query::PolicyChanges { since: self.data.revision, bytes_max: u32::MAX });
         let copy = CopyPolicies::try_from(changes).unwrap();
         self.data.revision = copy.to;
         self.system.apply(SystemCommand::ForgetDeletedPolicies { through: copy.to }.into());
@@ -157,8 +157,8 @@ fn a_deleted_policy_knows_whether_it_was_the_last_and_gets_its_owner_back() {
         both.create();
     }
     both.restore(1);
-    let owners = both.system.ask(Query::Owners { section: "policies".into() });
+    let owners = both.system.run_query(Query::Owners { section: "policies".into() });
     assert_eq!(owners, Answer::Owners([("api".into(), "billing".into())].into()));
     both.restore(both.deleted()[0].created_revision);
-    assert_eq!(both.system.ask(Query::Owners { section: "policies".into() }), Answer::Owners([].into()));
+    assert_eq!(both.system.run_query(Query::Owners { section: "policies".into() }), Answer::Owners([].into()));
 }

@@ -8,7 +8,7 @@ use super::*;
 const UNTIL_FEBRUARY_US: u64 = 7 * DAY_US;
 
 /// Returns two shards with the same history. Only on the second one is the row written after each step.
-fn with_and_without_asking(first: PolicySpec, steps: &[&dyn Fn(&mut Shard)]) -> [Shard; 2] {
+fn with_and_without_row_writes(first: PolicySpec, steps: &[&dyn Fn(&mut Shard)]) -> [Shard; 2] {
     [false, true].map(|is_asked| {
         let mut shard = Shard::dated(first.clone());
         for (number, step) in steps.iter().enumerate() {
@@ -39,7 +39,7 @@ fn use_up(shard: &mut Shard) {
 #[test]
 fn a_longer_unit_keeps_the_count_until_its_own_period_ends() {
     let edit = |shard: &mut Shard| shard.policy("api", quota("100/month", &[]));
-    for mut shard in with_and_without_asking(quota("100/day", &[]), &[&use_up, &edit, &|it| it.now += 2 * DAY_US]) {
+    for mut shard in with_and_without_row_writes(quota("100/day", &[]), &[&use_up, &edit, &|it| it.now += 2 * DAY_US]) {
         shard.expire();
         assert_eq!(shard.check(1).retry_after_us, Some(UNTIL_FEBRUARY_US - 2 * DAY_US));
         assert_eq!(shard.thresholds(), [80, 100]);
@@ -49,7 +49,7 @@ fn a_longer_unit_keeps_the_count_until_its_own_period_ends() {
 #[test]
 fn a_shorter_unit_keeps_the_count_only_until_its_own_period_ends() {
     let edit = |shard: &mut Shard| shard.policy("api", quota("10/day", &[]));
-    for mut shard in with_and_without_asking(quota("300/month", &[]), &[&use_up, &edit]) {
+    for mut shard in with_and_without_row_writes(quota("300/month", &[]), &[&use_up, &edit]) {
         assert_eq!(shard.check(1).retry_after_us, Some(DAY_US));
         shard.now += DAY_US;
         assert_eq!(shard.peek(0).remaining, 10);
@@ -60,9 +60,10 @@ fn a_shorter_unit_keeps_the_count_only_until_its_own_period_ends() {
 fn a_move_to_the_west_brings_no_month_back() {
     let february = |shard: &mut Shard| shard.now += UNTIL_FEBRUARY_US + HOUR_US;
     let west = |shard: &mut Shard| move_to(shard, "Pacific/Honolulu", -10);
-    for mut shard in
-        with_and_without_asking(quota("100/month", &[]), &[&february, &use_up, &west, &west, &|it| it.now += DAY_US])
-    {
+    for mut shard in with_and_without_row_writes(
+        quota("100/month", &[]),
+        &[&february, &use_up, &west, &west, &|it| it.now += DAY_US],
+    ) {
         assert!(!shard.check(1).allowed);
         assert_eq!(shard.thresholds(), [80, 100]);
     }
@@ -72,7 +73,7 @@ fn a_move_to_the_west_brings_no_month_back() {
 fn a_move_to_the_east_bills_no_month_again() {
     let last_hour = |shard: &mut Shard| shard.now += UNTIL_FEBRUARY_US - HOUR_US;
     let east = |shard: &mut Shard| move_to(shard, "Asia/Tokyo", 9);
-    for mut shard in with_and_without_asking(quota("100/month", &[]), &[&use_up, &last_hour, &east]) {
+    for mut shard in with_and_without_row_writes(quota("100/month", &[]), &[&use_up, &last_hour, &east]) {
         use_up(&mut shard);
         move_to(&mut shard, "UTC", 0);
         shard.now += DAY_US;
@@ -87,7 +88,9 @@ fn a_raised_limit_erases_no_debt_that_was_carried_before() {
         shard.settle_at("r", 350);
     };
     let raise = |shard: &mut Shard| shard.policy("api", quota("1000/day", &[]));
-    for mut shard in with_and_without_asking(quota("100/day", &[]), &[&overshoot, &|it| it.now += 2 * DAY_US, &raise]) {
+    for mut shard in
+        with_and_without_row_writes(quota("100/day", &[]), &[&overshoot, &|it| it.now += 2 * DAY_US, &raise])
+    {
         assert_eq!(usage(shard.peek(0)).used, 150);
     }
 }

@@ -62,7 +62,7 @@ impl Trial {
     }
 
     fn live(&self) -> Option<Policy> {
-        self.both.system.ask(Query::Policy { name: "api".into() }).try_into().unwrap()
+        self.both.system.run_query(Query::Policy { name: "api".into() }).try_into().unwrap()
     }
 
     fn is_purged(&self, policy: u64) -> bool {
@@ -134,7 +134,7 @@ impl Trial {
                 assert!(succeeds == has_all || !succeeds && (!is_quiet || day == self.today()), "{span:?}: {succeeds}");
             };
             let query = Query::Namesakes(OtherGenerationsQuery { policy: name(), except: live, span });
-            let others = OtherGenerations::try_from(self.both.data.ask(query)).unwrap();
+            let others = OtherGenerations::try_from(self.both.data.run_query(query)).unwrap();
             let (listed, is_final) = self.list(live, span);
             let accepting = is_final && others.restorable.is_empty();
             judge((listed, accepting && !others.has_purged), &|_| true);

@@ -107,7 +107,7 @@ fn a_command_on_the_wrong_kind_of_shard_changes_nothing() {
             WebhookQuery::Endpoints { app: AppRef::Operational, page },
         ];
         for query in if shard.id.is_system() { of_data } else { of_system } {
-            assert_eq!(shard.ask(Query::Webhook(query)), Answer::Misrouted);
+            assert_eq!(shard.run_query(Query::Webhook(query)), Answer::Misrouted);
         }
     }
 }

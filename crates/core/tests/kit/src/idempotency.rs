@@ -143,12 +143,12 @@ impl Shard {
         }
     }
 
-    pub fn ask(&self, query: Query) -> Answer {
+    pub fn run_query(&self, query: Query) -> Answer {
         answer(self.id, &self.rows, &query).expect("memory rows are sound")
     }
 
     pub fn record(&self) -> Option<RecordView> {
-        match self.ask(Query::Record { account: account("acme"), key: key("k") }) {
+        match self.run_query(Query::Record { account: account("acme"), key: key("k") }) {
             Answer::Record(record) => record,
             other => panic!("{other:?}"),
         }
@@ -160,7 +160,7 @@ impl Shard {
 
     pub fn replay(&self, fingerprint: &str) -> Option<Replay> {
         let fingerprint = fingerprint.to_owned();
-        match self.ask(Query::Replay { account: account("acme"), key: key("k"), fingerprint }) {
+        match self.run_query(Query::Replay { account: account("acme"), key: key("k"), fingerprint }) {
             Answer::Replay(replay) => replay,
             other => panic!("{other:?}"),
         }
@@ -179,7 +179,7 @@ impl Shard {
         limit: u32,
     ) -> (Vec<RecordSummary>, Option<Key>) {
         let query = Query::Records { account: account(of), state, after: after.map(key), limit };
-        match self.ask(query) {
+        match self.run_query(query) {
             Answer::Records(page) => (page.records, page.next),
             other => panic!("{other:?}"),
         }

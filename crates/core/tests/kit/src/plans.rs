@@ -174,7 +174,7 @@ impl Shard {
     }
 
     pub fn assignments(&self, which: WhichAssignments) -> Vec<(String, Assignment)> {
-        self.ask(Query::Assignments(AssignmentsQuery { policy: "api".into(), which })).try_into().unwrap()
+        self.run_query(Query::Assignments(AssignmentsQuery { policy: "api".into(), which })).try_into().unwrap()
     }
 
     /// Returns the thresholds of all operational messages so far.

@@ -345,7 +345,7 @@ impl Shard {
     }
 
     pub fn look(&self, query: WebhookQuery) -> WebhookAnswer {
-        match as_others_read_it(self.ask(as_others_read_it(Query::Webhook(query)))) {
+        match as_others_read_it(self.run_query(as_others_read_it(Query::Webhook(query)))) {
             Answer::Webhook(answer) => answer,
             other => panic!("{other:?}"),
         }

@@ -133,7 +133,7 @@ async fn decide(
     }
     let has_key = found.idempotency().is_some() && context.head.headers.contains_key(context.gate.spec.key_header());
     if (found.route.idempotency.is_some() || has_key || found.reads_body())
-        && cors::asked_method(context.head).is_none()
+        && cors::preflight_method(context.head).is_none()
     {
         let problem = Problem::invalid(format!(
             "the route {} has idempotency, or a limit by a part of the body: its requests must pass through the gate",

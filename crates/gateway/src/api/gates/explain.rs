@@ -35,7 +35,7 @@ use crate::{
         cors::Cors,
         head::Sender,
         keyed,
-        request_context::{RequestContext, ask},
+        request_context::{RequestContext, check_limits},
     },
 };
 
@@ -258,7 +258,7 @@ impl Explaining<'_> {
         });
         said.limits = limits.collect();
         if !plan.checks.is_empty() {
-            let checked = ask(self.gateway, Mode::Peek, &plan.checks, None).await;
+            let checked = check_limits(self.gateway, Mode::Peek, &plan.checks, None).await;
             for (limit, result) in said.limits.iter_mut().zip(checked.iter().flat_map(|it| &it.decision.results)) {
                 limit.plan = result.usage.as_ref().and_then(|usage| usage.plan.clone());
             }

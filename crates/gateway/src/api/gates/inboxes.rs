@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::{Json, extract::State};
-use onceward_api::{App, webhooks::call::ask};
+use onceward_api::{App, webhooks::call::run_query};
 use onceward_core::{
     format::Capability,
     gates::GateName,
@@ -48,7 +48,7 @@ pub async fn stored(api: &App, gate: GateName, deadline: Instant) -> Result<Vec<
     if !api.service.format().has(Capability::Inboxes) {
         return Ok(Vec::new());
     }
-    ask(api, WebhookQuery::Inboxes { gate }, deadline).await
+    run_query(api, WebhookQuery::Inboxes { gate }, deadline).await
 }
 
 /// Lists the inboxes of a gate by name.

@@ -92,7 +92,7 @@ pub fn edit_warnings(gateway: &Gateway, before: &GateSpec, after: &GateSpec) -> 
 /// Returns a warning if the gate receives webhooks, but no reachable node has a listener for gates.
 pub async fn missing_port(gateway: &Gateway, spec: &GateSpec) -> Option<String> {
     spec.receiving().next().filter(|_| !gateway.has_port())?;
-    let responses = gateway.api.service.ask_all(crate::HAS_GATE_PORT.into()).await;
+    let responses = gateway.api.service.query_all_nodes(crate::HAS_GATE_PORT.into()).await;
     let warning = "no node has the setting gates.listen, so no webhook can reach this gate";
     responses.values().all(|answer| answer[..] == [0]).then(|| warning.to_owned())
 }

@@ -23,7 +23,7 @@ pub enum Said {
 }
 
 /// Calls the `identify` URL with a credential. The error says why there is no valid response.
-pub async fn ask(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Said, String> {
+pub async fn call_identify(upstreams: &Upstreams, url: &str, credential: &str) -> Result<Said, String> {
     let origin = Url::parse(url).map_err(|error| error.to_string())?.origin().ascii_serialization();
     let server = upstreams.server(&origin).map_err(|why| format!("{origin} must be {why}"))?;
     let target = Target { servers: vec![server], connect_timeout: IDENTIFY_TIMEOUT, timeout: IDENTIFY_TIMEOUT };

@@ -19,7 +19,7 @@ use crate::{
     Gateway,
     bounds::{CALL_LEASE_MS, IDENTIFY_TIMEOUT, STORE_AGAIN_AFTER},
     proxy::{
-        request_context::{RequestContext, ask},
+        request_context::{RequestContext, check_limits},
         secret_id,
     },
 };
@@ -56,7 +56,7 @@ impl Guess {
     /// Reserves a token, or returns the denial. It peeks first, so that a flood of guesses writes no log entries.
     async fn refusal(&self, gateway: &Gateway) -> Result<Option<ItemResult>, Problem> {
         for mode in [Mode::Peek, Mode::Enforce] {
-            let answer = ask(gateway, mode, slice::from_ref(&self.item), Some(&self.request_id)).await;
+            let answer = check_limits(gateway, mode, slice::from_ref(&self.item), Some(&self.request_id)).await;
             if let Some(refused) = answer.map_err(|_| unavailable())?.decision.results.pop_if(|it| !it.allowed) {
                 return Ok(Some(refused));
             }

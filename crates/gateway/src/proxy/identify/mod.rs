@@ -52,7 +52,7 @@ struct Memory {
     unknown: Cache<Instant>,
     /// The credentials that the upstream couldn't parse, each with the time of the call.
     unreadable: Cache<Instant>,
-    asking: HashMap<Digest, Shared<BoxFuture<'static, Outcome>>>,
+    in_flight: HashMap<Digest, Shared<BoxFuture<'static, Outcome>>>,
     logged_at: Option<Instant>,
 }
 
@@ -89,7 +89,7 @@ impl Identities {
             known,
             unknown,
             unreadable: Cache::new(UNKNOWN_CREDENTIALS_MAX),
-            asking: HashMap::new(),
+            in_flight: HashMap::new(),
             logged_at: None,
         });
         let directory = Arc::new(Directory { url: url.to_owned(), calls: Semaphore::new(IDENTIFY_CALLS_MAX), memory });
@@ -117,7 +117,7 @@ impl Identities {
             let mut memory = directory.memory();
             let is_due =
                 |it: &&mut CachedIdentity| it.doubted_at.is_none_or(|at| at.elapsed() >= IDENTIFY_AFTER_REFUSAL_EVERY);
-            let mut doubts = is_refused && memory.asking.contains_key(&digest);
+            let mut doubts = is_refused && memory.in_flight.contains_key(&digest);
             if is_refused && let Some(known) = memory.known.get(digest).filter(is_due) {
                 (doubts, known.doubted_at) = (true, Some(Instant::now()));
             }
@@ -135,7 +135,7 @@ impl Identities {
             }
             let question =
                 Question { gateway: context.gateway.clone(), directory: directory.clone(), digest, credential, guess };
-            (memory.asking.entry(digest).or_insert_with(|| question.spawn()).clone(), last)
+            (memory.in_flight.entry(digest).or_insert_with(|| question.spawn()).clone(), last)
         };
         match last {
             // Once a refresh has failed, serve the stale identity without waiting for the next one.
@@ -157,7 +157,7 @@ impl Directory {
 
     fn note(&self, digest: Digest, asked_at: Instant, outcome: &Outcome) {
         let mut memory = self.memory();
-        memory.asking.remove(&digest);
+        memory.in_flight.remove(&digest);
         match outcome.clone() {
             Ok(Some(identity)) => {
                 let doubted_at = memory.known.get(digest).and_then(|known| known.doubted_at);
@@ -205,7 +205,7 @@ impl Question {
     async fn call(&self) -> (Outcome, &'static str, bool) {
         let asked = timeout(IDENTIFY_TIMEOUT, async {
             let _turn = self.directory.calls.acquire().await;
-            call::ask(&self.gateway.upstreams, &self.directory.url, &self.credential).await
+            call::call_identify(&self.gateway.upstreams, &self.directory.url, &self.credential).await
         });
         match asked.await.unwrap_or_else(|_| Err("it didn't answer in time".to_owned())) {
             Ok(call::Said::Known(identity)) => (Ok(Some(identity)), "known", false),

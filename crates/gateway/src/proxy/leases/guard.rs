@@ -23,7 +23,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::{read_on::ReadOn, report::Report};
 use crate::{
     bounds::{SETTLE_WAIT, STREAM_AFTER},
-    proxy::{upstreams::CallError, usage::UsageAsked},
+    proxy::{upstreams::CallError, usage::UsageInjector},
 };
 
 type Polled = Option<Result<Frame<Bytes>, axum::Error>>;
@@ -34,7 +34,7 @@ pub struct LeaseGuard {
     pub(super) has_slot: bool,
     /// The settings for reading on after a disconnect, or `None` once the client has disconnected.
     read_on: Option<ReadOn>,
-    pub usage_asked: Option<UsageAsked>,
+    pub usage_asked: Option<UsageInjector>,
     _ends: DropGuard,
 }
 

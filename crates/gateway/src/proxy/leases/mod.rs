@@ -40,7 +40,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument;
 
 use super::{
-    request_context::{RequestContext, ask},
+    request_context::{RequestContext, check_limits},
     secret_id,
 };
 use crate::{
@@ -93,7 +93,7 @@ impl Leases {
                     ReadOn { time: Duration::from_millis(found.route.read_on_ms()), permits: self.reading_on.clone() };
                 Box::pin(self.reserve(context, limits, &plan.checks, read_on)).await
             } else {
-                let checked = ask(context.gateway, Mode::Enforce, &plan.checks, None).await;
+                let checked = check_limits(context.gateway, Mode::Enforce, &plan.checks, None).await;
                 let quotas =
                     checked.as_ref().map(|answer| TakenQuotas::of(&plan.checks, answer, None)).unwrap_or_default();
                 (checked, Taken { leased: None, quotas })

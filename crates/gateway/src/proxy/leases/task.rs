@@ -19,7 +19,7 @@ use super::report::Report;
 use crate::{
     Gateway,
     bounds::CALL_LEASE_MS,
-    proxy::request_context::{RequestContext, ask},
+    proxy::request_context::{RequestContext, check_limits},
 };
 
 const DEADLINE: Duration = Duration::from_millis(DEADLINE_MS_MAX);
@@ -55,7 +55,7 @@ impl Task {
         settling: oneshot::Sender<()>,
         unsure: &Semaphore,
     ) {
-        let checked = ask(&self.gateway, Mode::Enforce, &items, Some(&self.request_id)).await;
+        let checked = check_limits(&self.gateway, Mode::Enforce, &items, Some(&self.request_id)).await;
         // A shard that didn't reply may still have granted the leases.
         let (is_admitted, is_unsure) = match &checked {
             Ok(answer) => (answer.decision.allowed, answer.degraded.iter().any(Option::is_some)),

@@ -28,9 +28,9 @@ use super::upstreams::CallError;
 /// Adds `include_usage` to one request, and remembers whether it had to, so that the response can be filtered to match.
 /// The flag stays unset if the request couldn't be parsed.
 #[derive(Clone, Default)]
-pub struct UsageAsked(Arc<OnceLock<bool>>);
+pub struct UsageInjector(Arc<OnceLock<bool>>);
 
-impl UsageAsked {
+impl UsageInjector {
     /// Adds the option to a buffered body. A body that doesn't need it is returned unchanged.
     pub fn in_whole(&self, body: Bytes) -> Bytes {
         let mut edited = Vec::with_capacity(body.len() + GROWTH_BYTES_MAX);
@@ -80,11 +80,11 @@ mod tests {
     /// Returns the JSON that the upstream gets, and whether the option was added. Asserts that both are the same for
     /// any chunking.
     async fn edit(text: &str) -> (Value, Option<bool>) {
-        let asked = UsageAsked::default();
+        let asked = UsageInjector::default();
         let read = |text: &[u8]| serde_json::from_slice(text).unwrap_or(Value::Null);
         let whole = (read(&asked.in_whole(text.to_owned().into())), asked.0.get().copied());
         for body in [in_chunks(text, 1), in_chunks(text, 7), Body::from(text.to_owned())] {
-            let asked = UsageAsked::default();
+            let asked = UsageInjector::default();
             let body = asked.in_passing(body);
             let (length, sent) = (body.size_hint().exact(), text_of(body).await);
             assert!(length.is_none_or(|length| length == sent.len() as u64), "{text}");
@@ -147,8 +147,8 @@ mod tests {
             assert_eq!(edit(text).await.1, None, "{text}");
         }
         let answer = |kind| Response::builder().header("content-type", kind).body(Body::empty()).expect("valid");
-        assert!(UsageAsked::default().answer(answer("text/event-stream")).is_err());
-        assert!(UsageAsked::default().answer(answer("application/json")).is_ok());
+        assert!(UsageInjector::default().answer(answer("text/event-stream")).is_err());
+        assert!(UsageInjector::default().answer(answer("application/json")).is_ok());
     }
 
     #[tokio::test]
@@ -164,7 +164,7 @@ mod tests {
         for usage in ["data: {\"choices\":[],\"usage\":{}}\n\n", "id: 1\ndata:{\"usage\":\ndata:{}}\n\n"] {
             for (newline, size) in [("\n", 1), ("\r\n", 1), ("\r\n", 9), ("\r", 1 << 20)] {
                 let text = |usage: &str| format!("{kept}{usage}data: [DONE]\n\nrest").replace('\n', newline);
-                let asked = UsageAsked(Arc::new(true.into()));
+                let asked = UsageInjector(Arc::new(true.into()));
                 let answer = asked.answer(Response::new(in_chunks(&text(usage), size))).expect("a stream");
                 assert!(text_of(answer.into_body()).await == text(""), "{usage} {newline:?} {size}");
             }

@@ -41,7 +41,7 @@ async fn the_reference_of_metrics_is_up_to_date() {
     metrics.received("shop/hooks", "stored");
     metrics.certificate_expires("http.tls", 0);
     metrics.record_envoy_request("ok", Duration::ZERO);
-    metrics.asked_unknown_domain("api");
+    metrics.record_unknown_domain("api");
     api.call("GET", "/livez", "").await;
     let backlogs = vec![Backlog { inbox: Inbox::of_url("inbox:shop/hooks").unwrap(), events: 0, oldest_s: 0 }];
     let build = Some(Build::own(Format::NEWEST));

@@ -94,7 +94,7 @@ pub struct Script {
     pub gates: Vec<Gate>,
     pub domains: Vec<Domain>,
     pub ready: bool,
-    pub asked: Vec<String>,
+    pub calls: Vec<String>,
     pub time_left_ms: u64,
 }
 
@@ -126,15 +126,15 @@ impl Fake {
         answer: impl FnOnce(&mut Shards) -> T,
     ) -> ResponseFuture<'_, T> {
         let mut script = self.0.lock().unwrap();
-        script.asked.push(what);
+        script.calls.push(what);
         script.time_left_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
         let outcome = if script.webhooks_before_error > 0 { Ok(()) } else { script.webhooks.clone() };
         script.webhooks_before_error = script.webhooks_before_error.saturating_sub(1);
         Box::pin(ready(outcome.map(|()| answer(&mut script.shards))))
     }
 
-    pub fn asked(&self) -> Vec<String> {
-        std::mem::take(&mut self.0.lock().unwrap().asked)
+    pub fn calls(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().unwrap().calls)
     }
 
     pub fn time_left_ms(&self) -> u64 {
@@ -146,7 +146,7 @@ impl Fake {
         T: Send + 'static,
     {
         let mut script = self.0.lock().unwrap();
-        script.asked.push(what);
+        script.calls.push(what);
         script.time_left_ms = deadline.saturating_duration_since(Instant::now()).as_millis() as u64;
         Box::pin(ready(answer(&script)))
     }
@@ -574,7 +574,7 @@ impl ClusterCalls for Fake {
         Vec::new()
     }
 
-    fn ask_all(&self, _: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
+    fn query_all_nodes(&self, _: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
         Box::pin(ready(BTreeMap::new()))
     }
 
@@ -696,7 +696,7 @@ fn api_over(settings: &Settings, guard: Arc<dyn UrlGuard>) -> Api {
         gates: Vec::new(),
         domains: Vec::new(),
         ready: true,
-        asked: Vec::new(),
+        calls: Vec::new(),
         time_left_ms: 0,
     })));
     let frontends = Frontends::new(settings, Arc::new(fake.clone()), guard).unwrap();

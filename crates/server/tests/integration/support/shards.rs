@@ -170,7 +170,7 @@ impl Shards {
             Some(Some(ShardId::SYSTEM)) | None => &self.system,
             Some(Some(_)) => &self.data,
         };
-        ask(shard, query)
+        run_query(shard, query)
     }
 
     pub fn validated_types(&self, known: Option<u64>) -> Option<ValidatedTypes> {
@@ -178,14 +178,14 @@ impl Shards {
     }
 
     pub fn apps(&self, page: PageIn) -> Page<AppView> {
-        match ask(&self.data, WebhookQuery::Apps { page }) {
+        match run_query(&self.data, WebhookQuery::Apps { page }) {
             WebhookAnswer::Apps(page) => page,
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn ask(shard: &Shard, query: WebhookQuery) -> WebhookAnswer {
+fn run_query(shard: &Shard, query: WebhookQuery) -> WebhookAnswer {
     match answer(shard.id, &shard.rows, &Query::Webhook(query)).unwrap() {
         Answer::Webhook(answer) => answer,
         other => panic!("{other:?}"),

@@ -163,7 +163,7 @@ async fn a_secret_is_told_by_its_own_path_alone_and_rotates() {
         }
     }
     answer.assert_error(400, "limit_reached");
-    assert!(api.fake.asked().iter().all(|asked| !asked.contains(&WHSEC[6..])));
+    assert!(api.fake.calls().iter().all(|asked| !asked.contains(&WHSEC[6..])));
 }
 
 #[tokio::test]

@@ -272,7 +272,7 @@ const REFUSED: &[(&str, &str, &str, &[&str])] = &[
 #[tokio::test]
 async fn every_wrong_field_is_422_with_its_place_and_reaches_no_shard() {
     let api = with_endpoint().await;
-    api.fake.asked();
+    api.fake.calls();
     for (method, path, body, says) in REFUSED {
         let request = Request::builder().method(*method).uri(format!("/api/v1{path}"));
         let request = request.header("content-type", "application/json").body(*body).unwrap();
@@ -286,7 +286,7 @@ async fn every_wrong_field_is_422_with_its_place_and_reaches_no_shard() {
             );
         }
     }
-    assert_eq!(api.fake.asked(), [""; 0]);
+    assert_eq!(api.fake.calls(), [""; 0]);
 }
 
 #[tokio::test]

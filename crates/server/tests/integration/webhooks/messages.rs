@@ -22,7 +22,7 @@ async fn a_payload_stays_as_it_came_in_byte_for_byte() {
     let expected = json!({"id": id(&message), "eventId": "e-1", "eventType": "a.b", "payload": {}, "channels": null,
         "tags": ["t/1"], "orderingKey": null, "timestamp": message["timestamp"]});
     assert_eq!(message, expected);
-    let asked = api.fake.asked();
+    let asked = api.fake.calls();
     let published = asked.iter().find(|asked| asked.starts_with("Publish(")).unwrap();
     assert!(published.contains("retention_us: 7776000000000"), "{published}");
 }

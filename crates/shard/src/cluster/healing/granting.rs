@@ -107,17 +107,17 @@ impl Case<'_> {
         if matches!(self.cause, Cause::Damaged(_)) {
             self.order_quarantine(true).await?;
         }
-        self.ask_witnesses(&live).await?;
+        self.check_with_witnesses(&live).await?;
         self.grant().await?;
         if self.cause == Cause::Empty { Ok(()) } else { self.order_quarantine(false).await }
     }
 
     /// Checks with the other members that the healing is safe. A damaged node's files may hold the last good copy of
     /// some rows, so they stay in use until a majority has verified its own files.
-    async fn ask_witnesses(&self, live: &BTreeSet<NodeId>) -> Result<(), String> {
+    async fn check_with_witnesses(&self, live: &BTreeSet<NodeId>) -> Result<(), String> {
         let (id, has_files) = (self.hello.node, self.cause != Cause::Empty);
         let question = Question { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };
-        let ask = async |other: &NodeId| Some((*other, witnesses::ask(self.node, *other, &question).await?));
+        let ask = async |other: &NodeId| Some((*other, witnesses::query(self.node, *other, &question).await?));
         let answers = Vec::from_iter(join_all(live.iter().map(ask)).await.into_iter().flatten());
         let those = |has: fn(&witnesses::WitnessResponse) -> bool| {
             answers.iter().filter(|it| has(&it.1)).map(|it| it.0).collect()

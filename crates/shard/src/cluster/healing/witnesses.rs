@@ -26,7 +26,7 @@ pub(crate) struct WitnessResponse {
     pub has_verified: bool,
 }
 
-pub(super) async fn ask(node: &LocalNode, witness: NodeId, question: &Question) -> Option<WitnessResponse> {
+pub(super) async fn query(node: &LocalNode, witness: NodeId, question: &Question) -> Option<WitnessResponse> {
     if witness == node.config.node {
         return Some(respond(node, question));
     }

@@ -27,7 +27,7 @@ pub(crate) async fn give(
         return Ok(Err(OrderRefusal::FormatTooOld));
     }
     let layout = read(router, deadline).await?;
-    let healthy = survey::of(&layout, &survey::ask(node, layout.nodes.keys().copied()).await).healthy;
+    let healthy = survey::of(&layout, &survey::collect_reports(node, layout.nodes.keys().copied()).await).healthy;
     loop {
         let before = read(router, deadline).await?;
         let mut layout = before.clone();

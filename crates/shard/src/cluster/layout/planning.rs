@@ -65,7 +65,8 @@ impl Planner<'_> {
 
     /// Makes at most one change to the layout or the leaders, and returns whether more may follow soon.
     async fn round(&mut self, layout: &Layout) -> bool {
-        let mut reports = survey::ask(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
+        let mut reports =
+            survey::collect_reports(self.node, layout.nodes.keys().chain(layout.awaited.keys()).copied()).await;
         for id in layout.awaited.keys() {
             if reports.contains_key(id) && self.node.expect_keys_of(*id).await.is_err() {
                 reports.remove(id);
@@ -172,12 +173,12 @@ impl Planner<'_> {
             .on_probation
             .extend(layout.nodes.keys().filter(|node| !map.says(**node, |health| !health.is_on_probation)));
         let Some((shard, to)) = layout.next_handover(&survey) else { return false };
-        ask_to_hand_over(self.router, shard, survey.leaders[&shard], to).await
+        request_handover(self.router, shard, survey.leaders[&shard], to).await
     }
 }
 
 /// Requests that the leader of a shard hand it over to the node `to`, and returns whether that succeeded.
-async fn ask_to_hand_over(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
+async fn request_handover(router: &Router, shard: ShardId, leader: NodeId, to: NodeId) -> bool {
     if leader == router.context.me.node {
         let Some(shard) = router.local(shard) else { return false };
         return shard.hand_over_to(&[to].into()).await.is_ok();

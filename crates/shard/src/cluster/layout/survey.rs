@@ -42,12 +42,12 @@ pub(crate) fn report(node: &LocalNode) -> Report {
 }
 
 /// Queries the nodes for their reports, and returns those that arrive in time.
-pub(super) async fn ask(node: &LocalNode, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, Report> {
+pub(super) async fn collect_reports(node: &LocalNode, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, Report> {
     let ask = async |id| {
         if id == node.config.node {
             return Some((id, report(node)));
         }
-        Some((id, timeout(REPORT_TIMEOUT, wire::ask(node.links().as_ref(), id, Method::Report)).await.ok()??))
+        Some((id, timeout(REPORT_TIMEOUT, wire::fetch(node.links().as_ref(), id, Method::Report)).await.ok()??))
     };
     join_all(nodes.map(ask)).await.into_iter().flatten().collect()
 }

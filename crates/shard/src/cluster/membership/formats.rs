@@ -108,7 +108,7 @@ pub(crate) async fn finish(node: &LocalNode, router: &Router, deadline: Instant)
     blocking.retain(|(_, build)| build.is_none_or(|build| build.max_format < to));
     if blocking.is_empty() {
         let marked =
-            join_all(members().map(|member| async move { (member, ask_to_mark(node, member, to).await) })).await;
+            join_all(members().map(|member| async move { (member, request_mark(node, member, to).await) })).await;
         blocking.extend(marked.into_iter().filter(|(_, is_marked)| !is_marked).map(|(member, _)| (member, None)));
     }
     if !blocking.is_empty() {
@@ -128,7 +128,7 @@ pub(crate) async fn upgrade_data_shards(router: &Router, to: Format, deadline: I
     raised.into_iter().try_for_each(|outcome| outcome.into_result().map(drop))
 }
 
-async fn ask_to_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
+async fn request_mark(node: &LocalNode, member: NodeId, format: Format) -> bool {
     if member == node.config.node {
         return mark(node, format).await.is_ok();
     }

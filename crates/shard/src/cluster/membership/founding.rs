@@ -26,8 +26,8 @@ use crate::{
 };
 
 /// The interval between two rounds of probes while some nodes haven't responded yet.
-const ASK_PAUSE: Duration = Duration::from_millis(250);
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const ADOPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub enum FoundError {
@@ -93,20 +93,20 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
         if others.iter().any(|node| links.peer_hello(*node).is_some_and(|hello| hello.cluster_id.is_some())) {
             return None;
         }
-        let ask = async |node| Some((wire::probe(links, node).await?, links.peer_hello(node)?.build()));
-        let asked = join_all(others.iter().map(|node| async move { (*node, ask(*node).await) })).await;
+        let probe = async |node| Some((wire::probe(links, node).await?, links.peer_hello(node)?.build()));
+        let responses = join_all(others.iter().map(|node| async move { (*node, probe(*node).await) })).await;
         let missing: Vec<String> =
-            asked.iter().filter(|(_, came)| came.is_none()).map(|(node, _)| node.to_string()).collect();
+            responses.iter().filter(|(_, came)| came.is_none()).map(|(node, _)| node.to_string()).collect();
         if !missing.is_empty() {
             info!(waiting_for = missing.join(", "), "founding the cluster once every node answers");
             *node.founding_waits.lock() =
                 Some(format!("waiting for the other nodes of the cluster: {}", missing.join(", ")));
-            sleep(ASK_PAUSE).await;
+            sleep(PROBE_INTERVAL).await;
             continue;
         }
         let mut nodes = vec![own.clone()];
         let (mut obstacle, mut format) = (None, node.config.tuning.max_format);
-        for (id, (probed, build)) in asked.into_iter().filter_map(|(id, probed)| Some((id, probed?))) {
+        for (id, (probed, build)) in responses.into_iter().filter_map(|(id, probed)| Some((id, probed?))) {
             obstacle = obstacle.or(match probed.cluster_id {
                 Some(_) => Some(format!(
                     "`onceward init` has run on node {id}, too, and must run on one node only. Stop all nodes but one, delete their \
@@ -123,7 +123,7 @@ pub(crate) async fn gather(node: &LocalNode, cluster_id: u128, data_shards: u16)
             return Some(Manifest { cluster_id, data_shards, nodes, format });
         };
         warn!(why, "the cluster is not founded");
-        sleep(ASK_PAUSE * 4).await;
+        sleep(PROBE_INTERVAL * 4).await;
     }
 }
 
@@ -145,7 +145,7 @@ pub(crate) async fn adopt_admitted_nodes(context: &MemberContext, layout: &Layou
                 manifest: manifest.clone(),
                 layout: layout.is_stored().then(|| layout.clone()),
             }),
-            timeout: ASK_TIMEOUT,
+            timeout: ADOPT_TIMEOUT,
         };
         match context.links.call(expected.id, request).await {
             Ok(_) => info!(node = %expected.id, "took the node into the cluster"),

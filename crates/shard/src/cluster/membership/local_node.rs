@@ -59,10 +59,10 @@ pub(crate) struct LocalNode {
     /// The reason why this node can't bootstrap its cluster yet.
     pub founding_waits: Mutex<Option<String>>,
     /// The server's handler for requests that another node broadcasts to all nodes.
-    pub broadcast_handler: OnceLock<Box<AskHandler>>,
+    pub broadcast_handler: OnceLock<Box<BroadcastHandler>>,
 }
 
-pub(crate) type AskHandler = dyn Fn(&[u8]) -> Bytes + Send + Sync;
+pub(crate) type BroadcastHandler = dyn Fn(&[u8]) -> Bytes + Send + Sync;
 
 impl LocalNode {
     pub(crate) fn new(config: NodeConfig, identity: Identity, starts: Starts) -> LocalNode {

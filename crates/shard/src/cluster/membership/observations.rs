@@ -24,9 +24,10 @@ pub(crate) struct Verifications(Mutex<BTreeMap<u128, (u64, Instant)>>);
 impl Verifications {
     pub(crate) fn has_ended(&self, damaged: u128, integrity: &dyn Integrity) -> bool {
         let mut rounds = self.0.lock();
-        rounds.retain(|_, (_, asked)| asked.elapsed() < ROUND_KEPT_FOR);
-        let (round, asked) = rounds.entry(damaged).or_insert_with(|| (integrity.begin_verifying(), Instant::now()));
-        *asked = Instant::now();
+        rounds.retain(|_, (_, requested_at)| requested_at.elapsed() < ROUND_KEPT_FOR);
+        let (round, requested_at) =
+            rounds.entry(damaged).or_insert_with(|| (integrity.begin_verifying(), Instant::now()));
+        *requested_at = Instant::now();
         integrity.has_verified(*round)
     }
 }

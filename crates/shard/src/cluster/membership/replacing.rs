@@ -120,14 +120,14 @@ pub(crate) async fn begin(
 
 async fn await_empty_directory(router: &Router, node: NodeId, deadline: Instant) -> Result<NodeReply, ServiceError> {
     let manifest = &router.context.manifest;
-    let reply = ask(router, SystemCommand::BeginReplace { node }, deadline).await?;
+    let reply = submit_node_command(router, SystemCommand::BeginReplace { node }, deadline).await?;
     if reply != NodeReply::NotFound {
         return Ok(reply);
     }
     // The cluster is so new that its manifest isn't in the registry yet.
     let record = SystemCommand::RecordManifest { manifest: manifest.clone() };
     router.submit(ShardId::SYSTEM, record, deadline).await.into_result()?;
-    ask(router, SystemCommand::BeginReplace { node }, deadline).await
+    submit_node_command(router, SystemCommand::BeginReplace { node }, deadline).await
 }
 
 /// Cancels a replacement, so that the node keeps its registered data directory. That is too late once a new directory
@@ -138,7 +138,9 @@ pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> 
     let found = records.into_iter().find(|record| record.entry.id == node && layout.nodes.contains_key(&node));
     let Some(mut record) = found else { return Ok(NodeReply::NotFound) };
     if record.replace == ReplaceState::Awaited {
-        record = match ask(router, SystemCommand::AdmitReplacement { entry: record.entry }, deadline).await? {
+        record = match submit_node_command(router, SystemCommand::AdmitReplacement { entry: record.entry }, deadline)
+            .await?
+        {
             NodeReply::Recorded(record) => record,
             other => return Ok(other),
         };
@@ -149,12 +151,21 @@ pub(crate) async fn cancel(router: &Router, node: NodeId, deadline: Instant) -> 
     if record.replace == ReplaceState::Filling
         && timeout_at(deadline, is_filled(router, &layout, &record)).await == Ok(true)
     {
-        return ask(router, SystemCommand::FinishReplace { node, generation: record.entry.generation }, deadline).await;
+        return submit_node_command(
+            router,
+            SystemCommand::FinishReplace { node, generation: record.entry.generation },
+            deadline,
+        )
+        .await;
     }
     Ok(NodeReply::Recorded(record))
 }
 
-async fn ask(router: &Router, command: SystemCommand, deadline: Instant) -> Result<NodeReply, ServiceError> {
+async fn submit_node_command(
+    router: &Router,
+    command: SystemCommand,
+    deadline: Instant,
+) -> Result<NodeReply, ServiceError> {
     router.submit(ShardId::SYSTEM, command, deadline).await.downcast().into_result()
 }
 
@@ -281,7 +292,7 @@ async fn members(router: &Router, shard: ShardId) -> Option<Members> {
         let members = if node == router.context.me.node {
             router.local(shard).map(|shard| members_here(&shard))
         } else {
-            ask_for_members(router, shard, node).await
+            query_members(router, shard, node).await
         };
         if let Some(members) = members.filter(|members| members.led_here) {
             return Some(members);
@@ -290,7 +301,7 @@ async fn members(router: &Router, shard: ShardId) -> Option<Members> {
     None
 }
 
-pub(crate) async fn ask_for_members(router: &Router, shard: ShardId, node: NodeId) -> Option<Members> {
+pub(crate) async fn query_members(router: &Router, shard: ShardId, node: NodeId) -> Option<Members> {
     let request = Request {
         class: TrafficClass::Control,
         method: Method::Members.code(),

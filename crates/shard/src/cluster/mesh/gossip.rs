@@ -30,7 +30,7 @@ pub(crate) struct Rumour {
 pub(crate) struct Gossip {
     /// The latest gossip response of each node, including this one, with the time of its arrival.
     responses: Mutex<BTreeMap<NodeId, (Instant, Vec<Rumour>)>>,
-    asked_at: Mutex<BTreeMap<NodeId, Instant>>,
+    requested_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Gossip {
@@ -46,7 +46,7 @@ impl Gossip {
     /// Builds the gossip response for `requester`: this node's health, and that of the `wanted` nodes. It omits the
     /// reports that came from `requester` itself.
     pub(crate) fn respond(&self, asker: NodeId, wanted: &[NodeId]) -> Vec<Rumour> {
-        self.asked_at.lock().insert(asker, Instant::now());
+        self.requested_at.lock().insert(asker, Instant::now());
         let told =
             self.nearest(|from, it| it.hops == 0 || from != asker && it.hops < HOPS_MAX && wanted.contains(&it.node));
         told.map(|rumour| Rumour { hops: rumour.hops + 1, ..rumour }).collect()
@@ -54,7 +54,7 @@ impl Gossip {
 
     /// Returns the nodes that have recently requested gossip from this one.
     pub(crate) fn askers(&self) -> Vec<NodeId> {
-        self.asked_at.lock().iter().filter(|(_, at)| at.elapsed() < RESPONSE_TTL).map(|(node, _)| *node).collect()
+        self.requested_at.lock().iter().filter(|(_, at)| at.elapsed() < RESPONSE_TTL).map(|(node, _)| *node).collect()
     }
 
     /// Returns the best report about each node: the one with the fewest hops, and among those the newest.

@@ -15,7 +15,7 @@ use onceward_core::{
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
-use super::{Limits, SETTLE_TIMEOUT, asking::ShardReply};
+use super::{Limits, SETTLE_TIMEOUT, shard_call::ShardReply};
 use crate::routing::{forward::Check, liveness::Wait, router::Router};
 
 #[derive(Clone, Copy)]
@@ -47,10 +47,10 @@ impl Attempt {
         let (id, attempt, CheckCommand { items, request_id }) = (self.hold, self.nonce, owned(check));
         if self.lapses {
             let hold = LapsingHold { id, attempt, items, request_id, lease_us: HOLD_LEASE_US };
-            return limits.ask(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await;
+            return limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await;
         }
         let hold = HoldCommand { id, attempt, decider, items, request_id };
-        limits.ask(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await
+        limits.call_shard(shard, wait, || limits.router.submit(shard, hold, wait.reply_by)).await
     }
 
     pub(super) async fn decide(
@@ -62,7 +62,7 @@ impl Attempt {
         wait: Wait,
     ) -> ShardReply {
         let decide = DecideCommand { id: self.hold, attempt: self.nonce, holders, check: owned(check) };
-        limits.ask(shard, wait, || limits.router.submit(shard, decide, wait.reply_by)).await
+        limits.call_shard(shard, wait, || limits.router.submit(shard, decide, wait.reply_by)).await
     }
 
     /// Commits or releases the check's reservation on one shard. Returns whether the reservation still existed, or

@@ -53,7 +53,7 @@ impl Limits {
             }
         }
         for (node, sent) in elsewhere {
-            let checks = sent.iter().map(|(index, asked)| (asked.shard, batch.check(*index), asked.wait.reply_by));
+            let checks = sent.iter().map(|(index, call)| (call.shard, batch.check(*index), call.wait.reply_by));
             let forwarded = ForwardedChecks::send(&self.context, node, checks);
             rest.push(batch.receive(sent, forwarded).boxed());
         }
@@ -87,7 +87,7 @@ impl<'b> Batch<'b> {
     async fn receive(self, sent: Vec<Sent>, mut forwarded: ForwardedChecks) {
         let mut open: Vec<Option<Sent>> = sent.into_iter().map(Some).collect();
         let mut rest = FuturesUnordered::new();
-        while let Some(due) = open.iter().flatten().map(|(_, asked)| asked.wait.reply_by).min() {
+        while let Some(due) = open.iter().flatten().map(|(_, call)| call.wait.reply_by).min() {
             let outcomes = tokio::select! {
                 biased;
                 outcomes = timeout_at(due, forwarded.next()) => outcomes,
@@ -95,7 +95,7 @@ impl<'b> Batch<'b> {
             };
             let outcomes = outcomes.unwrap_or_else(|_| {
                 let now = tokio::time::Instant::now();
-                let is_due = |position: &usize| open[*position].is_some_and(|(_, asked)| asked.wait.reply_by <= now);
+                let is_due = |position: &usize| open[*position].is_some_and(|(_, call)| call.wait.reply_by <= now);
                 (0..open.len()).filter(is_due).map(|position| (position, Outcome::Unknown)).collect()
             });
             for (position, outcome) in outcomes {
@@ -107,8 +107,8 @@ impl<'b> Batch<'b> {
     }
 
     /// Reports a check's outcome if the leader's reply is final. Otherwise it returns a future that finishes the check.
-    fn resume(self, (index, asked): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
-        self.limits.router.note_outcome(asked, &outcome);
+    fn resume(self, (index, call): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
+        self.limits.router.note_outcome(call, &outcome);
         match outcome {
             Outcome::Applied(CheckReply::Decided(decision))
                 if !bans::are_owed(self.requests[index].mode, &decision) =>
@@ -118,7 +118,7 @@ impl<'b> Batch<'b> {
             }
             Outcome::NotApplied(NotApplied::NotLeader { .. } | NotApplied::NoQuorum) => Some(self.alone(index)),
             outcome => Some(Box::pin(async move {
-                let reply = self.limits.interpret(asked, outcome).await;
+                let reply = self.limits.interpret(call, outcome).await;
                 (self.on_checked)(index, self.limits.check_after(self.requests[index], Some(reply)).await);
             })),
         }

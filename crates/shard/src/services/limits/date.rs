@@ -59,8 +59,9 @@ impl Clocks {
             };
             Some((node, wall_ms, Instant::now()))
         };
-        let (mut asked, mut readings) = (nodes.iter().copied().map(read).collect::<FuturesUnordered<_>>(), Vec::new());
-        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+        let (mut requests, mut readings) =
+            (nodes.iter().copied().map(read).collect::<FuturesUnordered<_>>(), Vec::new());
+        while let Ok(Some(answer)) = timeout_at(deadline, requests.next()).await {
             readings.extend(answer);
             if readings.len() > nodes.len() / 2 {
                 deadline = deadline.min(Instant::now() + GRACE);

@@ -17,23 +17,23 @@ impl Limits {
     /// Extends or settles a lease on the shards of all its items, and returns their outcomes in the order of the items.
     pub(crate) async fn lease(
         &self,
-        asked: &LeaseCommand,
+        command: &LeaseCommand,
         deadline: Instant,
     ) -> Result<Vec<LeaseOutcome>, ServiceError> {
         let mut placing = Placing::new(&self.router, self.policies.load());
-        let mut outcomes = self.lease_as_placed(asked, &mut placing, deadline).await?;
+        let mut outcomes = self.lease_as_placed(command, &mut placing, deadline).await?;
         let is_unknown = |outcome: &LeaseOutcome| match outcome {
             LeaseOutcome::Done(counter) => counter.exempt,
             LeaseOutcome::NoLease | LeaseOutcome::Refused(Refusal::PolicyNotFound { .. }) => true,
             _ => false,
         };
-        let unknown = asked.items.iter().zip(&mut outcomes).filter(|(_, outcome)| is_unknown(outcome));
+        let unknown = command.items.iter().zip(&mut outcomes).filter(|(_, outcome)| is_unknown(outcome));
         let (items, outcomes_of_items): (Vec<_>, Vec<_>) =
             unknown.filter(|(item, _)| placing.other_shard(&item.policy, &item.key).is_some()).unzip();
         if !items.is_empty() {
-            let again = LeaseCommand { items: items.into_iter().cloned().collect(), ..asked.clone() };
+            let again = LeaseCommand { items: items.into_iter().cloned().collect(), ..command.clone() };
             let found = self.lease_as_placed(&again, &mut placing.reversed(), deadline).await;
-            let found = found.map_err(|error| if asked.items.len() == 1 { error } else { ServiceError::Unknown })?;
+            let found = found.map_err(|error| if command.items.len() == 1 { error } else { ServiceError::Unknown })?;
             for (outcome, found) in outcomes_of_items.into_iter().zip(found) {
                 if !is_unknown(&found) && !matches!(found, LeaseOutcome::Refused(Refusal::Misplaced { .. })) {
                     *outcome = found;
@@ -45,23 +45,23 @@ impl Limits {
 
     async fn lease_as_placed(
         &self,
-        asked: &LeaseCommand,
+        command: &LeaseCommand,
         placing: &mut Placing<'_>,
         deadline: Instant,
     ) -> Result<Vec<LeaseOutcome>, ServiceError> {
-        let (mut outcomes, mut open) = (BTreeMap::new(), (0..asked.items.len()).collect::<Vec<_>>());
+        let (mut outcomes, mut open) = (BTreeMap::new(), (0..command.items.len()).collect::<Vec<_>>());
         let mut error = None;
         let mut dates = 0..DATES_MAX;
         while !open.is_empty() {
             let mut parts: BTreeMap<ShardId, Vec<usize>> = BTreeMap::new();
             for at in open.drain(..) {
-                parts.entry(placing.shard(&asked.items[at].policy, &asked.items[at].key)).or_default().push(at);
+                parts.entry(placing.shard(&command.items[at].policy, &command.items[at].key)).or_default().push(at);
             }
             let reply = join_all(parts.iter().map(|(&shard, positions)| {
-                let items = positions.iter().map(|&at| asked.items[at].clone()).collect();
+                let items = positions.iter().map(|&at| command.items[at].clone()).collect();
                 self.router.submit_until_known(
                     shard,
-                    LeaseCommand { request_id: asked.request_id.clone(), items, by_tenant: asked.by_tenant },
+                    LeaseCommand { request_id: command.request_id.clone(), items, by_tenant: command.by_tenant },
                     deadline,
                 )
             }))
@@ -92,7 +92,7 @@ impl Limits {
         }
         match error {
             None => Ok(outcomes.into_values().collect()),
-            Some(error) if asked.items.len() == 1 => Err(error),
+            Some(error) if command.items.len() == 1 => Err(error),
             // One shard has failed, but others may have applied their items. So the request as a whole has an unknown
             // outcome.
             Some(_) => Err(ServiceError::Unknown),

@@ -33,7 +33,6 @@
 //! denials cause. [`leases`] extends and settles leases, [`date`] gives quotas their calendar, and [`overdue`] finishes
 //! the checks of coordinators that have died.
 
-mod asking;
 mod attempt;
 mod bans;
 mod batch;
@@ -41,6 +40,7 @@ pub(crate) mod date;
 mod leases;
 pub(crate) mod overdue;
 mod placing;
+mod shard_call;
 mod steps;
 
 use std::{sync::Arc, time::Duration};
@@ -57,8 +57,8 @@ use onceward_core::{
 use tokio::time::{Instant, sleep};
 
 use self::{
-    asking::{ShardReply, overloaded},
     placing::Placing,
+    shard_call::{ShardReply, overloaded},
 };
 use crate::{
     context::MemberContext,
@@ -162,7 +162,7 @@ impl Limits {
                 (Some(reply), None) if reply.may_have_counted() => return Err(overloaded(true)),
                 (None, Some(shard)) => {
                     let wait = || Wait::new(shard_timeout(&placing.policies, items), deadline);
-                    Some(self.ask_to_check(shard, Check { items, request_id }, wait).await)
+                    Some(self.check_on_shard(shard, Check { items, request_id }, wait).await)
                 }
                 (_, None) => None,
             };

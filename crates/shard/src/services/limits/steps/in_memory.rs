@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     protocol::wire::{self, Method, Traced},
     routing::{forward, liveness::Wait, router::Router},
-    services::limits::{CheckError, SETTLE_TIMEOUT, asking::overloaded, placing::Part},
+    services::limits::{CheckError, SETTLE_TIMEOUT, placing::Part, shard_call::overloaded},
 };
 
 /// What a failed attempt to decide a check in the leaders' memory passes on to the slower steps that follow.

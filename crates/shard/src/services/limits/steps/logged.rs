@@ -17,8 +17,8 @@ use crate::{
     protocol::outcome::{NotApplied, ServiceError},
     services::limits::{
         CheckError, Degraded,
-        asking::{ShardReply, overloaded},
         placing::Part,
+        shard_call::{ShardReply, overloaded},
     },
 };
 
@@ -35,7 +35,7 @@ impl Coordinator {
                 true => ShardReply::Silent { may_have_counted: false },
                 false => match self.reply.take() {
                     Some(reply) => reply,
-                    None => self.ask(part, decider).await,
+                    None => self.hold_or_decide(part, decider).await,
                 },
             };
             let is_in_doubt = reply.may_have_counted() && is_last && !self.attempt.lapses && !self.holders().is_empty();
@@ -86,12 +86,12 @@ impl Coordinator {
         [&self.held[..], &self.unsure].concat()
     }
 
-    async fn ask(&self, part: &Part, decider: ShardId) -> ShardReply {
+    async fn hold_or_decide(&self, part: &Part, decider: ShardId) -> ShardReply {
         let (check, holders) = (self.request.check(&part.items), self.holders());
         if part.shard != decider {
             self.attempt.hold(&self.limits, part.shard, check, decider, self.wait()).await
         } else if holders.is_empty() || self.attempt.lapses {
-            self.limits.ask_to_check(decider, check, || self.wait()).await
+            self.limits.check_on_shard(decider, check, || self.wait()).await
         } else {
             self.attempt.decide(&self.limits, decider, check, holders, self.wait()).await
         }

@@ -36,10 +36,11 @@ use tracing::{Instrument, error};
 use self::in_memory::{InMemory, Undecided};
 use super::{
     CheckDecision, CheckError, CheckRequest, Checked, Degraded, Limits,
-    asking::{ShardReply, overloaded},
     attempt::Attempt,
     placing::{Part, Placing},
-    reads_first, shard_timeout,
+    reads_first,
+    shard_call::{ShardReply, overloaded},
+    shard_timeout,
 };
 use crate::{
     protocol::outcome::{NotApplied, ServiceError},
@@ -94,7 +95,7 @@ impl Limits {
 
     async fn peek(&self, shard: ShardId, peek: PeekQuery, wait: Wait) -> ShardReply {
         let query = || self.router.query::<CheckReply>(shard, Query::Peek(peek), wait.reply_by);
-        match self.ask(shard, wait, query).await {
+        match self.call_shard(shard, wait, query).await {
             ShardReply::Silent { .. } => ShardReply::Silent { may_have_counted: false },
             ShardReply::Overloaded { .. } => ShardReply::Overloaded { may_have_counted: false },
             reply => reply,

@@ -46,7 +46,7 @@ impl ShardReply {
 impl Limits {
     /// Calls one shard to decide a check and take its cost. `wait` supplies the deadlines, and is called only if this
     /// node can't answer from its own memory.
-    pub(super) async fn ask_to_check(
+    pub(super) async fn check_on_shard(
         &self,
         shard: ShardId,
         check: Check<'_>,
@@ -56,7 +56,7 @@ impl Limits {
             return reply.into();
         }
         let wait = wait();
-        self.ask(shard, wait, || self.router.submit_check(shard, check, wait.reply_by)).await
+        self.call_shard(shard, wait, || self.router.submit_check(shard, check, wait.reply_by)).await
     }
 
     /// Decides a check from this node's memory. Returns `None` if it doesn't lead the shard, or if the check needs a
@@ -65,7 +65,7 @@ impl Limits {
         self.router.local(shard).filter(|_| check.request_id.is_none())?.answer_ahead(check.items, Mode::Enforce)
     }
 
-    pub(super) async fn ask<R: Into<ShardReply>, F: Future<Output = Outcome<R>>>(
+    pub(super) async fn call_shard<R: Into<ShardReply>, F: Future<Output = Outcome<R>>>(
         &self,
         shard: ShardId,
         wait: Wait,
@@ -74,12 +74,12 @@ impl Limits {
         if self.router.quorum_is_lost(shard) {
             return ShardReply::Silent { may_have_counted: false };
         }
-        let asked = self.router.begin_call(shard, wait);
+        let call = self.router.begin_call(shard, wait);
         let outcome = send().await;
-        self.interpret(asked, outcome).await
+        self.interpret(call, outcome).await
     }
 
-    pub(super) async fn interpret<R: Into<ShardReply>>(&self, asked: PendingCall, outcome: Outcome<R>) -> ShardReply {
+    pub(super) async fn interpret<R: Into<ShardReply>>(&self, call: PendingCall, outcome: Outcome<R>) -> ShardReply {
         let may_have_counted = match outcome {
             Outcome::Applied(reply) => return reply.into(),
             Outcome::NotApplied(NotApplied::Overloaded) => return ShardReply::Overloaded { may_have_counted: false },
@@ -88,7 +88,7 @@ impl Limits {
             Outcome::Unknown => true,
         };
         // Boxing the rare path keeps this future small for a check that gets its reply.
-        match Box::pin(self.router.is_busy(asked)).await {
+        match Box::pin(self.router.is_busy(call)).await {
             true => ShardReply::Overloaded { may_have_counted },
             false => ShardReply::Silent { may_have_counted },
         }
