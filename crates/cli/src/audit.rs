@@ -40,9 +40,9 @@ pub async fn run(AuditArgs { mut after, section, follow, target }: AuditArgs) ->
     let client = target.client()?;
     let mut is_following = false;
     loop {
-        let question = ApiRequest::get(&["v1", "audit"]).query("after", after);
-        let question = section.iter().fold(question, |question, section| question.query("section", section));
-        let page = match client.send(&question).await {
+        let request = ApiRequest::get(&["v1", "audit"]).query("after", after);
+        let request = section.iter().fold(request, |request, section| request.query("section", section));
+        let page = match client.send(&request).await {
             Err(_) | Ok(ApiResponse { status: 500.., .. }) if is_following => String::new(),
             response => response?.succeeded()?.text,
         };

@@ -201,13 +201,13 @@ impl Client {
 
     /// Sends the request to the first node that responds. A request that may have been processed is tried on another
     /// node only if it is a GET.
-    pub async fn send(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
+    pub async fn send(&self, api_request: &ApiRequest) -> Result<ApiResponse, Failure> {
         let mut reasons = Vec::new();
         for node in &self.nodes {
-            let reason = match self.send_to_node(node, question).await {
+            let reason = match self.send_to_node(node, api_request).await {
                 Ok(node_response) => return Ok(node_response),
                 Err(Unanswered::NotSent(reason)) => reason,
-                Err(Unanswered::Lost(reason)) if question.method == Method::GET => reason,
+                Err(Unanswered::Lost(reason)) if api_request.method == Method::GET => reason,
                 Err(Unanswered::Lost(reason)) => {
                     let failure = Failure::new(format!("{}: {reason}", shown(node)));
                     return Err(failure.with_advice("The node may have done it or not. Look before you repeat it."));
@@ -220,11 +220,11 @@ impl Client {
 
     /// Sends an idempotent request. While the cluster is unavailable, it retries on one node after the other, for up to
     /// [`RETRY_TIMEOUT`].
-    pub async fn insist(&self, question: &ApiRequest) -> Result<ApiResponse, Failure> {
+    pub async fn insist(&self, api_request: &ApiRequest) -> Result<ApiResponse, Failure> {
         let (end, mut skipped) = (Instant::now() + INSIST_MAX, 0);
         loop {
             let node_response =
-                async { self.download(question, skipped).await?.whole().await.map_err(Failure::new) }.await;
+                async { self.download(api_request, skipped).await?.whole().await.map_err(Failure::new) }.await;
             if node_response.as_ref().is_ok_and(|node_response| node_response.status < 500) || Instant::now() > end {
                 return node_response;
             }
@@ -235,11 +235,11 @@ impl Client {
 
     /// Sends an idempotent request whose response is streamed, because it may be long. The first `skipped` nodes are
     /// tried last.
-    pub async fn download(&self, question: &ApiRequest, skipped: usize) -> Result<Download, Failure> {
+    pub async fn download(&self, api_request: &ApiRequest, skipped: usize) -> Result<Download, Failure> {
         let mut reasons = Vec::new();
         for at in 0..self.nodes.len() {
             let node = &self.nodes[(skipped + at) % self.nodes.len()];
-            match self.download_from(node, question).await {
+            match self.download_from(node, api_request).await {
                 Ok(download) => return Ok(download),
                 Err(Unanswered::NotSent(reason) | Unanswered::Lost(reason)) => {
                     reasons.push(format!("{} ({reason})", shown(node)));
@@ -249,9 +249,9 @@ impl Client {
         Err(no_response_error(&reasons))
     }
 
-    async fn download_from(&self, node: &Uri, question: &ApiRequest) -> Result<Download, Unanswered> {
-        let silence_max = RESPONSE_TIMEOUT + question.waits;
-        match timeout(silence_max, self.http.request(self.request(node, question)?)).await {
+    async fn download_from(&self, node: &Uri, api_request: &ApiRequest) -> Result<Download, Unanswered> {
+        let silence_max = RESPONSE_TIMEOUT + api_request.waits;
+        match timeout(silence_max, self.http.request(self.request(node, api_request)?)).await {
             Ok(Ok(response)) => Ok(Download { response, silence_max }),
             Ok(Err(error)) if error.is_connect() => Err(Unanswered::NotSent(root_cause(&error))),
             Ok(Err(error)) => Err(Unanswered::Lost(root_cause(&error))),
@@ -259,22 +259,22 @@ impl Client {
         }
     }
 
-    async fn send_to_node(&self, node: &Uri, question: &ApiRequest) -> Result<ApiResponse, Unanswered> {
-        self.download_from(node, question).await?.whole().await.map_err(Unanswered::Lost)
+    async fn send_to_node(&self, node: &Uri, api_request: &ApiRequest) -> Result<ApiResponse, Unanswered> {
+        self.download_from(node, api_request).await?.whole().await.map_err(Unanswered::Lost)
     }
 
-    fn request(&self, node: &Uri, question: &ApiRequest) -> Result<Request<Full<Bytes>>, Unanswered> {
+    fn request(&self, node: &Uri, api_request: &ApiRequest) -> Result<Request<Full<Bytes>>, Unanswered> {
         let mut request =
-            Request::builder().method(&question.method).uri(format!("{}{}", shown(node), question.target));
+            Request::builder().method(&api_request.method).uri(format!("{}{}", shown(node), api_request.target));
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}").into_bytes());
         }
-        if let Some((name, value)) = &question.condition {
+        if let Some((name, value)) = &api_request.condition {
             request = request.header(name, value);
         }
-        let body = match &question.body {
+        let body = match &api_request.body {
             Some(body) => {
-                request = request.header(header::CONTENT_TYPE, question.media_type);
+                request = request.header(header::CONTENT_TYPE, api_request.media_type);
                 body.clone()
             }
             None => Bytes::new(),
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn whatever_a_key_contains_stays_in_its_segment() {
-        let question = ApiRequest::get(&["v1", "idempotency", "shop/1", ".."]).query("iterator", "a&b=c");
-        assert_eq!(question.target, "/v1/idempotency/shop%2F1/%2E%2E?iterator=a%26b%3Dc");
+        let api_request = ApiRequest::get(&["v1", "idempotency", "shop/1", ".."]).query("iterator", "a&b=c");
+        assert_eq!(api_request.target, "/v1/idempotency/shop%2F1/%2E%2E?iterator=a%26b%3Dc");
     }
 }

@@ -127,8 +127,8 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
         }
         EndpointCommand::Wake(one) => resend::wake(&one.target.client()?, &one.account, &one.endpoint).await,
         EndpointCommand::Delete(OneEndpoint { account, endpoint, target }) => {
-            let question = ApiRequest::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
-            target.client()?.send(&question).await?.succeeded()?;
+            let api_request = ApiRequest::delete(&["api", "v1", "app", &account, "endpoint", &endpoint]);
+            target.client()?.send(&api_request).await?.succeeded()?;
             print(&format!("deleted the endpoint {endpoint}"))?;
             Ok(ExitCode::SUCCESS)
         }
@@ -137,8 +137,8 @@ pub async fn run(command: EndpointCommand) -> Result<ExitCode, Failure> {
 
 async fn set_disabled(one: OneEndpoint, disabled: bool, done: &str) -> Result<ExitCode, Failure> {
     let path = ["api", "v1", "app", &one.account, "endpoint", &one.endpoint];
-    let question = ApiRequest::new(Method::PATCH, &path, Some(json!({ "disabled": disabled })));
-    one.target.client()?.send(&question).await?.succeeded()?;
+    let api_request = ApiRequest::new(Method::PATCH, &path, Some(json!({ "disabled": disabled })));
+    one.target.client()?.send(&api_request).await?.succeeded()?;
     print(done).map(|()| ExitCode::SUCCESS)
 }
 

@@ -124,9 +124,9 @@ struct Changes {
 pub async fn run(command: EventTypeCommand) -> Result<ExitCode, Failure> {
     match command {
         EventTypeCommand::List { archived, limit, after, reading, target } => {
-            let question = ApiRequest::get(&["api", "v1", "event-type"]).query("include_archived", archived);
-            let question = after.iter().fold(question, |question, after| question.query("iterator", after));
-            reading.show(&target.client()?, question.query("limit", limit), listed).await
+            let request = ApiRequest::get(&["api", "v1", "event-type"]).query("include_archived", archived);
+            let request = after.iter().fold(request, |request, after| request.query("iterator", after));
+            reading.show(&target.client()?, request.query("limit", limit), listed).await
         }
         EventTypeCommand::Create(args) => create(args).await,
         EventTypeCommand::Import(args) => import(args).await,
@@ -150,7 +150,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
         ApiResponse { status: 404 | 422, .. } => None,
         stored => stored.succeeded()?.parse::<EventType>().ok().filter(|stored| stored.archived),
     };
-    let (question, done, mut fields) = match archived {
+    let (request, done, mut fields) = match archived {
         Some(_) => (ApiRequest::new(Method::PATCH, &path, None), "restored", Fields::from([("archived", raw(false))])),
         None => {
             let required = Fields::from([("name", raw(&name)), ("description", raw(""))]);
@@ -167,7 +167,7 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
         newest = schemas.keys().filter_map(|version| version.parse::<u64>().ok()).max();
         fields.insert("schemas", raw(schemas));
     }
-    let response = client.send(&question.with_body(&fields)?).await?.succeeded()?;
+    let response = client.send(&request.with_body(&fields)?).await?.succeeded()?;
     if let Some(version @ 2..) = newest {
         let remedy = "change it with `onceward apply`";
         note(&format!("warning: --schema sets version 1, but validation and examples use version {version}; {remedy}"));
@@ -178,8 +178,8 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
 
 async fn import(ImportArgs { file, replace_all, dry_run, format, target }: ImportArgs) -> Result<ExitCode, Failure> {
     let body = json!({ "specRaw": Lines::open(&file)?.whole()?, "replaceAll": replace_all, "dryRun": dry_run });
-    let question = ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
-    let response = target.client()?.send(&question).await?.succeeded()?;
+    let request = ApiRequest::post(&["api", "v1", "event-type", "import", "openapi"], body).waits(IMPORT_MAX);
+    let response = target.client()?.send(&request).await?.succeeded()?;
     let Imported { data } = response.parse()?;
     let written = data.to_modify.map_or(data.modified, |types| types.into_iter().map(|found| found.name).collect());
     let line = |verb: &str, names: &[String]| {

@@ -196,8 +196,8 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
         }
         GateCommand::Put { name, file, format, target } => {
             let gate = input::document(&file, Node::restore_templates)?;
-            let question = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
-            let response = target.client()?.send(&question).await?;
+            let api_request = ApiRequest::new(Method::PUT, &["v1", "gates", &name], None).with_body(&gate)?;
+            let response = target.client()?.send(&api_request).await?;
             format.print(&response, &described(&response)?)?;
             Ok(ExitCode::SUCCESS)
         }
@@ -215,8 +215,8 @@ pub async fn run(command: GateCommand) -> Result<ExitCode, Failure> {
                 "-" => input::Lines::open(Path::new("-"))?.whole()?.trim_end_matches(['\r', '\n']).to_owned(),
                 _ => credential,
             };
-            let question = ApiRequest::post(&["v1", "gates", &name, "account"], json!({ "credential": credential }));
-            let response = target.client()?.send(&question).await?.succeeded()?;
+            let api_request = ApiRequest::post(&["v1", "gates", &name, "account"], json!({ "credential": credential }));
+            let response = target.client()?.send(&api_request).await?.succeeded()?;
             format.print(&response, &response.parse::<NamedAccount>()?.account)?;
             Ok(ExitCode::SUCCESS)
         }

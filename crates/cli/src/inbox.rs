@@ -90,8 +90,8 @@ pub async fn run(command: InboxCommand) -> Result<ExitCode, Failure> {
         InboxCommand::Events { gate, inbox, paging, reading, target } => {
             let client = target.client()?;
             let (app, endpoint) = find(&client, &gate, &inbox).await?;
-            let question = paging.of(ApiRequest::get(&["api", "v1", "app", &app, "endpoint", &endpoint, "msg"]));
-            reading.show(&client, question, events).await
+            let request = paging.of(ApiRequest::get(&["api", "v1", "app", &app, "endpoint", &endpoint, "msg"]));
+            reading.show(&client, request, events).await
         }
         InboxCommand::Resend { gate, inbox, event, target } => {
             let client = target.client()?;

@@ -219,12 +219,12 @@ fn normalized(json: &str) -> serde_json::Result<Box<RawValue>> {
 }
 
 pub async fn run(command: KeyCommand) -> Result<ExitCode, Failure> {
-    let (question, target, done) = match command {
+    let (api_request, target, done) = match command {
         KeyCommand::Begin(args) => return begin(args).await,
         KeyCommand::List(args) => return list(args).await,
         KeyCommand::Get { key: Key { account, key }, reading, target } => {
-            let question = ApiRequest::get(&["v1", "idempotency", &account, &key]);
-            return reading.show(&target.client()?, question, described).await;
+            let api_request = ApiRequest::get(&["v1", "idempotency", &account, &key]);
+            return reading.show(&target.client()?, api_request, described).await;
         }
         KeyCommand::Complete { key: Key { account, key }, fencing_token, response, target } => {
             let fields = json!({ "account": account, "key": key, "token": fencing_token });
@@ -239,11 +239,11 @@ pub async fn run(command: KeyCommand) -> Result<ExitCode, Failure> {
             (response.sent_with("settle", fields)?, target, format!("completed {key}"))
         }
         KeyCommand::Free { key: Key { account, key }, target } => {
-            let question = ApiRequest::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);
-            (question, target, format!("{key} is free again"))
+            let api_request = ApiRequest::new(Method::DELETE, &["v1", "idempotency", &account, &key], None);
+            (api_request, target, format!("{key} is free again"))
         }
     };
-    target.client()?.send(&question).await?.succeeded()?;
+    target.client()?.send(&api_request).await?.succeeded()?;
     print(&done)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -252,8 +252,8 @@ async fn begin(args: BeginArgs) -> Result<ExitCode, Failure> {
     let BeginArgs { key: Key { account, key }, fingerprint, lease, wait, format, target } = args;
     let body =
         json!({ "account": account, "key": key, "fingerprint": fingerprint, "lease_ms": lease, "wait_ms": wait });
-    let question = ApiRequest::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
-    let api_response = target.client()?.send(&question).await?;
+    let api_request = ApiRequest::post(&["v1", "idempotency", "begin"], body).waits(Duration::from_millis(wait));
+    let api_response = target.client()?.send(&api_request).await?;
     let (text, code) = match api_response.status {
         200 | 201 => match api_response.parse()? {
             Begun::Started { token } => {
@@ -286,19 +286,19 @@ async fn list(args: ListArgs) -> Result<ExitCode, Failure> {
             .show(&args.target.client()?, ApiRequest::get(&["v1", "idempotency"]), of_all_accounts)
             .await;
     };
-    let mut question = ApiRequest::get(&["v1", "idempotency", &account]).query("limit", args.limit);
+    let mut api_request = ApiRequest::get(&["v1", "idempotency", &account]).query("limit", args.limit);
     if let Some(state) = args.state {
         let state = match state {
             KeyState::InProgress => "in_progress",
             KeyState::Completed => "completed",
             KeyState::Indeterminate => "indeterminate",
         };
-        question = question.query("state", state);
+        api_request = api_request.query("state", state);
     }
     if let Some(after) = args.after {
-        question = question.query("iterator", after);
+        api_request = api_request.query("iterator", after);
     }
-    args.reading.show(&args.target.client()?, question, listed).await
+    args.reading.show(&args.target.client()?, api_request, listed).await
 }
 
 fn listed(api_response: &ApiResponse) -> Result<(String, ExitCode), Failure> {

@@ -128,14 +128,14 @@ pub async fn replicas(ReplicasArgs { replicas, asking }: ReplicasArgs) -> Result
     wait(waits.then_some(&client), |cluster| (cluster.settled && cluster.replicas == Some(replicas)).then(done)).await
 }
 
-async fn order(client: &Client, question: ApiRequest) -> Result<(), Failure> {
-    let mut response = client.send(&question).await?;
+async fn order(client: &Client, request: ApiRequest) -> Result<(), Failure> {
+    let mut response = client.send(&request).await?;
     for _ in 1..TRIES_MAX {
         if !matches!(response.status, 503 | 504) && !response.text.contains("are down") {
             break;
         }
         sleep(LOOK_EVERY).await;
-        response = client.send(&question).await?;
+        response = client.send(&request).await?;
     }
     match response.status {
         200 => Ok(()),

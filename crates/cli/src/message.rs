@@ -103,8 +103,8 @@ pub async fn run(command: MessageCommand) -> Result<ExitCode, Failure> {
     match command {
         MessageCommand::Send(args) => send(args).await,
         MessageCommand::List { account, paging, reading, target } => {
-            let question = paging.of(ApiRequest::get(&["api", "v1", "app", &account, "msg"]));
-            reading.show(&target.client()?, question, |api_response| messages(api_response, &account)).await
+            let request = paging.of(ApiRequest::get(&["api", "v1", "app", &account, "msg"]));
+            reading.show(&target.client()?, request, |api_response| messages(api_response, &account)).await
         }
         MessageCommand::Attempts { account, message, reading, target } => {
             let (client, path) = (target.client()?, ["api", "v1", "app", &account, "attempt", "msg", &message]);
@@ -136,9 +136,9 @@ async fn send(args: SendArgs) -> Result<ExitCode, Failure> {
     let payload = serde_json::from_str(&payload).map_err(|error| {
         Failure::new(format!("the payload is not JSON: {error}")).with_advice("It must be like '{\"order\": 17}'.")
     })?;
-    let question = ApiRequest::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
+    let request = ApiRequest::new(Method::POST, &["api", "v1", "app", &account, "msg"], None);
     let api_response =
-        target.client()?.send(&question.with_body(&NewMessage { event_type, event_id, payload })?).await?;
+        target.client()?.send(&request.with_body(&NewMessage { event_type, event_id, payload })?).await?;
     let api_response = api_response.succeeded().map_err(|failure| failure.advise("not_found", no_account(&account)))?;
     let Message { id, .. } = api_response.parse()?;
     let text =

@@ -48,11 +48,11 @@ impl Reading {
     pub async fn show(
         &self,
         client: &Client,
-        question: ApiRequest,
+        request: ApiRequest,
         text: impl Fn(&ApiResponse) -> Result<(String, ExitCode), Failure>,
     ) -> Result<ExitCode, Failure> {
         self.repeat(async |json| {
-            let response = client.send(&question).await?;
+            let response = client.send(&request).await?;
             let (text, code) = text(&response)?;
             Ok((if json { response.text } else { text }, code))
         })

@@ -46,9 +46,9 @@ pub async fn whole(client: &Client, path: &[&str]) -> Result<ApiResponse, Failur
 /// Like [`fetch_all_pages`], for a list whose request has query parameters.
 pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<ApiResponse, Failure> {
     let first = || list().query("limit", PAGE_MAX);
-    let (mut all, mut question) = (Vec::new(), first());
+    let (mut all, mut request) = (Vec::new(), first());
     loop {
-        let response = client.send(&question).await?.succeeded()?;
+        let response = client.send(&request).await?.succeeded()?;
         let Page::<Box<RawValue>> { data, iterator, done } = response.parse()?;
         all.extend(data);
         let Some(iterator) = iterator.filter(|_| !done) else {
@@ -56,7 +56,7 @@ pub async fn whole_of(client: &Client, list: impl Fn() -> ApiRequest) -> Result<
             page.insert("data".to_owned(), raw(all));
             return Ok(ApiResponse { text: raw(page).to_string(), ..response });
         };
-        question = first().query("iterator", iterator);
+        request = first().query("iterator", iterator);
     }
 }
 

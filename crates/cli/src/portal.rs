@@ -44,8 +44,8 @@ pub async fn run(command: PortalCommand) -> Result<ExitCode, Failure> {
     if create {
         body["application"] = json!({ "name": account, "uid": account });
     }
-    let question = ApiRequest::post(&["api", "v1", "auth", "app-portal-access", &account], body);
-    let response = target.client()?.send(&question).await?.succeeded();
+    let request = ApiRequest::post(&["api", "v1", "auth", "app-portal-access", &account], body);
+    let response = target.client()?.send(&request).await?.succeeded();
     let response = response.map_err(|failure| failure.advise("not_found", "For a new customer, add --create."))?;
     let Link { url } = response.parse()?;
     format.print(&response, &url)?;

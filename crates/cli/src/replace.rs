@@ -27,8 +27,8 @@ pub async fn run(ReplaceArgs { node, cancel, target }: ReplaceArgs) -> Result<Ex
         true => (Method::DELETE, "no longer awaits a replacement"),
         false => (Method::POST, "can come back: start it with an empty data directory"),
     };
-    let question = ApiRequest::new(method, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
-    let response = target.client()?.send(&question).await?.succeeded()?;
+    let request = ApiRequest::new(method, &["v1", "cluster", "nodes", &node.to_string(), "replace"], None);
+    let response = target.client()?.send(&request).await?.succeeded()?;
     print(&format!("node {node} {done}. {}", response.text))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -47,12 +47,12 @@ struct Restored {
 
 pub async fn run(RestoredArgs { action, format, target }: RestoredArgs) -> Result<ExitCode, Failure> {
     let post = |name| ApiRequest::new(Method::POST, &["v1", "cluster", "restored", name], None);
-    let question = match action {
+    let request = match action {
         None => ApiRequest::get(&["v1", "cluster", "restored"]),
         Some(Action::ReleaseDeliveries) => post("release-deliveries"),
         Some(Action::TrustUnknownKeys) => post("trust-unknown-keys"),
     };
-    let response = target.client()?.send(&question).await?.succeeded()?;
+    let response = target.client()?.send(&request).await?.succeeded()?;
     format.print(&response, &text(response.parse()?))?;
     Ok(ExitCode::SUCCESS)
 }

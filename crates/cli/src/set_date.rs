@@ -31,8 +31,8 @@ struct Set {
 }
 
 pub async fn run(SetDateArgs { today, reading, target }: SetDateArgs) -> Result<ExitCode, Failure> {
-    let question = ApiRequest::new(Method::POST, &["v1", "cluster", "date"], Some(json!({ "today": today })));
-    reading.show(&target.client()?, question, text).await
+    let request = ApiRequest::new(Method::POST, &["v1", "cluster", "date"], Some(json!({ "today": today })));
+    reading.show(&target.client()?, request, text).await
 }
 
 fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {

@@ -85,8 +85,8 @@ struct Shard {
 }
 
 pub async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
-    let question = ApiRequest::get(&["v1", "cluster"]);
-    args.reading.show(&args.target.client()?, question, text).await
+    let request = ApiRequest::get(&["v1", "cluster"]);
+    args.reading.show(&args.target.client()?, request, text).await
 }
 
 fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {

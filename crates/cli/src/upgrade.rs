@@ -32,8 +32,8 @@ struct Finished {
 }
 
 pub async fn run(UpgradeCommand::Finish { reading, target }: UpgradeCommand) -> Result<ExitCode, Failure> {
-    let question = ApiRequest::new(Method::POST, &["v1", "cluster", "upgrade", "finish"], None);
-    reading.show(&target.client()?, question, text).await
+    let request = ApiRequest::new(Method::POST, &["v1", "cluster", "upgrade", "finish"], None);
+    reading.show(&target.client()?, request, text).await
 }
 
 fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {

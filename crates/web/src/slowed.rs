@@ -16,13 +16,13 @@ use crate::page::text::decimal;
 
 /// The prefix of the request to other nodes, which is followed by an optional application id. A node of an older
 /// release returns nothing for it.
-const QUESTION: &[u8] = b"slowed?";
+const REQUEST_PREFIX: &[u8] = b"slowed?";
 /// The most endpoints in one node's response.
 const ENDPOINTS_PER_NODE_MAX: usize = 1_000;
 
 /// Returns this node's response if the request is for throttled endpoints, and otherwise `None`.
-pub fn handle_peer_request(app: &App, question: &[u8]) -> Option<Bytes> {
-    let owner: Option<AppId> = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
+pub fn handle_peer_request(app: &App, request: &[u8]) -> Option<Bytes> {
+    let owner: Option<AppId> = codec::decode(request.strip_prefix(REQUEST_PREFIX)?).ok()?;
     let mut slowed = app.dispatch.get().map(Dispatch::slowed).unwrap_or_default();
     slowed.retain(|it| owner.is_none_or(|owner| it.endpoint.app == owner));
     slowed.sort_by_key(|it| it.endpoint);
@@ -33,7 +33,7 @@ pub fn handle_peer_request(app: &App, question: &[u8]) -> Option<Bytes> {
 /// Returns the throttled endpoints of one application, or of all. The rates of several nodes are summed, because they
 /// all deliver to an operational endpoint.
 pub async fn find(app: &App, owner: Option<AppId>) -> BTreeMap<EndpointKey, SlowedEndpoint> {
-    let responses = app.service.query_all_nodes([QUESTION, &codec::encode(&owner)[..]].concat().into()).await;
+    let responses = app.service.query_all_nodes([REQUEST_PREFIX, &codec::encode(&owner)[..]].concat().into()).await;
     let mut all = BTreeMap::new();
     for slowed in responses.values().filter_map(|it| codec::decode::<Vec<SlowedEndpoint>>(it).ok()).flatten() {
         let sum = all.entry(slowed.endpoint).or_insert(SlowedEndpoint { per_second: 0.0, ..slowed });

@@ -48,8 +48,8 @@ fn count(shared: &Shared, what: &'static str) -> u64 {
 }
 
 /// Returns the account and the plan of an API key, for a gate's `identify` call.
-async fn identify(Json(question): Json<Value>) -> Result<Json<Value>, StatusCode> {
-    let is_known = question["credential"] == "sk-ann";
+async fn identify(Json(request): Json<Value>) -> Result<Json<Value>, StatusCode> {
+    let is_known = request["credential"] == "sk-ann";
     is_known.then(|| Json(json!({ "account": "ann", "plan": "pro" }))).ok_or(StatusCode::UNAUTHORIZED)
 }
 

@@ -27,7 +27,7 @@ use crate::{App, instant::Instant, now_ms};
 
 /// The prefix of the request to other nodes, which is followed by an encoded [`Search`]. No other request between nodes
 /// starts with it.
-const QUESTION: &[u8] = b"refusals?";
+const REQUEST_PREFIX: &[u8] = b"refusals?";
 /// The maximum number of limits that a warning lists by name.
 const LIMITS_NAMED: usize = 5;
 
@@ -126,8 +126,8 @@ pub fn selection(policy: &str, order: &str) -> Result<Selection, Problem> {
 }
 
 /// Handles a request from another node for this node's refusals. Returns `None` if the request is of another kind.
-pub fn answer(app: &App, question: &[u8]) -> Option<Bytes> {
-    let search: Search = codec::decode(question.strip_prefix(QUESTION)?).ok()?;
+pub fn answer(app: &App, request: &[u8]) -> Option<Bytes> {
+    let search: Search = codec::decode(request.strip_prefix(REQUEST_PREFIX)?).ok()?;
     Some(codec::encode(&local_refusals(app, &search)))
 }
 
@@ -182,8 +182,8 @@ async fn query_nodes(app: &App, search: &Search, incomplete: &mut Vec<String>) -
     if !app.service.format().has(Capability::SelectedRefusals) {
         search.selection = Selection::default();
     }
-    let question = Bytes::from([QUESTION, &codec::encode(&search)[..]].concat());
-    let (answers, status) = tokio::join!(app.service.query_all_nodes(question), app.service.cluster(false));
+    let request = Bytes::from([REQUEST_PREFIX, &codec::encode(&search)[..]].concat());
+    let (answers, status) = tokio::join!(app.service.query_all_nodes(request), app.service.cluster(false));
     let answers = BTreeMap::from_iter(answers.iter().filter_map(|(node, it)| Some((*node, codec::decode(it).ok()?))));
     let silent = status.nodes.iter().filter(|node| !answers.contains_key(&node.id));
     incomplete.extend(silent.map(|node| format!("node {} did not answer", node.id)));

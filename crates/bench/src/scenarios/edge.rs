@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{
-    envoy::{self, Question},
+    envoy::{self, RateLimitCalls},
     report,
 };
 use crate::{
@@ -105,7 +105,7 @@ pub async fn edge(options: &Options, connections: usize) -> anyhow::Result<()> {
     let questions = ways.last().context("there are several ways")?;
     let half = (questions.per_s() / 2.0) as u32;
     let addresses = &questions.addresses;
-    let requests = (0..connections).map(|_| Question::new()).collect();
+    let requests = (0..connections).map(|_| RateLimitCalls::new()).collect();
     let measured = open_loop::measure(addresses, requests, half.max(1), WARM_UP, options.length()).await?;
     let p99 = measured.map(|measured| measured.ms(0.99));
     let p99 = p99.map_or("more than a second".to_owned(), |ms| format!("{ms:.1} ms"));
@@ -151,7 +151,7 @@ impl Way {
     async fn measure(&self, options: &Options, connections: usize, round: u32) -> anyhow::Result<Sample> {
         let requests = (0..connections).map(|n| -> Box<dyn Requests> {
             if self.request.is_empty() {
-                return Box::new(Question::new());
+                return Box::new(RateLimitCalls::new());
             }
             let mut numbers = (round * (KEYS_MAX / u32::from(options.rounds())) + n as u32..).step_by(connections);
             let next = move |keys: &mut [u32]| keys.fill(numbers.next().expect("the numbers never end"));

@@ -61,15 +61,15 @@ impl Proxy {
 }
 
 /// A generator of sequential `ShouldRateLimit` calls on one HTTP/2 connection, each on a new stream.
-pub struct Question {
+pub struct RateLimitCalls {
     request: Vec<u8>,
     /// The offset of the DATA frame in `request`.
     data_at: usize,
     stream: u32,
 }
 
-impl Question {
-    pub fn new() -> Question {
+impl RateLimitCalls {
+    pub fn new() -> RateLimitCalls {
         let head = [
             // `:method: POST` and `:scheme: http`, by their indexes in the HPACK static table.
             vec![0x83, 0x86],
@@ -84,11 +84,11 @@ impl Question {
         let mut request = frame(HEADERS, END_HEADERS, &head.concat());
         let data_at = request.len();
         request.extend(frame(DATA, END_STREAM, &body));
-        Question { request, data_at, stream: 1 }
+        RateLimitCalls { request, data_at, stream: 1 }
     }
 }
 
-impl Requests for Question {
+impl Requests for RateLimitCalls {
     fn protocol(&self) -> Protocol {
         // Open the flow-control window as far as possible.
         let window = (i32::MAX as u32 - 65_535).to_be_bytes();

@@ -94,10 +94,10 @@ impl Comparison {
         let sections = configuration.sections.iter().map(|(section, entries)| {
             (*section, entries.iter().map(|(name, entry)| (name.as_str(), &entry.body)).collect())
         });
-        let question = ApiRequest::new(Method::POST, &["v1", "configuration", "diff"], None).waits(COMPARISON_MAX);
+        let diff_call = ApiRequest::new(Method::POST, &["v1", "configuration", "diff"], None).waits(COMPARISON_MAX);
         let owners = Some(&configuration.owners).filter(|owners| owners.keys().any(|owner| !owner.is_empty()));
         let request = Request { sections: sections.collect(), prune, owners };
-        let response = client.insist(&question.query("read_only", only_reads).with_body(&request)?).await?;
+        let response = client.insist(&diff_call.query("read_only", only_reads).with_body(&request)?).await?;
         if response.is_success() {
             return response.parse();
         }

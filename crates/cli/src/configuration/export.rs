@@ -84,8 +84,8 @@ impl Export {
         Ok(entries)
     }
 
-    async fn get(&self, question: &ApiRequest) -> Result<Node, Failure> {
-        let response = self.client.insist(question).await?.succeeded()?;
+    async fn get(&self, request: &ApiRequest) -> Result<Node, Failure> {
+        let response = self.client.insist(request).await?.succeeded()?;
         // Escape control characters, which JSON allows and YAML doesn't.
         Node::read(&json(&response.text)).map_err(|why| Failure::new(format!("cannot read the answer: {why}")))
     }
@@ -93,13 +93,13 @@ impl Export {
     async fn list(&self, section: Section) -> Result<Vec<Node>, Failure> {
         let (mut all, mut iterator) = (Vec::new(), None::<String>);
         loop {
-            let question = ApiRequest::get(&section.path(&[]));
-            let question = match section {
-                Section::EventTypes => question.query("with_content", true).query("limit", PAGE_LENGTH),
-                Section::OperationalEndpoints => question.query("limit", PAGE_LENGTH),
-                _ => question,
+            let request = ApiRequest::get(&section.path(&[]));
+            let request = match section {
+                Section::EventTypes => request.query("with_content", true).query("limit", PAGE_LENGTH),
+                Section::OperationalEndpoints => request.query("limit", PAGE_LENGTH),
+                _ => request,
             };
-            let page = self.get(&iterator.iter().fold(question, |list, after| list.query("iterator", after))).await?;
+            let page = self.get(&iterator.iter().fold(request, |list, after| list.query("iterator", after))).await?;
             // The list is the only array of a page.
             all.extend(page.members().iter().flat_map(|(_, member)| member.elements()).cloned());
             iterator = page.get("iterator").and_then(Node::as_text).map(str::to_owned);

@@ -94,9 +94,9 @@ pub async fn run(args: AssignArgs) -> Result<ExitCode, Failure> {
             None => format!("no {field}"),
         });
         let done = format!("{policy}: {} has {}", assignment.key, joined(changes, " and ").unwrap_or_default());
-        let question = ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
+        let request = ApiRequest::new(Method::PUT, &["v1", "limits", &policy, &assignment.key], Some(fields.into()));
         let response =
-            async { client.insist(&question).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
+            async { client.insist(&request).await?.succeeded() }.await.map_err(|failure| failure.at(&policy))?;
         print(&escape::line(&done))?;
         warnings.extend(key_warnings::of(&response));
     }

@@ -150,10 +150,10 @@ pub async fn check(args: CheckArgs) -> Result<ExitCode, Failure> {
 
 pub async fn peek(PeekArgs { limits, plan, reading, target }: PeekArgs) -> Result<ExitCode, Failure> {
     let check = json!({ "mode": "peek", "checks": limits.items(Some(1), plan.as_deref()) });
-    let question = ApiRequest::post(&["v1", "limits", "check"], check);
+    let request = ApiRequest::post(&["v1", "limits", "check"], check);
     let client = target.client()?;
     key_warnings::before_check(&client, &limits.bucket.policy, &limits.bucket.key).await;
-    reading.show(&client, question, |response| limits.checked(response, plan.is_some())).await
+    reading.show(&client, request, |response| limits.checked(response, plan.is_some())).await
 }
 
 pub async fn extend(ExtendArgs { limits, request_id, lease, format, target }: ExtendArgs) -> Result<ExitCode, Failure> {

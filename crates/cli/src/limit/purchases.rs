@@ -59,9 +59,9 @@ struct Revocation {
 }
 
 pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) -> Result<ExitCode, Failure> {
-    let question = paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
+    let request = paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
     let client = target.client()?;
-    let response = client.send(&question).await?.succeeded()?;
+    let response = client.send(&request).await?.succeeded()?;
     key_warnings::look_up(&client, &policy, &key).await;
     let Page::<Purchase> { data, iterator, .. } = response.parse()?;
     let row = |it: Purchase| {
@@ -78,8 +78,8 @@ pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) ->
 }
 
 pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) -> Result<ExitCode, Failure> {
-    let question = ApiRequest::delete(&["v1", "limits", &policy, &key, "credits", &id]);
-    let response = target.reached().await?.insist(&question).await?.succeeded()?;
+    let request = ApiRequest::delete(&["v1", "limits", &policy, &key, "credits", &id]);
+    let response = target.reached().await?.insist(&request).await?.succeeded()?;
     let Revocation { revoked, credits, guessed } = response.parse()?;
     if guessed {
         note("warning: the amount is a guess; purchases from before format 5 have no date, and count by their ids");

@@ -80,8 +80,8 @@ pub async fn run(UsageArgs { key, policies, plan, reading, target }: UsageArgs) 
         let policies = if policies.is_empty() { with_plan(&client, plan.as_deref()).await? } else { policies.clone() };
         let (mut responses, mut rows, mut parts) = (Vec::<Value>::new(), Vec::new(), String::new());
         let ask = async |policy: &str, plan: Option<&str>| {
-            let question = ApiRequest::get(&["v1", "limits", &in_path(policy), &key]);
-            client.send(&plan.iter().fold(question, |question, plan| question.query("plan", plan))).await?.succeeded()
+            let request = ApiRequest::get(&["v1", "limits", &in_path(policy), &key]);
+            client.send(&plan.iter().fold(request, |request, plan| request.query("plan", plan))).await?.succeeded()
         };
         let (mut first, mut named, mut is_unsure) = (Vec::new(), None, false);
         for policy in policies {

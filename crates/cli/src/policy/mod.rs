@@ -96,11 +96,11 @@ impl Policy {
 
 /// Fetches all policies.
 pub async fn all(client: &Client) -> Result<Vec<Policy>, Failure> {
-    let question = ApiRequest::get(&["v1", "policies"]);
+    let request = ApiRequest::get(&["v1", "policies"]);
     // Retry only if a node has responded. A reachable cluster gets time for an election, but a wrong address fails at
     // once.
-    let response = client.send(&question).await?;
-    let response = if response.status < 500 { response } else { client.insist(&question).await? };
+    let response = client.send(&request).await?;
+    let response = if response.status < 500 { response } else { client.insist(&request).await? };
     let Policies { policies } = response.succeeded()?.parse()?;
     Ok(policies)
 }

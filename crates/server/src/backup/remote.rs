@@ -32,9 +32,9 @@ impl Remote {
     }
 
     /// Sends a request, and returns the response if it is a success.
-    async fn send(&self, question: ApiRequest) -> Result<Download, Error> {
+    async fn send(&self, request: ApiRequest) -> Result<Download, Error> {
         let is_first = !self.was_reached.swap(true, Relaxed);
-        let response = self.client.download(&question.waits(SILENCE), self.turn.load(Relaxed)).await;
+        let response = self.client.download(&request.waits(SILENCE), self.turn.load(Relaxed)).await;
         let response = response.map_err(|failure| match is_first {
             true => Error::Refused(failure.to_string()),
             false => Error::Unavailable(failure.to_string().lines().next().unwrap_or_default().to_owned()),

@@ -69,7 +69,7 @@ pub trait ClusterCalls {
     /// Returns the status of each shard from this node's own knowledge, without calling other nodes.
     fn shards(&self) -> Vec<ShardStatus>;
     /// Sends a request to all nodes, including this one, and returns the responses that arrive within a short timeout.
-    fn query_all_nodes(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
+    fn query_all_nodes(&self, payload: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>>;
     /// The wall clock of this node, in milliseconds since 1970.
     fn wall_ms(&self) -> u64;
     fn readiness(&self) -> Readiness;
@@ -143,17 +143,17 @@ impl ClusterCalls for Node {
         self.local.serving.load().as_ref().map_or_else(Vec::new, |serving| status::shards(&serving.router))
     }
 
-    fn query_all_nodes(&self, question: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
+    fn query_all_nodes(&self, payload: Bytes) -> BoxFuture<'_, BTreeMap<NodeId, Bytes>> {
         Box::pin(async move {
             let (me, links) = (self.local.config.node, self.local.links());
-            let own = self.local.broadcast_handler.get().map(|answer| (me, answer(&question)));
+            let own = self.local.broadcast_handler.get().map(|answer| (me, answer(&payload)));
             let others = self.serving().map(|serving| serving.router.context.others()).unwrap_or_default();
             let ask = |node| {
                 let request = Request {
                     class: TrafficClass::Data,
                     method: Method::Broadcast.code(),
                     shard: ShardId::SYSTEM,
-                    body: question.clone(),
+                    body: payload.clone(),
                     timeout: BROADCAST_TIMEOUT,
                 };
                 async move { Some((node, links.call(node, request).await.ok()?)) }

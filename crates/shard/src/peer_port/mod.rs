@@ -104,7 +104,7 @@ impl Handler for PeerPort {
                     Ok(Bytes::new())
                 }
                 Some(Method::Witness) => match wire::decode(&request.body) {
-                    Ok(question) => Ok(wire::encode(&witnesses::respond(&node, &question))),
+                    Ok(witness_request) => Ok(wire::encode(&witnesses::respond(&node, &witness_request))),
                     Err(why) => Err(Refusal::new(RefusalCode::Invalid, why)),
                 },
                 Some(Method::Quarantine) => quarantine::obey(node, request).await,

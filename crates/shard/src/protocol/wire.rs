@@ -512,7 +512,7 @@ mod tests {
     fn format_7_adds_healing() {
         use crate::cluster::healing::{quarantine::QuarantineOrder, witnesses};
         let named = [
-            ("question", encode(&witnesses::Question { about: NodeId(2), verify_for: Some(3) })),
+            ("question", encode(&witnesses::WitnessRequest { about: NodeId(2), verify_for: Some(3) })),
             ("answer", encode(&witnesses::WitnessResponse { hears_it: true, is_damaged: false, has_verified: true })),
             ("set-aside", encode(&QuarantineOrder { incarnation: 3, is_dry_run: true })),
         ];

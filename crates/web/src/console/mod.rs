@@ -70,7 +70,7 @@ impl Console {
     pub fn peer_request_handler(self: &Arc<Console>) -> impl Fn(&[u8]) -> Bytes + Send + Sync + use<> {
         history::record(self);
         let console = Arc::downgrade(self);
-        move |question| console.upgrade().map(|console| nodes::response(&console, question)).unwrap_or_default()
+        move |peer_request| console.upgrade().map(|console| nodes::response(&console, peer_request)).unwrap_or_default()
     }
 }
 

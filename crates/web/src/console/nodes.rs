@@ -25,7 +25,7 @@ use crate::slowed;
 pub const FRESH: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Question {
+enum NodeQuery {
     /// Requests the current traffic, as a [`Now`].
     Now,
     /// Requests the totals of each policy in the last hour.
@@ -84,27 +84,27 @@ type NodeResponses = Arc<BTreeMap<NodeId, Bytes>>;
 pub struct ResponseCache(Mutex<HashMap<Bytes, (Instant, NodeResponses)>>);
 
 /// Returns this node's response to a console's query. It is empty if the query is unknown.
-pub fn response(console: &Console, question: &[u8]) -> Bytes {
+pub fn response(console: &Console, query: &[u8]) -> Bytes {
     let answerers = [refused::answer, slowed::handle_peer_request, token_renewal::handle_peer_request];
-    if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, question)) {
+    if let Some(answer) = answerers.into_iter().find_map(|answer| answer(&console.api, query)) {
         return answer;
     }
-    match codec::decode(question) {
-        _ if question == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_port().into()].into(),
-        Ok(Question::Now) => {
+    match codec::decode(query) {
+        _ if query == onceward_gateway::HAS_GATE_PORT => vec![console.gateway.has_port().into()].into(),
+        Ok(NodeQuery::Now) => {
             let mut now = console.api.traffic.now(now_ms());
             if !console.api.service.format().has(Capability::Explanations) {
                 now.refused.iter_mut().for_each(|rate| rate.reason = None);
             }
             codec::encode(&now)
         }
-        Ok(Question::Policies) => codec::encode(&console.api.traffic.policies(now_ms())),
-        Ok(Question::Policy(name)) => codec::encode(&console.api.traffic.hour(&name, now_ms())),
-        Ok(Question::Node) => codec::encode(&report(console)),
-        Ok(Question::Failing) => codec::encode(&failing_here(console)),
-        Ok(Question::Activity) => codec::encode(&console.history.until(now_ms())),
-        Ok(Question::Refusals(inbox)) => codec::encode(&console.gateway.inboxes.refusals(&inbox)),
-        Ok(Question::Gates) => codec::encode(&gates_here(console)),
+        Ok(NodeQuery::Policies) => codec::encode(&console.api.traffic.policies(now_ms())),
+        Ok(NodeQuery::Policy(name)) => codec::encode(&console.api.traffic.hour(&name, now_ms())),
+        Ok(NodeQuery::Node) => codec::encode(&report(console)),
+        Ok(NodeQuery::Failing) => codec::encode(&failing_here(console)),
+        Ok(NodeQuery::Activity) => codec::encode(&console.history.until(now_ms())),
+        Ok(NodeQuery::Refusals(inbox)) => codec::encode(&console.gateway.inboxes.refusals(&inbox)),
+        Ok(NodeQuery::Gates) => codec::encode(&gates_here(console)),
         Err(_) => Bytes::new(),
     }
 }
@@ -146,15 +146,15 @@ fn failing_here(console: &Console) -> Vec<FailingEndpoint> {
     console.api.dispatch.get().map(Dispatch::failing).unwrap_or_default()
 }
 
-async fn query_all_nodes<T: DeserializeOwned>(console: &Console, question: Question) -> BTreeMap<NodeId, T> {
-    let question = codec::encode(&question);
+async fn query_all_nodes<T: DeserializeOwned>(console: &Console, query: NodeQuery) -> BTreeMap<NodeId, T> {
+    let query = codec::encode(&query);
     let mut asked = console.response_cache.0.lock().await;
     asked.retain(|_, (at, _)| at.elapsed() < FRESH);
-    let responses = match asked.get(&question) {
+    let responses = match asked.get(&query) {
         Some((_, responses)) => responses.clone(),
         None => {
-            let responses = Arc::new(console.api.service.query_all_nodes(question.clone()).await);
-            asked.insert(question, (Instant::now(), responses.clone()));
+            let responses = Arc::new(console.api.service.query_all_nodes(query.clone()).await);
+            asked.insert(query, (Instant::now(), responses.clone()));
             responses
         }
     };
@@ -165,7 +165,7 @@ async fn query_all_nodes<T: DeserializeOwned>(console: &Console, question: Quest
 
 pub async fn now(console: &Console) -> Now {
     let mut sum = Now::default();
-    query_all_nodes::<Now>(console, Question::Now).await.into_values().for_each(|now| sum.add(now));
+    query_all_nodes::<Now>(console, NodeQuery::Now).await.into_values().for_each(|now| sum.add(now));
     sum
 }
 
@@ -173,7 +173,7 @@ pub async fn now(console: &Console) -> Now {
 pub async fn policies(console: &Console) -> BTreeMap<String, Tally> {
     let mut sum: BTreeMap<String, Tally> = BTreeMap::new();
     for (name, tally) in
-        query_all_nodes::<BTreeMap<String, Tally>>(console, Question::Policies).await.into_values().flatten()
+        query_all_nodes::<BTreeMap<String, Tally>>(console, NodeQuery::Policies).await.into_values().flatten()
     {
         let known = sum.entry(name).or_default();
         *known = [*known, tally].into_iter().sum();
@@ -182,14 +182,14 @@ pub async fn policies(console: &Console) -> BTreeMap<String, Tally> {
 }
 
 pub async fn hour(console: &Console, policy: &str) -> Hour {
-    let mut hours = query_all_nodes::<Hour>(console, Question::Policy(policy.to_owned())).await.into_values();
+    let mut hours = query_all_nodes::<Hour>(console, NodeQuery::Policy(policy.to_owned())).await.into_values();
     let mut sum = hours.next().unwrap_or_default();
     hours.for_each(|hour| sum.add(hour));
     sum
 }
 
 pub async fn reports(console: &Console) -> BTreeMap<NodeId, NodeReport> {
-    query_all_nodes(console, Question::Node).await
+    query_all_nodes(console, NodeQuery::Node).await
 }
 
 /// The recent activity of each node, by time slot.
@@ -201,7 +201,7 @@ pub async fn activity(console: &Console) -> Activities {
     if !console.api.service.format().has(Capability::NodeActivity) {
         return [(NodeId(console.api.frontend.node), console.history.until(now_ms()))].into();
     }
-    query_all_nodes(console, Question::Activity).await
+    query_all_nodes(console, NodeQuery::Activity).await
 }
 
 /// Returns each node's gate statistics. Before format 5, only this node's are returned.
@@ -209,14 +209,14 @@ pub async fn gates(console: &Console) -> Vec<GatesReport> {
     if !console.api.service.format().has(Capability::GateTraffic) {
         return vec![gates_here(console)];
     }
-    query_all_nodes(console, Question::Gates).await.into_values().collect()
+    query_all_nodes(console, NodeQuery::Gates).await.into_values().collect()
 }
 
 /// Returns the requests that were refused for an inbox, summed over all nodes.
 pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
     let mut sum = Refusals::new();
     for (cause, mut refused) in
-        query_all_nodes::<Refusals>(console, Question::Refusals(inbox.clone())).await.into_values().flatten()
+        query_all_nodes::<Refusals>(console, NodeQuery::Refusals(inbox.clone())).await.into_values().flatten()
     {
         let known = sum.entry(cause).or_default();
         refused.count += known.count;
@@ -233,7 +233,7 @@ pub async fn refusals(console: &Console, inbox: &Inbox) -> Refusals {
 /// the latest attempt wins.
 pub async fn failing(console: &Console) -> Vec<FailingEndpoint> {
     let mut all: Vec<FailingEndpoint> =
-        query_all_nodes::<Vec<FailingEndpoint>>(console, Question::Failing).await.into_values().flatten().collect();
+        query_all_nodes::<Vec<FailingEndpoint>>(console, NodeQuery::Failing).await.into_values().flatten().collect();
     all.sort_by_key(|found| (found.app, found.endpoint, std::cmp::Reverse(found.last_wall_ms)));
     all.dedup_by_key(|found| (found.app, found.endpoint));
     all.sort_by_key(|found| found.since_wall_ms);

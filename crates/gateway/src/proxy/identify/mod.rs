@@ -68,7 +68,7 @@ struct CachedIdentity {
 
 /// A call to `identify` for one credential. It runs in its own task, so that one client's disconnect doesn't cancel it
 /// for the others.
-struct Question {
+struct IdentityLookup {
     gateway: Arc<Gateway>,
     directory: Arc<Directory>,
     digest: Digest,
@@ -133,9 +133,14 @@ impl Identities {
                 None if memory.unreadable.get(digest).is_some_and(|at| is_recent(*at)) => return Err(unavailable()),
                 _ => {}
             }
-            let question =
-                Question { gateway: context.gateway.clone(), directory: directory.clone(), digest, credential, guess };
-            (memory.in_flight.entry(digest).or_insert_with(|| question.spawn()).clone(), last)
+            let lookup = IdentityLookup {
+                gateway: context.gateway.clone(),
+                directory: directory.clone(),
+                digest,
+                credential,
+                guess,
+            };
+            (memory.in_flight.entry(digest).or_insert_with(|| lookup.spawn()).clone(), last)
         };
         match last {
             // Once a refresh has failed, serve the stale identity without waiting for the next one.
@@ -180,7 +185,7 @@ impl Directory {
     }
 }
 
-impl Question {
+impl IdentityLookup {
     fn spawn(self) -> Shared<BoxFuture<'static, Outcome>> {
         let task = tokio::spawn(async move {
             let asked_at = Instant::now();

@@ -17,7 +17,7 @@ use tracing::warn;
 use super::{
     now,
     quarantine::{self, QuarantineOrder, UNOPENED},
-    witnesses::{self, Question},
+    witnesses::{self, WitnessRequest},
 };
 use crate::{
     cluster::membership::{
@@ -116,7 +116,7 @@ impl Case<'_> {
     /// some rows, so they stay in use until a majority has verified its own files.
     async fn check_with_witnesses(&self, live: &BTreeSet<NodeId>) -> Result<(), String> {
         let (id, has_files) = (self.hello.node, self.cause != Cause::Empty);
-        let question = Question { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };
+        let question = WitnessRequest { about: id, verify_for: has_files.then_some(self.record.entry.incarnation) };
         let ask = async |other: &NodeId| Some((*other, witnesses::query(self.node, *other, &question).await?));
         let answers = Vec::from_iter(join_all(live.iter().map(ask)).await.into_iter().flatten());
         let those = |has: fn(&witnesses::WitnessResponse) -> bool| {

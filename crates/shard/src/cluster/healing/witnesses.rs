@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct WitnessRequest {
     pub about: NodeId,
     /// The incarnation of the damaged data directory, if there is one. The first request that names it makes the
     /// witness start verifying its own files.
@@ -26,20 +26,20 @@ pub(crate) struct WitnessResponse {
     pub has_verified: bool,
 }
 
-pub(super) async fn query(node: &LocalNode, witness: NodeId, question: &Question) -> Option<WitnessResponse> {
+pub(super) async fn query(node: &LocalNode, witness: NodeId, request: &WitnessRequest) -> Option<WitnessResponse> {
     if witness == node.config.node {
-        return Some(respond(node, question));
+        return Some(respond(node, request));
     }
-    wire::decode(&wire::call_with(node.links().as_ref(), witness, Method::Witness, wire::encode(question)).await.ok()?)
+    wire::decode(&wire::call_with(node.links().as_ref(), witness, Method::Witness, wire::encode(request)).await.ok()?)
         .ok()
 }
 
-pub(crate) fn respond(node: &LocalNode, question: &Question) -> WitnessResponse {
+pub(crate) fn respond(node: &LocalNode, request: &WitnessRequest) -> WitnessResponse {
     let integrity = node.config.store.integrity();
-    let has_ended = question.verify_for.is_some_and(|damaged| node.verifications.has_ended(damaged, integrity));
+    let has_ended = request.verify_for.is_some_and(|damaged| node.verifications.has_ended(damaged, integrity));
     let is_damaged = integrity.damaged_file().is_some();
     WitnessResponse {
-        hears_it: node.mesh.gossip.askers().contains(&question.about),
+        hears_it: node.mesh.gossip.askers().contains(&request.about),
         is_damaged,
         has_verified: has_ended && !is_damaged,
     }
