@@ -107,7 +107,7 @@ impl App {
 
     /// Records the result of a check in the metrics and, unless it is a peek, in the traffic statistics. Items of
     /// shadow policies are recorded separately, by `record_shadow_check`.
-    pub fn note_check(&self, mode: Mode, items: &[CheckItem], answer: &CheckDecision) {
+    pub fn record_check(&self, mode: Mode, items: &[CheckItem], answer: &CheckDecision) {
         self.frontend.metrics.checked(answer);
         if mode == Mode::Peek {
             return;
@@ -115,30 +115,30 @@ impl App {
         let all = items.iter().zip(&answer.decision.results).zip(&answer.degraded);
         let own = all.filter(|((_, result), _)| !result.is_of_shadow());
         for ((item, _), _) in own.clone().filter(|((_, result), _)| !result.allowed) {
-            self.exemption_log.note_refusal(self, item);
+            self.exemption_log.record_denial(self, item);
         }
-        self.traffic.note(own.map(|((item, result), degraded)| checked(item, result, *degraded, mode)), now_ms());
+        self.traffic.record(own.map(|((item, result), degraded)| checked(item, result, *degraded, mode)), now_ms());
     }
 
     /// Records the result of a shadow policy's check. `answer` is `None` if its shard did not reply.
-    fn note_shadow(&self, item: &CheckItem, answer: Option<&CheckDecision>) {
+    fn record_shadow_check(&self, item: &CheckItem, answer: Option<&CheckDecision>) {
         let outcome = answer.map_or("failed", |it| if it.decision.allowed { "allowed" } else { "would_refuse" });
         self.frontend.metrics.shadowed(&item.policy, outcome);
         if let Some(CheckDecision { decision, degraded }) = answer {
-            self.traffic.note_apart(checked(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
+            self.traffic.record_separate_item(checked(item, &decision.results[0], degraded[0], Mode::Shadow), now_ms());
         }
     }
 
     /// Records a request that could not be checked as a denial by the shadow policy. Once the policy is enforced, such
     /// a request gets an error.
-    pub fn note_unchecked_shadow(&self, item: &CheckItem, reason: Reason) {
+    pub fn record_unchecked_shadow(&self, item: &CheckItem, reason: Reason) {
         // Older nodes can't read these reasons, so until the upgrade is finished the denial is recorded like an outage.
         let outcome =
             CheckOutcome::Denied(Some(reason).filter(|_| self.service.format().has(Capability::UncheckedShadows)));
         let (policy, key, plan) = (item.policy.as_str(), item.key.as_str(), item.options.plan.name());
         let checked =
             Checked { policy, key, plan, names_plan: plan.is_some(), cost: item.cost, outcome, is_shadow: true };
-        self.traffic.note_apart(checked, now_ms());
+        self.traffic.record_separate_item(checked, now_ms());
     }
 
     /// Returns the dispatcher's statistics. All numbers are zero until it has started.

@@ -32,7 +32,7 @@ pub trait Source: Sync {
     /// Starts to stream a shard's snapshot, which includes every write that was acknowledged before the call.
     async fn shard(&self, shard: ShardId) -> Result<ShardStream, Error>;
     /// Records in the cluster that this backup is complete.
-    async fn note(&self, manifest: &Manifest) -> Result<(), Error>;
+    async fn record_backup(&self, manifest: &Manifest) -> Result<(), Error>;
 }
 
 #[derive(Debug, Clone, serde::Deserialize)]
@@ -91,13 +91,13 @@ pub async fn take(plan: &Plan<'_>, stop: impl Future<Output = ()>) -> Result<Man
         let _ = timeout(CLEAN_UP_MAX, plan.location.delete(&id)).await;
     }
     let manifest = written?;
-    let noted = tokio::select! {
+    let recorded = tokio::select! {
         biased;
-        noted = plan.with_retries(|| plan.source.note(&manifest)) => noted,
+        recorded = plan.with_retries(|| plan.source.record_backup(&manifest)) => recorded,
         () = &mut stop => Err(Error::Refused("the command was stopped".to_owned())),
     };
     let unnoted = |error| format!("{} is complete, but the cluster has not noted it: {error}", plan.location.show(&id));
-    noted.map(|()| manifest).map_err(|error| Error::Unavailable(unnoted(error)))
+    recorded.map(|()| manifest).map_err(|error| Error::Unavailable(unnoted(error)))
 }
 
 fn check(cluster: &Cluster) -> Result<(), Error> {
@@ -174,7 +174,7 @@ impl Plan<'_> {
         let (mut sha256, mut bytes) = (Sha256::default(), 0);
         loop {
             let chunk =
-                reader.next_chunk(|table, key, value| secrets.note(table, key, value).map_err(|e| e.to_string()));
+                reader.next_chunk(|table, key, value| secrets.add_row(table, key, value).map_err(|e| e.to_string()));
             let Some(chunk) = chunk.map_err(broken)? else {
                 let part = parts.try_next().await.map_err(broken)?;
                 reader.push(&part.ok_or_else(|| broken("the node stopped sending".to_owned()))?);

@@ -79,7 +79,7 @@ impl Source for Fake {
         Ok(ShardStream { cluster_id, term: 2, index: 40, parts: stream::iter(parts).boxed() })
     }
 
-    async fn note(&self, _: &Manifest) -> Result<(), Error> {
+    async fn record_backup(&self, _: &Manifest) -> Result<(), Error> {
         self.calls.lock().unwrap().push("note".to_owned());
         Ok(())
     }

@@ -187,7 +187,9 @@ impl Client {
     pub fn new(nodes: Vec<Uri>, token: Option<String>, ca: Option<PathBuf>) -> Result<Client, Failure> {
         let needs_usual = ca.is_none() && nodes.iter().any(|node| node.scheme_str() == Some("https"));
         if needs_usual {
-            onceward_tls::warnings().iter().for_each(|warning| crate::output::note(&format!("warning: {warning}")));
+            onceward_tls::warnings()
+                .iter()
+                .for_each(|warning| crate::output::print_notice(&format!("warning: {warning}")));
         }
         let trust = if needs_usual { Trust::Usual } else { Trust::OnlyGiven };
         let tls = trust.client_with_file("--ca", ca.as_deref()).map_err(Failure::new)?;

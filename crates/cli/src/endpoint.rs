@@ -13,7 +13,7 @@ use crate::{
     escape::argument,
     failure::Failure,
     message::no_account,
-    output::{Reading, note, pairs, print, table, warnings},
+    output::{Reading, pairs, print, print_notice, table, warnings},
     paging::{Page, whole},
     resend,
     target::Target,
@@ -175,7 +175,7 @@ async fn add(account: &str, fields: &Fields, target: Target) -> Result<ExitCode,
 /// Sends the request with these fields as its body, and prints the node's warnings about them.
 async fn write(client: &Client, request: ApiRequest, fields: &Fields) -> Result<Endpoint, Failure> {
     let written: Endpoint = client.send(&request.with_body(fields)?).await?.succeeded()?.parse()?;
-    warnings(&written.warnings).lines().for_each(note);
+    warnings(&written.warnings).lines().for_each(print_notice);
     Ok(written)
 }
 

@@ -13,7 +13,7 @@ use crate::{
     escape,
     failure::Failure,
     input::{self, Lines},
-    output::{Format, Reading, counted, joined, note, print, shortened, table, warnings},
+    output::{Format, Reading, counted, joined, print, print_notice, shortened, table, warnings},
     paging::{Page, more},
     target::Target,
 };
@@ -170,7 +170,9 @@ async fn create(args: CreateArgs) -> Result<ExitCode, Failure> {
     let response = client.send(&request.with_body(&fields)?).await?.succeeded()?;
     if let Some(version @ 2..) = newest {
         let remedy = "change it with `onceward apply`";
-        note(&format!("warning: --schema sets version 1, but validation and examples use version {version}; {remedy}"));
+        print_notice(&format!(
+            "warning: --schema sets version 1, but validation and examples use version {version}; {remedy}"
+        ));
     }
     format.print(&response, &format!("{done} the event type {name}"))?;
     Ok(ExitCode::SUCCESS)

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use onceward_yaml::Node;
 use serde_json::value::RawValue;
 
-use crate::{failure::Failure, output::note};
+use crate::{failure::Failure, output::print_notice};
 
 /// The largest document that a node accepts.
 pub const DOCUMENT_BYTES_MAX: usize = 8 << 20;
@@ -23,7 +23,7 @@ pub fn is_confirmed(question: &str) -> bool {
     if !io::stdin().is_terminal() {
         return true;
     }
-    note(question);
+    print_notice(question);
     io::stdin().lines().next().and_then(Result::ok).is_some_and(|line| line.trim().eq_ignore_ascii_case("yes"))
 }
 

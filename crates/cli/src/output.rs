@@ -104,7 +104,7 @@ pub fn print_exactly(text: &str) -> Result<(), Failure> {
 }
 
 /// Prints a message to standard error, so that it doesn't mix with output that a program may be parsing.
-pub fn note(text: &str) {
+pub fn print_notice(text: &str) {
     // A failure to write to standard error doesn't stop the command.
     let _ = writeln!(io::stderr(), "{}", clean(text));
 }
@@ -129,7 +129,7 @@ impl Progress {
             // The next line overwrites it.
             let _ = write!(io::stderr(), "{progress}\r");
         } else if is_round {
-            note(&progress);
+            print_notice(&progress);
         }
     }
 

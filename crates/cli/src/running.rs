@@ -16,7 +16,7 @@ pub struct Running {
 }
 
 /// A guard for the state file that this process wrote. Dropping it deletes the file.
-pub struct Note {
+pub struct StateFileGuard {
     pid: i32,
 }
 
@@ -33,24 +33,24 @@ fn read() -> Option<Running> {
 
 /// Returns the cluster of the most recently started `onceward dev`, if that is still running.
 pub fn cluster() -> Option<Running> {
-    let runs = |noted: &Running| Pid::from_raw(noted.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
+    let runs = |recorded: &Running| Pid::from_raw(recorded.pid).is_some_and(|pid| test_kill_process(pid).is_ok());
     read().filter(runs)
 }
 
-impl Note {
+impl StateFileGuard {
     /// Writes the state file with the URLs of this process's nodes.
-    pub fn write(urls: Vec<String>, token: Option<String>) -> Result<Note, Failure> {
+    pub fn write(urls: Vec<String>, token: Option<String>) -> Result<StateFileGuard, Failure> {
         let running = Running { pid: process::id().cast_signed(), urls, token };
         if let Some(file) = file() {
             let error = |error: &dyn std::fmt::Display| Failure::new(format!("{}: {error}", file.display()));
             fs::create_dir_all(file.parent().expect("it is in a directory")).map_err(|e| error(&e))?;
             fs::write(&file, serde_json::to_vec(&running).map_err(|e| error(&e))?).map_err(|e| error(&e))?;
         }
-        Ok(Note { pid: running.pid })
+        Ok(StateFileGuard { pid: running.pid })
     }
 }
 
-impl Drop for Note {
+impl Drop for StateFileGuard {
     fn drop(&mut self) {
         // A cluster that was started later may have replaced the file with its own.
         if read().is_some_and(|running| running.pid == self.pid)

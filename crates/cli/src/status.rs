@@ -133,7 +133,7 @@ fn text(response: &ApiResponse) -> Result<(String, ExitCode), Failure> {
         .chain(cluster.warnings.iter().map(|warning| format!("Settings: {warning}.")))
         .collect();
     let notes: Vec<String> =
-        format_note(&cluster).into_iter().chain(changes(&cluster)).chain(problems.iter().cloned()).collect();
+        describe_format(&cluster).into_iter().chain(changes(&cluster)).chain(problems.iter().cloned()).collect();
     if !notes.is_empty() {
         text = format!("{}\n\n{}", text.trim_end(), notes.join("\n"));
     }
@@ -171,7 +171,7 @@ fn replicas_on(node: u16, cluster: &Cluster) -> usize {
 
 /// Describes the cluster's format and the progress of an upgrade. Returns `None` for version 0.1.0, which reports no
 /// format.
-fn format_note(cluster: &Cluster) -> Option<String> {
+fn describe_format(cluster: &Cluster) -> Option<String> {
     let format = cluster.format?;
     let rising = cluster.shards.iter().filter(|shard| shard.format.is_some_and(|own| own < format)).count();
     Some(if rising > 0 {

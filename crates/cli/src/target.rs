@@ -34,8 +34,8 @@ pub struct Target {
 impl Target {
     pub fn client(self) -> Result<Client, Failure> {
         let token = self.token.or_else(|| env::var("ONCEWARD_TOKEN").ok().filter(|token| !token.is_empty()));
-        let (nodes, noted_token) = if self.url.is_empty() { by_default()? } else { (self.url, None) };
-        Client::new(nodes, token.or(noted_token), self.ca)
+        let (nodes, dev_token) = if self.url.is_empty() { by_default()? } else { (self.url, None) };
+        Client::new(nodes, token.or(dev_token), self.ca)
     }
 
     /// Returns a client after checking that a node responds. Without that check, a retried call would fail only after

@@ -364,7 +364,7 @@ impl ReplicaState {
         Ok(AppliedEntry { replies, is_too_full, was_slow: took >= SLOW_APPLY })
     }
 
-    fn note_applied(&self, log_id: LogId) {
+    fn publish_applied(&self, log_id: LogId) {
         self.applied_index.send_replace(log_id.index);
         self.applied_term
             .send_if_modified(|term| std::mem::replace(term, log_id.leader_id.term) != log_id.leader_id.term);
@@ -421,7 +421,7 @@ impl ReplicaState {
             self.rows.store().sync().inspect_err(broken)?;
         }
         if let Some(log_id) = log_id {
-            self.note_applied(log_id);
+            self.publish_applied(log_id);
         }
         self.tell_moved(Moved::All);
         Ok(())
@@ -544,7 +544,7 @@ impl RaftStateMachine<Types> for StateMachine {
             yield_now().await;
         }
         if let Some(last) = last {
-            self.state.note_applied(last);
+            self.state.publish_applied(last);
             self.state.dirty.notify_one();
         }
         Ok(())

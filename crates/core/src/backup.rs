@@ -103,7 +103,7 @@ pub struct Secrets {
 
 impl Secrets {
     /// Adds the secrets of a row to the summary. Rows that can't contain secrets are ignored.
-    pub fn note(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), RowsError> {
+    pub fn add_row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), RowsError> {
         let values = match keys::Kind::of(key).filter(|_| table == Table::State) {
             Some(keys::Kind::Endpoint) => sealed_values(key, value)?,
             Some(keys::Kind::Gate) => decode::<Gate>(key, value)?.spec.secrets().cloned().collect(),

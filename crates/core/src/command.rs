@@ -16,8 +16,9 @@ use crate::{
     limits::{
         AddCredits, AheadCommand, AssignCommand, BanCommand, BanReply, CheckCommand, CheckItem, CheckReply,
         CopyPolicies, CreditsReply, DecideCommand, EndHold, EndLapsingHold, EndLapsingHoldReply, FenceCommand,
-        ForgetOutcome, GiveBackCommand, HoldCommand, HoldReply, LapsingHold, LeaseCommand, LeaseOutcome, NoteRefusal,
-        RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply, RevokeCredits, SetDate, SpendCommand,
+        ForgetOutcome, GiveBackCommand, HoldCommand, HoldReply, LapsingHold, LeaseCommand, LeaseOutcome,
+        RecordRefusalCommand, RefundCommand, RefundReply, Refusal, ResetCommand, ResetReply, RevokeCredits, SetDate,
+        SpendCommand,
     },
     names::AppRef,
     operation::operations,
@@ -93,7 +94,7 @@ pub enum Command {
     Lease(LeaseCommand),
     Assign(AssignCommand),
     SetDate(SetDate),
-    NoteRefusal(NoteRefusal),
+    NoteRefusal(RecordRefusalCommand),
     #[serde(rename = "HoldUntilDecided")]
     Hold(HoldCommand),
     Decide(DecideCommand),
@@ -197,7 +198,7 @@ operations! {
     AddCredits(AddCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
     RevokeCredits(RevokeCredits) -> CreditsReply { Reply::AddCredits(reply) => reply }
     SetDate(SetDate) -> () { Reply::Noted => () }
-    NoteRefusal(NoteRefusal) -> () { Reply::Noted => () }
+    NoteRefusal(RecordRefusalCommand) -> () { Reply::Noted => () }
     Resume(Resume) -> Option<Restored> { Reply::Resume(restored) => restored.map(|restored| *restored) }
 }
 

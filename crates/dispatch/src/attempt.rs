@@ -166,7 +166,7 @@ impl Node {
         })?;
         let found = found.ok_or(Ended::NothingToDo)?;
         if found.delivery.tries == 0 {
-            self.stats.note_lag(Duration::from_micros(now.since_us(delivery.item.at)));
+            self.stats.record_lag(Duration::from_micros(now.since_us(delivery.item.at)));
         }
         if !feed.leads() {
             return Err(Ended::NotLeading);
@@ -302,7 +302,7 @@ impl Node {
                     None => self.sender.post(&post).await,
                 };
                 let attempted = Attempted { message: item.message, is_asked: occasion.asked_at.is_some(), began };
-                self.backoffs.note((endpoint, &target.url), attempted, &answered);
+                self.backoffs.record_response((endpoint, &target.url), attempted, &answered);
                 (as_chat_means_it(answered, target.options.preset), true)
             }
             Outgoing::ToUpstream(inbox, request) => {
@@ -311,7 +311,7 @@ impl Node {
                 span.around(self.hand_on(&inbox, event)).await
             }
         };
-        self.stats.note_attempt(&answered);
+        self.stats.record_attempt(&answered);
         let own = target.retry_schedule_s.iter().flatten().map(|pause_s| Duration::from_secs((*pause_s).into()));
         let (tries, schedule): (u16, &[Duration]) = match (delivery.scheduled_tries, &target.retry_schedule_s) {
             // This attempt is outside the retry schedule, so the next retry already has its time. Only `Retry-After`
@@ -342,7 +342,7 @@ impl Node {
         if span.is_traced() {
             describe(&span, &outcome);
         }
-        self.failing.note(&outcome);
+        self.failing.record_outcome(&outcome);
         (outcome, was_sent)
     }
 }

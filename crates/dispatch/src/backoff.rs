@@ -128,19 +128,19 @@ impl Backoffs {
         Ok(())
     }
 
-    pub(crate) fn note(&self, to: (EndpointKey, &str), attempt: Attempted, response: &AttemptResponse) {
+    pub(crate) fn record_response(&self, to: (EndpointKey, &str), attempt: Attempted, response: &AttemptResponse) {
         if response.status == TOO_MANY_REQUESTS {
             let (now, pause) = (Instant::now(), response.retry_after.unwrap_or(PAUSE_DEFAULT).min(PAUSE_MAX));
             let mut all = self.all.lock();
             if current(&mut all, to, now).is_none() && all.len() == all.capacity() {
                 all.retain(|_, backoff| !backoff.is_over(now));
             }
-            all.entry(to.0).or_insert_with(|| Backoff::new(to.1, now, pause)).note_refusal(attempt, now, pause);
+            all.entry(to.0).or_insert_with(|| Backoff::new(to.1, now, pause)).record_rejection(attempt, now, pause);
             self.has_any.store(true, Relaxed);
         } else if (200..300).contains(&response.status) && self.has_any.load(Relaxed) {
             let (now, mut all) = (Instant::now(), self.all.lock());
             if let Some(backoff) = current(&mut all, to, now) {
-                backoff.note_success(attempt.message, now);
+                backoff.record_success(attempt.message, now);
             }
             self.has_any.store(!all.is_empty(), Relaxed);
         }
@@ -211,7 +211,7 @@ impl Backoff {
         (self.base_rate, self.rate, self.doubling, self.set_at) = (rate, rate, doubling, now);
     }
 
-    fn note_success(&mut self, message: MessageId, now: Instant) {
+    fn record_success(&mut self, message: MessageId, now: Instant) {
         self.takes_retries |= self.refused.contains(&message);
         if self.doubling.is_some() && now >= self.limited_until {
             self.set_rate(self.rate, None, now);
@@ -222,7 +222,7 @@ impl Backoff {
         remember(&mut self.successes, now, SUCCESSES_KEPT);
     }
 
-    fn note_refusal(&mut self, attempt: Attempted, now: Instant, pause: Duration) {
+    fn record_rejection(&mut self, attempt: Attempted, now: Instant, pause: Duration) {
         self.refused_at = now;
         let is_limited = now < self.limited_until && self.rate.is_finite();
         // Another 429 for an already rejected message says little about the receiver's load.

@@ -296,7 +296,7 @@ impl Dispatcher {
             if due <= now || read(&*self.feed, |rows| webhooks::is_of_inbox(rows, endpoint))? {
                 queue.touch()
             } else {
-                queue.note_due(instant(due, now))
+                queue.schedule_at(instant(due, now))
             }
             self.scheduler.settle(endpoint);
         }
@@ -507,7 +507,7 @@ impl Dispatcher {
             match outcome.verdict {
                 Verdict::Probed => queue.probes.back_off(outcome.message, outcome.answer.status_code, Instant::now()),
                 Verdict::Succeeded => {
-                    queue.probes.note_success();
+                    queue.probes.record_success();
                     queue.learn(true);
                 }
                 _ => queue.learn(false),

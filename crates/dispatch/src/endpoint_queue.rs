@@ -115,7 +115,7 @@ impl EndpointQueue {
     }
 
     /// Records that the endpoint will have a due delivery at `at`.
-    pub(crate) fn note_due(&mut self, at: Instant) {
+    pub(crate) fn schedule_at(&mut self, at: Instant) {
         self.due_at = Some(self.due_at.map_or(at, |due_at| due_at.min(at)));
     }
 
@@ -194,7 +194,7 @@ impl EndpointQueue {
             return false;
         }
         let is_time = self.probes.take_turn(Instant::now());
-        self.note_due(self.probes.turn_at);
+        self.schedule_at(self.probes.turn_at);
         is_time && self.running_probe().is_none()
     }
 
@@ -418,7 +418,7 @@ mod tests {
         let now = Instant::now();
         let due = now + Duration::from_secs(300);
         let mut queue = EndpointQueue::new(now, HEALTHY_CONCURRENCY_MAX);
-        queue.note_due(due);
+        queue.schedule_at(due);
         assert_eq!((queue.next_look(), queue.may_start()), (Some(due), false));
         queue.pass_time(due);
         assert!(queue.may_start() && !queue.is_over(due));

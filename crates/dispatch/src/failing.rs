@@ -38,12 +38,12 @@ pub struct FailingEndpoint {
 pub(crate) struct Failing(Mutex<HashMap<EndpointKey, FailingEndpoint>>);
 
 impl Failing {
-    pub(crate) fn note(&self, outcome: &DeliveryOutcome) {
+    pub(crate) fn record_outcome(&self, outcome: &DeliveryOutcome) {
         let endpoint = EndpointKey { app: outcome.app, endpoint: outcome.endpoint };
         if outcome.verdict == Verdict::Succeeded {
             self.0.lock().remove(&endpoint);
         } else {
-            self.note_failure(endpoint, &outcome.answer);
+            self.record_failure(endpoint, &outcome.answer);
         }
     }
 
@@ -59,14 +59,14 @@ impl Failing {
             let known_ms = self.0.lock().get(endpoint).map(|known| known.last_wall_ms);
             for answer in webhooks::last_failures(rows, *endpoint, RECALLED_FAILURES_MAX)?.iter().rev() {
                 if known_ms < Some(answer.started_wall_ms) {
-                    self.note_failure(*endpoint, answer);
+                    self.record_failure(*endpoint, answer);
                 }
             }
         }
         Ok(page.get(RECALL_PAGE - 1).copied())
     }
 
-    fn note_failure(&self, endpoint: EndpointKey, answer: &ReceiverResponse) {
+    fn record_failure(&self, endpoint: EndpointKey, answer: &ReceiverResponse) {
         let mut failing = self.0.lock();
         // A response body is the receiver's data and is not kept. If there was no response, `body` holds our own error
         // message.
@@ -129,17 +129,17 @@ mod tests {
     fn an_endpoint_is_listed_from_its_first_failure_until_a_success() {
         let failing = Failing::default();
         let retry = Verdict::Retry { after_us: 1 };
-        failing.note(&outcome(1, 5, 500, retry));
-        failing.note(&outcome(2, 3, 0, Verdict::Exhausted));
-        failing.note(&outcome(1, 9, 503, retry));
+        failing.record_outcome(&outcome(1, 5, 500, retry));
+        failing.record_outcome(&outcome(2, 3, 0, Verdict::Exhausted));
+        failing.record_outcome(&outcome(1, 9, 503, retry));
         let told = |known: &FailingEndpoint| {
             (known.since_wall_ms, known.last_wall_ms, known.failures, known.status_code, known.error.clone())
         };
         let listed: Vec<_> = failing.list().iter().map(told).collect();
         assert_eq!(listed, [(3, 3, 1, 0, "what it said".to_owned()), (5, 9, 2, 503, String::new())]);
-        failing.note(&outcome(2, 10, 200, Verdict::Succeeded));
+        failing.record_outcome(&outcome(2, 10, 200, Verdict::Succeeded));
         assert_eq!(failing.list().len(), 1);
-        (0..2 * ENDPOINTS_MAX as u64).for_each(|n| failing.note(&outcome(n + 10, n, 500, retry)));
+        (0..2 * ENDPOINTS_MAX as u64).for_each(|n| failing.record_outcome(&outcome(n + 10, n, 500, retry)));
         assert_eq!(failing.list().len(), ENDPOINTS_MAX);
     }
 }

@@ -82,7 +82,7 @@ impl Probes {
     }
 
     /// Records that the upstream is up, so that the remaining failures are blamed on their events.
-    pub(crate) fn note_success(&mut self) {
+    pub(crate) fn record_success(&mut self) {
         self.backoffs.values_mut().for_each(|it| it.fails_alone = true);
     }
 

@@ -104,11 +104,11 @@ pub struct DispatchStats {
 }
 
 impl Stats {
-    pub(crate) fn note_attempt(&self, response: &AttemptResponse) {
+    pub(crate) fn record_attempt(&self, response: &AttemptResponse) {
         self.attempts[Class::of(response) as usize].add(1);
     }
 
-    pub(crate) fn note_lag(&self, lag: Duration) {
+    pub(crate) fn record_lag(&self, lag: Duration) {
         let lag_ms = lag.as_millis() as u64;
         let range = LAG_BOUNDS_MS.iter().position(|bound| lag_ms < *bound).unwrap_or(LAG_BOUNDS_MS.len());
         self.lag[range].add(1);

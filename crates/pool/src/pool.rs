@@ -61,7 +61,7 @@ impl<C: Reusable> Idle<C> {
         self.by_server.entry(server).or_default().push(kept);
     }
 
-    fn note_gone(&mut self, owner: C::Owner) {
+    fn record_removal(&mut self, owner: C::Owner) {
         self.count -= 1;
         if let Some(count) = self.by_owner.get_mut(&owner) {
             *count -= 1;
@@ -83,7 +83,7 @@ impl<C: Reusable> Idle<C> {
         });
         let Some((kept, index)) = oldest.min_by_key(|(kept, index)| kept[*index].since) else { return false };
         kept.remove(index);
-        self.note_gone(most);
+        self.record_removal(most);
         true
     }
 }
@@ -103,7 +103,7 @@ impl<C: Reusable> Pool<C> {
         loop {
             let mut idle = self.idle.lock();
             let Kept { since, owner, mut connection } = idle.by_server.get_mut(server)?.pop()?;
-            idle.note_gone(owner);
+            idle.record_removal(owner);
             drop(idle);
             if since.elapsed() < self.idle_timeout && connection.is_reusable() {
                 return Some(connection);
@@ -139,7 +139,7 @@ impl<C: Reusable> Pool<C> {
             old.extend(kept.extract_if(.., |kept| kept.since.elapsed() >= self.idle_timeout));
             !kept.is_empty()
         });
-        old.iter().for_each(|kept| idle.note_gone(kept.owner));
+        old.iter().for_each(|kept| idle.record_removal(kept.owner));
         idle.is_swept = idle.count > 0;
         idle.count == 0
     }

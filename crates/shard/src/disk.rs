@@ -59,7 +59,7 @@ impl Disk {
     }
 
     /// Records the latest measurement of the free space.
-    pub(crate) fn note_free(&self, free_bytes: u64) {
+    pub(crate) fn record_free_bytes(&self, free_bytes: u64) {
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
     }
 

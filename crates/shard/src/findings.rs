@@ -16,14 +16,14 @@ const STALL_LASTS: Duration = Duration::from_secs(3);
 pub(crate) struct Stalls(Mutex<BTreeMap<NodeId, (String, Instant)>>);
 
 impl Stalls {
-    pub(crate) fn note(&self, node: NodeId, sentence: String) {
+    pub(crate) fn record(&self, node: NodeId, sentence: String) {
         self.0.lock().insert(node, (sentence, Instant::now()));
     }
 
     pub(crate) fn current(&self) -> Vec<String> {
-        let mut noted = self.0.lock();
-        noted.retain(|_, (_, at)| at.elapsed() < STALL_LASTS);
-        noted.values().map(|(sentence, _)| sentence.clone()).collect()
+        let mut stalls = self.0.lock();
+        stalls.retain(|_, (_, at)| at.elapsed() < STALL_LASTS);
+        stalls.values().map(|(sentence, _)| sentence.clone()).collect()
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
         sleep(pause).await;
         pause = LOOK_EVERY;
         let Some(free_bytes) = look(&store).await else { continue };
-        disk.note_free(free_bytes);
+        disk.record_free_bytes(free_bytes);
         let (was_low, is_low) = (disk.is_low(), disk.judge(free_bytes));
         if is_low && let Some(router) = router() {
             // Hand over before refusing any command. If other nodes have free space, clients then notice nothing.

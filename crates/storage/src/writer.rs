@@ -294,7 +294,7 @@ impl Worker {
         }
         if self.failed.is_none() && !joined.is_empty() {
             let written = self.store.write(joined);
-            self.note(&written);
+            self.record_failure(&written);
         }
     }
 
@@ -305,14 +305,14 @@ impl Worker {
             Some(error) => Err(error.clone()),
             None => self.sync(round, joined, next),
         };
-        self.note(&outcome);
+        self.record_failure(&outcome);
         for queued in round.drain(..) {
             queued.complete(outcome.clone());
         }
     }
 
     /// If this is the first error, reports it as fatal and makes all later writes fail.
-    fn note(&mut self, outcome: &Result<(), StorageError>) {
+    fn record_failure(&mut self, outcome: &Result<(), StorageError>) {
         if let Err(error) = outcome
             && self.failed.is_none()
         {

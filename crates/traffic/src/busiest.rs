@@ -71,7 +71,7 @@ impl Window {
 }
 
 impl Busiest {
-    pub(crate) fn note(&mut self, policy: &str, key: &str, outcome: CheckOutcome, now_ms: u64) {
+    pub(crate) fn record(&mut self, policy: &str, key: &str, outcome: CheckOutcome, now_ms: u64) {
         // Checks may be recorded out of order, so compare the absolute difference of the times.
         let is_over = |window: &Window| now_ms.abs_diff(window.began_ms) >= WINDOW_MS;
         if self.windows.last().is_none_or(is_over) {
@@ -153,9 +153,9 @@ mod tests {
     fn frequent_keys_are_found_among_a_million() {
         let mut busiest = Busiest::default();
         for n in 0..1_000_000_u64 {
-            busiest.note("api", &format!("rare-{n}"), CheckOutcome::Allowed, AT);
+            busiest.record("api", &format!("rare-{n}"), CheckOutcome::Allowed, AT);
             if n % 100 == 0 {
-                busiest.note(
+                busiest.record(
                     "api",
                     &format!("frequent-{}", n / 100 % 10),
                     if n % 200 == 0 { CheckOutcome::Allowed } else { DENIED },
@@ -174,10 +174,10 @@ mod tests {
     #[test]
     fn a_key_appears_at_once_and_is_gone_twenty_seconds_after_its_last_check() {
         let mut busiest = Busiest::default();
-        busiest.note("api", "early", DENIED, AT);
+        busiest.record("api", "early", DENIED, AT);
         assert_eq!(names(&busiest.rates(AT).1), ["early"]);
         for later in [1, 11_000, 21_500] {
-            busiest.note("api", "steady", CheckOutcome::Allowed, AT + later);
+            busiest.record("api", "steady", CheckOutcome::Allowed, AT + later);
         }
         assert_eq!(names(&busiest.rates(AT + 21_500).0), ["steady"]);
         assert_eq!(names(&busiest.rates(AT + 60_000).0), [""; 0]);
@@ -187,9 +187,9 @@ mod tests {
     #[test]
     fn a_check_that_is_noted_late_ends_no_window() {
         let mut busiest = Busiest::default();
-        busiest.note("api", "first", CheckOutcome::Allowed, AT);
-        busiest.note("api", "next", CheckOutcome::Allowed, AT + WINDOW_MS);
-        busiest.note("api", "late", CheckOutcome::Allowed, AT + WINDOW_MS - 1);
+        busiest.record("api", "first", CheckOutcome::Allowed, AT);
+        busiest.record("api", "next", CheckOutcome::Allowed, AT + WINDOW_MS);
+        busiest.record("api", "late", CheckOutcome::Allowed, AT + WINDOW_MS - 1);
         assert_eq!(names(&busiest.rates(AT + WINDOW_MS).0), ["first", "late", "next"]);
     }
 

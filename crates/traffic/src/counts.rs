@@ -40,7 +40,7 @@ impl Counts {
         Counts { slots: vec![Tally::default(); slots].into(), slot_ms, newest: 0 }
     }
 
-    pub(crate) fn note(&mut self, allowed: bool, now_ms: u64) {
+    pub(crate) fn record(&mut self, allowed: bool, now_ms: u64) {
         let number = now_ms / self.slot_ms;
         let len = self.slots.len() as u64;
         let passed = number.saturating_sub(self.newest).min(len);
@@ -87,17 +87,17 @@ mod tests {
         let mut counts = Counts::new(3, 10);
         let allowed = |counts: &Counts, now| counts.until(now).iter().map(|tally| tally.allowed).collect::<Vec<_>>();
         for at in [100, 105, 110, 129] {
-            counts.note(true, at);
+            counts.record(true, at);
         }
         assert_eq!(allowed(&counts, 129), [2, 1, 1]);
         assert_eq!(allowed(&counts, 135), [1, 1, 0]);
         assert_eq!(allowed(&counts, 119), [0, 2, 1], "the clock of another node is a bit behind");
-        counts.note(true, 150);
+        counts.record(true, 150);
         assert_eq!(allowed(&counts, 150), [0, 0, 1]);
-        counts.note(true, 140);
+        counts.record(true, 140);
         assert_eq!(allowed(&counts, 150), [0, 1, 1]);
         assert_eq!(allowed(&counts, 1_000), [0, 0, 0]);
-        counts.note(true, 55);
+        counts.record(true, 55);
         assert_eq!(allowed(&counts, 55), [0, 0, 1], "the clock was wrong before");
     }
 }

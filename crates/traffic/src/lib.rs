@@ -119,7 +119,7 @@ impl Default for Traffic {
 
 impl Traffic {
     /// Records the outcome of each item of a request. The request counts as denied if any item is.
-    pub fn note<'c>(&self, items: impl IntoIterator<Item = Checked<'c>>, now_ms: u64) {
+    pub fn record<'c>(&self, items: impl IntoIterator<Item = Checked<'c>>, now_ms: u64) {
         self.buffer(now_ms, |pending| {
             let mut is_allowed = true;
             for checked in items {
@@ -131,7 +131,7 @@ impl Traffic {
     }
 
     /// Records an item that was checked separately from its request, without counting another request.
-    pub fn note_apart(&self, checked: Checked<'_>, now_ms: u64) {
+    pub fn record_separate_item(&self, checked: Checked<'_>, now_ms: u64) {
         self.buffer(now_ms, |pending| pending.push_item(checked, now_ms));
     }
 
@@ -202,7 +202,7 @@ impl Aggregates {
         taken.sort_unstable_by_key(|pending| pending.since_ms);
         for pending in &mut taken {
             pending.items().for_each(|(checked, at_ms)| self.count_item(checked, at_ms));
-            pending.requests().iter().for_each(|&(is_allowed, at_ms)| self.seconds.note(is_allowed, at_ms));
+            pending.requests().iter().for_each(|&(is_allowed, at_ms)| self.seconds.record(is_allowed, at_ms));
             pending.clear();
         }
         self.spares = taken;
@@ -210,17 +210,17 @@ impl Aggregates {
 
     fn count_item(&mut self, checked: Checked<'_>, at_ms: u64) {
         let Checked { policy, key, cost, outcome, .. } = checked;
-        self.busiest.note(policy, key, outcome, at_ms);
+        self.busiest.record(policy, key, outcome, at_ms);
         if let CheckOutcome::Denied(reason) = outcome {
-            self.refusals.note(checked, reason, at_ms);
+            self.refusals.record(checked, reason, at_ms);
         }
         let of_policy = match self.policies.get_mut(policy) {
             Some(of_policy) => of_policy,
             None => self.begin(policy),
         };
         of_policy.checked_at_ms = at_ms;
-        of_policy.minutes.note(outcome == CheckOutcome::Allowed, at_ms);
-        of_policy.sample.note(key, cost, at_ms);
+        of_policy.minutes.record(outcome == CheckOutcome::Allowed, at_ms);
+        of_policy.sample.record(key, cost, at_ms);
     }
 
     fn begin(&mut self, policy: &str) -> &mut OfPolicy {
@@ -274,7 +274,7 @@ mod tests {
             std::thread::scope(|scope| {
                 for _ in 0..4 {
                     scope.spawn(|| {
-                        (0..count).for_each(|_| traffic.note([checked("a", "k", CheckOutcome::Allowed)], at))
+                        (0..count).for_each(|_| traffic.record([checked("a", "k", CheckOutcome::Allowed)], at))
                     });
                 }
             });
@@ -291,10 +291,10 @@ mod tests {
     fn a_check_is_counted_for_its_key_its_second_and_its_policy() {
         let (one, other) = (Traffic::default(), Traffic::default());
         let at = 1_800_000_000_000;
-        one.note([checked("api", "a/b", CheckOutcome::Allowed)], at);
-        one.note([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 1);
-        other.note([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 500);
-        other.note([checked("login", "x", CheckOutcome::Allowed)], at + 1_000);
+        one.record([checked("api", "a/b", CheckOutcome::Allowed)], at);
+        one.record([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 1);
+        other.record([checked("api", "a/b", CheckOutcome::Denied(Some(Reason::Quota)))], at + 500);
+        other.record([checked("login", "x", CheckOutcome::Allowed)], at + 1_000);
         let mut now = one.now(at + 1_000);
         now.add(other.now(at + 1_000));
         let refused: Vec<_> = now.refused.iter().map(|rate| (rate.policy.as_str(), rate.key.as_str())).collect();
@@ -317,7 +317,7 @@ mod tests {
             CheckOutcome::Denied(None),
             CheckOutcome::Allowed,
         ];
-        traffic.note(items.into_iter().zip(answers).map(|(policy, it)| checked(policy, "k", it)), 1_000_000);
+        traffic.record(items.into_iter().zip(answers).map(|(policy, it)| checked(policy, "k", it)), 1_000_000);
         let now = traffic.now(1_000_000);
         assert_eq!(now.seconds.into_iter().sum::<Tally>(), Tally { allowed: 0, refused: 1 });
         assert_eq!(
@@ -329,7 +329,8 @@ mod tests {
     #[test]
     fn the_policies_that_were_checked_last_are_known() {
         let traffic = Traffic::default();
-        (0..=POLICIES_MAX as u64).for_each(|n| traffic.note([checked(&n.to_string(), "k", CheckOutcome::Allowed)], n));
+        (0..=POLICIES_MAX as u64)
+            .for_each(|n| traffic.record([checked(&n.to_string(), "k", CheckOutcome::Allowed)], n));
         let aggregates = traffic.policies(300);
         assert_eq!(
             (aggregates.len(), aggregates.contains_key("0"), aggregates.contains_key("1")),

@@ -144,7 +144,7 @@ fn bytes_of(key: &str, plan: Option<&str>) -> usize {
 }
 
 impl Refusals {
-    pub(crate) fn note(&mut self, checked: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
+    pub(crate) fn record(&mut self, checked: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
         let side = usize::from(checked.is_shadow);
         let share = match self.shares[side].get_mut(checked.policy) {
             Some(share) => share,
@@ -154,7 +154,7 @@ impl Refusals {
             }
         };
         let before = share.bytes;
-        share.note(checked, reason, now_ms);
+        share.record(checked, reason, now_ms);
         self.bytes = self.bytes - before + share.bytes;
         if self.bytes > BYTES_MAX
             && let Some(largest) = self.shares.iter_mut().flat_map(HashMap::values_mut).max_by_key(|it| it.bytes)
@@ -188,7 +188,7 @@ impl Refusals {
             self.all().filter(|(is_shadow, policy, _)| selection.has_rows(policy, *is_shadow))
         {
             if is_recent(share.forgotten_ms, now_ms) {
-                list.note_forgotten(policy.clone(), share.forgotten_ms);
+                list.record_eviction(policy.clone(), share.forgotten_ms);
             }
             for (key, row) in share.rows.iter().filter(|(_, row)| is_recent(row.last_ms, now_ms)) {
                 let key_match = text.match_in(key).filter(|it| *it == Match::Part || !search.only_parts);
@@ -209,7 +209,7 @@ impl Refusals {
 }
 
 impl Share {
-    fn note(&mut self, Checked { key, plan, names_plan, .. }: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
+    fn record(&mut self, Checked { key, plan, names_plan, .. }: Checked<'_>, reason: Option<Reason>, now_ms: u64) {
         self.last_ms = self.last_ms.max(now_ms);
         let Some(row) = self.rows.get_mut(key) else {
             let row =
@@ -309,11 +309,11 @@ impl RefusalList {
             .forgotten
             .into_iter()
             .filter(|(policy, _)| selection.has(policy))
-            .for_each(|(policy, at_ms)| self.note_forgotten(policy, at_ms));
+            .for_each(|(policy, at_ms)| self.record_eviction(policy, at_ms));
         self.limits_forgotten_ms = self.limits_forgotten_ms.max(other.limits_forgotten_ms);
     }
 
-    fn note_forgotten(&mut self, policy: String, at_ms: u64) {
+    fn record_eviction(&mut self, policy: String, at_ms: u64) {
         let known = self.forgotten.entry(policy).or_default();
         *known = at_ms.max(*known);
     }
@@ -327,7 +327,7 @@ mod tests {
     const AT: u64 = 1_800_000_000_000;
 
     fn refuse(refusals: &mut Refusals, policy: &str, key: &str, at_ms: u64) {
-        refusals.note(checked(policy, key, CheckOutcome::Denied(Some(Reason::Rate))), Some(Reason::Rate), at_ms);
+        refusals.record(checked(policy, key, CheckOutcome::Denied(Some(Reason::Rate))), Some(Reason::Rate), at_ms);
     }
 
     fn search(text: &str) -> Search {

@@ -65,7 +65,7 @@ impl Requests {
 }
 
 impl Sample {
-    pub(crate) fn note(&mut self, key: &str, cost: u64, now_ms: u64) {
+    pub(crate) fn record(&mut self, key: &str, cost: u64, now_ms: u64) {
         let (hash, now_s) = (xxh3_64(key.as_bytes()), now_ms / 1_000);
         // Reset the threshold once the requests that filled the sample have expired.
         if self.up_to < u64::MAX && now_s.saturating_sub(self.cut_at_s) > SAMPLE_S {
@@ -178,8 +178,8 @@ mod tests {
     fn a_policy_is_judged_by_the_requests_of_the_last_hour() {
         let mut sample = Sample::default();
         // One key makes ten requests per second for a minute, and another makes a single request.
-        (0..600).for_each(|n| sample.note("busy", 1, AT + n * 100));
-        sample.note("calm", 1, AT);
+        (0..600).for_each(|n| sample.record("busy", 1, AT + n * 100));
+        sample.record("calm", 1, AT);
         let now = AT + 60_000;
         let refused = |rate, burst| sample.estimate(&policy(rate, burst), now).refused;
         assert_eq!((refused("10/s", 10), refused("1000/s", 1_000)), (0, 0));
@@ -196,8 +196,8 @@ mod tests {
         let (mut all, mut one, mut other) = (Sample::default(), Sample::default(), Sample::default());
         for n in 0..100_000_u64 {
             let (key, at) = (format!("key-{}", n % 20_000), AT + n * 20);
-            all.note(&key, 1, at);
-            if n % 3 == 0 { one.note(&key, 1, at) } else { other.note(&key, 1, at) }
+            all.record(&key, 1, at);
+            if n % 3 == 0 { one.record(&key, 1, at) } else { other.record(&key, 1, at) }
         }
         assert!([&all, &one, &other].iter().all(|sample| sample.bytes <= BYTES_MAX && sample.keys.len() > 100));
         one.add(other);
@@ -215,11 +215,11 @@ mod tests {
     fn a_key_that_asks_all_the_time_stays_in_the_sample_and_later_there_is_room_for_others() {
         let mut sample = Sample::default();
         for second in 0..SAMPLE_S * 2 {
-            (0..3).for_each(|key| sample.note(&format!("key-{key}"), 1, AT + second * 1_000));
+            (0..3).for_each(|key| sample.record(&format!("key-{key}"), 1, AT + second * 1_000));
         }
         let now = AT + SAMPLE_S * 2_000;
         assert!(sample.estimate(&policy("1/s", 1), now).checks >= SAMPLE_S - 1);
-        sample.note("later", 1, now + 2 * SAMPLE_S * 1_000);
+        sample.record("later", 1, now + 2 * SAMPLE_S * 1_000);
         assert!(sample.keys.values().any(|requests| requests.key == "later"));
     }
 }

@@ -69,7 +69,7 @@ impl Delays {
     }
 
     /// Records the timestamp of the requests that follow. If it is late, returns the bound to report to the caller.
-    pub fn note(&mut self, stamp_ms: u64, now: Instant) -> Option<u64> {
+    pub fn record_stamp(&mut self, stamp_ms: u64, now: Instant) -> Option<u64> {
         let stamp = Duration::from_millis(stamp_ms);
         *self = Delays { at: now, time: self.bound(now).max(stamp), last_stamp: Some(stamp) };
         (!self.delay(now).is_zero()).then(|| millis(self.time))
@@ -102,17 +102,17 @@ mod tests {
         let start = Instant::now();
         let mut delays = Delays::new(start);
         assert_eq!(delays.delay(start + ms(60_000)), Duration::ZERO, "an older release sends no stamps");
-        assert_eq!(delays.note(1_000, start), None);
+        assert_eq!(delays.record_stamp(1_000, start), None);
         assert_eq!(delays.delay(start + ms(1_000)), ms(980), "its stamp has come, and the request was held up");
-        assert_eq!(delays.note(1_200, start + ms(3_000)), Some(3_970));
+        assert_eq!(delays.record_stamp(1_200, start + ms(3_000)), Some(3_970));
         assert_eq!(delays.delay(start + ms(3_000)), ms(2_760));
-        assert_eq!(delays.note(4_000, start + ms(3_000)), None);
+        assert_eq!(delays.record_stamp(4_000, start + ms(3_000)), None);
     }
 
     #[test]
     fn the_first_request_of_a_connection_can_be_late() {
         let start = Instant::now();
-        assert_eq!(Delays::new(start).note(5, start + ms(3_000)), Some(2_970));
+        assert_eq!(Delays::new(start).record_stamp(5, start + ms(3_000)), Some(2_970));
     }
 
     #[test]
@@ -120,9 +120,9 @@ mod tests {
         let start = Instant::now();
         let (mut stamps, mut delays) = (Stamps::new(start), Delays::new(start));
         let (caller, listener) = (start + ms(100), start + ms(5_100));
-        let bound_ms = delays.note(stamps.next(caller).unwrap(), listener).unwrap();
+        let bound_ms = delays.record_stamp(stamps.next(caller).unwrap(), listener).unwrap();
         stamps.catch_up(bound_ms, caller + ms(2));
-        assert_eq!(delays.note(stamps.next(caller + ms(2)).unwrap(), listener + ms(2)), None);
+        assert_eq!(delays.record_stamp(stamps.next(caller + ms(2)).unwrap(), listener + ms(2)), None);
     }
 
     proptest! {
@@ -139,7 +139,7 @@ mod tests {
                 sent += ms(pause_ms);
                 arrived = arrived.max(sent + ms(latency_ms));
                 if let Some(stamp_ms) = stamps.next(start + sent.mul_f64(rate)) {
-                    delays.note(stamp_ms, start + arrived);
+                    delays.record_stamp(stamp_ms, start + arrived);
                 }
                 prop_assert!(delays.delay(start + arrived) <= (arrived - sent).mul_f64(rate));
             }

@@ -161,7 +161,7 @@ impl Service {
                     }
                 }
                 Ok(Frame::Stamp { ms }) => {
-                    if let Some(bound_ms) = delays.note(ms, Instant::now()) {
+                    if let Some(bound_ms) = delays.record_stamp(ms, Instant::now()) {
                         self.responses.push(Frame::Late { bound_ms }, None);
                     }
                 }

@@ -278,7 +278,7 @@ impl Arena {
     }
 
     /// Fails the run for this reason.
-    pub(crate) fn note_wrong(&self, sentence: String) {
+    pub(crate) fn record_failure(&self, sentence: String) {
         let wrong = &mut self.inner.observed.lock().wrong;
         if !wrong.contains(&sentence) {
             wrong.push(sentence);
@@ -289,7 +289,7 @@ impl Arena {
     /// timeout.
     pub(crate) fn give_up(&self, sentence: String) {
         self.inner.observed.lock().is_given_up = true;
-        self.note_wrong(sentence);
+        self.record_failure(sentence);
     }
 
     /// Copies the logs of the nodes into a directory, as `node-N.log`.
@@ -508,7 +508,7 @@ impl Arena {
         if ended {
             let mut cluster = self.inner.cluster.lock().await;
             let status = cluster.node(node).take_exit().filter(|status| !status.success());
-            status.into_iter().for_each(|status| self.note_exit(cluster.node(node), status));
+            status.into_iter().for_each(|status| self.record_unexpected_exit(cluster.node(node), status));
         }
         self.kill(&[node]).await;
         ended

@@ -62,7 +62,7 @@ pub fn buckets(history: &History) -> Vec<Bucket> {
     let mut events: BTreeMap<(&str, &str), Events> = BTreeMap::new();
     let mut operations: Vec<&Operation> = history.operations.iter().collect();
     operations.sort_by_key(|operation| operation.invoked_us);
-    operations.into_iter().for_each(|operation| note(&mut events, operation));
+    operations.into_iter().for_each(|operation| record_operation(&mut events, operation));
     let mut buckets: Vec<Bucket> = events
         .into_iter()
         .filter(|(_, events)| events.checks > 0)
@@ -94,11 +94,11 @@ fn rate_per_us(terms: &PolicyLimit) -> f64 {
     terms.amount as f64 / terms.window_us.max(1) as f64
 }
 
-fn note<'a>(events: &mut BTreeMap<(&'a str, &'a str), Events<'a>>, operation: &'a Operation) {
+fn record_operation<'a>(events: &mut BTreeMap<(&'a str, &'a str), Events<'a>>, operation: &'a Operation) {
     let open_end_us = if operation.outcome == Outcome::Unknown { u64::MAX } else { operation.returned_us };
     match &operation.call {
         Call::Check { items, mode: Mode::Enforce, request_id } => {
-            note_check(events, operation, items, request_id.as_deref())
+            record_check(events, operation, items, request_id.as_deref())
         }
         Call::Refund { policy, key, cost, request_id } if operation.outcome != Outcome::Refused => {
             let charge = Charge { invoked_us: operation.invoked_us, returned_us: open_end_us, cost: -(*cost as f64) };
@@ -114,7 +114,7 @@ fn note<'a>(events: &mut BTreeMap<(&'a str, &'a str), Events<'a>>, operation: &'
     }
 }
 
-fn note_check<'a>(
+fn record_check<'a>(
     events: &mut BTreeMap<(&'a str, &'a str), Events<'a>>,
     operation: &'a Operation,
     items: &'a [Item],

@@ -296,7 +296,7 @@ impl<'c> Verdict<'c> {
             Err(CheckError::Refused(refusal)) => return Err(refusal.into()),
             Err(CheckError::Service(error)) => return Err(error.into()),
         };
-        app.note_check(check.mode, &check.items, &answer);
+        app.record_check(check.mode, &check.items, &answer);
         let refuses = check.mode != Mode::Shadow && (!answer.decision.allowed || unavailable);
         let refusal = refuses.then(|| refused(&check.items, &answer, unavailable));
         Ok(Verdict { items: &check.items, answer, refusal, reset_format: app.frontend.settings.reset_format })

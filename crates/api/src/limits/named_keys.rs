@@ -43,7 +43,7 @@ pub(crate) struct ExemptionLog {
 }
 
 impl ExemptionLog {
-    pub(crate) fn note_refusal(&self, app: &App, item: &CheckItem) {
+    pub(crate) fn record_denial(&self, app: &App, item: &CheckItem) {
         if item.key.contains([':', ' '])
             && let Some(policy) =
                 app.service.policy_here(&item.policy).filter(|it| !it.spec.exempt.patterns().is_empty())

@@ -136,14 +136,14 @@ impl App {
                 Err(CheckError::Refused(Refusal::PlanNotFound { .. })) => {
                     if mode != Mode::Peek {
                         app.frontend.metrics.shadowed(&items[0].policy, "would_refuse");
-                        app.note_unchecked_shadow(&items[0], Reason::UnknownPlan);
+                        app.record_unchecked_shadow(&items[0], Reason::UnknownPlan);
                     }
                     return Some(ItemResult::default());
                 }
                 Err(CheckError::Refused(_) | CheckError::Service(_)) => None,
             };
             if mode != Mode::Peek {
-                app.note_shadow(&items[0], answer.as_ref());
+                app.record_shadow_check(&items[0], answer.as_ref());
             }
             answer?.decision.results.into_iter().next()
         })

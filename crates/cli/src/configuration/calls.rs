@@ -12,7 +12,7 @@ use super::{
 use crate::{
     client::{ApiRequest, Client},
     failure::Failure,
-    output::note,
+    output::print_notice,
 };
 
 /// Applies a change. An entry's owner is set before the entry is written, and cleared after it is deleted, so that
@@ -45,7 +45,7 @@ async fn write(client: &Client, change: &Change, configuration: &Configuration) 
         },
     };
     match response.status {
-        202 => note(&format!("{}: some nodes can't be reached, and learn of the change later", change.title())),
+        202 => print_notice(&format!("{}: some nodes can't be reached, and learn of the change later", change.title())),
         // An earlier attempt has already deleted the entry.
         404 if change.action == Action::Delete => {}
         _ => drop(response.succeeded()?),

@@ -17,7 +17,7 @@ use crate::{
     client::{ApiRequest, Client},
     escape::line,
     failure::Failure,
-    output::{cut, joined, note, print},
+    output::{cut, joined, print, print_notice},
 };
 
 /// The extra timeout for a comparison. A node may have to read a thousand event types and compile their schemas.
@@ -113,9 +113,11 @@ impl Comparison {
 
     /// Prints the changes to standard output, and the warnings and notices to standard error.
     pub fn print(&self, configuration: &Configuration) -> Result<(), Failure> {
-        self.warnings.iter().for_each(|warning| note(&format!("warning: {}", warning.text(configuration, ": "))));
+        self.warnings
+            .iter()
+            .for_each(|warning| print_notice(&format!("warning: {}", warning.text(configuration, ": "))));
         if let Some(titles) = joined(self.unlisted.iter().map(Change::title), ", ") {
-            note(&format!("Only the cluster has these, and --prune would delete them: {titles}"));
+            print_notice(&format!("Only the cluster has these, and --prune would delete them: {titles}"));
         }
         self.changes.iter().try_for_each(|change| print(&change.text(configuration)))
     }

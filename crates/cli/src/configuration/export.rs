@@ -11,7 +11,7 @@ use crate::{
     client::{ApiRequest, Client},
     escape::json,
     failure::Failure,
-    output::{joined, note, print_exactly},
+    output::{joined, print_exactly, print_notice},
     target::Target,
 };
 
@@ -53,7 +53,7 @@ pub async fn run(ExportArgs { sections, json: as_json, target }: ExportArgs) -> 
         },
     })?;
     if let Some(variables) = joined(&export.variables, ", ") {
-        note(&format!("Secrets are not exported. Set these variables before you apply the file: {variables}"));
+        print_notice(&format!("Secrets are not exported. Set these variables before you apply the file: {variables}"));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     failure::Failure,
     input::{DOCUMENT_BYTES_MAX, Lines},
-    output::note,
+    output::print_notice,
 };
 
 /// The most values in all files together, after YAML aliases are expanded. Each takes about 200 bytes of memory.
@@ -92,7 +92,7 @@ impl Configuration {
             Failure::new(message).at(line.map_or(file.clone(), |line| format!("{file}:{line}")))
         };
         if let Some(space) = no_break_space(&text) {
-            note(&format!("warning: {}", failure(space)));
+            print_notice(&format!("warning: {}", failure(space)));
         }
         let documents = Node::read_all(&text).map_err(failure)?;
         let mut refuse = |line: u64, what: String| errors.push(format!("{file}:{line}: {what}"));
@@ -123,7 +123,7 @@ impl Configuration {
                 };
                 if node.is_null() {
                     let advice = format!("so it is left alone; write `{name}: {{}}` if there are to be none");
-                    note(&format!("warning: {file}:{}: {name} has no value, {advice}", node.line));
+                    print_notice(&format!("warning: {file}:{}: {name} has no value, {advice}", node.line));
                     self.has_bare_section = true;
                     continue;
                 }
@@ -161,7 +161,9 @@ impl Configuration {
         }
         types::complete(section, &mut body);
         misspelt(&written, &mut |line, name| {
-            note(&format!("warning: {file}:{line}: ${name} is taken as it stands; write ${{{name}}} for the variable"));
+            print_notice(&format!(
+                "warning: {file}:{line}: ${name} is taken as it stands; write ${{{name}}} for the variable"
+            ));
         });
         self.secrets.resolve(&mut body, &at, folder_of(path), refuse);
         if section == Section::EnvoyDomains && matches!(body.content, Content::Map(_)) {

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{failure::Failure, output::note};
+use crate::{failure::Failure, output::print_notice};
 
 pub const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
 /// Extensions that clearly belong to files. A name with any other extension may be a folder, like `shop.example.com`.
@@ -39,7 +39,7 @@ pub fn files_in(folder: &Path, prunes: bool, seen: &mut BTreeSet<PathBuf>) -> Re
                 let why = format!("{error}; --prune would delete the entries of a folder that this link may stand for");
                 return Err(Failure::new(why).at(path.display()));
             }
-            Err(error) => note(&format!("warning: {} is left out: {error}", path.display())),
+            Err(error) => print_notice(&format!("warning: {} is left out: {error}", path.display())),
         }
     }
     files.sort();

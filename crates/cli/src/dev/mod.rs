@@ -32,8 +32,8 @@ use crate::{
     configuration::{self, Configuration},
     failure::Failure,
     local,
-    output::{note, print},
-    running::Note,
+    output::{print, print_notice},
+    running::StateFileGuard,
     target::node_url,
 };
 
@@ -98,7 +98,7 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
         let failure = Failure::new("--expose replaces auth.tokens with one token");
         return Err(failure.with_advice("Choose that with ONCEWARD_TOKEN, or leave out --expose."));
     }
-    settings::ignored_variables(&settings).iter().for_each(|warning| note(&format!("warning: {warning}")));
+    settings::ignored_variables(&settings).iter().for_each(|warning| print_notice(&format!("warning: {warning}")));
     let location = Site::choose(args)?;
     let exposed = is_exposed.then(|| Exposed::new(&location.dir)).transpose()?;
     let mut nodes = Nodes::new(&location, exposed, settings)?;
@@ -338,7 +338,7 @@ async fn serve(
         ready = ready => ready?,
         (node, _) = nodes.next_end() => return Err(nodes.ended(node, &format!("node {node} has ended"))),
     }
-    let _note = Note::write(urls.clone(), token)?;
+    let _state_file = StateFileGuard::write(urls.clone(), token)?;
     print(&welcome(&urls, nodes, location.temporary.is_some()))?;
     if restarts { restart_killed_nodes(nodes).await } else { restart_on_enter(nodes).await }
 }

@@ -16,7 +16,7 @@ use crate::{
     client::{ApiRequest, Client},
     escape,
     failure::Failure,
-    output::{joined, note, print},
+    output::{joined, print, print_notice},
     policy::{self, Policy},
     target::Target,
 };
@@ -214,10 +214,12 @@ impl Policies {
         let is_shared = |other: &String| with.iter().any(|policy| policy.plans.contains_key(other));
         let related = without.iter().filter(|policy| policy.plans.keys().any(is_shared));
         if let Some(names) = joined(related.map(|policy| &policy.name), ", ").filter(|_| is_new) {
-            note(&format!("warning: there is no plan {plan} in {names}, so keys keep the plan that they had there"));
+            print_notice(&format!(
+                "warning: there is no plan {plan} in {names}, so keys keep the plan that they had there"
+            ));
         }
         if has_anchor && !with.iter().any(|policy| policy.is_calendar()) {
-            note(&format!("warning: no calendar gets the plan {plan}, so its anchors are left out"));
+            print_notice(&format!("warning: no calendar gets the plan {plan}, so its anchors are left out"));
         }
     }
 }

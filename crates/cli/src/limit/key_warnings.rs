@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::in_path;
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
-    output::{note, warnings},
+    output::{print_notice, warnings},
 };
 
 #[derive(Default, Deserialize)]
@@ -23,7 +23,7 @@ pub fn of(response: &ApiResponse) -> Vec<String> {
 
 pub fn show(found: &[String]) {
     if !found.is_empty() {
-        note(warnings(found).trim_end());
+        print_notice(warnings(found).trim_end());
     }
 }
 

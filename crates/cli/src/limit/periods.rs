@@ -14,7 +14,7 @@ use crate::{
     client::{ApiRequest, Client},
     escape,
     failure::Failure,
-    output::{Format, Progress, counted, note, print, print_exactly, table},
+    output::{Format, Progress, counted, print, print_exactly, print_notice, table},
     paging::{Paging, more},
     policy,
     target::Target,
@@ -162,7 +162,11 @@ pub async fn export(ExportArgs { selection, json, target }: ExportArgs) -> Resul
         response = next.await.map_err(|failure| failure.after("The list is not complete."))?;
     }
     let doubt = lack.map(|(why, _)| why).or(doubt(period, open, is_complete));
-    note(&format!("exported {}; {}", counted(progress.end(), "period"), doubt.as_deref().unwrap_or("all are final")));
+    print_notice(&format!(
+        "exported {}; {}",
+        counted(progress.end(), "period"),
+        doubt.as_deref().unwrap_or("all are final")
+    ));
     Ok(ExitCode::SUCCESS)
 }
 

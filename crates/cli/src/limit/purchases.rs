@@ -10,7 +10,7 @@ use crate::{
     client::ApiRequest,
     escape,
     failure::Failure,
-    output::{Format, counted, note, table},
+    output::{Format, counted, print_notice, table},
     paging::{Page, Paging, more},
     target::Target,
 };
@@ -82,7 +82,9 @@ pub async fn revoke(RevokeArgs { policy, key, id, format, target }: RevokeArgs) 
     let response = target.reached().await?.insist(&request).await?.succeeded()?;
     let Revocation { revoked, credits, guessed } = response.parse()?;
     if guessed {
-        note("warning: the amount is a guess; purchases from before format 5 have no date, and count by their ids");
+        print_notice(
+            "warning: the amount is a guess; purchases from before format 5 have no date, and count by their ids",
+        );
     }
     format.print(
         &response,

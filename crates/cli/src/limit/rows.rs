@@ -10,7 +10,7 @@ use super::{
     cells::{self, ROW_BYTES_MAX},
     spreadsheet,
 };
-use crate::{failure::Failure, input::Lines, output::note};
+use crate::{failure::Failure, input::Lines, output::print_notice};
 
 /// A file without a header has its columns in this order.
 const COLUMNS: [&str; 3] = ["key", "plan", "anchor"];
@@ -84,7 +84,7 @@ impl Rows {
 
     fn ignore(&mut self, name: &str) {
         if self.ignored.len() < WARNINGS_MAX && self.ignored.insert(name.to_owned()) {
-            note(&format!("warning: {name:?} is ignored, because only key, plan and anchor are read"));
+            print_notice(&format!("warning: {name:?} is ignored, because only key, plan and anchor are read"));
         }
     }
 

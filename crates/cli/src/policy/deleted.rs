@@ -10,7 +10,7 @@ use super::{shown::described, unknown};
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     failure::Failure,
-    output::{Format, note, print, table},
+    output::{Format, print, print_notice, table},
     target::Target,
 };
 
@@ -80,12 +80,12 @@ pub async fn delete(DeleteArgs { name, purge, id, target }: DeleteArgs) -> Resul
     let List { deleted, deletions_are_final } = list(&client, &name).await.unwrap_or_default();
     if let Some(Deleted { id, deleted_at, restorable_until: until, replaced, .. }) = deleted.last() {
         let choice = if deleted.len() > 1 || *replaced { format!(" --id {id}") } else { String::new() };
-        note(&format!(
+        print_notice(&format!(
             "Until {until}, `onceward policy restore {name}{choice}` brings back the one deleted at {deleted_at}."
         ));
     }
     if deletions_are_final && !purge {
-        note("warning: it can't be restored, because `onceward upgrade finish` has not run yet");
+        print_notice("warning: it can't be restored, because `onceward upgrade finish` has not run yet");
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -125,7 +125,7 @@ pub async fn restore(RestoreArgs { name, id, format, target }: RestoreArgs) -> R
     format.print(&response, &described(&response)?)?;
     let after = list(&client, &name).await.unwrap_or_default().deleted;
     if let Some(Deleted { id, .. }) = after.iter().find(|it| before.iter().all(|known| known.id != it.id)) {
-        note(&format!(
+        print_notice(&format!(
             "The policy that had this name meanwhile is deleted, and its counts and credits are not merged. \
              `onceward policy restore {name} --id {id}` brings it back."
         ));

@@ -17,7 +17,7 @@ use crate::{
     escape::argument,
     failure::Failure,
     input::is_confirmed,
-    output::{Format, note},
+    output::{Format, print_notice},
     target::Target,
 };
 
@@ -55,7 +55,7 @@ pub async fn run(SetArgs { name, change, format, target }: SetArgs) -> Result<Ex
         change.clone().apply(&mut after);
         if let Some(lost) = lost_counts(&before, &after).filter(|lost| confirmed.as_ref() != Some(lost)) {
             if !is_confirmed(&format!("This loses {lost}. Type yes to go on:")) {
-                note("Nothing was changed.");
+                print_notice("Nothing was changed.");
                 return Ok(ExitCode::from(EXIT_NO));
             }
             confirmed = Some(lost);

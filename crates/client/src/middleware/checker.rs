@@ -58,7 +58,7 @@ impl Checker {
         }
         let checked = self.send_check(&mut Call::post(&about, CHECK, &body), timeout).await;
         if let Checked::Answered(answer) = &checked {
-            lock(&self.refusals).note(text, answer, asked, Instant::now());
+            lock(&self.refusals).record(text, answer, asked, Instant::now());
         }
         checked
     }

@@ -34,7 +34,7 @@ impl Refusals {
     }
 
     /// Records a node's response to a check that was sent at `sent_at`.
-    pub(super) fn note(&mut self, check: String, answer: &Answer, sent_at: Instant, now: Instant) {
+    pub(super) fn record(&mut self, check: String, answer: &Answer, sent_at: Instant, now: Instant) {
         let decision =
             (answer.status == 429 && !answer.headers.contains_key(FAKE)).then(|| answer.decision()).flatten();
         let Some(decision) = decision.filter(|it| it.results.iter().all(|result| result.degraded.is_none())) else {
@@ -83,7 +83,7 @@ mod tests {
             let (mut refusals, mut now_ms) = (Refusals::default(), 0);
             for status in &statuses {
                 now_ms += every_ms;
-                refusals.note("a".to_owned(), &answer(*status, wait_ms), at(now_ms), at(now_ms));
+                refusals.record("a".to_owned(), &answer(*status, wait_ms), at(now_ms), at(now_ms));
             }
             let repeated = (now_ms..now_ms + 200).filter(|ms| refusals.repeat("a", at(*ms)).is_some());
             assert_eq!(repeated.count(), repeated_ms, "{statuses:?} every {every_ms} ms");
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn the_memory_is_bounded() {
         let (mut refusals, now) = (Refusals::default(), Instant::now());
-        (0..3 * STREAKS_MAX).for_each(|key| refusals.note(key.to_string(), &answer(429, 1), now, now));
+        (0..3 * STREAKS_MAX).for_each(|key| refusals.record(key.to_string(), &answer(429, 1), now, now));
         assert!(refusals.0.len() <= STREAKS_MAX);
     }
 }

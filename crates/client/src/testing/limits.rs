@@ -100,7 +100,7 @@ impl Limits {
         let is_used_up = number(&result["limit"]).checked_sub(cost).is_some_and(|spare| spare < spent);
         if is_used_up && result["reason"] == "rate" && bucket.ban_ms > 0 && !bucket.is_shadow {
             self.bans.insert(bucket.name.clone(), bucket.ban_ms);
-            note_ban(&mut result, bucket.ban_ms);
+            mark_banned(&mut result, bucket.ban_ms);
         }
         result
     }
@@ -222,7 +222,7 @@ impl Limits {
             result[name] = usage[name].clone();
         }
         if let Some(ban_ms) = ban_ms.filter(|_| cost.is_some() && !bucket.is_exempt) {
-            note_ban(&mut result, *ban_ms);
+            mark_banned(&mut result, *ban_ms);
             result["denied_by"] = "usage".into();
         } else if let Some(cost) = refused {
             // A limit of 0 simulates an empty bucket, so it still has a retry time.
@@ -237,7 +237,7 @@ impl Limits {
     }
 }
 
-fn note_ban(result: &mut Value, ban_ms: u64) {
+fn mark_banned(result: &mut Value, ban_ms: u64) {
     (result["allowed"], result["remaining"]) = (false.into(), 0.into());
     (result["reason"], result["retry_after_ms"]) = ("banned".into(), ban_ms.into());
 }

@@ -111,7 +111,7 @@ async fn hand_out(
     }
     let mut unread = Vec::new();
     while let Some(chunk) = response.chunk().await? {
-        transport.nodes[node].health().note_life();
+        transport.nodes[node].health().record_activity();
         unread.extend_from_slice(&chunk);
         let whole = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         for (index, answer) in String::from_utf8_lossy(&unread[..whole]).lines().filter_map(read_line) {

@@ -50,11 +50,11 @@ pub(super) struct Health {
 }
 
 impl Health {
-    pub(super) fn note_life(&mut self) {
+    pub(super) fn record_activity(&mut self) {
         (self.heard, self.failure, self.misses, self.silence) = (self.heard + 1, None, 0, Duration::ZERO);
     }
 
-    pub(super) fn note_failure(&mut self, failure: &Failure) {
+    pub(super) fn record_failure(&mut self, failure: &Failure) {
         if failure.cause == Cause::Own {
             self.own_failures += 1;
             return;
@@ -65,7 +65,7 @@ impl Health {
         self.failure = Some((failure.clone(), Instant::now()));
     }
 
-    pub(super) fn note_silence(&mut self, timeout: Duration) {
+    pub(super) fn record_silence(&mut self, timeout: Duration) {
         (self.silences, self.silence) = (self.silences + 1, self.silence.max(timeout));
     }
 
@@ -84,8 +84,8 @@ impl Health {
 
     /// Records a failed probe, and returns whether to keep probing. A URL that is down and fails immediately needs no
     /// probes, because checks notice when it is back.
-    fn note_miss(&mut self, failure: &Failure) -> bool {
-        self.note_failure(failure);
+    fn record_miss(&mut self, failure: &Failure) -> bool {
+        self.record_failure(failure);
         self.misses = self.misses.saturating_add(match failure.cause {
             Cause::Own => return false,
             Cause::Unreachable | Cause::TimedOut => PLAIN_MISS,
@@ -152,7 +152,7 @@ impl Node {
             // success.
             if let Some(first) = probes.front_mut().filter(|first| first.is_finished()) {
                 match first.await {
-                    Ok(Err(failure)) if self.health().note_miss(&failure) => probes.pop_front(),
+                    Ok(Err(failure)) if self.health().record_miss(&failure) => probes.pop_front(),
                     _ => return,
                 };
                 continue;

@@ -137,7 +137,7 @@ impl Node {
         if response.status().is_server_error() && !response.headers().contains_key("onceward-node") {
             return Err(Failure::of_proxy(&Answer::read(response).await?));
         }
-        self.health().note_life();
+        self.health().record_activity();
         Ok(response)
     }
 
@@ -169,9 +169,9 @@ impl Node {
             self.connections.leave(sent);
         }
         if failure.cause == Cause::TimedOut && is_silent() {
-            self.health().note_silence(timeout);
+            self.health().record_silence(timeout);
         }
-        self.health().note_failure(&failure);
+        self.health().record_failure(&failure);
         Err(failure.at(&self.name))
     }
 }

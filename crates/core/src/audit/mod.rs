@@ -140,7 +140,7 @@ impl AuditCommand {
 
 /// Appends an event for a restore. The event numbers jump ahead, so that a reader whose cursor is from the old cluster
 /// misses no new events.
-pub fn note_restore(rows: &mut dyn Rows, node: NodeId, restored: &Restored) -> Result<(), RowsError> {
+pub fn record_restore(rows: &mut dyn Rows, node: NodeId, restored: &Restored) -> Result<(), RowsError> {
     let head: Head = read(rows, &keys::AUDIT_HEAD)?.unwrap_or_default();
     let head = Head { last_number: head.last_number.max(restored.floor()), ..head };
     rows.put(Table::State, keys::AUDIT_HEAD.clone(), codec::encode(&head));

@@ -51,13 +51,13 @@ pub fn unsettled(rows: &dyn ReadRows, limit: u32) -> Result<Vec<Unsettled>, Rows
     let (now, limit) = (read_clock(rows)?, limit.clamp(1, PAGE_MAX) as usize);
     let prefix = keys::indeterminate(b"");
     let mut found = Vec::new();
-    for (noted, _) in rows.scan(Table::State, &prefix, None, limit)? {
-        let row = &noted[prefix.len()..];
+    for (indexed, _) in rows.scan(Table::State, &prefix, None, limit)? {
+        let row = &indexed[prefix.len()..];
         let names = keys::parse_record(row).and_then(|(account, key)| {
             let account = Account::try_from(account.to_owned()).ok()?;
             Some((account, Key::stored(key)))
         });
-        let (account, key) = names.ok_or_else(|| corrupt(Table::State, &noted, "not a record's key"))?;
+        let (account, key) = names.ok_or_else(|| corrupt(Table::State, &indexed, "not a record's key"))?;
         let Some(record) = read::<Record>(rows, row)? else { continue };
         if let Some(record) = summary(key, &record, now).filter(|found| found.state == RecordState::Indeterminate) {
             found.push(Unsettled { account, record });
@@ -157,10 +157,10 @@ fn indeterminate(
 ) -> Result<Option<Key>, RowsError> {
     let prefix = keys::indeterminate(&keys::records_of(account.as_str()));
     let after = after.map(|key| keys::indeterminate(&keys::record(account.as_str(), key.as_str())));
-    let noted = rows.scan(Table::State, &prefix, after.as_deref(), page.limit)?;
-    let is_end = noted.len() < page.limit;
+    let indexed = rows.scan(Table::State, &prefix, after.as_deref(), page.limit)?;
+    let is_end = indexed.len() < page.limit;
     let mut last = None;
-    for (row, _) in noted {
+    for (row, _) in indexed {
         let key = key_of(&row, prefix.len())?;
         if let Some(record) = read::<Record>(rows, &keys::record(account.as_str(), key.as_str()))? {
             page.add(key.clone(), &record);

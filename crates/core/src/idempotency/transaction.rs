@@ -152,7 +152,7 @@ impl<'a> RecordTx<'a> {
         {
             self.schedule_expiry(&found.row, due);
         }
-        self.note_indeterminate(&found, record);
+        self.update_indeterminate_index(&found, record);
         if record.completion().is_none() {
             self.remove_response(&found);
         }
@@ -184,7 +184,7 @@ impl<'a> RecordTx<'a> {
     }
 
     /// Updates the index of indeterminate records, through which they are listed without scanning all records.
-    fn note_indeterminate(&mut self, found: &RecordSlot, record: &Record) {
+    fn update_indeterminate_index(&mut self, found: &RecordSlot, record: &Record) {
         let is = |record: &Record| matches!(record.state, StoredState::Indeterminate(_));
         match (found.stored.as_ref().is_some_and(is), is(record)) {
             (false, true) => self.rows.put(Table::State, keys::indeterminate(&found.row), Bytes::new()),

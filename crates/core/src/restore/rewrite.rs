@@ -77,7 +77,7 @@ pub fn rewrite_system(
     SystemCommand::PutLayout(Box::new(layout.clone())).apply(rows, now)?;
 
     restored.store(rows);
-    audit::note_restore(rows, manifest.nodes[0].id, restored)?;
+    audit::record_restore(rows, manifest.nodes[0].id, restored)?;
     let (revision, policies) = system::policies_beyond(rows, copied.policies)?;
     if copied.operational > webhooks::operational_revision(rows)? {
         rows.put(

@@ -67,7 +67,7 @@ impl Deletion {
         match (self, policies::policy(rows, name.as_str())?) {
             (Deletion::Begin { .. }, None) => Ok(PolicyReply::NotFound),
             (&Deletion::Begin { wall_ms, .. }, Some(policy)) => {
-                note_successor(rows, name)?;
+                clear_last_flag(rows, name)?;
                 keep(rows, policy, (wall_ms, now), false)?;
                 policies::delete(rows, name)
             }
@@ -133,13 +133,13 @@ fn keep(rows: &mut dyn Rows, policy: Policy, at: (u64, ShardTime), was_replaced:
 /// Permanently deletes the live policy of this name, without keeping it for a restore.
 pub(super) fn purge_live(rows: &mut dyn Rows, name: &PolicyName) -> Result<PolicyReply, RowsError> {
     if policies::policy(rows, name.as_str())?.is_some() {
-        note_successor(rows, name)?;
+        clear_last_flag(rows, name)?;
     }
     policies::delete(rows, name)
 }
 
 /// Clears `is_last` on the deleted policies of this name, because the live policy of that name is about to be deleted.
-fn note_successor(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsError> {
+fn clear_last_flag(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsError> {
     for mut row in of_name(rows, name.as_str())?.into_iter().filter(|row| row.deleted.is_last) {
         row.deleted.is_last = false;
         rows.put(Table::State, row.key(), codec::encode(&row));

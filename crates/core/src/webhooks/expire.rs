@@ -26,7 +26,7 @@ impl WebhookTx<'_> {
     /// Decides what happens to a webhook row whose entry in the expiry table is due.
     pub(crate) fn look_again(&mut self, row: &[u8]) -> Result<Verdict, RowsError> {
         let Some(value) = self.rows.get(Table::State, row)? else { return Ok(Verdict::Leave) };
-        self.note_read(&value);
+        self.count_read(&value);
         match Kind::of(row) {
             Some(Kind::Message) => self.expire_message(row, &decode(row, &value)?),
             Some(Kind::Request) => {

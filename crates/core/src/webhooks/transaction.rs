@@ -102,7 +102,7 @@ impl<'a> WebhookTx<'a> {
         self.rows.put(Table::State, key, codec::encode(row));
     }
 
-    pub(super) fn note_read(&mut self, value: &[u8]) {
+    pub(super) fn count_read(&mut self, value: &[u8]) {
         self.read_bytes += value.len();
     }
 

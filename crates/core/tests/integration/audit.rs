@@ -119,7 +119,7 @@ fn a_restore_is_recorded_above_all_numbers_of_the_old_cluster() {
         holds_deliveries: true,
         doubts_keys: false,
     };
-    note_restore(&mut shard.rows, NodeId(1), &restored).unwrap();
+    record_restore(&mut shard.rows, NodeId(1), &restored).unwrap();
     append(&mut shard, command(Section::Tenants, "/after", Some(200)));
     assert_eq!(numbers(&shard, None, Cursor::After(0), 9), [1, 5_001, 5_002]);
     assert_eq!(page(&shard, Some(Section::Cluster), Cursor::NEWEST, 1)[0].event.about[0].1, "backup 7");

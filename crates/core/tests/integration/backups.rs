@@ -17,7 +17,7 @@ fn turn(node: u16) -> BackupCommand {
     BackupCommand::TakeTurn { node: NodeId(node), every_s: 100, lease_s: 10 }
 }
 
-fn note(id: &str, scheduled_by: Option<u16>) -> BackupCommand {
+fn record_backup(id: &str, scheduled_by: Option<u16>) -> BackupCommand {
     let backup = GoodBackup { id: id.to_owned(), began_ms: 1_800_000_000_000, bytes: 5_000 };
     BackupCommand::Note { backup, scheduled_by: scheduled_by.map(NodeId) }
 }
@@ -39,12 +39,12 @@ fn a_turn_is_one_nodes_until_it_runs_out_and_the_interval_counts_from_the_start_
     assert_eq!([at(shard, 15, turn(1)), at(shard, 21, turn(2))], [0, 4], "node 1 has extended its turn");
     assert_eq!([at(shard, 25, turn(2)), at(shard, 26, turn(1))], [0, 9], "node 1 was silent for too long");
 
-    at(shard, 27, note("late", Some(1)));
-    at(shard, 28, note("by-hand", None));
+    at(shard, 27, record_backup("late", Some(1)));
+    at(shard, 28, record_backup("by-hand", None));
     assert_eq!(backups(&shard.rows).unwrap().last.unwrap().id, "by-hand");
     assert_eq!(at(shard, 30, turn(2)), 0, "neither has ended the turn or moved the schedule");
 
-    at(shard, 33, note("scheduled", Some(2)));
+    at(shard, 33, record_backup("scheduled", Some(2)));
     assert_eq!([at(shard, 34, turn(2)), at(shard, 35, turn(1)), at(shard, 125, turn(3))], [91, 90, 0]);
 }
 
@@ -53,7 +53,7 @@ fn the_commands_and_the_row_are_as_the_golden_file_has_them() {
     let mut shard = Shard::system();
     let mut lines = Vec::new();
     for (second, name, command) in
-        [(1, "turn", turn(1)), (2, "note", note("id", Some(1))), (3, "early", turn(2)), (200, "due", turn(2))]
+        [(1, "turn", turn(1)), (2, "note", record_backup("id", Some(1))), (3, "early", turn(2)), (200, "due", turn(2))]
     {
         shard.now = second * S;
         let command = Command::System(SystemCommand::Backup(command));

@@ -211,7 +211,7 @@ proptest! {
                 prop_assert!(leader.memory.settle(HoldId(number), is_spent, ShardTime(log.now)));
                 prop_assert!(log.end_hold(number, 1, is_spent));
                 // The entry frees the advance for the next holds.
-                leader.entry(vec![NoteRefusal { items: vec![item(0, None, None)] }.into()]);
+                leader.entry(vec![RecordRefusalCommand { items: vec![item(0, None, None)] }.into()]);
             } else {
                 prop_assert!(leader.holds(number, cost));
                 log.apply(holding(number, 1, item(cost, None, None)));

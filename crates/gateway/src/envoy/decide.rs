@@ -226,7 +226,7 @@ impl Limits {
             // The policy always exists, the cost fits it, and without a quorum the node decides locally. So the only
             // possible errors are a full queue, or a calendar month on a shard that doesn't know the date.
             let mut answer = self.app.service.check(request).await.map_err(|_| Overloaded)?;
-            self.app.note_check(
+            self.app.record_check(
                 if counted.is_shadow && mode == Mode::Enforce { Mode::Shadow } else { mode },
                 &items,
                 &answer,

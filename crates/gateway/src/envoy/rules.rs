@@ -89,7 +89,7 @@ impl Domain {
     pub fn parse(text: &str) -> Result<Domain, ConfigError> {
         let mut warnings = Warnings::default();
         let read = yaml::read(text, &mut warnings)?;
-        read.note_misplaced(&mut warnings)?;
+        read.warn_of_misplaced(&mut warnings)?;
         if !(1..=DOMAIN_BYTES_MAX).contains(&read.domain.value.len()) {
             return Err(ConfigError(at(&read.domain, format!("domain must have 1 to {DOMAIN_BYTES_MAX} bytes"))));
         }
@@ -157,7 +157,7 @@ impl Rules {
     }
 
     fn add(&mut self, mut read: DescriptorIn, warnings: &mut Warnings) -> Result<(), ConfigError> {
-        read.note_misplaced(warnings)?;
+        read.warn_of_misplaced(warnings)?;
         let (key, value) = (&read.key.value, read.value.take().unwrap_or_default());
         let wrong = |what: &str| Err(ConfigError(at(&read.key, what)));
         if key.is_empty() {
@@ -236,7 +236,7 @@ impl Pattern {
 impl Limit {
     fn new(read: RateLimitIn, of: &DescriptorIn, warnings: &mut Warnings) -> Result<Limit, ConfigError> {
         const UNITS: &str = "second, minute, hour, day, week, month or year";
-        read.note_misplaced(warnings)?;
+        read.warn_of_misplaced(warnings)?;
         let wrong = |what: &str| Err(ConfigError(at(&of.key, what)));
         let rate = match (read.unlimited.unwrap_or_default(), read.unit.as_deref().and_then(Unit::parse)) {
             // Configuration generators write the unit `UNKNOWN` for an unlimited rate.
@@ -248,7 +248,7 @@ impl Limit {
         let name = read.name.unwrap_or_default();
         let mut replaces = Vec::new();
         for replaced in read.replaces.into_iter().flatten() {
-            replaced.note_misplaced(warnings)?;
+            replaced.warn_of_misplaced(warnings)?;
             let Some(replaced) = replaced.name.filter(|replaced| !replaced.is_empty() && *replaced != name) else {
                 return wrong("replaces must list names of other limits, in the rate_limit of the descriptor");
             };

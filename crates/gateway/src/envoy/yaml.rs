@@ -37,8 +37,8 @@ macro_rules! mapping {
         }
 
         impl $name {
-            pub(super) fn note_misplaced(&self, warnings: &mut Warnings) -> Result<(), ConfigError> {
-                $(note_misplaced(stringify!($other), self.$other.as_deref(), warnings)?;)*
+            pub(super) fn warn_of_misplaced(&self, warnings: &mut Warnings) -> Result<(), ConfigError> {
+                $(warn_of_misplaced(stringify!($other), self.$other.as_deref(), warnings)?;)*
                 Ok(())
             }
         }
@@ -163,7 +163,7 @@ fn options(text: &str, duplicate_keys: DuplicateKeyPolicy) -> Options {
     }
 }
 
-fn note_misplaced(name: &str, value: Option<&Spanned<Value>>, warnings: &mut Warnings) -> Result<(), ConfigError> {
+fn warn_of_misplaced(name: &str, value: Option<&Spanned<Value>>, warnings: &mut Warnings) -> Result<(), ConfigError> {
     let Some(value) = value else { return Ok(()) };
     if name != "metadata" && !has_known_fields(&value.value) {
         return Err(ConfigError(at(value, format!("{name} does not belong at this level"))));

@@ -209,7 +209,7 @@ impl Proxy {
         traced.set("http.response.status_code", i64::from(response.status().as_u16()));
         traced.set("onceward.outcome", outcome);
         if let Some(route) = added.route {
-            self.0.gateway.traffic.note(route, response.status(), self.0.gateway.api.clock.wall_ms());
+            self.0.gateway.traffic.record(route, response.status(), self.0.gateway.api.clock.wall_ms());
         }
         limit_headers::merge(response.headers_mut(), &added.limits);
         added.cors.add_to(response.headers_mut());
@@ -312,7 +312,7 @@ impl ProxyState {
         }
         let text = read.as_deref().unwrap_or_default();
         let mut plan = context.plan(&found, text).await?;
-        context.note_unread_shadows(&plan);
+        context.record_unread_shadows(&plan);
         if found.refuses_background() && usage::may_ask_for_background(text) {
             let problem = Problem::invalid("this API takes no calls with \"background\": true, and JSON only in UTF-8");
             return Err(blame_guess(!found.without_guesses().refuses_background(), problem));

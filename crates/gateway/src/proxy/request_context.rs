@@ -127,7 +127,7 @@ impl<'v> RequestContext<'v> {
     }
 
     /// Records the shadow limits that the plan left out because their keys couldn't be read.
-    pub fn note_unread_shadows(&self, plan: &Plan<'_>) {
+    pub fn record_unread_shadows(&self, plan: &Plan<'_>) {
         for limit in &plan.unread_shadows {
             self.gateway.api.frontend.metrics.shadowed(limit.policy.as_str(), "failed");
             self.list_unreadable(limit);
@@ -140,7 +140,7 @@ impl<'v> RequestContext<'v> {
         let key = format!("{} from {}", shadow.key, network(self.sender.client));
         self.gateway
             .api
-            .note_unchecked_shadow(&CheckItem::new(shadow.policy.as_str(), key, shadow.cost), Reason::Unreadable);
+            .record_unchecked_shadow(&CheckItem::new(shadow.policy.as_str(), key, shadow.cost), Reason::Unreadable);
     }
 
     /// Plans again with a fresh `identify` call after a denial by a quota or for lack of a plan, because the customer
@@ -267,7 +267,7 @@ impl<'v> RequestContext<'v> {
             }
             Err(CheckError::Service(error)) => return Err(error.into()),
         };
-        self.gateway.api.note_check(mode, items, &answer);
+        self.gateway.api.record_check(mode, items, &answer);
         told.reserve(5);
         let refuses = !answer.decision.allowed || unavailable;
         headers::write(told, items, &answer.decision.results, refuses, self.gateway.api.frontend.settings.reset_format);

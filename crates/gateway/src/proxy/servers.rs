@@ -24,12 +24,12 @@ impl UpstreamServer {
         UpstreamServer { server, unreachable_at: Mutex::default(), logged: Mutex::default() }
     }
 
-    pub fn note_unreachable(&self, error: &(dyn Error + 'static)) {
+    pub fn mark_unreachable(&self, error: &(dyn Error + 'static)) {
         *self.unreachable_at.lock() = Some(Instant::now());
         self.log("can't be reached", error);
     }
 
-    pub fn note_unanswered(&self, error: &(dyn Error + 'static)) {
+    pub fn log_no_response(&self, error: &(dyn Error + 'static)) {
         self.log("didn't answer", error);
     }
 

@@ -51,7 +51,7 @@ pub type ByRoute = BTreeMap<RouteId, ResponseCounts>;
 pub struct Traffic(Mutex<BTreeMap<u64, ByRoute>>);
 
 impl Traffic {
-    pub(super) fn note(&self, route: RouteId, status: StatusCode, wall_ms: u64) {
+    pub(super) fn record(&self, route: RouteId, status: StatusCode, wall_ms: u64) {
         let (mut slots, now) = (self.0.lock(), wall_ms / SLOT_MS);
         if !slots.contains_key(&now) {
             slots.retain(|slot, _| slot.abs_diff(now) < SLOTS);
@@ -77,7 +77,7 @@ pub fn sum<'p>(parts: impl Iterator<Item = &'p ByRoute>) -> ByRoute {
 fn an_answer_counts_for_an_hour() {
     let (traffic, route) = (Traffic::default(), RouteId(1));
     for (status, minute) in [(500, 0), (200, 10), (429, 59), (502, 60)] {
-        traffic.note(route, StatusCode::from_u16(status).unwrap(), minute * 60_000);
+        traffic.record(route, StatusCode::from_u16(status).unwrap(), minute * 60_000);
     }
     assert_eq!(traffic.last_hour(3_600_000)[&route], ResponseCounts { all: 3, client_errors: 1, server_errors: 1 });
     assert!(traffic.last_hour(7_200_000).is_empty());

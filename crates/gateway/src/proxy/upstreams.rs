@@ -174,7 +174,7 @@ impl Upstreams {
                     None => match Box::pin(self.connect(&known.server, target.connect_timeout)).await {
                         Ok(connection) => connection,
                         Err(error) => {
-                            known.note_unreachable(&*error);
+                            known.mark_unreachable(&*error);
                             break;
                         }
                     },
@@ -185,7 +185,7 @@ impl Upstreams {
                     biased;
                     sent = connection.send(request) => sent,
                     () = moved.silence(target.timeout) => {
-                        known.note_unanswered(&timed_out(target.timeout));
+                        known.log_no_response(&timed_out(target.timeout));
                         return Err(CallError::Lost);
                     }
                 };
@@ -194,7 +194,7 @@ impl Upstreams {
                     Err(mut error) => match (error.take_message(), copy) {
                         (Some(unsent), _) => {
                             if is_new {
-                                known.note_unreachable(error.error());
+                                known.mark_unreachable(error.error());
                             }
                             unsent
                         }
@@ -204,7 +204,7 @@ impl Upstreams {
                         }
                         (None, _) if error.error().is_user() => return Err(CallError::BrokenRequest),
                         (None, _) => {
-                            known.note_unanswered(error.error());
+                            known.log_no_response(error.error());
                             return Err(CallError::Lost);
                         }
                     },

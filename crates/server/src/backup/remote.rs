@@ -78,7 +78,7 @@ impl Source for Remote {
         Ok(ShardStream { cluster_id, term, index, parts: parts.boxed() })
     }
 
-    async fn note(&self, manifest: &Manifest) -> Result<(), Error> {
+    async fn record_backup(&self, manifest: &Manifest) -> Result<(), Error> {
         let body = json!({ "id": manifest.id, "began_ms": manifest.began_ms, "bytes": manifest.bytes() });
         self.send(ApiRequest::new(Method::PUT, &["v1", "cluster", "backup", "last"], Some(body))).await.map(drop)
     }

@@ -69,7 +69,7 @@ impl Running {
                 Err(error) => {
                     self.frontend.metrics.backups_failed.inc();
                     error!(%error, "a scheduled backup has failed");
-                    self.service.note_failed_backup(error.to_string());
+                    self.service.record_failed_backup(error.to_string());
                     // Wait until the lease has expired, so that a node that can reach the backup location takes over.
                     stopping.run_until_cancelled(sleep(2 * self.lease())).await;
                 }
@@ -173,7 +173,7 @@ impl Source for Running {
         Ok(ShardStream { cluster_id: format!("{cluster_id:032x}"), term, index, parts: pieces })
     }
 
-    async fn note(&self, manifest: &Manifest) -> Result<(), Error> {
+    async fn record_backup(&self, manifest: &Manifest) -> Result<(), Error> {
         let backup = GoodBackup { id: manifest.id.clone(), began_ms: manifest.began_ms, bytes: manifest.bytes() };
         self.submit(BackupCommand::Note { backup, scheduled_by: Some(self.schedule.me) }).await.map(drop)
     }

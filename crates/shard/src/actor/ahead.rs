@@ -90,7 +90,7 @@ impl Shard {
         let result = act(&mut memory);
         let has_changed = memory.entry_due() != due_before;
         #[cfg(feature = "faults")]
-        crate::actor::unapplied::note(self.id, &memory);
+        crate::actor::unapplied::record(self.id, &memory);
         drop(memory);
         if has_changed {
             self.tell(Message::Flush);

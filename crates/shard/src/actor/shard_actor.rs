@@ -139,12 +139,12 @@ impl Shard {
                 let mut led = led.lock();
                 led.entry_applied(term, applied);
                 #[cfg(feature = "faults")]
-                crate::actor::unapplied::note(id, &led);
+                crate::actor::unapplied::record(id, &led);
                 return;
             }
             stats.snapshots_installed.add(u64::from(matches!(moved, Moved::All)));
             wake.wake(&moved);
-            touch.note(&moved);
+            touch.record(&moved);
         }));
         Arc::new(Shard {
             id,

@@ -39,7 +39,7 @@ impl Default for Touched {
 impl Touches {
     /// Records the endpoints among the changed rows, and wakes the dispatcher. It runs after every applied log entry,
     /// so it must be quick.
-    pub(crate) fn note(&self, moved: &Moved) {
+    pub(crate) fn record(&self, moved: &Moved) {
         let mut gathered = self.gathered.lock();
         match moved {
             Moved::Limits { .. } => {}
@@ -107,10 +107,10 @@ mod tests {
     #[test]
     fn touched_endpoints_are_told_once_and_other_rows_are_none() {
         let touches = Touches::default();
-        touches.note(&Moved::Rows(vec![keys::record("a", "k"), Bytes::new()]));
+        touches.record(&Moved::Rows(vec![keys::record("a", "k"), Bytes::new()]));
         assert_eq!(touches.next().now_or_never(), None);
-        touches.note(&moved([1, 2].into_iter()));
-        touches.note(&moved([2, 3].into_iter()));
+        touches.record(&moved([1, 2].into_iter()));
+        touches.record(&moved([2, 3].into_iter()));
         let expected = Touched::Endpoints([1, 2, 3].map(endpoint).into());
         assert_eq!(touches.next().now_or_never(), Some(expected));
         assert_eq!(touches.next().now_or_never(), None);
@@ -119,10 +119,10 @@ mod tests {
     #[test]
     fn more_endpoints_than_are_kept_apart_are_all_of_them_and_so_is_a_new_state() {
         let touches = Touches::default();
-        touches.note(&moved(0..TOUCHED_MAX + 1));
-        touches.note(&moved(0..1));
+        touches.record(&moved(0..TOUCHED_MAX + 1));
+        touches.record(&moved(0..1));
         assert_eq!(touches.next().now_or_never(), Some(Touched::All));
-        touches.note(&Moved::All);
+        touches.record(&Moved::All);
         assert_eq!(touches.next().now_or_never(), Some(Touched::All));
     }
 }

@@ -62,7 +62,7 @@ pub trait ClusterCalls {
     fn backup_status(&self, deadline: Instant) -> ResponseFuture<'_, BackupStatus>;
     /// Records why a scheduled backup has failed on this node. The status shows the reason until the cluster's next
     /// successful backup.
-    fn note_failed_backup(&self, why: String);
+    fn record_failed_backup(&self, why: String);
     /// Starts reading a shard for a backup, or returns `None` if there is no such shard. The deadline applies only to
     /// finding the shard's leader.
     fn export(&self, shard: ShardId, bytes_per_s: u64, deadline: Instant) -> ResponseFuture<'_, Option<Export>>;
@@ -127,7 +127,7 @@ impl ClusterCalls for Node {
         Box::pin(async move { export::status(&self.serving()?.router, deadline).await })
     }
 
-    fn note_failed_backup(&self, why: String) {
+    fn record_failed_backup(&self, why: String) {
         let last_good_ms = self.serving().ok().and_then(|serving| status::last_backup_ms(&serving.router));
         *self.local.stats.failed_backup.lock() = Some(FailedBackup { why, last_good_ms });
     }

@@ -40,7 +40,7 @@ pub(crate) struct Speeds {
 }
 
 impl Speeds {
-    pub(crate) fn note(&self, node: NodeId, speed: Speed) {
+    pub(crate) fn record(&self, node: NodeId, speed: Speed) {
         self.last.lock().insert(node, (speed, Instant::now()));
     }
 

@@ -58,7 +58,7 @@ impl Doorkeeper for PeerPort {
     }
 
     fn on_peer_reached(&self, peer: &Hello) {
-        self.node.upgrade().inspect(|node| node.handshakes.note(*peer, node.config.clock.as_ref()));
+        self.node.upgrade().inspect(|node| node.handshakes.record(*peer, node.config.clock.as_ref()));
     }
 
     fn start_seen(&self, of: NodeId) -> Option<Start> {

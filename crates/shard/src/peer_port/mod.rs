@@ -221,7 +221,7 @@ async fn handle(serving: &Serving, request: Inbound, method: Option<Method>) -> 
         }
         Some(Method::Speed) => {
             let context = &router.context;
-            context.speeds.note(request.from.hello.node, wire::decode(&request.body).map_err(invalid)?);
+            context.speeds.record(request.from.hello.node, wire::decode(&request.body).map_err(invalid)?);
             Ok(wire::encode(&context.speeds.last(context.me.node)))
         }
         Some(Method::Gossip) => {

@@ -18,7 +18,7 @@ pub fn noting_leader<T>(work: impl Future<Output = T>) -> impl Future<Output = (
 
 /// Records, for the request that the current task is handling, that the leader on `node` has served one of its
 /// commands.
-pub(crate) fn note(node: NodeId) {
+pub(crate) fn record(node: NodeId) {
     // Background commands run outside of any request, so there may be nowhere to record the leader.
     let _ = LEADER.try_with(|leader| leader.set(Some(node)));
 }
@@ -29,12 +29,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_node_that_did_something_for_a_call_is_its_leader() {
-        note(NodeId(1));
+        record(NodeId(1));
         assert_eq!(noting_leader(async {}).await, ((), None));
         let call = noting_leader(async {
-            note(NodeId(2));
+            record(NodeId(2));
             tokio::task::yield_now().await;
-            note(NodeId(3));
+            record(NodeId(3));
         });
         assert_eq!(call.await, ((), Some(NodeId(3))));
     }

@@ -259,7 +259,7 @@ impl Router {
                 (Outcome::Applied(reply), route) => {
                     self.record_success(shard);
                     if let Route::There(node) = route {
-                        self.note_leader(shard, node);
+                        self.record_leader(shard, node);
                     }
                     return Outcome::Applied(reply);
                 }
@@ -325,7 +325,7 @@ impl Router {
             let Outcome::NotApplied(why) = outcome else {
                 self.record_success(shard);
                 if let Route::There(node) = route {
-                    self.note_leader(shard, node);
+                    self.record_leader(shard, node);
                 }
                 return outcome;
             };
@@ -420,7 +420,7 @@ impl Router {
     }
 
     /// Updates what is known of the shard's leader, from the outcome of a command that the caller has sent by itself.
-    pub(crate) fn note_outcome<R>(&self, asked: PendingCall, outcome: &Outcome<R>) {
+    pub(crate) fn record_outcome<R>(&self, asked: PendingCall, outcome: &Outcome<R>) {
         match (outcome, asked.leader) {
             (Outcome::Applied(_), _) => self.record_success(asked.shard),
             (Outcome::Unknown, Some(node)) => self.suspect(asked.shard, node),
@@ -438,8 +438,8 @@ impl Router {
         }
     }
 
-    fn note_leader(&self, shard: ShardId, node: NodeId) {
-        leaders::note(node);
+    fn record_leader(&self, shard: ShardId, node: NodeId) {
+        leaders::record(node);
         if let Some(view) = self.remote.get(&shard) {
             view.guess.served_by(node);
         }
@@ -468,7 +468,7 @@ impl Router {
             | NotApplied::DiskLow
             | NotApplied::Unreadable
             | NotApplied::NeedsUpgrade { .. } => return Err(why),
-            NotApplied::NoQuorum => self.note_leaderless(view),
+            NotApplied::NoQuorum => self.record_leaderless(view),
             NotApplied::NotLeader { hint } => {
                 view.guess.take_hint(if let Route::There(asked) = route { Some(*asked) } else { None }, hint);
                 match hint {
@@ -476,7 +476,7 @@ impl Router {
                     // hints point at each other.
                     Some(_) if backoff.number <= 3 && Instant::now() < backoff.deadline => return Ok(()),
                     Some(_) => {}
-                    None => self.note_leaderless(view),
+                    None => self.record_leaderless(view),
                 }
             }
         }
@@ -493,7 +493,7 @@ impl Router {
         Ok(())
     }
 
-    fn note_leaderless(&self, view: &RemoteView) {
+    fn record_leaderless(&self, view: &RemoteView) {
         let now = Instant::now();
         view.leaderless.lock().get_or_insert(Leaderless { since: now, probe_at: now });
     }

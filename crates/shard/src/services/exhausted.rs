@@ -20,18 +20,18 @@ impl Default for Exhausted {
 }
 
 impl Exhausted {
-    pub(super) fn note(&self, hash: u64, now_us: u64) {
+    pub(super) fn record(&self, hash: u64, now_us: u64) {
         self.slot(hash).store((hash & !TIME_BITS) | (now_us / 1_000).clamp(1, TIME_BITS), Ordering::Relaxed);
     }
 
     /// Removes a bucket from the table, and returns when it was last reported as empty, in microseconds.
     pub(super) fn take(&self, hash: u64) -> Option<u64> {
         let slot = self.slot(hash);
-        let noted = slot.load(Ordering::Relaxed);
-        let is_own = noted != 0 && noted & !TIME_BITS == hash & !TIME_BITS;
+        let stored = slot.load(Ordering::Relaxed);
+        let is_own = stored != 0 && stored & !TIME_BITS == hash & !TIME_BITS;
         is_own.then(|| {
             slot.store(0, Ordering::Relaxed);
-            ((noted & TIME_BITS) + 1) * 1_000
+            ((stored & TIME_BITS) + 1) * 1_000
         })
     }
 

@@ -86,12 +86,12 @@ impl LocalBuckets {
     }
 
     /// Records a shard's result for an item, so that the fallback knows whether the key was exhausted.
-    pub(crate) fn note(&self, item: &CheckItem, result: &ItemResult) {
+    pub(crate) fn record_result(&self, item: &CheckItem, result: &ItemResult) {
         let hash = self.seed.hash(&item.policy, &item.key);
         if result.remaining > 0 {
             self.exhausted.take(hash);
         } else if !result.allowed {
-            self.exhausted.note(hash, self.clock.monotonic_us());
+            self.exhausted.record(hash, self.clock.monotonic_us());
         }
         if faults::active(Fault::LocalShareAnew) {
             self.buckets.lock().by_key.remove(&bucket_key(item));
@@ -329,9 +329,9 @@ mod tests {
         let (local, policy) = (LocalBuckets::new(Arc::new(SetClock::default()), 7), hourly());
         let effective_limit = policy.spec.effective_limit();
         for key in ["over", "reset"] {
-            local.note(&item(key, 1), &untouched(&effective_limit, false));
+            local.record_result(&item(key, 1), &untouched(&effective_limit, false));
         }
-        local.note(&item("reset", 1), &untouched(&effective_limit, true));
+        local.record_result(&item("reset", 1), &untouched(&effective_limit, true));
         let allowed = ["over", "over", "reset", "other"].map(|key| take(&local, &policy, item(key, 1)).allowed);
         assert_eq!(allowed, [false, false, true, true]);
     }

@@ -34,11 +34,11 @@ pub(super) fn blamed_by(dir: &Path, detail: &str) -> PathBuf {
 }
 
 /// Saves the name of a damaged file in `DAMAGED`. Errors are ignored, because the disk may have failed.
-pub(super) fn note(file: &Path) {
+pub(super) fn record(file: &Path) {
     drop(fs::write(file.with_file_name(FILE), file.file_name().unwrap_or_default().as_encoded_bytes()));
 }
 
-pub(super) fn noted(dir: &Path) -> Option<PathBuf> {
+pub(super) fn recorded(dir: &Path) -> Option<PathBuf> {
     Some(dir.join(fs::read_to_string(dir.join(FILE)).ok()?))
 }
 

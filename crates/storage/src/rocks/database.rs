@@ -30,7 +30,7 @@ impl Database {
             db,
             dir: dir.to_owned(),
             on_failure: OnceLock::new(),
-            damaged: Mutex::new(damaged_file::noted(dir)),
+            damaged: Mutex::new(damaged_file::recorded(dir)),
             damaged_blob: Mutex::default(),
             writing: RwLock::default(),
         }
@@ -44,7 +44,7 @@ impl Database {
     pub(super) fn error(&self, error: &rocksdb::Error) -> StorageError {
         let error = self.describe(error);
         let Some(on_failure) = self.on_failure.get() else { return error };
-        let error = self.note_damage(error);
+        let error = self.record_damage(error);
         on_failure(error.clone());
         error
     }
@@ -66,7 +66,7 @@ impl Database {
     }
 
     /// Marks the store as damaged if `error` is a corruption error, and returns the error.
-    pub(super) fn note_damage(&self, error: StorageError) -> StorageError {
+    pub(super) fn record_damage(&self, error: StorageError) -> StorageError {
         if let StorageError::Corrupt { detail, .. } = &error {
             self.mark_damaged(&damaged_file::blamed_by(&self.dir, detail));
         }
@@ -74,7 +74,7 @@ impl Database {
     }
 
     pub(super) fn mark_damaged(&self, file: &Path) {
-        damaged_file::note(file);
+        damaged_file::record(file);
         *self.damaged.lock() = Some(file.to_owned());
     }
 

@@ -19,16 +19,16 @@ impl FreeSpace {
 
     /// Returns the free space, and updates whether it counts as low.
     pub(super) fn bytes(&self) -> Result<u64, StorageError> {
-        free_bytes(&self.dir).inspect(|bytes| _ = self.note(*bytes))
+        free_bytes(&self.dir).inspect(|bytes| _ = self.update(*bytes))
     }
 
     /// Returns true from the moment that the free space falls below the watermark until it is a fifth above it. If it
     /// turned true any earlier, the copies made by work that frees little would push the disk below the watermark.
     pub(super) fn is_short(&self) -> bool {
-        free_bytes(&self.dir).is_ok_and(|bytes| self.note(bytes))
+        free_bytes(&self.dir).is_ok_and(|bytes| self.update(bytes))
     }
 
-    fn note(&self, free_bytes: u64) -> bool {
+    fn update(&self, free_bytes: u64) -> bool {
         if free_bytes < self.watermark_bytes {
             self.is_short.store(true, Ordering::Relaxed);
         } else if free_bytes >= (self.watermark_bytes / 5).saturating_mul(RESUME_WRITES_FIFTHS) {
@@ -45,6 +45,6 @@ mod tests {
     #[test]
     fn space_is_short_only_once_it_was_below_the_watermark() {
         let space = FreeSpace::new(Path::new("."), 100);
-        assert_eq!([110, 99, 119, 120, 100].map(|bytes| space.note(bytes)), [false, true, true, false, false]);
+        assert_eq!([110, 99, 119, 120, 100].map(|bytes| space.update(bytes)), [false, true, true, false, false]);
     }
 }

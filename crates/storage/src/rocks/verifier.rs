@@ -157,6 +157,6 @@ impl Worker {
             bytes += key.len() + value.len();
             rows.next();
         }
-        rows.status().map(|()| None).map_err(|error| self.engine.note_damage(self.engine.describe(&error)))
+        rows.status().map(|()| None).map_err(|error| self.engine.record_damage(self.engine.describe(&error)))
     }
 }

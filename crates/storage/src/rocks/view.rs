@@ -60,7 +60,7 @@ impl StoreView for RocksView<'_> {
             // Corruption here is not fatal: only a copy of the shard has failed, which another replica can make
             // instead.
             damage @ StorageError::Corrupt { .. } if self.store.engine.on_failure.get().is_some() => {
-                self.store.engine.note_damage(damage)
+                self.store.engine.record_damage(damage)
             }
             _ => self.store.error(error),
         })

@@ -30,14 +30,14 @@ impl Manifest {
     pub(super) fn read(dir: &Path, name: &str) -> io::Result<Manifest> {
         let mut manifest = Manifest { name: name.to_owned(), ..Manifest::default() };
         let file = File::open(dir.join(name))?;
-        let records = read_records(file, usize::MAX, &mut |edit| manifest.note(edit).unwrap_or_default())?;
+        let records = read_records(file, usize::MAX, &mut |edit| manifest.apply_edit(edit).unwrap_or_default())?;
         manifest.sound_bytes = records.sound_bytes();
         Ok(manifest)
     }
 
     /// Applies the write-ahead log fields of a version edit (`db/version_edit.cc`). It stops at the first field that
     /// never occurs in an edit about those logs.
-    fn note(&mut self, mut edit: &[u8]) -> Option<()> {
+    fn apply_edit(&mut self, mut edit: &[u8]) -> Option<()> {
         const WAL_ADDITION: u64 = (1 << 13) + 7;
         const WAL_DELETION: u64 = (1 << 13) + 8;
         const SYNCED_SIZE: u64 = 2;

@@ -153,14 +153,15 @@ impl Log {
             let mut log = Log { number, records: None, sequences: None, synced, marked };
             if present.contains(&number) {
                 let file = File::open(log_path(dir, number))?;
-                log.records = Some(read_records(file, BATCH_HEAD, &mut |batch| log.note(batch).unwrap_or_default())?);
+                log.records =
+                    Some(read_records(file, BATCH_HEAD, &mut |batch| log.record_batch(batch).unwrap_or_default())?);
             }
             Ok(log)
         };
         numbers.range(manifest.first_needed..).map(read).collect()
     }
 
-    fn note(&mut self, batch: &[u8]) -> Option<()> {
+    fn record_batch(&mut self, batch: &[u8]) -> Option<()> {
         let (sequence, count) = batch.split_first_chunk()?;
         let (sequence, count) = (u64::from_le_bytes(*sequence), u32::from_le_bytes(*count.first_chunk()?));
         self.sequences = Some((self.sequences.map_or(sequence, |(first, _)| first), sequence + u64::from(count)));

@@ -40,23 +40,23 @@ impl Activity {
 }
 
 #[derive(Debug, Default)]
-pub struct History(Mutex<Noted>);
+pub struct History(Mutex<HistoryState>);
 
 #[derive(Debug, Default)]
-struct Noted {
+struct HistoryState {
     totals: Activity,
     /// The activity in each time slot. Slots are numbered from the Unix epoch, so that they line up across nodes.
     slots: BTreeMap<u64, Activity>,
 }
 
 impl History {
-    fn note(&self, totals: Activity, now_ms: u64) {
+    fn record_totals(&self, totals: Activity, now_ms: u64) {
         let now = now_ms / 1_000 / SLOT_S;
-        let mut noted = self.0.lock();
-        let before = std::mem::replace(&mut noted.totals, totals);
+        let mut state = self.0.lock();
+        let before = std::mem::replace(&mut state.totals, totals);
         // Drop old slots, and future ones, which exist if the clock was set back.
-        noted.slots.retain(|number, _| *number <= now && now - number <= SLOTS);
-        let slot = noted.slots.entry(now).or_default();
+        state.slots.retain(|number, _| *number <= now && now - number <= SLOTS);
+        let slot = state.slots.entry(now).or_default();
         slot.delivered += totals.delivered.saturating_sub(before.delivered);
         slot.failed += totals.failed.saturating_sub(before.failed);
         slot.checks += totals.checks.saturating_sub(before.checks);
@@ -66,8 +66,8 @@ impl History {
     /// Returns the most recent finished slots, oldest first.
     pub fn until(&self, now_ms: u64) -> Vec<Activity> {
         let now = now_ms / 1_000 / SLOT_S;
-        let noted = self.0.lock();
-        (now.saturating_sub(SLOTS)..now).map(|number| noted.slots.get(&number).copied().unwrap_or_default()).collect()
+        let state = self.0.lock();
+        (now.saturating_sub(SLOTS)..now).map(|number| state.slots.get(&number).copied().unwrap_or_default()).collect()
     }
 }
 
@@ -79,7 +79,7 @@ pub fn record(console: &Arc<Console>) {
         loop {
             seconds.tick().await;
             let Some(console) = console.upgrade() else { return };
-            console.history.note(Activity::totals(&console.api), now_ms());
+            console.history.record_totals(Activity::totals(&console.api), now_ms());
         }
     }));
 }
@@ -92,11 +92,11 @@ mod tests {
     fn a_slot_has_what_the_counters_grew_by_and_old_slots_are_forgotten() {
         let (history, at_ms) = (History::default(), 1_800_000_000_000);
         for (after_ms, delivered) in [(0, 2), (4_000, 3), (10_000, 10)] {
-            history.note(Activity { delivered, ..Activity::default() }, at_ms + after_ms);
+            history.record_totals(Activity { delivered, ..Activity::default() }, at_ms + after_ms);
         }
         let delivered: Vec<u64> = history.until(at_ms + 15_000).iter().map(|slot| slot.delivered).collect();
         assert_eq!(delivered[SLOTS as usize - 4..], [0, 3, 0, 7]);
-        history.note(Activity::default(), at_ms + 3_600_000);
+        history.record_totals(Activity::default(), at_ms + 3_600_000);
         assert_eq!(history.0.lock().slots.len(), 1);
     }
 }

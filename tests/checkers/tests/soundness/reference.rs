@@ -127,7 +127,7 @@ impl Reference {
 
     pub fn apply(&mut self, call: &Call, real_us: u64) -> Reply {
         self.now_us = real_us * self.clock_per_mille / 1_000;
-        self.note(call);
+        self.record_final_reads(call);
         match call {
             Call::Check { items, mode, request_id } => self.check(items, *mode, request_id.as_deref()),
             Call::Refund { policy, key, cost, request_id } => self.refund(policy, key, *cost, request_id),
@@ -215,7 +215,7 @@ impl Reference {
     }
 
     /// Records the final reads that will find what a call may have written.
-    fn note(&mut self, call: &Call) {
+    fn record_final_reads(&mut self, call: &Call) {
         let reads = match call.clone() {
             Call::PutPolicy { policy, .. } => vec![Call::GetPolicy { policy }],
             Call::Begin { account, key, .. } => vec![Call::GetRecord { account, key }],

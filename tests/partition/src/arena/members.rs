@@ -119,7 +119,7 @@ impl Arena {
                     Ok(answer) if is_done(&answer) => return,
                     Ok(ApiResponse { status: 200 | 409 | 503 | 504, body, .. }) => last = body,
                     Ok(ApiResponse { status, body, .. }) => {
-                        self.note_wrong(format!("{path} was answered with {status}: {body}"))
+                        self.record_failure(format!("{path} was answered with {status}: {body}"))
                     }
                     Err(_) => {}
                 }

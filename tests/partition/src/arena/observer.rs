@@ -129,20 +129,20 @@ impl Arena {
                 continue;
             }
             if let Some(status) = cluster.node(node).take_exit() {
-                self.note_exit(cluster.node(node), status);
+                self.record_unexpected_exit(cluster.node(node), status);
                 self.launch(&mut cluster, node);
             }
         }
     }
 
-    pub(super) fn note_exit(&self, node: &Node, status: ExitStatus) {
+    pub(super) fn record_unexpected_exit(&self, node: &Node, status: ExitStatus) {
         let log = node.log();
         let last = log.lines().last().unwrap_or_default();
         let (id, at_s) = (node.id, self.inner.recorder.now_us() / 1_000_000);
         let sentence = format!(
             "node {id} ended unexpectedly with {status}, {at_s} s after the start; the last line of its log: {last}"
         );
-        self.note_wrong(sentence);
+        self.record_failure(sentence);
     }
 }
 

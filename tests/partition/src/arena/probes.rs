@@ -127,7 +127,7 @@ impl Arena {
         let silent = || Err(NoResponse::Lost("silence".to_owned()));
         let answer = timeout(RESPONSE_TIMEOUT, asked).await.unwrap_or_else(|_| silent());
         if let (Outcome::Other(status), Ok(ApiResponse { body, .. })) = (Outcome::of(&answer), &answer) {
-            self.note_wrong(format!("{} answered a probe of shard {shard} with {status}: {body}", api.url));
+            self.record_failure(format!("{} answered a probe of shard {shard} with {status}: {body}", api.url));
         }
         answer
     }

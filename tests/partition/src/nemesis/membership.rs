@@ -120,7 +120,8 @@ async fn stop_for(turn: &Turn, node: u16, damage: Damage) {
 async fn expect_refusal(turn: &Turn, node: u16, damage: Damage) {
     stop_for(turn, node, damage).await;
     if !turn.arena.refuses(node, damage).await {
-        turn.arena.note_wrong(format!("after {damage:?}, node {node} did not exit with the file's name and a way out"));
+        turn.arena
+            .record_failure(format!("after {damage:?}, node {node} did not exit with the file's name and a way out"));
     }
 }
 

@@ -106,12 +106,12 @@ pub async fn finish_upgrade(turn: &mut Turn) -> Bite {
             && !have_same_format(turn, *old, *upgraded).await
             && finish(turn, *upgraded).await
         {
-            turn.arena.note_wrong(format!("the upgrade was finished although node {old} ran the old build"));
+            turn.arena.record_failure(format!("the upgrade was finished although node {old} ran the old build"));
         }
         changes.make(turn, Build::New).await;
     }
     let upgraded_replicas = upgrade_format(turn).await.unwrap_or_else(|wrong| {
-        turn.arena.note_wrong(wrong);
+        turn.arena.record_failure(wrong);
         0
     });
     changes.effects.insert(REPLICAS_UPGRADED, upgraded_replicas);
@@ -154,7 +154,8 @@ async fn upgrade_format(turn: &mut Turn) -> Result<u64, String> {
 async fn finish(turn: &Turn, node: u16) -> bool {
     let Ok(answer) = turn.arena.observer_of(node).try_json("POST", FINISH_PATH, &json!({})).await else { return false };
     if ![200, 409, 503, 504].contains(&answer.status) {
-        turn.arena.note_wrong(format!("node {node} answered {FINISH_PATH} with {}: {}", answer.status, answer.body));
+        turn.arena
+            .record_failure(format!("node {node} answered {FINISH_PATH} with {}: {}", answer.status, answer.body));
     }
     answer.status == 200
 }

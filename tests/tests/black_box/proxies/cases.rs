@@ -131,15 +131,15 @@ pub async fn run(site: &Site, proxy: &Proxy) {
     ];
     for case in CASES.iter().chain(&sized) {
         let name = format!("{} {:.200}", case.0, case.1.join(" | "));
-        site.note(proxy, &name, check(site, proxy, *case).await);
+        site.record(proxy, &name, check(site, proxy, *case).await);
     }
-    site.note(proxy, "another client", another_client_has_its_own_limit(site, proxy).await);
+    site.record(proxy, "another client", another_client_has_its_own_limit(site, proxy).await);
     // With `auth_request`, nginx writes the body of a refusal itself.
     if (proxy.program, proxy.mode) != ("nginx", Mode::ForwardAuth) {
-        site.note(proxy, "the reason", a_refusal_says_what_ran_out(proxy).await);
+        site.record(proxy, "the reason", a_refusal_says_what_ran_out(proxy).await);
     }
     if proxy.mode == Mode::Gate {
-        site.note(proxy, "an idempotency key", a_retry_is_replayed(site, proxy).await);
+        site.record(proxy, "an idempotency key", a_retry_is_replayed(site, proxy).await);
     }
 }
 
@@ -252,6 +252,6 @@ pub async fn run_in_browser(site: &Site) {
     for proxy in &site.proxies {
         let seen = page.split_once(&format!("{}: ", proxy.port)).and_then(|(_, rest)| rest.lines().next());
         let is_right = seen == Some("200 200 x-own 401 unauthorized 200 429 retry-after rate_limited");
-        site.note(proxy, "Chromium", is_right.then_some(()).ok_or(format!("the page could read {seen:?}")));
+        site.record(proxy, "Chromium", is_right.then_some(()).ok_or(format!("the page could read {seen:?}")));
     }
 }

@@ -59,12 +59,12 @@ impl Site {
         Site { proxies, upstream, admin, failures: RefCell::default() }
     }
 
-    fn note<T>(&self, proxy: &Proxy, case: &str, outcome: Result<T, String>) -> Option<T> {
+    fn record<T>(&self, proxy: &Proxy, case: &str, outcome: Result<T, String>) -> Option<T> {
         outcome.map_err(|error| self.failures.borrow_mut().push(format!("{}: {case}: {error}", proxy.name))).ok()
     }
 
     async fn for_all(&self, case: &str, check: impl AsyncFn(&Proxy) -> Result<(), String>) {
-        join_all(self.proxies.iter().map(async |proxy| self.note(proxy, case, check(proxy).await))).await;
+        join_all(self.proxies.iter().map(async |proxy| self.record(proxy, case, check(proxy).await))).await;
     }
 
     async fn use_identify(&self) {
@@ -141,7 +141,7 @@ async fn every_recipe_outlasts_failing_nodes() {
     let mut long_calls = Vec::new();
     for proxy in &site.proxies {
         let opened = LongCalls::open(&site, proxy).await;
-        long_calls.extend(site.note(proxy, "opening long calls", opened).map(|calls| (proxy, calls)));
+        long_calls.extend(site.record(proxy, "opening long calls", opened).map(|calls| (proxy, calls)));
     }
     site.use_identify().await;
     outages::a_node_dies(&site, &mut cluster).await;

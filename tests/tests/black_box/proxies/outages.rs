@@ -49,7 +49,7 @@ async fn hold_posts(site: &Site) -> Vec<(&Proxy, Call)> {
     let mut held = Vec::new();
     for proxy in &site.proxies {
         let call = send_via_node(site, proxy, true, "POST /files/held", &[]).await;
-        held.extend(site.note(proxy, "a POST through node 1", call).map(|call| (proxy, call)));
+        held.extend(site.record(proxy, "a POST through node 1", call).map(|call| (proxy, call)));
     }
     held
 }
@@ -105,7 +105,7 @@ pub async fn a_node_dies(site: &Site, cluster: &mut Cluster) {
     cluster.kill(1);
     site.for_all("a dead node", no_request_fails).await;
     for (proxy, mut call) in held {
-        site.note(proxy, "a POST on a node that dies", finish(site, &mut call, proxy.mode == Mode::Gate).await);
+        site.record(proxy, "a POST on a node that dies", finish(site, &mut call, proxy.mode == Mode::Gate).await);
     }
     cluster.start(1);
     cluster.wait_ready(1).await;
@@ -118,7 +118,7 @@ pub async fn a_node_stops(site: &Site, cluster: &mut Cluster) {
     site.for_all("a stopping node", no_request_fails).await;
     sleep(HEALTH_CHECKS).await;
     for (proxy, mut call) in held {
-        site.note(proxy, "a POST on a node that stops", finish(site, &mut call, false).await);
+        site.record(proxy, "a POST on a node that stops", finish(site, &mut call, false).await);
     }
     cluster.kill(1);
     cluster.start(1);
@@ -133,13 +133,13 @@ pub async fn a_node_freezes(site: &Site, cluster: &mut Cluster) {
     cluster.node(1).pause();
     join_all(site.proxies.iter().map(async |proxy| {
         let outcome = if ends_requests(proxy) { no_get_fails(proxy).await } else { no_request_fails(proxy).await };
-        site.note(proxy, "a frozen node", outcome);
-        site.note(proxy, "avoiding a frozen node", avoids_the_node(proxy).await);
+        site.record(proxy, "a frozen node", outcome);
+        site.record(proxy, "avoiding a frozen node", avoids_the_node(proxy).await);
     }))
     .await;
     cluster.node(1).resume();
     for (proxy, mut call) in held {
-        site.note(proxy, "a POST on a node that freezes", finish(site, &mut call, ends_requests(proxy)).await);
+        site.record(proxy, "a POST on a node that freezes", finish(site, &mut call, ends_requests(proxy)).await);
     }
 }
 
@@ -183,10 +183,10 @@ impl LongCalls {
 
     pub async fn finish(mut self, site: &Site, proxy: &Proxy) {
         sleep_until(self.opened + LONG_SILENCE).await;
-        site.note(proxy, "a slow answer", finish(site, &mut self.slow, false).await);
+        site.record(proxy, "a slow answer", finish(site, &mut self.slow, false).await);
         site.upstream.release(&self.stream.id);
-        site.note(proxy, "a stream", self.stream.receive("data: last").await);
+        site.record(proxy, "a stream", self.stream.receive("data: last").await);
         let echo = self.socket.write("still there").await.and(self.socket.receive("still there").await);
-        site.note(proxy, "a WebSocket", echo);
+        site.record(proxy, "a WebSocket", echo);
     }
 }

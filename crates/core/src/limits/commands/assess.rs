@@ -312,7 +312,7 @@ impl<'a> Assessment<'a> {
                 changed.push(of.key);
             }
             if is_switched {
-                tx.note_switch(&counter.row);
+                tx.record_plan_switch(&counter.row);
             }
             if cost > 0 || is_switched {
                 tx.put_counter(&of, counter)?;
@@ -333,7 +333,7 @@ impl<'a> Assessment<'a> {
                 tx.tell(&demand.of, quota, Some(demand.cost));
             }
             if counted.is_switched {
-                tx.note_switch(&counted.counter.row);
+                tx.record_plan_switch(&counted.counter.row);
             }
             if owes_notice || counted.is_switched {
                 tx.put_counter(&demand.of, counted.counter)?;

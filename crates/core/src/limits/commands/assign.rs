@@ -99,7 +99,7 @@ impl AssignmentChange {
             Counter::Bucket(_) | Counter::Slots(_) => {}
         }
         let effective_limit = of.effective_limit(plan.as_deref());
-        tx.note_switch(&found.row);
+        tx.record_plan_switch(&found.row);
         if found.exists || found.value.left(&effective_limit) < effective_limit.limit() {
             tx.put_counter(of, found)?;
         }

@@ -20,7 +20,7 @@ pub struct CheckCommand {
 /// A command that stores the side effects of denying these items, and takes nothing. It is needed when a check over
 /// several shards was denied by a peek, which writes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NoteRefusal {
+pub struct RecordRefusalCommand {
     pub items: Vec<CheckItem>,
 }
 
@@ -38,7 +38,7 @@ impl CheckCommand {
     }
 }
 
-impl NoteRefusal {
+impl RecordRefusalCommand {
     pub(crate) fn apply(&self, tx: &mut LimitsTx<'_>) -> Result<(), RowsError> {
         match tx.assess(&self.items, None) {
             Ok(assessment) => assessment.store_refusal(tx)?,

@@ -100,18 +100,18 @@ fn put_policy(
         if let Some(earlier) = earlier.as_ref().filter(|_| !is_restored) {
             keep_debits(tx, earlier, policy)?;
         }
-        chain.note_for_debits(tx.now);
+        chain.record_change_for_debits(tx.now);
     }
     tx.guess_before_edit(policy, earlier.as_deref())?;
     // A new policy has lost no periods, so discard the estimate of earlier losses.
     if policy.spec.kind.calendar().or(chain.spec().kind.calendar()).is_some() {
-        tx.note_losses((name, &chain), |losses| {
+        tx.update_losses((name, &chain), |losses| {
             losses.unknown_until = losses.unknown_until.filter(|_| earlier.is_some())
         })?;
     }
     if earlier.is_some() {
         if !tx.view().format()?.has_undated_edits() {
-            chain.note_edit(policy.revision, local_times_s(tx, [chain.spec(), &policy.spec])?);
+            chain.record_edit(policy.revision, local_times_s(tx, [chain.spec(), &policy.spec])?);
         }
         // A restored policy needs a review too, because its deletion may have cut one short.
         if moves_periods(chain.spec(), &policy.spec)

@@ -133,7 +133,7 @@ impl EndLapsingHold {
         let held = if self.spent {
             row.take_spent(self.attempt, tx.now)
         } else {
-            row.note_aborted(self.attempt, tx.now);
+            row.record_aborted(self.attempt, tx.now);
             row.take_aborted(tx.now)
         };
         if held.is_none() && self.spent {

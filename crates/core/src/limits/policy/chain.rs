@@ -141,14 +141,14 @@ impl PolicyChain {
     }
 
     /// Records that the policy is created or changed at `stamp`, on a shard that can have debits for crashed leaders.
-    pub(crate) fn note_for_debits(&mut self, stamp: ShardTime) {
+    pub(crate) fn record_change_for_debits(&mut self, stamp: ShardTime) {
         let escrow = Changes(vec![(Start::default(), self.newest.spec.escrow_in_effect())]);
         self.bucket_rules.for_debits.get_or_insert(ForDebits { changed_at: stamp, escrow }).changed_at = stamp;
     }
 
     /// Records that `revision` is about to replace the current one, from format 4 on. For a quota, `times_s` has the
     /// local times of the edit and of the date's last set-back, and the zone's UTC offset.
-    pub(crate) fn note_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {
+    pub(crate) fn record_edit(&mut self, revision: u64, times_s: Option<([i64; 2], i32)>) {
         let edits = self.bucket_rules.quota_edits.get_or_insert_default();
         if let (Some(calendar), Some(([local_s, set_back_s], former_offset_s))) =
             (self.newest.spec.kind.calendar(), times_s)

@@ -62,7 +62,7 @@ impl AssignmentsQuery {
 impl LimitsTx<'_> {
     /// Schedules the removal, in batches, of those rows of a purged policy that don't expire by themselves.
     pub(crate) fn begin_clearing(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
-        self.note_purge(policy, chain)?;
+        self.record_purge(policy, chain)?;
         for kind in Kind::GO_WITH_POLICY {
             let prefix = keys::of_creation(kind, policy, chain.created_revision, &[]);
             if !self.rows.scan(Table::State, &prefix, None, 1)?.is_empty() {

@@ -50,7 +50,7 @@ impl View<'_> {
 impl LimitsTx<'_> {
     /// Records that a bucket has changed its plan, which has charged the tokens held in memory. The leader then reloads
     /// the bucket.
-    pub(crate) fn note_switch(&mut self, row: &Bytes) {
+    pub(crate) fn record_plan_switch(&mut self, row: &Bytes) {
         self.state.held.remove(row);
         self.state.applied.switched.push(row.clone());
     }

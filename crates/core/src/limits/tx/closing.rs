@@ -67,7 +67,7 @@ impl LimitsTx<'_> {
         let is_final = |tally: &Tally| tally.is_final(now);
         quota.trim_journal();
         if keep_periods == 0 && !quota.books.tallies.is_empty() {
-            self.note_losses((of.policy, &of.chain), |losses| {
+            self.update_losses((of.policy, &of.chain), |losses| {
                 for tally in &quota.books.tallies {
                     if is_final(tally) { &mut losses.lost } else { &mut losses.unlisted }.add(tally.last_day);
                 }
@@ -207,8 +207,8 @@ impl LimitsTx<'_> {
             Some(_) => {
                 self.rows.delete(Table::State, row.clone());
                 self.rows.delete(Table::State, keys::period_of_key(policy, created_revision, key, epoch));
-                self.note_lost_until(policy, created_revision, Some(last_day))?;
-                self.note_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
+                self.record_lost_until(policy, created_revision, Some(last_day))?;
+                self.update_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
             }
             None if self.view().loses_open_periods()? => {
                 self.rows.delete(Table::State, row.clone());
@@ -221,7 +221,7 @@ impl LimitsTx<'_> {
                 let is_open = tallies.iter().any(|tally| tally.first_epoch == epoch);
                 if !is_open && !self.has_row(&keys::period_of_key(policy, created_revision, key, epoch))? {
                     self.rows.delete(Table::State, row.clone());
-                    self.note_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
+                    self.update_losses((policy, &of.chain), |losses| losses.lost.add(last_day))?;
                 }
             }
         }

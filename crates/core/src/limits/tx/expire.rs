@@ -52,7 +52,7 @@ impl LimitsTx<'_> {
                 if books.has_credits() {
                     return Ok(Some(self.now.plus_us(BUCKET_RECHECK_US)));
                 }
-                self.note_losses((policy, &of.chain), |it| {
+                self.update_losses((policy, &of.chain), |it| {
                     books.tallies.iter().for_each(|own| it.lost.add(own.last_day))
                 })?;
                 Ok(None)

@@ -87,7 +87,7 @@ impl LapsingHoldRow {
         self.held.take_if(|held| held.ends_at > now && held.holders().all(|attempt| aborted.contains(&attempt)))
     }
 
-    pub(crate) fn note_aborted(&mut self, attempt: u128, now: ShardTime) {
+    pub(crate) fn record_aborted(&mut self, attempt: u128, now: ShardTime) {
         if !self.aborted.contains(&attempt) {
             if self.aborted.len() >= ABORTED_ATTEMPTS_MAX {
                 self.aborted.remove(0);

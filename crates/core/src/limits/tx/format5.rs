@@ -48,11 +48,11 @@ impl LimitsTx<'_> {
             return Ok(());
         }
         let lost = earlier.map(|chain| self.view().guess_lost_until(name, chain)).transpose()?.flatten();
-        self.note_lost_until(name, next.created_revision, lost)
+        self.record_lost_until(name, next.created_revision, lost)
     }
 
     /// Records that the periods up to this day may be lost. `None` means that none is lost so far.
-    pub(super) fn note_lost_until(
+    pub(super) fn record_lost_until(
         &mut self,
         policy: &str,
         created_revision: u64,

@@ -76,7 +76,7 @@ impl View<'_> {
 
 impl LimitsTx<'_> {
     /// Updates the record of a policy's lost periods. From the first call on, the record is exact instead of estimated.
-    pub(crate) fn note_losses(
+    pub(crate) fn update_losses(
         &mut self,
         (policy, chain): (&str, &PolicyChain),
         change: impl FnOnce(&mut Losses),
@@ -95,7 +95,7 @@ impl LimitsTx<'_> {
     }
 
     /// Records the days of a policy's periods under its name, just before its rows are purged.
-    pub(super) fn note_purge(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
+    pub(super) fn record_purge(&mut self, policy: &str, chain: &PolicyChain) -> Result<(), RowsError> {
         if self.view().guesses_losses()? {
             return Ok(());
         }

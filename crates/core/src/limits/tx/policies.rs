@@ -140,7 +140,7 @@ impl LimitsTx<'_> {
         }
         let mut chains = Vec::from_iter(self.chain(policy)?.filter(|chain| Some(chain.created_revision) != live));
         if let Some(chain) = chains.first().filter(|chain| restorable.contains(&chain.created_revision)) {
-            self.note_losses((policy, chain), |_| {})?;
+            self.update_losses((policy, chain), |_| {})?;
             self.move_review_to_deleted(policy, chain)?;
         }
         for chain in read_deleted_chains(self.rows, policy)? {

@@ -99,7 +99,7 @@ impl EventTypeChange {
                 if *expunge {
                     tx.delete(keys::event_type(name.as_str()));
                     let all = all(tx.rows)?;
-                    note_change(tx, EventTypesRow { number: all.number.saturating_sub(1), ..all });
+                    store_with_next_revision(tx, EventTypesRow { number: all.number.saturating_sub(1), ..all });
                 } else {
                     let spec = EventTypeSpec { archived: true, ..before.spec.clone() };
                     store(tx, stamp, name, Some(before), spec, false)?;
@@ -132,7 +132,7 @@ fn all(rows: &(impl ReadRows + ?Sized)) -> Result<EventTypesRow, RowsError> {
     Ok(read(rows, &keys::EVENT_TYPES)?.unwrap_or_default())
 }
 
-fn note_change(tx: &mut WebhookTx<'_>, all: EventTypesRow) {
+fn store_with_next_revision(tx: &mut WebhookTx<'_>, all: EventTypesRow) {
     tx.put(keys::EVENT_TYPES.clone(), &EventTypesRow { revision: all.revision.saturating_add(1), ..all });
 }
 
@@ -198,7 +198,7 @@ fn store(
     if number > EVENT_TYPES_MAX {
         return Err(Refusal::TooMany { max: EVENT_TYPES_MAX }.into());
     }
-    note_change(tx, EventTypesRow { number, ..all });
+    store_with_next_revision(tx, EventTypesRow { number, ..all });
     let created_wall_ms = before.map_or(stamp.wall_ms, |before| before.created_wall_ms);
     let row = EventTypeRow { spec, created_wall_ms, updated_wall_ms: stamp.wall_ms };
     tx.put(keys::event_type(name.as_str()), &row);

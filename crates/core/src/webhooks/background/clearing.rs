@@ -116,7 +116,7 @@ impl WebhookTx<'_> {
 
     /// Removes a row, together with the payload or index row that depends on it.
     fn remove_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), RowsError> {
-        self.note_read(value);
+        self.count_read(value);
         match Kind::of(key) {
             Some(Kind::Message) => self.delete(keys::payload_of(key)),
             Some(Kind::Attempt) => {

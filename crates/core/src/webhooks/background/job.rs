@@ -283,7 +283,7 @@ impl WebhookTx<'_> {
                     is_end = true;
                     break;
                 }
-                self.note_read(&value);
+                self.count_read(&value);
                 let is_forgotten = faults::active(Fault::SkipInJob) && job.looked_at % 16 == 7;
                 let before = match message_id < deliveries.before {
                     true => deliveries.found.remove(&message_id),

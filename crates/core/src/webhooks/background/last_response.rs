@@ -51,7 +51,7 @@ impl LastResponseFinder {
         while self.read_bytes < BATCH_READ_BYTES_MAX {
             let chunk = tx.rows.scan_back(Table::State, &prefix, before.as_deref(), CHUNK_ROWS)?;
             for (_, value) in &chunk {
-                tx.note_read(value);
+                tx.count_read(value);
                 self.read_bytes += value.len().max(ATTEMPT_BYTES_MIN);
             }
             for (key, value) in &chunk {

@@ -195,7 +195,7 @@ impl RecordOutcomes {
         if subscriber.row.spec.is_of_inbox() && !format4::never_wakes(tx)? {
             match outcome.verdict {
                 Verdict::Succeeded => tx.wake_after_success(endpoint, due, self.stamp(outcome))?,
-                Verdict::Retry { .. } if !is_extra => tx.note_failure(endpoint)?,
+                Verdict::Retry { .. } if !is_extra => tx.record_inbox_failure(endpoint)?,
                 _ => {}
             }
         }

@@ -105,7 +105,7 @@ impl WebhookTx<'_> {
     }
 
     /// Records that a scheduled attempt has failed in an inbox, so that the next success wakes the waiting events.
-    pub(crate) fn note_failure(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
+    pub(crate) fn record_inbox_failure(&mut self, endpoint: EndpointKey) -> Result<(), RowsError> {
         let mut state = self.endpoint_state(endpoint)?;
         if !std::mem::replace(&mut state.waking.has_failed, true) {
             self.put(keys::endpoint_state(endpoint), &state);

@@ -312,7 +312,7 @@ impl DeleteEndpoint {
         tx.clear_endpoint(found.key)?;
         app.row.endpoints = app.row.endpoints.saturating_sub(1);
         tx.put(keys::app(app.id), &app.row);
-        operational::note_change(tx, app.id)?;
+        operational::bump_revision_if_operational(tx, app.id)?;
         tell(tx, stamp, &found, self.retention_us, Notice::EndpointDeleted)?;
         Ok(WebhookReply::Done)
     }
@@ -480,7 +480,7 @@ fn update(
 
 fn store(tx: &mut WebhookTx<'_>, found: &StoredEndpoint) -> Result<(), RowsError> {
     tx.put_endpoint(found.key, &found.row);
-    operational::note_change(tx, found.key.app)
+    operational::bump_revision_if_operational(tx, found.key.app)
 }
 
 impl EndpointRow {

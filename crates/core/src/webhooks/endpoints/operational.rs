@@ -121,7 +121,7 @@ pub(crate) fn all(rows: &dyn ReadRows) -> Result<CopyOperational, RowsError> {
 }
 
 /// Increments the revision of the operational endpoints, if the changed application `app` is the operational one.
-pub(crate) fn note_change(tx: &mut WebhookTx<'_>, app: AppId) -> Result<(), RowsError> {
+pub(crate) fn bump_revision_if_operational(tx: &mut WebhookTx<'_>, app: AppId) -> Result<(), RowsError> {
     if app == AppId::OPERATIONAL {
         let next = revision(tx.rows)?.saturating_add(1);
         tx.put(keys::OPERATIONAL_REVISION.clone(), &next);

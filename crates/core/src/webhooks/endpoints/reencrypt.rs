@@ -56,7 +56,7 @@ impl Reencrypt {
             // Only the system shard creates new revisions. On a data shard, the revision identifies the copy that it
             // has.
             if tx.is_of_system() {
-                operational::note_change(tx, endpoint.app)?;
+                operational::bump_revision_if_operational(tx, endpoint.app)?;
             }
         }
         Ok(Some(replaced))

@@ -216,7 +216,7 @@ impl History {
                 let (name, offset_s) = self.dice.pick(&ZONES);
                 setting_date(self.wall_ms + self.shard.now / 1_000, zone(name, offset_s))
             }
-            38 => NoteRefusal { items: self.items() }.into(),
+            38 => RecordRefusalCommand { items: self.items() }.into(),
             _ => {
                 let fills = vec![LeaderFill { policy, key, fill: Fill::Full, held: cost.min(3), plan: None }];
                 let commands =

@@ -66,7 +66,7 @@ fn format_3_adds_plans_quotas_leases_and_slots() {
             }
             .into(),
         ),
-        ("note-refusal", NoteRefusal { items: vec![item(1, Some("pro"), None)] }.into()),
+        ("note-refusal", RecordRefusalCommand { items: vec![item(1, Some("pro"), None)] }.into()),
         ("set-fills", Command::Ahead(AheadCommand::SetFills(vec![fill]))),
     ];
     let mut lines: Vec<(String, Bytes)> = Vec::new();

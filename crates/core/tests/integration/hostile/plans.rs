@@ -106,7 +106,7 @@ fn command_on(names: BoxedStrategy<(String, String)>) -> impl Strategy<Value = C
         1 => (names.clone(), plan_text(), number(), option::of(number()))
             .prop_map(|((policy, key), id, units, expires_ms)| AddCredits { policy, key, id, units, expires_ms }.into()),
         1 => (names, number(), item_options()).prop_map(|((policy, key), cost, options)| {
-            NoteRefusal { items: vec![CheckItem { policy, key, cost, options }] }.into()
+            RecordRefusalCommand { items: vec![CheckItem { policy, key, cost, options }] }.into()
         }),
     ]
 }

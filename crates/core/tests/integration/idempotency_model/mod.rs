@@ -336,7 +336,7 @@ impl Trial {
                 assert!(removed <= *limit);
                 let all = up_to.0 >= self.reference.now && removed < *limit;
                 if all {
-                    self.reference.note_indeterminate();
+                    self.reference.mark_indeterminate_committed();
                 }
                 return all;
             }

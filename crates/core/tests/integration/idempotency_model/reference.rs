@@ -134,7 +134,7 @@ impl Reference {
     }
 
     /// Marks all indeterminate records as committed. Called after expiry has processed everything that was due.
-    pub fn note_indeterminate(&mut self) {
+    pub fn mark_indeterminate_committed(&mut self) {
         for record in self.records.values_mut() {
             if let Stage::Indeterminate { noted, .. } = &mut record.stage {
                 *noted = true;

@@ -119,7 +119,7 @@ fn estimates_fire_no_threshold_and_the_first_refusal_for_real_use_fires_100() {
     for owes_notice in [true, false] {
         let refused = usage(shard.peek(4));
         assert_eq!((refused.owes_notice, refused.is_denied_by_reservations), (owes_notice, false));
-        shard.apply(NoteRefusal { items: vec![item(4, None, None)] }.into());
+        shard.apply(RecordRefusalCommand { items: vec![item(4, None, None)] }.into());
         assert_eq!((shard.thresholds(), shard.peek(0).remaining), (vec![100], 3));
     }
 }
@@ -200,7 +200,7 @@ fn the_first_refusal_under_a_lowered_limit_tells_every_threshold() {
     let mut shard = Shard::dated(quota("10/day", &[]));
     shard.check(7);
     shard.policy("api", quota("5/day", &[]));
-    shard.apply(NoteRefusal { items: vec![item(1, None, None)] }.into());
+    shard.apply(RecordRefusalCommand { items: vec![item(1, None, None)] }.into());
     assert_eq!((shard.thresholds(), usage(shard.peek(1)).owes_notice), (vec![80, 100], false));
 }
 

@@ -72,13 +72,13 @@ impl Quota {
     /// Begins each period that the local time has reached, and increments `era` for each.
     pub fn move_on(&mut self, local_s: i64, limit: Limit, era: &mut u64) {
         while self.periods.move_on(local_s) {
-            self.note(Event::End(limit));
+            self.record(Event::End(limit));
             self.told.clear();
             *era += 1;
         }
     }
 
-    fn note(&mut self, event: Event) {
+    fn record(&mut self, event: Event) {
         self.past.push(event);
         (self.taken, self.beyond) = match event {
             Event::Cost { tokens, limit, .. } => match tokens.saturating_sub(limit.limit.saturating_sub(self.taken)) {
@@ -100,7 +100,7 @@ impl Quota {
             {
                 *tokens -= std::mem::take(&mut unused);
             }
-            self.note(event);
+            self.record(event);
         }
     }
 }
@@ -157,7 +157,7 @@ impl Count {
                 spent.push((now_us / 1_000_000, fitting as i64));
                 *debt += tokens - fitting;
             }
-            Count::Quota(quota) => quota.note(Event::Cost { at_us: now_us, tokens, limit }),
+            Count::Quota(quota) => quota.record(Event::Cost { at_us: now_us, tokens, limit }),
             Count::Slots => {}
         }
     }
@@ -191,7 +191,7 @@ impl Count {
         match self {
             Count::Bucket(used) => *used = 0,
             Count::Window(..) => *self = Count::Window(Vec::new(), 0),
-            Count::Quota(quota) => quota.note(Event::Reset),
+            Count::Quota(quota) => quota.record(Event::Reset),
             Count::Slots => {}
         }
     }

@@ -221,7 +221,7 @@ impl Trial {
         self.shard.now - self.began_us
     }
 
-    fn note(&mut self, event: Event) {
+    fn record(&mut self, event: Event) {
         let is_call = matches!(event, Event::Cost(1..));
         self.entries.push(Entry { event, at_us: self.now_us(), plan: self.plan, is_call, payment: Default::default() });
     }
@@ -239,11 +239,11 @@ impl Trial {
                     units,
                     expires_us.map(|us| DATE_MS + us / 1_000),
                 );
-                self.note(Event::Buy { units, expires_us: expires_us.unwrap_or(u64::MAX) });
+                self.record(Event::Buy { units, expires_us: expires_us.unwrap_or(u64::MAX) });
             }
             Step::Revoke(which) if self.purchases() > 0 => {
                 self.shard.revoke(&purchase_id(which.index(self.purchases()))).unwrap();
-                self.note(Event::Revoke(which.index(self.purchases())));
+                self.record(Event::Revoke(which.index(self.purchases())));
             }
             Step::Call { estimate, real, way } => self.call(estimate, real, way),
             Step::End(which) if !self.open.is_empty() => self.end(which.index(self.open.len())),
@@ -255,7 +255,7 @@ impl Trial {
             }
             Step::Reset => {
                 self.shard.reset();
-                self.note(Event::Reset);
+                self.record(Event::Reset);
             }
             Step::Wait(us) => self.wait(us),
             Step::Revoke(_) | Step::End(_) | Step::GiveBack(_) => {}
@@ -268,7 +268,7 @@ impl Trial {
         self.shard.now += us;
         self.shard.expire();
         if self.now_us() / DAY_US > day {
-            self.note(Event::Midnight);
+            self.record(Event::Midnight);
             self.pay_idly();
         }
     }
@@ -277,7 +277,7 @@ impl Trial {
     fn pay_idly(&mut self) {
         let (_, allowance, cap) = PLANS[self.plan];
         if (allowance + 1..UNLIMITED).contains(&cap) {
-            self.note(Event::Cost(0));
+            self.record(Event::Cost(0));
         }
     }
 
@@ -291,7 +291,7 @@ impl Trial {
             Way::Refund => _ = self.shard.check_with_id(estimate, &id),
             Way::Hold => _ = self.shard.apply(holding(entry as u128, 1, item(estimate, None, Some(60 * DAY_US)))),
         }
-        self.note(Event::Cost(estimate));
+        self.record(Event::Cost(estimate));
         self.open.push(Call { entry, real, way });
     }
 
@@ -308,7 +308,7 @@ impl Trial {
         };
         self.entries[entry].event = Event::Cost(real.min(estimate));
         if real > estimate {
-            self.note(Event::Cost(real - estimate));
+            self.record(Event::Cost(real - estimate));
         }
     }
 

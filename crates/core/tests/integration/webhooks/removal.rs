@@ -107,7 +107,7 @@ struct Watched<'a> {
 }
 
 impl Watched<'_> {
-    fn note_read(&self, value: &Bytes) {
+    fn record_read(&self, value: &Bytes) {
         self.read_bytes.set(self.read_bytes.get() + value.len());
     }
 }
@@ -115,13 +115,13 @@ impl Watched<'_> {
 impl ReadRows for Watched<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
         let found = self.rows.get(table, key)?;
-        found.iter().for_each(|value| self.note_read(value));
+        found.iter().for_each(|value| self.record_read(value));
         Ok(found)
     }
 
     fn scan(&self, table: Table, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Row>, RowsError> {
         let found = self.rows.scan(table, prefix, after, limit)?;
-        found.iter().for_each(|(_, value)| self.note_read(value));
+        found.iter().for_each(|(_, value)| self.record_read(value));
         if table == Table::State {
             let end = found.last().filter(|_| found.len() == limit).map(|(key, _)| key);
             let is_passed = |key: &&Bytes| {

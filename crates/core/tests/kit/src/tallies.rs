@@ -72,7 +72,7 @@ impl Shard {
                 let (open, named) = (self.open_periods(policy, &chain, &dates), self.filed_tallies(policy, &chain));
                 for row in open.keys().chain(named.keys()).filter(|row| open.get(*row) != named.get(*row)) {
                     assert!(
-                        self.is_noted_as_lost(row),
+                        self.is_recorded_as_lost(row),
                         "{row:?}: {:?}, by its tally {:?}",
                         open.get(row),
                         named.get(row)
@@ -97,7 +97,7 @@ impl Shard {
 
     /// Returns whether the period is recorded as lost, which happens when its policy has had another algorithm for a
     /// while.
-    fn is_noted_as_lost(&self, row: &[u8]) -> bool {
+    fn is_recorded_as_lost(&self, row: &[u8]) -> bool {
         let keys::PeriodKey { policy, created_revision, last_day, .. } = keys::parse_period(row).unwrap();
         self.rows.state.get(&keys::losses(policy, created_revision)).is_some_and(|losses| {
             let (lost, _, _): (BTreeMap<(u16, u8), u32>, Any, Any) = codec::decode(losses).unwrap();

@@ -142,7 +142,7 @@ async fn decide(
         return Err(blame_guess(found.route.idempotency.is_none() && !found.without_guesses().reads_body(), problem));
     }
     let mut plan = context.plan(&found, &[]).await?;
-    context.note_unread_shadows(&plan);
+    context.record_unread_shadows(&plan);
     // A preflight has no entry in `plan.limits`. Its limit is the gate's own, so it doesn't matter which keys the
     // proxy's API token is bound to.
     for (at, (limit, item)) in plan.limits.iter().zip(&plan.checks).enumerate() {

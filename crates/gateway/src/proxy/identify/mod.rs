@@ -160,7 +160,7 @@ impl Directory {
         self.memory.lock()
     }
 
-    fn note(&self, digest: Digest, asked_at: Instant, outcome: &Outcome) {
+    fn record(&self, digest: Digest, asked_at: Instant, outcome: &Outcome) {
         let mut memory = self.memory();
         memory.in_flight.remove(&digest);
         match outcome.clone() {
@@ -196,7 +196,7 @@ impl IdentityLookup {
                 Err(problem) => (Err(problem), "limited", false),
             };
             self.gateway.api.frontend.metrics.identified(label);
-            self.directory.note(self.digest, asked_at, &outcome);
+            self.directory.record(self.digest, asked_at, &outcome);
             if let Some(guess) = self.guess.filter(|_| is_admitted) {
                 tokio::spawn(guess.end(self.gateway, is_guess));
             }

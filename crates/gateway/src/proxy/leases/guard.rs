@@ -65,7 +65,7 @@ impl LeaseGuard {
     fn follow(self, answer: Called) -> Called {
         let mut answer =
             answer.inspect_err(|error| self.report.seen().is_sent = !matches!(error, CallError::NotSent))?;
-        self.report.seen().note_head(answer.status(), answer.headers());
+        self.report.seen().record_head(answer.status(), answer.headers());
         let (reads_body, is_whole) = (self.reads_body(), answer.body().is_end_stream());
         self.report.seen().is_whole = is_whole;
         if answer.status() == StatusCode::SWITCHING_PROTOCOLS && self.has_slot {

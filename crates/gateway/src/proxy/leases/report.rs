@@ -53,12 +53,16 @@ impl Report {
 
     /// Returns one item for each leased counter. `action` gets the call's cost so far, and whether the lease has a
     /// separate cost for its expiry.
-    fn leases(&self, note: impl Fn(&'static str), action: impl Fn(u64, bool) -> LeaseAction) -> Vec<LeaseItem> {
+    fn leases(
+        &self,
+        record_outcome: impl Fn(&'static str),
+        action: impl Fn(u64, bool) -> LeaseAction,
+    ) -> Vec<LeaseItem> {
         let seen = self.seen();
         let is_first = |at: usize, item| !self.lines[..at].iter().any(|(other, _)| other.is_on_counter_of(item));
         let lease = |(first, _): &(CheckItem, LimitSpec)| {
             let lines = || self.lines.iter().filter(|(item, _)| item.is_on_counter_of(first));
-            let cost: u64 = lines().map(|(item, limit)| seen.cost(item.cost, limit, &note)).sum();
+            let cost: u64 = lines().map(|(item, limit)| seen.cost(item.cost, limit, &record_outcome)).sum();
             let action = action(cost.min(BURST_MAX), lines().any(|(item, _)| item.options.expiry_cost.is_some()));
             LeaseItem { policy: first.policy.clone(), key: first.key.clone(), action }
         };
@@ -80,7 +84,7 @@ impl Report {
 }
 
 impl Seen {
-    pub fn note_head(&mut self, status: StatusCode, headers: &HeaderMap) {
+    pub fn record_head(&mut self, status: StatusCode, headers: &HeaderMap) {
         let mut costs = headers.get_all(COST).iter();
         self.status = Some(status);
         self.header = match (costs.next(), costs.next()) {
@@ -90,7 +94,7 @@ impl Seen {
         };
     }
 
-    fn cost(&self, estimate: u64, limit: &LimitSpec, note: impl Fn(&'static str)) -> u64 {
+    fn cost(&self, estimate: u64, limit: &LimitSpec, record_outcome: impl Fn(&'static str)) -> u64 {
         let options = &limit.options;
         // A call without a status is charged. Otherwise a client could guess passwords for free by disconnecting early.
         let is_free = |status: StatusCode| !options.counts.is_empty() && !options.counts.contains(&status.as_u16());
@@ -116,7 +120,7 @@ impl Seen {
             (Reading::Invalid, true) => (least.max(text), "invalid"),
             (_, false) => (least.max(text), "interrupted"),
         };
-        note(outcome);
+        record_outcome(outcome);
         cost
     }
 }

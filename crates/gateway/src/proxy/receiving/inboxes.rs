@@ -70,11 +70,11 @@ pub(super) struct LocalInbox {
 }
 
 impl LocalInbox {
-    pub(super) fn note_verified(&self, wall_ms: u64) {
+    pub(super) fn record_verified(&self, wall_ms: u64) {
         self.last_verified_wall_ms.store(wall_ms, Relaxed);
     }
 
-    pub(super) fn note(&self, cause: Cause, detail: &str, wall_ms: u64) {
+    pub(super) fn record_rejection(&self, cause: Cause, detail: &str, wall_ms: u64) {
         let mut refusals = self.refusals.lock();
         let refused = refusals.entry(cause).or_default();
         *refused = Refused { count: refused.count + 1, last_wall_ms: wall_ms, last_detail: detail.to_owned() };

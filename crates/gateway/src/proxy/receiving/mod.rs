@@ -149,7 +149,7 @@ impl Reception<'_> {
                 if cause == Cause::TooLarge {
                     gateway.api.frontend.metrics.received_too_large.inc();
                 }
-                local.note(cause, &problem.detail, gateway.api.clock.wall_ms());
+                local.record_rejection(cause, &problem.detail, gateway.api.clock.wall_ms());
                 // Some providers send their credentials only after a `WWW-Authenticate` challenge.
                 let asks = cause == Cause::Header && scheme_has(|scheme| scheme.token == Some(Token::Basic));
                 let challenge = asks.then_some([(header::WWW_AUTHENTICATE, "Basic realm=\"webhooks\"")]);
@@ -202,7 +202,7 @@ impl Reception<'_> {
             Proof::Token(number) => (vec![number], None),
             Proof::Signature(claimed) => (scheme.verify(&claimed, content, &signer.keys, now_ms / 1_000)?, claimed.id),
         };
-        local.note_verified(now_ms);
+        local.record_verified(now_ms);
         if let Some(challenge) = is_of_slack.then(|| handshake::of_slack(&body)).flatten() {
             return Ok(Taken::Challenge(challenge));
         }

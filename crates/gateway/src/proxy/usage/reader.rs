@@ -152,7 +152,7 @@ impl UsageReader {
         let UsageReader { scanner, complete, latest, .. } = self;
         let mut has_ended = false;
         scanner.read(byte, &mut |found| match found {
-            Found::Member(names, value) => latest.note(names, value),
+            Found::Member(names, value) => latest.record_field(names, value),
             Found::Word(b"DONE") => (complete.is_last_event, latest.is_last_event) = (true, true),
             Found::Word(_) => {}
             Found::End => (*complete, has_ended) = (*latest, true),
@@ -175,7 +175,7 @@ impl UsageReader {
 }
 
 impl Said {
-    fn note(&mut self, names: &[&[u8]], value: Value<'_>) {
+    fn record_field(&mut self, names: &[&[u8]], value: Value<'_>) {
         self.is_error |= matches!((names, value), ([b"type"], Value::Text(kind)) if ERRORS.contains(&kind));
         let members = match (names, value) {
             ([b"type"], Value::Text(kind)) => return self.is_last_event |= LAST_EVENTS.contains(&kind),

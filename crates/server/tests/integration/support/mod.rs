@@ -588,7 +588,7 @@ impl ClusterCalls for Fake {
         Readiness { ready, detail: "as the script says".to_owned(), waiting_shards }
     }
 
-    fn note_failed_backup(&self, _: String) {}
+    fn record_failed_backup(&self, _: String) {}
 
     fn stats(&self) -> NodeStats {
         NodeStats::default()

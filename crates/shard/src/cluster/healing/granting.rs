@@ -51,7 +51,7 @@ pub(super) async fn round(node: &LocalNode, router: &Router) {
         {
             let case = Case { node, router, record, hello, cause, every_us: every.as_micros() as u64 };
             if let Err(why) = case.advance(&members).await {
-                context.stats.stalls.note(id, format!("Node {id} can't heal itself yet: {why}."));
+                context.stats.stalls.record(id, format!("Node {id} can't heal itself yet: {why}."));
             }
         }
     }

@@ -141,7 +141,7 @@ impl Planner<'_> {
             layout.next_move(&ignoring_full_disks).filter(|_| !survey.full.is_empty())
         {
             let why = format!("Shard {shard} can't move to node {to}, whose disk is nearly full.");
-            self.node.stats.stalls.note(to, why);
+            self.node.stats.stalls.record(to, why);
         }
     }
 

@@ -37,7 +37,7 @@ impl Verifications {
 pub(crate) struct Handshakes(Mutex<BTreeMap<NodeId, (Hello, u64)>>);
 
 impl Handshakes {
-    pub(crate) fn note(&self, hello: Hello, clock: &dyn Clock) {
+    pub(crate) fn record(&self, hello: Hello, clock: &dyn Clock) {
         self.0.lock().insert(hello.node, (hello, clock.monotonic_us()));
     }
 

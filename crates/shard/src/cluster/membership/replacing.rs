@@ -234,7 +234,7 @@ async fn admit(router: &Router, record: &NodeRecord) {
     }
     let MemberContext { tuning, me, links, stats, .. } = router.context.as_ref();
     if let Err(why) = tuning.common.expect_of(me.node, links.as_ref(), node).await {
-        return stats.stalls.note(node, format!("Node {node} is not let in: {why}."));
+        return stats.stalls.record(node, format!("Node {node} is not let in: {why}."));
     }
     // The registry assigns the next generation itself, and ignores the one passed here.
     let entry = probed.entry(node, record.entry.generation);

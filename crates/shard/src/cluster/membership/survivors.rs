@@ -178,10 +178,12 @@ impl ShardSurvivors {
     fn find(directories: &[Directory], layout: &Layout, shard: ShardId, damage: &mut Vec<String>) -> ShardSurvivors {
         let mut replicas = Vec::new();
         for directory in directories {
-            let mut note = |error| damage.push(format!("Shard {shard} is damaged in {}: {error}.", directory.name));
-            if let Ok(Some(mut replica)) = directory.replica(shard).map_err(&mut note) {
-                let has_lost_writes = replica.log_damage.take().map(&mut note).is_some() || directory.has_lost_writes;
-                let is_damaged = replica.read_rows().map_err(note).is_err();
+            let mut report_damage =
+                |error| damage.push(format!("Shard {shard} is damaged in {}: {error}.", directory.name));
+            if let Ok(Some(mut replica)) = directory.replica(shard).map_err(&mut report_damage) {
+                let has_lost_writes =
+                    replica.log_damage.take().map(&mut report_damage).is_some() || directory.has_lost_writes;
+                let is_damaged = replica.read_rows().map_err(report_damage).is_err();
                 replicas.push((replica, is_damaged, has_lost_writes));
             }
         }

@@ -34,7 +34,7 @@ pub(crate) struct Gossip {
 }
 
 impl Gossip {
-    pub(super) fn note(&self, from: NodeId, rumours: Vec<Rumour>) {
+    pub(super) fn record(&self, from: NodeId, rumours: Vec<Rumour>) {
         self.responses.lock().insert(from, (Instant::now(), rumours));
     }
 

@@ -53,7 +53,7 @@ impl Mesh {
     }
 
     /// Records that this node is currently unfit to lead.
-    pub(crate) fn note_unfit(&self) {
+    pub(crate) fn mark_unfit(&self) {
         *self.unfit_at.lock() = Some(Instant::now());
     }
 
@@ -66,11 +66,11 @@ impl Mesh {
         let map = LinkMap(self.gossip.known());
         let relays = map.0.keys().filter_map(|node| Some((*node, map.relay(me, *node)?)));
         self.relays.store(Arc::new(relays.collect()));
-        self.note_broken(map.broken_links(&self.gossip.askers()));
+        self.record_broken_links(map.broken_links(&self.gossip.askers()));
         self.map.store(Arc::new(map));
     }
 
-    fn note_broken(&self, sentences: Vec<String>) {
+    fn record_broken_links(&self, sentences: Vec<String>) {
         let mut broken = self.broken.lock();
         broken.retain(|sentence, _| sentences.contains(sentence));
         for sentence in sentences {

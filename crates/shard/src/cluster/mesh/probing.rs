@@ -93,7 +93,7 @@ pub(crate) async fn run(node: Arc<LocalNode>, context: Arc<MemberContext>) {
     loop {
         tokio::select! {
             biased;
-            Some(probed) = prober.probes.next() => prober.note(probed),
+            Some(probed) = prober.probes.next() => prober.record_result(probed),
             () = sleep_until(due) => {
                 prober.look(millis(delay_by_load(due.elapsed())));
                 prober.send();
@@ -112,7 +112,7 @@ impl Prober {
         let links: BTreeMap<_, _> = others.into_iter().map(|to| (to, self.look_at(to, load_ms))).collect();
         let damaged_file = self.node.config.store.integrity().damaged_file();
         if damaged_file.is_some() || !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
-            mesh.note_unfit();
+            mesh.mark_unfit();
         }
         let health = Health {
             links,
@@ -124,7 +124,7 @@ impl Prober {
             drops_log_lines: stderr::is_stalled(),
             damaged_file,
         };
-        mesh.gossip.note(me, vec![Rumour { node: me, hops: 0, health }]);
+        mesh.gossip.record(me, vec![Rumour { node: me, hops: 0, health }]);
         mesh.redraw(me);
     }
 
@@ -145,7 +145,7 @@ impl Prober {
                 links.drop_connections_of(to);
             }
         }
-        peer.window.note(look)
+        peer.window.record(look)
     }
 
     /// Sends this round's probes. The control class is probed every round, and the other classes every second round
@@ -180,7 +180,7 @@ impl Prober {
         }
     }
 
-    fn note(&mut self, Probed { to, class, sent, response }: Probed) {
+    fn record_result(&mut self, Probed { to, class, sent, response }: Probed) {
         let Some(probes) = self.peers.get_mut(&to).and_then(|peer| peer.classes.get_mut(&class)) else { return };
         let MemberContext { mesh, speeds, .. } = self.context.as_ref();
         if response == Err(CallError::TimedOut) && probes.last_ms < NEVER_MS && mesh.relay_to(to).is_some() {
@@ -194,12 +194,12 @@ impl Prober {
         };
         match response {
             _ if class != TrafficClass::Control => {}
-            Ok(body) => mesh.gossip.note(to, wire::decode(&body).unwrap_or_default()),
+            Ok(body) => mesh.gossip.record(to, wire::decode(&body).unwrap_or_default()),
             // An older release doesn't support the gossip request.
             Err(CallError::Refused { code: RefusalCode::Invalid, .. }) => {
                 let is_slow = speeds.slow().contains(&to);
                 let health = Health { is_slow, is_on_probation: is_slow, ..Health::default() };
-                mesh.gossip.note(to, vec![Rumour { node: to, hops: 1, health }]);
+                mesh.gossip.record(to, vec![Rumour { node: to, hops: 1, health }]);
             }
             Err(_) => {}
         }

@@ -35,7 +35,7 @@ impl Look {
 pub(super) struct Window([Look; LOOKS]);
 
 impl Window {
-    pub(super) fn note(&mut self, last: Look) -> Link {
+    pub(super) fn record(&mut self, last: Look) -> Link {
         self.0.rotate_right(1);
         self.0[0] = last;
         let (mut net, mut gross) =
@@ -58,7 +58,7 @@ mod tests {
     fn a_stall_rules_a_link_out_as_an_alternative_at_once_and_counts_against_it_only_if_it_lasts() {
         let mut window = Window::default();
         let links = [500, 1_000, 1_500, 2_000, 2, 2, 2]
-            .map(|slowest_ms| window.note(Look { slowest_ms, control_ms: 2, load_ms: 80 }));
+            .map(|slowest_ms| window.record(Look { slowest_ms, control_ms: 2, load_ms: 80 }));
         assert_eq!(links.map(|link| link.least_ms), [0, 0, 0, 420, 420, 420, 0]);
         assert_eq!((links[0].most_ms, links[3].fault), (500, None));
     }

@@ -30,7 +30,7 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
             if heirs.is_empty() || !unfit_before.contains(&shard.id) {
                 continue;
             }
-            context.mesh.note_unfit();
+            context.mesh.mark_unfit();
             if shard.group.holds_office() {
                 // Rotate the successors, so that the shards are spread among them.
                 let first = resigning.len() % heirs.len();

@@ -48,7 +48,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
         // would follow them.
         let of_load = delay_by_load(lateness);
         let was_slow = verdict.slow.is_some();
-        verdict.note(
+        verdict.record(
             &Speed { sync, round_trip: round_trip.saturating_sub(of_load), slow: None },
             &others,
             Instant::now(),
@@ -60,7 +60,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
             _ => {}
         }
         context.speeds.set_slow_now(verdict.is_slow_now());
-        context.speeds.note(me, Speed { sync, round_trip, slow });
+        context.speeds.record(me, Speed { sync, round_trip, slow });
     }
 }
 
@@ -83,7 +83,7 @@ async fn exchange(context: &MemberContext, node: NodeId) -> Option<(Duration, Sp
         Request { class: TrafficClass::Control, method, shard: ShardId::SYSTEM, body, timeout: EXCHANGE_TIMEOUT };
     let began = Instant::now();
     let speed: Speed = wire::decode(&context.links.call(node, request).await.ok()?).ok()?;
-    context.speeds.note(node, speed.clone());
+    context.speeds.record(node, speed.clone());
     Some((began.elapsed(), speed))
 }
 

@@ -48,7 +48,7 @@ impl Verdict {
         self.slow.is_some() && self.looks.count_ones() >= LOOKS_TO_STAY
     }
 
-    pub(super) fn note(&mut self, own: &Speed, others: &[Speed], now: Instant) {
+    pub(super) fn record(&mut self, own: &Speed, others: &[Speed], now: Instant) {
         let (weight, looks_min) = if self.slow.is_some() { (2, LOOKS_TO_STAY) } else { (1, LOOKS_TO_BECOME) };
         let compare = |part, time: fn(&Speed) -> Duration| {
             let mut times: Vec<Duration> = others.iter().map(time).collect();
@@ -81,7 +81,7 @@ mod tests {
             (Verdict::default(), Instant::now(), Vec::from_iter(others.iter().copied().map(speed)));
         let changes = |look: &u32| {
             let was_slow = verdict.slow.is_some();
-            verdict.note(&speed(own(*look)), &others, began + LOOK_EVERY * *look);
+            verdict.record(&speed(own(*look)), &others, began + LOOK_EVERY * *look);
             verdict.slow.is_some() != was_slow
         };
         (1..=240).filter(changes).collect()

@@ -108,7 +108,7 @@ impl<'b> Batch<'b> {
 
     /// Reports a check's outcome if the leader's reply is final. Otherwise it returns a future that finishes the check.
     fn resume(self, (index, call): Sent, outcome: Outcome<CheckReply>) -> Option<BoxFuture<'b, ()>> {
-        self.limits.router.note_outcome(call, &outcome);
+        self.limits.router.record_outcome(call, &outcome);
         match outcome {
             Outcome::Applied(CheckReply::Decided(decision))
                 if !bans::are_owed(self.requests[index].mode, &decision) =>

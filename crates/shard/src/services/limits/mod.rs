@@ -196,7 +196,7 @@ impl Limits {
         for ((item, result), _) in
             results.filter(|((_, it), degraded)| degraded.is_none() && !it.exempt && !it.is_denied_by_policy())
         {
-            self.local.note(item, result);
+            self.local.record_result(item, result);
         }
         answer
     }

@@ -101,7 +101,7 @@ impl Quota {
             () => {
                 self.book(self.step(limit, Change::Purchase { expires_ms, units }));
                 self.pay_debt(limit);
-                self.note_purchase();
+                self.record_purchase();
                 Ok(())
             }
         }

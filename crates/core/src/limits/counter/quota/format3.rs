@@ -86,7 +86,7 @@ impl Quota {
     fn init_accounting(&mut self, Schedule { of, anchor, now, .. }: Schedule<'_>, unit: PeriodUnit, revision: u64) {
         let (charged, limit) = (self.taken, of.chain.limit_under(of.key, self.plan.as_deref(), revision));
         let settled_by = self.ledger.reserved.last_end().unwrap_or(now).plus_us(LATE_SETTLE_US);
-        self.note_told(self.told, limit);
+        self.mark_published(self.told, limit);
         self.read.calendar = Some((unit, anchor));
         if charged > 0
             && let Some(tally) = self.begin_tally(limit)

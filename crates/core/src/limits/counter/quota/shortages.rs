@@ -47,7 +47,7 @@ impl Quota {
         }
     }
 
-    pub(super) fn note_purchase(&mut self) {
+    pub(super) fn record_purchase(&mut self) {
         if !self.read.tells_no_shortages() {
             // Use at least 1, so that a purchase that went entirely into a debt is reported as exhausted at once.
             let (funded, shortages) = (self.firm().0.max(1), &mut self.books.prepaid.shortages);
@@ -59,7 +59,7 @@ impl Quota {
     /// predate the format that publishes shortages.
     pub(super) fn watch_credits(&mut self) {
         if self.books.prepaid.shortages.funded == 0 && self.credits() > 0 {
-            self.note_purchase();
+            self.record_purchase();
         }
     }
 

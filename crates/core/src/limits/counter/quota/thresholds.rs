@@ -13,7 +13,7 @@ impl Quota {
     }
 
     /// Marks these thresholds as published under this limit.
-    pub(super) fn note_told(&mut self, thresholds: u128, limit: u64) {
+    pub(super) fn mark_published(&mut self, thresholds: u128, limit: u64) {
         self.told |= thresholds;
         if let Some(history) = &mut self.history {
             history.told_under.retain(|(percent, _)| thresholds & 1 << percent.min(&100) == 0);
@@ -40,7 +40,7 @@ impl Quota {
         let used_percent = (u128::from(used.min(self.taken)) * 100).checked_div(limit.into()).unwrap_or(0).min(100);
         let reached = untold & (((2 << used_percent) - 1) | u128::from(is_refused) << 100);
         let Some(date) = self.read.date.clone().filter(|_| reached != 0) else { return Vec::new() };
-        self.note_told(reached, limit);
+        self.mark_published(reached, limit);
         let notice = |threshold| {
             let (plan, period) = (self.plan.clone(), self.period);
             let event = LimitEvent::ThresholdReached { plan, threshold, limit, used, period };

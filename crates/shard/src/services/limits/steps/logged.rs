@@ -53,8 +53,8 @@ impl Coordinator {
                     taken.push((part, decision));
                     continue;
                 }
-                ShardReply::Decided(decision) => Ok(self.note(part, decision, Verdict::Denied)),
-                ShardReply::AwaitsHolds(decision) => Ok(self.note(part, decision, Verdict::AwaitsHolds)),
+                ShardReply::Decided(decision) => Ok(self.record_results(part, decision, Verdict::Denied)),
+                ShardReply::AwaitsHolds(decision) => Ok(self.record_results(part, decision, Verdict::AwaitsHolds)),
                 ShardReply::Refused(refusal) => Err(CheckError::Refused(refusal)),
                 ShardReply::Again => Ok(Verdict::Again),
                 ShardReply::Silent { may_have_counted: false } | ShardReply::Overloaded { may_have_counted: false }
@@ -76,7 +76,7 @@ impl Coordinator {
             }
         }
         for (part, decision) in taken {
-            self.note(part, decision, Verdict::Allowed);
+            self.record_results(part, decision, Verdict::Allowed);
         }
         self.commit(decided_by).await;
         Ok(Verdict::Allowed)

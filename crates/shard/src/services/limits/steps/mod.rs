@@ -24,8 +24,8 @@ use onceward_core::{
     faults::{self, Fault},
     format::Capability,
     limits::{
-        Allowance, CheckItem, CheckReply, Decision, Escrow, ItemResult, Mode, NoteRefusal, OnUnavailable, Others,
-        PeekQuery, PolicyKind, Refusal,
+        Allowance, CheckItem, CheckReply, Decision, Escrow, ItemResult, Mode, OnUnavailable, Others, PeekQuery,
+        PolicyKind, RecordRefusalCommand, Refusal,
     },
     query::Query,
     seams::Entropy,
@@ -243,7 +243,7 @@ impl Coordinator {
                         None => self.take_through_log(parts).await?,
                     }
                 }
-                Verdict::Denied => self.note_refusal(parts).await,
+                Verdict::Denied => self.log_first_denials(parts).await,
                 Verdict::AwaitsHolds | Verdict::Again => {}
             }
             match verdict {
@@ -280,8 +280,8 @@ impl Coordinator {
         let mut verdict = Verdict::Allowed;
         for (part, reply) in parts.iter().zip(reply) {
             let of_part = match reply {
-                ShardReply::Decided(decision) => self.note(part, decision, Verdict::Denied),
-                ShardReply::AwaitsHolds(decision) => self.note(part, decision, Verdict::AwaitsHolds),
+                ShardReply::Decided(decision) => self.record_results(part, decision, Verdict::Denied),
+                ShardReply::AwaitsHolds(decision) => self.record_results(part, decision, Verdict::AwaitsHolds),
                 ShardReply::Refused(refusal) => return Err(CheckError::Refused(refusal)),
                 ShardReply::Silent { .. } | ShardReply::Overloaded { .. } if self.awaiting.is_some() => {
                     return Ok(self.deny_with_last_results());
@@ -318,11 +318,11 @@ impl Coordinator {
 
     /// Logs the denial on the shards whose quota has yet to send its event about a first denial, because a read can't
     /// publish one. If this fails, the next denial tries again.
-    async fn note_refusal(&self, parts: &[Part]) {
+    async fn log_first_denials(&self, parts: &[Part]) {
         let owes =
             |&position: &usize| self.results[position].iter().flat_map(|result| &result.usage).any(|it| it.owes_notice);
         let owing = parts.iter().filter(|part| part.positions.iter().any(owes));
-        let note = |part: &Part| NoteRefusal { items: part.items.clone() };
+        let note = |part: &Part| RecordRefusalCommand { items: part.items.clone() };
         join_all(owing.map(|part| self.limits.router.submit(part.shard, note(part), self.wait().reply_by))).await;
     }
 
@@ -367,12 +367,12 @@ impl Coordinator {
         let nodes = self.limits.context.layout().nodes.len() as u16;
         let results = self.limits.local.decide(&part.items, &known, nodes, take && !denied);
         let allowed = results.iter().all(|result| result.allowed);
-        Ok(self.note(part, Decision { allowed, results }, Verdict::Denied))
+        Ok(self.record_results(part, Decision { allowed, results }, Verdict::Denied))
     }
 
     /// Stores one shard's results at their items' positions. Returns `Allowed` if that shard allows them, and
     /// `otherwise` if not.
-    fn note(&mut self, part: &Part, decision: Decision, otherwise: Verdict) -> Verdict {
+    fn record_results(&mut self, part: &Part, decision: Decision, otherwise: Verdict) -> Verdict {
         for (position, result) in part.positions.iter().zip(decision.results) {
             self.results[*position] = Some(result);
         }
