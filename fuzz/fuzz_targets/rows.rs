@@ -158,7 +158,7 @@ fn apply(shard: ShardId, input: &[u8]) {
 /// by number.
 fn row_keys_by_number() -> Vec<Bytes> {
     let (endpoint, message, attempt) = ids();
-    let (app, told) = (endpoint.app, EndpointKey { app: AppId::OPERATIONAL, ..endpoint });
+    let (app, operational_endpoint) = (endpoint.app, EndpointKey { app: AppId::OPERATIONAL, ..endpoint });
     vec![
         keys::CLOCK.clone(),
         keys::SYNCED_REVISION.clone(),
@@ -187,7 +187,7 @@ fn row_keys_by_number() -> Vec<Bytes> {
         keys::app(AppId::OPERATIONAL),
         keys::app_uid("acme"),
         keys::endpoint(endpoint),
-        keys::endpoint(told),
+        keys::endpoint(operational_endpoint),
         keys::endpoint_uid(app, "hook"),
         keys::endpoint_state(endpoint),
         keys::message(app, message),

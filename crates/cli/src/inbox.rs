@@ -119,12 +119,12 @@ pub async fn left_waiting(client: &Client, gate: &str) -> Vec<String> {
             argument(gate)
         )];
     };
-    let tell = |Inbox { name, waiting, .. }| {
+    let describe = |Inbox { name, waiting, .. }| {
         let (least, events) =
             (if waiting >= WAITING_COUNTED_MAX { "at least " } else { "" }, counted(waiting, "event"));
         format!("the inbox {name} has {least}{events} waiting. Put the gate back, or their attempts fail.")
     };
-    inboxes.into_iter().filter(|inbox| inbox.waiting > 0).map(tell).collect()
+    inboxes.into_iter().filter(|inbox| inbox.waiting > 0).map(describe).collect()
 }
 
 fn of_gate(gate: &str) -> ApiRequest {

@@ -154,7 +154,7 @@ async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<Stri
         print("The cluster has the order. `onceward status` shows how it goes on.")?;
         return Ok(ExitCode::SUCCESS);
     };
-    let (mut told, mut silent) = (Vec::new(), 0);
+    let (mut printed, mut silent) = (Vec::new(), 0);
     loop {
         let response = client.send(&ApiRequest::get(&["v1", "cluster"])).await;
         match response.and_then(|response| response.succeeded()?.parse::<Cluster>()) {
@@ -163,8 +163,8 @@ async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<Stri
                     return print(&outcome).map(|()| ExitCode::SUCCESS);
                 }
                 let now = changes(&cluster);
-                now.iter().filter(|change| !told.contains(*change)).try_for_each(|change| print(change))?;
-                (told, silent) = (now, 0);
+                now.iter().filter(|change| !printed.contains(*change)).try_for_each(|change| print(change))?;
+                (printed, silent) = (now, 0);
             }
             Err(failure) if silent >= SILENT_LOOKS_MAX => return Err(failure),
             Err(_) => silent += 1,

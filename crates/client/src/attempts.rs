@@ -175,7 +175,7 @@ impl Held {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send,
     {
-        let (caller, told) = oneshot::channel();
+        let (caller, result_receiver) = oneshot::channel();
         self.onceward.clone().record(async move {
             let result = step(self.clone()).await;
             let goes_on = matches!(result, Err(Error::Unavailable(_)));
@@ -186,7 +186,7 @@ impl Held {
                 error!(account = self.account, key = self.key, %error, "an idempotency key stays open");
             }
         });
-        told.await.unwrap_or_else(|_| Err(Error::Unavailable("the client failed".to_owned())))
+        result_receiver.await.unwrap_or_else(|_| Err(Error::Unavailable("the client failed".to_owned())))
     }
 
     /// Completes the key. If the node rejects the response or the messages, it retries without that part, so that the

@@ -252,11 +252,11 @@ impl Answer {
         let Checked { results } = self.parse().ok()?;
         let share = |result: &&LimitResult| result.remaining as f64 / result.limit.max(1) as f64;
         let denied = results.iter().filter(|result| !result.allowed);
-        let told = denied.max_by_key(|result| result.retry_after.unwrap_or(Duration::MAX));
+        let reported = denied.max_by_key(|result| result.retry_after.unwrap_or(Duration::MAX));
         let nearer = |one: &_, other: &_| share(one).total_cmp(&share(other));
-        let told = told.or_else(|| results.iter().filter(|result| !result.shadow).min_by(nearer));
-        let told = told.or_else(|| results.iter().min_by(nearer))?;
-        let &LimitResult { allowed, limit, remaining, retry_after, reset_after, .. } = told;
+        let reported = reported.or_else(|| results.iter().filter(|result| !result.shadow).min_by(nearer));
+        let reported = reported.or_else(|| results.iter().min_by(nearer))?;
+        let &LimitResult { allowed, limit, remaining, retry_after, reset_after, .. } = reported;
         let about_limits = |name: &str| name == "retry-after" || name.starts_with("ratelimit");
         let headers = self.headers.iter().filter(|(name, _)| about_limits(name.as_str()));
         let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();

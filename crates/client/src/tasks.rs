@@ -31,10 +31,10 @@ impl Onceward {
         &self,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let (running, (tell, output)) = (self.tasks.subscribe(), oneshot::channel());
+        let (running, (sender, output)) = (self.tasks.subscribe(), oneshot::channel());
         let task = async {
             // Dropping an unreceived output may start a settlement, so do that before this task stops being tracked.
-            drop(tell.send(future.await));
+            drop(sender.send(future.await));
             drop(running);
         };
         if let Err(error) = tokio::spawn(task.in_current_span()).await {

@@ -220,7 +220,7 @@ impl ReplicaState {
         }
     }
 
-    fn tell_moved(&self, moved: Moved) {
+    fn notify_change(&self, moved: Moved) {
         if let Some(on_moved) = self.on_moved.get() {
             on_moved(moved);
         }
@@ -349,10 +349,10 @@ impl ReplicaState {
         self.work.engine_reads.fetch_add(rows.take_engine_reads(), Ordering::Relaxed);
         drop(applying);
         if let Some(limits) = limits {
-            self.tell_moved(limits);
+            self.notify_change(limits);
         }
         if !moved.is_empty() {
-            self.tell_moved(Moved::Rows(moved));
+            self.notify_change(Moved::Rows(moved));
         }
         let took = started.elapsed();
         self.work.us.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
@@ -423,7 +423,7 @@ impl ReplicaState {
         if let Some(log_id) = log_id {
             self.publish_applied(log_id);
         }
-        self.tell_moved(Moved::All);
+        self.notify_change(Moved::All);
         Ok(())
     }
 

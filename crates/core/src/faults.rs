@@ -319,8 +319,8 @@ mod chosen {
             for fault in Fault::ALL {
                 assert_eq!(fault.name().parse(), Ok(fault));
             }
-            let told = "no-such".parse::<Fault>().unwrap_err();
-            assert!(Fault::ALL.iter().all(|fault| told.contains(fault.name())), "{told}");
+            let error = "no-such".parse::<Fault>().unwrap_err();
+            assert!(Fault::ALL.iter().all(|fault| error.contains(fault.name())), "{error}");
         }
     }
 }

@@ -640,19 +640,20 @@ mod tests {
     impl<'de> Members<'de> for Slow {
         fn read<A: MapAccess<'de>>(mut object: A, _: &mut Vec<ExtraMember>) -> Result<Self, A::Error> {
             while object.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-            let told = CONTINUE.lock().unwrap().take().expect("set by the test").recv_timeout(Duration::from_secs(10));
-            told.map(|()| Slow).map_err(A::Error::custom)
+            let received =
+                CONTINUE.lock().unwrap().take().expect("set by the test").recv_timeout(Duration::from_secs(10));
+            received.map(|()| Slow).map_err(A::Error::custom)
         }
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_continue_while_a_large_body_is_read() {
-        let (tell, told) = mpsc::channel();
-        *CONTINUE.lock().unwrap() = Some(told);
+        let (sender, received) = mpsc::channel();
+        *CONTINUE.lock().unwrap() = Some(received);
         let body = format!("{{\"text\":\"{}\"}}", "x".repeat(BODY_BYTES_UNCOUNTED));
         let reading = tokio::spawn(async move {
             // This task is queued behind the current one, on the only worker thread.
-            tokio::spawn(async move { tell.send(()) });
+            tokio::spawn(async move { sender.send(()) });
             read_object::<Slow>(body.as_bytes(), &mut Validator::default()).is_ok()
         });
         assert!(reading.await.unwrap());

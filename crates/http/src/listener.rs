@@ -25,7 +25,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The minimum interval between warnings about the connection limit, so that a client that keeps retrying can't flood
 /// the log.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An error that prevents a listener from starting.
 #[derive(Debug, thiserror::Error)]
@@ -126,7 +126,7 @@ impl Listener {
                 Ok(slot) => drop(tasks.spawn(connections.clone().serve(stream, client, slot))),
                 Err(full) => {
                     refused_connections.inc();
-                    spare.tell(client, full);
+                    spare.warn_limit_reached(client, full);
                     spare.add(
                         tasks.spawn(connections.clone().serve_spare(stream, client, full)).abort_handle(),
                         spare_max,
@@ -154,7 +154,7 @@ pub fn spare_connections(max_connections: u32) -> u32 {
 #[derive(Default)]
 struct Spare {
     tasks: VecDeque<AbortHandle>,
-    told_at: Option<Instant>,
+    warned_at: Option<Instant>,
 }
 
 impl Spare {
@@ -168,11 +168,11 @@ impl Spare {
         self.tasks.push_back(task);
     }
 
-    fn tell(&mut self, client: SocketAddr, full: Full) {
-        if self.told_at.is_some_and(|told_at| told_at.elapsed() < TELL_EVERY) {
+    fn warn_limit_reached(&mut self, client: SocketAddr, full: Full) {
+        if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < WARNING_INTERVAL) {
             return;
         }
-        self.told_at = Some(Instant::now());
+        self.warned_at = Some(Instant::now());
         match full {
             Full::Node => {
                 warn!("http.max_connections is reached: further connections may only ask for the node's health")

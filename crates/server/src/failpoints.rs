@@ -44,7 +44,7 @@ static FOLLOWED: OnceLock<Failpoints> = OnceLock::new();
 /// Applies the file now, and again whenever it changes. Call this once, before anything uses the clock or the store.
 pub fn follow(file: PathBuf) -> Result<(), String> {
     let faults = read(&file)?;
-    onceward_shard::tell_unapplied(&file.with_extension("unapplied")).map_err(|error| error.to_string())?;
+    onceward_shard::create_unapplied_file(&file.with_extension("unapplied")).map_err(|error| error.to_string())?;
     let failpoints =
         FOLLOWED.get_or_init(|| Failpoints { clock: Arc::new(FaultyClock::new(SystemClock)), disk: Arc::default() });
     failpoints.set(&faults);
@@ -78,7 +78,7 @@ impl Failpoints {
 }
 
 fn watch(failpoints: &Failpoints, file: &Path, mut last: Faults) {
-    let mut told = None;
+    let mut last_error = None;
     loop {
         thread::sleep(READ_EVERY);
         match read(file) {
@@ -89,9 +89,9 @@ fn watch(failpoints: &Failpoints, file: &Path, mut last: Faults) {
             }
             Ok(_) => {}
             // Print each error only once. The previous faults stay in effect.
-            Err(error) if told.as_ref() != Some(&error) => {
+            Err(error) if last_error.as_ref() != Some(&error) => {
                 eprintln!("onceward-faults: {error}");
-                told = Some(error);
+                last_error = Some(error);
             }
             Err(_) => {}
         }

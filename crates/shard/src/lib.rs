@@ -42,7 +42,7 @@ mod watermark;
 pub mod zones;
 
 #[cfg(feature = "faults")]
-pub use actor::unapplied::tell_unapplied;
+pub use actor::unapplied::create_unapplied_file;
 pub use actor::{
     shard_port::{Recorded, ShardPort},
     touches::Touched,

@@ -219,8 +219,8 @@ pub(crate) async fn cluster(node: &LocalNode, router: &Arc<Router>, state_hash: 
         if state_hash { node.hashing.get_or_start(hash).await.unwrap_or_default() } else { Arc::default() }
     };
     let leaders = join_all(manifest.shards().map(|id| find_leader(router, &layout, id)));
-    let told = join(notices_of_all(router, &layout), settings_of_all(context, &layout));
-    let (nodes, awaited, hashes, leaders, (of_nodes, settings)) = join5(nodes, awaited, hashes, leaders, told).await;
+    let reports = join(notices_of_all(router, &layout), settings_of_all(context, &layout));
+    let (nodes, awaited, hashes, leaders, (of_nodes, settings)) = join5(nodes, awaited, hashes, leaders, reports).await;
     let shard = |(id, leader)| ShardStatus { leader, ..shard_status(router, id, hashes.get(&id).cloned()) };
     let shards = manifest.shards().zip(leaders).map(shard).collect();
     ClusterStatus {
@@ -364,11 +364,11 @@ pub(crate) async fn expect_keys_of_most(router: &Router) -> Result<(), String> {
 }
 
 fn vital_zones(layout: &Layout) -> Vec<String> {
-    let tell = |(zone, shards): (&str, Vec<ShardId>)| {
+    let describe = |(zone, shards): (&str, Vec<ShardId>)| {
         let shards = shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ");
         format!("The loss of the zone {zone:?} would stop these shards: {shards}.")
     };
-    layout.vital_zones().into_iter().filter(|(zone, _)| !zone.is_empty() && layout.is_settled()).map(tell).collect()
+    layout.vital_zones().into_iter().filter(|(zone, _)| !zone.is_empty() && layout.is_settled()).map(describe).collect()
 }
 
 pub(crate) fn restored(router: &Router) -> Option<Restored> {

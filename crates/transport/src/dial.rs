@@ -214,7 +214,7 @@ fn failed(shared: &LinkContext, peer: &PeerLinks, link: &ClassLink, error: &Hand
     link.down(&format!("no connection to node {node}: {}", clean(&error.to_string())), true);
     match error {
         HandshakeError::Io(_) | HandshakeError::TimedOut => {
-            if shared.notices.may_tell(Subject::Unreachable(node)) {
+            if shared.notices.should_log(Subject::Unreachable(node)) {
                 tracing::info!(%node, peer = %address, "cannot reach peer: {error}");
             }
             return;
@@ -222,7 +222,7 @@ fn failed(shared: &LinkContext, peer: &PeerLinks, link: &ClassLink, error: &Hand
         HandshakeError::RefusedByPeer(text) => peer.set_refusal(Some(text.clone())),
         HandshakeError::Foreign(_) | HandshakeError::Unproven(_) | HandshakeError::RefusedHere { .. } => {}
     }
-    if shared.notices.may_tell(Subject::Refused(node)) {
+    if shared.notices.should_log(Subject::Refused(node)) {
         tracing::warn!(%node, peer = %address, "no connection with peer: {error}");
     }
 }

@@ -200,9 +200,9 @@ impl FrameDecoder {
     }
 }
 
-fn check(computed: u32, told: u32) -> Result<(), FrameError> {
+fn check(computed: u32, expected: u32) -> Result<(), FrameError> {
     // Skip the check when fuzzing, because a fuzzer would never produce valid checksums.
-    if cfg!(fuzzing) || computed == told { Ok(()) } else { Err(FrameError::Checksum) }
+    if cfg!(fuzzing) || computed == expected { Ok(()) } else { Err(FrameError::Checksum) }
 }
 
 #[cfg(test)]

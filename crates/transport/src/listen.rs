@@ -42,7 +42,7 @@ pub(crate) async fn listen(shared: Arc<LinkContext>, listener: TcpListener) {
         };
         match strangers.clone().try_acquire_owned() {
             Ok(permit) => drop(shared.tasks.spawn(welcome(shared.clone(), stream, address, permit))),
-            Err(_) if shared.notices.may_tell(Subject::Caller(address.ip())) => {
+            Err(_) if shared.notices.should_log(Subject::Caller(address.ip())) => {
                 tracing::warn!(peer = %address, "connection closed: too many whose peer has not proved who it is");
             }
             Err(_) => {}
@@ -63,7 +63,7 @@ async fn welcome(shared: Arc<LinkContext>, stream: TcpStream, address: SocketAdd
             let reason = serve(&shared, &own, Peer { hello, address }, lane, reader, write).await;
             tracing::debug!(node = %hello.node, peer = %address, %lane, "connection over: {reason}");
         }
-        Err(error) if shared.notices.may_tell(Subject::Caller(address.ip())) => {
+        Err(error) if shared.notices.should_log(Subject::Caller(address.ip())) => {
             tracing::warn!(peer = %address, "peer connection refused: {error}");
         }
         Err(_) => {}

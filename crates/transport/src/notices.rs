@@ -27,17 +27,17 @@ pub(crate) struct Notices {
 }
 
 impl Notices {
-    pub fn may_tell(&self, subject: Subject) -> bool {
-        self.may_tell_at(Instant::now(), subject)
+    pub fn should_log(&self, subject: Subject) -> bool {
+        self.should_log_at(Instant::now(), subject)
     }
 
-    fn may_tell_at(&self, now: Instant, subject: Subject) -> bool {
+    fn should_log_at(&self, now: Instant, subject: Subject) -> bool {
         let mut last = self.last.lock();
         if last.len() >= LOG_PEERS_MAX {
-            last.retain(|_, told| now - *told < LOG_EVERY);
+            last.retain(|_, logged| now - *logged < LOG_EVERY);
         }
         match last.get(&subject) {
-            Some(told) if now - *told < LOG_EVERY => false,
+            Some(logged) if now - *logged < LOG_EVERY => false,
             None if last.len() >= LOG_PEERS_MAX => false,
             Some(_) | None => {
                 last.insert(subject, now);
@@ -66,15 +66,15 @@ mod tests {
         let notices = Notices::default();
         let now = Instant::now();
         let first = Subject::Unreachable(NodeId(1));
-        assert!(notices.may_tell_at(now, first));
-        assert!(!notices.may_tell_at(now, first));
-        assert!(notices.may_tell_at(now, Subject::Refused(NodeId(1))));
+        assert!(notices.should_log_at(now, first));
+        assert!(!notices.should_log_at(now, first));
+        assert!(notices.should_log_at(now, Subject::Refused(NodeId(1))));
         for last_octets in 0..=u16::MAX {
             let [third, fourth] = last_octets.to_be_bytes();
-            notices.may_tell_at(now, Subject::Caller(IpAddr::from([10, 0, third, fourth])));
+            notices.should_log_at(now, Subject::Caller(IpAddr::from([10, 0, third, fourth])));
         }
         assert_eq!(notices.last.lock().len(), LOG_PEERS_MAX);
-        assert!(notices.may_tell_at(now + LOG_EVERY, first));
+        assert!(notices.should_log_at(now + LOG_EVERY, first));
     }
 
     #[test]

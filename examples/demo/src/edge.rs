@@ -63,7 +63,7 @@ impl Shop {
     }
 }
 
-pub async fn tell(urls: &[String], script: PathBuf, api: &str) -> Result<()> {
+pub async fn run_story(urls: &[String], script: PathBuf, api: &str) -> Result<()> {
     let began = Instant::now();
     let mut cluster = Cluster::reach(urls, Some(script)).await?;
     let run = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();

@@ -51,12 +51,12 @@ enum Command {
 #[tokio::main]
 async fn main() -> ExitCode {
     let options = Options::parse();
-    let told = tokio::select! {
-        told = tell(options) => told,
+    let result = tokio::select! {
+        result = run_demo(options) => result,
         // Dropping the demo's future stops everything that it started, and restarts a node that it killed.
         () = interrupted() => Err(anyhow::anyhow!("the demo was interrupted")),
     };
-    match told {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("\nThe demo failed: {error:#}");
@@ -65,12 +65,12 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn tell(options: Options) -> Result<()> {
+async fn run_demo(options: Options) -> Result<()> {
     match options.command {
         Some(Command::Api { listen }) => return api::serve(listen).await,
         Some(Command::Edge { api }) => {
             let script = options.cluster_script.context("--cluster-script is missing")?;
-            return edge::tell(&options.url, script, &api).await;
+            return edge::run_story(&options.url, script, &api).await;
         }
         None => {}
     }
@@ -78,7 +78,7 @@ async fn tell(options: Options) -> Result<()> {
         Some(path) => path,
         None => std::env::current_exe()?.with_file_name("onceward-payments"),
     };
-    story::tell(&options.url, options.cluster_script, payments).await
+    story::run_story(&options.url, options.cluster_script, payments).await
 }
 
 async fn interrupted() {

@@ -16,7 +16,7 @@ use crate::{
     webhooks::{self, Watch},
 };
 
-pub async fn tell(urls: &[String], script: Option<PathBuf>, payments_binary: PathBuf) -> Result<()> {
+pub async fn run_story(urls: &[String], script: Option<PathBuf>, payments_binary: PathBuf) -> Result<()> {
     let began = Instant::now();
     let mut cluster = Arc::new(Cluster::reach(urls, script).await?);
     println!("Onceward, {}", cluster.describe());

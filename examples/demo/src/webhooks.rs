@@ -111,10 +111,10 @@ impl Watch {
         ensure!(inbox.forged == 0, "{} deliveries had an invalid signature", inbox.forged);
         let numbers: Vec<u64> = inbox.events.keys().copied().collect();
         ensure!(numbers.iter().copied().eq(1..=self.payments.len() as u64), "the numbers are {numbers:?}");
-        let told: Vec<&Value> = inbox.events.values().map(|event| &event["data"]["id"]).collect();
+        let notified: Vec<&Value> = inbox.events.values().map(|event| &event["data"]["id"]).collect();
         ensure!(
-            told == self.payments.iter().collect::<Vec<_>>(),
-            "{:?} were paid, but the webhooks are about {told:?}",
+            notified == self.payments.iter().collect::<Vec<_>>(),
+            "{:?} were paid, but the webhooks are about {notified:?}",
             self.payments
         );
         Ok(after)

@@ -40,7 +40,7 @@ impl Checker for Delivered {
         nothing_else_arrives(history, &published, &mut verdict);
         repeats_are_alike(&log, &mut verdict);
         an_event_has_one_content(history, &published, &mut verdict);
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 
@@ -52,7 +52,7 @@ fn everything_arrives<'a>(
     log: &Log<'a>,
     verdict: &mut Verdict,
 ) {
-    let (last_told, blockers, resent) = (last_told(history), blockers(history), resent(history));
+    let (last_told, blockers, resent) = (final_statuses(history), blockers(history), resent(history));
     let mut blocked = 0;
     let (mut arrived, mut ended, mut tried, mut withheld, mut unjudged, mut recovered) = (0, 0, 0, 0, 0, 0);
     for (endpoint, known) in endpoints::endpoints(history) {
@@ -80,30 +80,30 @@ fn everything_arrives<'a>(
             });
             let told = match last_told.get(&(endpoint, *event_id)) {
                 // A disabled endpoint doesn't get the message, whether or not anybody asked about the delivery.
-                None | Some(Told { status: Some(PENDING..), .. }) if known.may_be_disabled && !has_recovered => {
+                None | Some(FinalStatus { status: Some(PENDING..), .. }) if known.may_be_disabled && !has_recovered => {
                     withheld += 1;
                     continue;
                 }
-                Some(Told { status: Some(FAILED), attempts: Some(..DELIVERY_ATTEMPTS), .. }) => {
+                Some(FinalStatus { status: Some(FAILED), attempts: Some(..DELIVERY_ATTEMPTS), .. }) => {
                     "was given up too early"
                 }
-                Some(Told { status: Some(FAILED), attempts: Some(DELIVERY_ATTEMPTS), .. })
+                Some(FinalStatus { status: Some(FAILED), attempts: Some(DELIVERY_ATTEMPTS), .. })
                     if resent.contains(&(endpoint, *event_id)) =>
                 {
                     "was resent without another attempt"
                 }
-                Some(Told { status: Some(PENDING), .. }) if is_behind_blocker => {
+                Some(FinalStatus { status: Some(PENDING), .. }) if is_behind_blocker => {
                     blocked += 1;
                     continue;
                 }
-                Some(Told { status: Some(FAILED), attempts, .. }) => {
+                Some(FinalStatus { status: Some(FAILED), attempts, .. }) => {
                     ended += 1;
                     tried += usize::from(attempts.is_some());
                     continue;
                 }
-                Some(Told { status: Some(0), .. }) => "is said to be delivered",
-                Some(Told { status: Some(_), .. }) => "is still pending",
-                Some(Told { status: None, .. }) => "has no delivery",
+                Some(FinalStatus { status: Some(0), .. }) => "is said to be delivered",
+                Some(FinalStatus { status: Some(_), .. }) => "is still pending",
+                Some(FinalStatus { status: None, .. }) => "has no delivery",
                 None => "was not asked about",
             };
             let accepted = seconds(message.accepted_us.unwrap_or_default());
@@ -124,7 +124,7 @@ fn everything_arrives<'a>(
 }
 
 /// The last status that the final reads reported for a delivery.
-struct Told {
+struct FinalStatus {
     at_us: u64,
     /// `None` if the answer was that there is no such delivery.
     status: Option<u8>,
@@ -132,13 +132,13 @@ struct Told {
     attempts: Option<u64>,
 }
 
-fn last_told(history: &History) -> HashMap<(EndpointName<'_>, &str), Told> {
-    let mut told: HashMap<(EndpointName<'_>, &str), Told> = HashMap::new();
+fn final_statuses(history: &History) -> HashMap<(EndpointName<'_>, &str), FinalStatus> {
+    let mut told: HashMap<(EndpointName<'_>, &str), FinalStatus> = HashMap::new();
     for operation in history.operations.iter().filter(|operation| operation.last) {
         match (&operation.call, operation.reply()) {
             (Call::GetDelivery { app, endpoint, event_id }, Some(reply)) => {
                 let status = if let Reply::DeliveryStatus { status } = reply { Some(*status) } else { None };
-                let new = Told { at_us: operation.returned_us, status, attempts: None };
+                let new = FinalStatus { at_us: operation.returned_us, status, attempts: None };
                 told.insert(((app, endpoint), event_id), new);
             }
             (Call::GetAttempts { app, endpoint, event_id }, Some(Reply::Attempts { count })) => {

@@ -26,7 +26,7 @@ impl Checker for Durable {
         apps_stay(history, &mut verdict);
         request_ids_stay(history, &mut verdict);
         verdict.measured("acknowledged writes that nobody read at the end", unasked.to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

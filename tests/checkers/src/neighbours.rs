@@ -64,7 +64,7 @@ impl Checker for Neighbours {
         let causeless =
             history.operations.iter().filter(|call| call.outcome == Outcome::Refused && is_calm(call, history));
         verdict.measured("calls refused while nothing was done to the cluster", causeless.count().to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

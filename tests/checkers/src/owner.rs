@@ -45,7 +45,7 @@ impl Checker for Owner {
         verdict.judged("wins of a key", wins);
         verdict.judged("keys linearizable", linearizable);
         verdict.measured("keys whose linearizability was not decided", undecided.to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 
     /// A restored cluster can't know which keys got tokens after the backup. So its tokens must be greater than all

@@ -26,7 +26,7 @@ impl Checker for Reads {
         undecided += records(history, &mut verdict);
         messages_stay(history, &mut verdict);
         verdict.measured("objects whose linearizability was not decided", undecided.to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

@@ -116,6 +116,6 @@ impl Checker for Received {
         verdict.judged("events", events.values().filter(|event| event.acknowledged_us().is_some()).count());
         verdict.judged("duplicates", answers().filter(|(.., is_duplicate)| *is_duplicate).count());
         verdict.judged("hand-overs", history.hand_overs.len());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }

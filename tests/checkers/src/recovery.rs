@@ -63,7 +63,7 @@ impl Checker for Recoveries {
             verdict.measured(what, summary(all));
         }
         judge_lasting_faults(history, &mut verdict);
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

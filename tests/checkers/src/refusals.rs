@@ -47,7 +47,7 @@ impl Checker for Refusals {
         verdict.judged("refused calls whose effect would be seen", effects.count());
         verdict.judged("calls to isolated nodes", alone);
         verdict.measured("calls refused", history.operations.iter().filter(refused).count().to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

@@ -19,18 +19,21 @@ impl Checker for Replicas {
     fn check(&self, history: &History) -> Verdict {
         let mut verdict = Verdict::new(self.promise());
         let mut states: BTreeMap<(usize, u16, u64), Vec<&StateHash>> = BTreeMap::new();
-        for told in &history.state_hashes {
-            states.entry((history.restores_before(told.at_us), told.shard, told.applied_index)).or_default().push(told);
+        for reported in &history.state_hashes {
+            states
+                .entry((history.restores_before(reported.at_us), reported.shard, reported.applied_index))
+                .or_default()
+                .push(reported);
         }
         let mut compared = 0;
-        for ((_, shard, index), told) in &states {
-            compared += usize::from(told.iter().any(|other| other.node != told[0].node));
-            if let Some(other) = told.iter().find(|other| other.hash != told[0].hash) {
+        for ((_, shard, index), reported) in &states {
+            compared += usize::from(reported.iter().any(|other| other.node != reported[0].node));
+            if let Some(other) = reported.iter().find(|other| other.hash != reported[0].hash) {
                 verdict.violated(format!(
                     "shard {shard} at index {index}: node {} had {} at {}, node {} had {} at {}",
-                    told[0].node,
-                    told[0].hash,
-                    seconds(told[0].at_us),
+                    reported[0].node,
+                    reported[0].hash,
+                    seconds(reported[0].at_us),
                     other.node,
                     other.hash,
                     seconds(other.at_us)
@@ -39,7 +42,7 @@ impl Checker for Replicas {
         }
         verdict.judged("states of several replicas compared", compared);
         names_are_new(history, &mut verdict);
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

@@ -47,7 +47,7 @@ impl Checker for Sequences {
         verdict.judged("endpoints", endpoints);
         verdict.judged("numbers", numbers);
         verdict.measured("endpoints that may have been deleted and made anew", unjudged.to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 
     /// A restored cluster can't know which numbers were sent after the backup. So a message that it has accepted must

@@ -86,7 +86,7 @@ impl Checker for Together {
         verdict.judged("stored completions with messages", whole);
         verdict.judged("completions that were not stored", absent);
         verdict.measured("completions of which it is not known whether they were stored", unjudged.to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

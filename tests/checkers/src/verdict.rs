@@ -25,7 +25,7 @@ pub struct Verdict {
 
 /// How many violations of one guarantee are listed. The others are only counted, because one fault can show in
 /// thousands of keys.
-const VIOLATIONS_TOLD_MAX: usize = 20;
+const VIOLATIONS_LISTED_MAX: usize = 20;
 
 /// Checks a history against one guarantee.
 pub trait Checker {
@@ -54,10 +54,10 @@ impl Verdict {
     }
 
     /// Truncates the list of violations to `VIOLATIONS_LISTED_MAX`, and appends the number of the others.
-    pub(crate) fn told_briefly(mut self) -> Verdict {
-        let more = self.violations.len().saturating_sub(VIOLATIONS_TOLD_MAX);
+    pub(crate) fn truncated(mut self) -> Verdict {
+        let more = self.violations.len().saturating_sub(VIOLATIONS_LISTED_MAX);
         if more > 0 {
-            self.violations.truncate(VIOLATIONS_TOLD_MAX);
+            self.violations.truncate(VIOLATIONS_LISTED_MAX);
             self.violations.push(format!("and {more} more"));
         }
         self

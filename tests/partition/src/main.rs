@@ -155,7 +155,7 @@ async fn main() -> ExitCode {
 
 async fn obey(arguments: Arguments) -> ExitCode {
     let outcome = match &arguments.command {
-        Some(Command::Check { dir }) => run::check(dir).map(|finished| tell(&finished, dir)),
+        Some(Command::Check { dir }) => run::check(dir).map(|finished| print_summary(&finished, dir)),
         Some(Command::Mutations { fault, out }) => mutations::run_all(fault.as_deref(), out)
             .await
             .map(|caught| if caught { Outcome::Passed } else { Outcome::Failed }),
@@ -209,14 +209,14 @@ async fn test(options: &Options) -> Result<Outcome> {
         println!("{warning}");
     }
     let finished = run::run(options, &Progress::new()).await?;
-    let outcome = tell(&finished, &options.out);
+    let outcome = print_summary(&finished, &options.out);
     if outcome != Outcome::Passed {
         println!("\nAgain: {}", options.again());
     }
     Ok(outcome)
 }
 
-fn tell(finished: &Finished, dir: &Path) -> Outcome {
+fn print_summary(finished: &Finished, dir: &Path) -> Outcome {
     println!("\n{}", summary(finished));
     let outcome = finished.outcome();
     let word = match outcome {

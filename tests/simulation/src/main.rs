@@ -219,7 +219,9 @@ async fn all(options: &Options) -> Result<bool> {
         if let Some(failure) = seed.failure {
             failed += 1;
             print!("{failure}");
-            if options.stop_at_failure || options.stop_at.iter().any(|promise| run::tells_of(&failure, promise)) {
+            if options.stop_at_failure
+                || options.stop_at.iter().any(|promise| run::reports_violation(&failure, promise))
+            {
                 break;
             }
         }

@@ -96,7 +96,7 @@ impl Finished {
 }
 
 /// Returns whether the output of `simulate` reports a violation of this guarantee.
-pub fn tells_of(output: &str, promise: &str) -> bool {
+pub fn reports_violation(output: &str, promise: &str) -> bool {
     output.contains(&format!("\n  {promise}: "))
 }
 

@@ -75,7 +75,7 @@ fn seeds_are_clean_and_together_show_every_promise_and_every_nemesis() {
 fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
     use onceward_core::faults::Fault;
     use onceward_partition::mutations::MUTATIONS;
-    use onceward_simulation::run::tells_of;
+    use onceward_simulation::run::reports_violation;
 
     const FRESH: [Fault; 3] = [Fault::ForgetAdvance, Fault::KeepNothingBack, Fault::DebitOnlyRows];
     const AHEAD: [Fault; 5] = [
@@ -140,7 +140,10 @@ fn every_seeded_fault_is_caught_by_its_checker_within_four_hundred_seeds() {
         let search = ["--seeds", "400", "--jobs", "1", "--no-liveness", "--first", first];
         let arguments = [&search[..], &["--stop-at", &stop_at, "--fault", name], workload].concat();
         let said = text(&simulate(&arguments, out.path(), None));
-        assert!(promises.iter().any(|promise| tells_of(&said, promise)), "{stop_at} did not catch {name}: {said}");
+        assert!(
+            promises.iter().any(|promise| reports_violation(&said, promise)),
+            "{stop_at} did not catch {name}: {said}"
+        );
         println!("{name}: {}", said.lines().last().unwrap_or_default());
     }
 }

@@ -60,7 +60,7 @@ fn rot(cluster: &mut Cluster, node: u16) -> String {
 }
 
 /// Waits until a node's `status` output contains `text`, and returns the exit status and the whole output.
-async fn told(cluster: &Cluster, node: u16, text: &str) -> (i32, String) {
+async fn wait_for_status(cluster: &Cluster, node: u16, text: &str) -> (i32, String) {
     let mut status = (0, String::new());
     until(text, WAIT_MAX, async || {
         status = command(cluster, node, &["status"]);
@@ -111,7 +111,7 @@ async fn a_damaged_node_says_so_and_lets_the_sound_one_refill_a_third() {
     let file = rot(&mut cluster, 1);
     cluster.start_all();
     cluster.wait_all_ready().await;
-    let (status, said) = told(&cluster, 2, &file).await;
+    let (status, said) = wait_for_status(&cluster, 2, &file).await;
     assert!(status == 1 && said.starts_with("3 of 3 nodes are up"), "{said}");
     assert_eq!(as_charts_read(&said, COUNT_UP), "3\n", "{said}");
     assert!(cluster.api(1).is_ready().await);
@@ -141,7 +141,7 @@ async fn nodes_that_find_their_damage_only_while_they_refill_a_third_go_on_servi
     cluster.node(3).wipe();
     cluster.start_all();
     for file in files {
-        told(&cluster, 1, &file).await;
+        wait_for_status(&cluster, 1, &file).await;
     }
     pay(&cluster.api(1), 40..60).await;
     // Admitting an empty node destroys nothing, however damaged the others are.
@@ -162,7 +162,7 @@ async fn a_replacement_must_leave_a_majority_and_can_be_cancelled_until_the_new_
     cluster.wait_all_ready().await;
 
     until("the wrong node is named", WAIT_MAX, async || command(&cluster, 1, &["replace", "2"]).0 == 0).await;
-    told(&cluster, 3, "The replacement of node 2 is pending").await;
+    wait_for_status(&cluster, 3, "The replacement of node 2 is pending").await;
     assert_ne!(command(&cluster, 3, &["replace", "1"]).0, 0);
     for _ in 0..2 {
         let (status, said) = command(&cluster, 3, &["replace", "2", "--cancel"]);
@@ -192,7 +192,7 @@ async fn an_empty_node_heals_itself_once_a_day() {
     cluster.kill(1);
     cluster.node(1).wipe();
     cluster.start(1);
-    told(&cluster, 2, "Node 1 can't heal itself yet: it has just done so").await;
+    wait_for_status(&cluster, 2, "Node 1 can't heal itself yet: it has just done so").await;
     assert_eq!(command(&cluster, 2, &["replace", "1"]).0, 0);
     cluster.wait_ready(1).await;
 }
@@ -209,14 +209,14 @@ async fn a_node_whose_volume_is_mounted_after_its_healing_names_the_repair() {
     fs::rename(&volume, &data).unwrap();
     cluster.start(2);
 
-    let (status, said) = told(&cluster, 1, "Node 2 is refused: node 2 was replaced").await;
+    let (status, said) = wait_for_status(&cluster, 1, "Node 2 is refused: node 2 was replaced").await;
     assert!(status == 1 && said.contains("`onceward replace 2`") && said.contains("  refused  "), "{said}");
     let api = cluster.api(2);
     until("it says why", WAIT_MAX, async || api.get("/readyz").await.body.contains("`onceward replace 2`")).await;
     assert_eq!(api.metric("onceward_ready").await, 0.0);
 
     cluster.kill(2);
-    told(&cluster, 1, "  unreachable  ").await;
+    wait_for_status(&cluster, 1, "  unreachable  ").await;
     assert_eq!(command(&cluster, 1, &["replace", "2"]).0, 0);
     cluster.node(2).wipe();
     cluster.start(2);
@@ -256,17 +256,22 @@ async fn an_empty_node_heals_only_at_its_own_address_with_the_secret_and_the_ver
     cluster.node(twin).wait_log(0, "the node is a member of the cluster", WAIT_MAX).await;
     cluster.set(3, "peers.secret", SECRET);
     cluster.start(3);
-    told(&cluster, 1, "Node 3 can't heal itself yet: another process still runs with its former data directory").await;
+    wait_for_status(
+        &cluster,
+        1,
+        "Node 3 can't heal itself yet: another process still runs with its former data directory",
+    )
+    .await;
     cluster.kill_together(&[3, twin]);
 
     cluster.set(3, "node.max_format", i64::from(LAST_RELEASED_FORMAT));
     cluster.start(3);
-    told(&cluster, 1, "Node 3 can't heal itself yet: the nodes run different versions").await;
+    wait_for_status(&cluster, 1, "Node 3 can't heal itself yet: the nodes run different versions").await;
     cluster.kill(3);
 
     cluster.set(3, "node.max_format", i64::from(LAST_RELEASED_FORMAT + 1));
     cluster.start(3);
-    told(&cluster, 1, "Node 3 had to heal itself").await;
+    wait_for_status(&cluster, 1, "Node 3 had to heal itself").await;
     cluster.wait_ready(3).await;
     assert_paid(&cluster.api(3), 0..4).await;
 }
@@ -299,7 +304,12 @@ async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
     let files = [rot(&mut cluster, 1), damage_rows(cluster.node(2), 50)];
     cluster.start_all();
     for node in [1, 2] {
-        told(&cluster, 3, &format!("Node {node} can't heal itself yet: too many of the other nodes are damaged")).await;
+        wait_for_status(
+            &cluster,
+            3,
+            &format!("Node {node} can't heal itself yet: too many of the other nodes are damaged"),
+        )
+        .await;
     }
     let (status, said) = command(&cluster, 3, &["replace", "3"]);
     assert!(status != 0 && said.contains("are damaged or down"), "{said}");
@@ -311,8 +321,8 @@ async fn if_two_of_three_nodes_are_damaged_neither_moves_a_file() {
     Damage::LogsDeleted.inflict(&cluster.node(1).data_dir);
     let before = names(&mut cluster, 1);
     cluster.start(1);
-    told(&cluster, 3, "Node 2 can't heal itself yet: shards 0, 1, 2 have no majority").await;
-    told(&cluster, 3, "Node 1 can't heal itself yet: too many of the other nodes are damaged").await;
+    wait_for_status(&cluster, 3, "Node 2 can't heal itself yet: shards 0, 1, 2 have no majority").await;
+    wait_for_status(&cluster, 3, "Node 1 can't heal itself yet: too many of the other nodes are damaged").await;
     assert!(names(&mut cluster, 1) == before && !has_moved_files(&mut cluster, 2));
 }
 
@@ -325,9 +335,9 @@ async fn a_damaged_node_waits_for_the_upgrade_and_for_room() {
     cluster.set(2, "storage.min_free_bytes", (disk.f_bavail * disk.f_frsize / 4 * 3) as i64);
     cluster.ids().for_each(|node| cluster.set(node, "node.max_format", 7));
     cluster.start_all();
-    told(&cluster, 1, "Node 2 can't heal itself yet: that needs `onceward upgrade finish`").await;
+    wait_for_status(&cluster, 1, "Node 2 can't heal itself yet: that needs `onceward upgrade finish`").await;
     until("the upgrade ends", WAIT_MAX, async || command(&cluster, 1, &["upgrade", "finish"]).0 == 0).await;
-    told(&cluster, 1, "no room for a second copy").await;
+    wait_for_status(&cluster, 1, "no room for a second copy").await;
     assert!(cluster.node(2).is_running() && !has_moved_files(&mut cluster, 2));
 
     cluster.node(2).stop().await;

@@ -192,7 +192,7 @@ async fn subscribe(cluster: &Cluster, receiver: &Receiver) -> Endpoint {
 }
 
 /// Waits until the account got a message about every payment and about nothing else, with one message id for each.
-async fn assert_told(receiver: &Receiver, endpoint: &Endpoint, payments: &[Value]) {
+async fn assert_webhooks_delivered(receiver: &Receiver, endpoint: &Endpoint, payments: &[Value]) {
     let deadline = Instant::now() + ANSWER_MAX;
     while receiver.distinct("/") < payments.len() {
         assert!(Instant::now() < deadline, "{} of {} payments were told", receiver.distinct("/"), payments.len());
@@ -237,7 +237,7 @@ async fn killed_at_every_step_the_service_pays_once_and_answers_alike() {
             assert_eq!(service.rows_of(&key).await, paid, "{key}");
         }
     }
-    assert_told(&receiver, &endpoint, &shop.start(&[]).rows().await).await;
+    assert_webhooks_delivered(&receiver, &endpoint, &shop.start(&[]).rows().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -436,5 +436,5 @@ async fn payments_made_while_a_leader_and_the_service_are_killed_are_each_made_o
     }
     assert_eq!(by_key.len(), made.len());
     assert!(by_key.values().all(|rows| *rows == 1), "{by_key:?}");
-    assert_told(&receiver, &endpoint, &rows).await;
+    assert_webhooks_delivered(&receiver, &endpoint, &rows).await;
 }

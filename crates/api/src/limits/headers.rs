@@ -72,14 +72,14 @@ type Precedes = fn(&ItemResult, &ItemResult) -> bool;
 pub fn write(headers: &mut HeaderMap, items: &[CheckItem], results: &[ItemResult], refuses: bool, format: ResetFormat) {
     let precedes: Precedes = if refuses { refuses_longer } else { is_nearer };
     let per_policy = one_per_policy(items, results, precedes);
-    let Some((_, told)) = per_policy.iter().copied().reduce(|a, b| if precedes(b.1, a.1) { b } else { a }) else {
+    let Some((_, reported)) = per_policy.iter().copied().reduce(|a, b| if precedes(b.1, a.1) { b } else { a }) else {
         return;
     };
     let mut text = Text(BytesMut::with_capacity(32 + 96 * per_policy.len()));
-    headers.insert(LIMIT, text.number("", told.limit).cut());
-    headers.insert(REMAINING, text.number("", told.remaining).cut());
-    if !is_denied_by_name(told) {
-        headers.insert(RESET, text.number("", reset(told.reset_after_us, format)).cut());
+    headers.insert(LIMIT, text.number("", reported.limit).cut());
+    headers.insert(REMAINING, text.number("", reported.remaining).cut());
+    if !is_denied_by_name(reported) {
+        headers.insert(RESET, text.number("", reset(reported.reset_after_us, format)).cut());
     }
     for (name, result) in &per_policy {
         text.item(name).number(";q=", integer(result.limit));
@@ -130,15 +130,15 @@ fn one_per_policy<'a>(
     results: &'a [ItemResult],
     precedes: Precedes,
 ) -> Vec<(&'a str, &'a ItemResult)> {
-    let mut told: Vec<(&str, &ItemResult)> = Vec::with_capacity(items.len());
+    let mut reported: Vec<(&str, &ItemResult)> = Vec::with_capacity(items.len());
     for (item, result) in items.iter().zip(results).filter(|(_, result)| !result.is_of_shadow()) {
-        match told.iter_mut().find(|(name, _)| *name == item.policy) {
+        match reported.iter_mut().find(|(name, _)| *name == item.policy) {
             Some((_, known)) if precedes(result, known) => *known = result,
             Some(_) => {}
-            None => told.push((&item.policy, result)),
+            None => reported.push((&item.policy, result)),
         }
     }
-    told
+    reported
 }
 
 /// Returns whether a `deny` override decided the result. Its limit is 0, and its bucket is never full.

@@ -36,12 +36,12 @@ impl Shadow {
 
     /// Returns a result that always allows. It includes the shadow's decision if that arrives before the deadline `by`.
     async fn result(self, app: &App, policy: &str, by: Instant) -> ItemResult {
-        let told = match self.0 {
+        let shadow_result = match self.0 {
             Some(task) => timeout_at(by, task).await.ok().and_then(Result::ok).flatten(),
             None => None,
         };
-        let mark = Mark::Shadow { would_refuse: told.as_ref().map(|result| !result.allowed) };
-        let result = told.unwrap_or_else(|| {
+        let mark = Mark::Shadow { would_refuse: shadow_result.as_ref().map(|result| !result.allowed) };
+        let result = shadow_result.unwrap_or_else(|| {
             let limit = app.service.policy_here(policy).map_or(0, |policy| policy.spec.burst);
             ItemResult { limit, remaining: limit, ..ItemResult::default() }
         });
@@ -106,12 +106,12 @@ impl App {
             Err(CheckError::DeniedUnavailable(answer)) => (answer, true),
             Err(error) => return Err(error),
         };
-        let (by, mut told) = (Instant::now() + GRACE, Vec::new());
+        let (by, mut shadow_result) = (Instant::now() + GRACE, Vec::new());
         for (item, shadow) in shadows {
-            told.push((shadow.result(self, &item.policy, by).await, item));
+            shadow_result.push((shadow.result(self, &item.policy, by).await, item));
         }
         for (index, item) in request.items.iter().enumerate() {
-            if let Some((result, _)) = told.iter().find(|(_, shadow)| shadow.is_on_counter_of(item)) {
+            if let Some((result, _)) = shadow_result.iter().find(|(_, shadow)| shadow.is_on_counter_of(item)) {
                 answer.decision.results.insert(index, result.clone());
                 answer.degraded.insert(index, None);
             }

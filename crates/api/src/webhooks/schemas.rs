@@ -101,7 +101,7 @@ impl Compiled {
         if let Ok(validator) = linear().build(schema) {
             return Ok(Compiled { validator, backtracks: false, depth_max });
         }
-        let validator = backtracking::options().build(schema).map_err(|error| told(&error))?;
+        let validator = backtracking::options().build(schema).map_err(|error| error_message(&error))?;
         Ok(Compiled { validator, backtracks: true, depth_max })
     }
 
@@ -110,7 +110,7 @@ impl Compiled {
         if self.depth_max < PAYLOAD_DEPTH_MAX && nesting::is_deeper(value, self.depth_max) {
             return Err(format!("the schema is nested so deeply that it can check only {} levels", self.depth_max));
         }
-        let validate = || self.validator.validate(value).map_err(|error| told(&error));
+        let validate = || self.validator.validate(value).map_err(|error| error_message(&error));
         if self.backtracks { backtracking::bounded(validate)? } else { validate() }
     }
 }
@@ -121,7 +121,7 @@ fn linear() -> ValidationOptions<'static> {
 }
 
 /// Formats a validation error without the offending values.
-fn told(error: &ValidationError<'_>) -> String {
+fn error_message(error: &ValidationError<'_>) -> String {
     let path = error.instance_path().to_string();
     let what: String = error.masked().to_string().chars().take(REASON_CHARS_MAX).collect();
     if path.is_empty() { what } else { format!("{what}, at {}", shown(&path)) }

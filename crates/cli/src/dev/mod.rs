@@ -104,7 +104,7 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut nodes = Nodes::new(&location, exposed, settings)?;
     let outcome = tokio::select! {
         Err(failure) = serve(&location, &mut nodes, configuration.as_ref(), restarts) => Err(failure),
-        () = stop.told() => Ok(ExitCode::SUCCESS),
+        () = stop.wait_for_signal() => Ok(ExitCode::SUCCESS),
     };
     nodes.stop().await;
     if let Some(dir) = location.temporary {
@@ -122,7 +122,7 @@ impl Stop {
         Ok(Stop([listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?, listen(SignalKind::hangup())?]))
     }
 
-    async fn told(&mut self) {
+    async fn wait_for_signal(&mut self) {
         let [interrupted, terminated, hung_up] = &mut self.0;
         tokio::select! {
             _ = interrupted.recv() => {}

@@ -67,8 +67,9 @@ impl Admission {
             }
         };
         let status = self.status.get_or_init(|| head.status).as_u16();
-        let told = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        let length = told.or(body.size_hint().exact());
+        let declared_length =
+            head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        let length = declared_length.or(body.size_hint().exact());
         if is_head || length == Some(0) || matches!(status, 100..200 | 204 | 304) {
             let _ = self.end(true).await;
             return Response::from_parts(head, body);

@@ -50,12 +50,12 @@ impl Limits {
         let (status, mut answer) = ask(None);
         for (index, bucket) in buckets.iter().enumerate().filter(|(_, it)| it.is_shadow) {
             let Some(Value::Array(results)) = answer.get_mut("results") else { break };
-            let told = &shadows[&bucket.name];
-            let mut result = if told.is_null() { self.result(bucket, None, false) } else { told.clone() };
+            let reported = &shadows[&bucket.name];
+            let mut result = if reported.is_null() { self.result(bucket, None, false) } else { reported.clone() };
             if let Some(fields) = result.as_object_mut() {
                 fields.retain(|name, _| name != "reason" && name != "denied_by");
             }
-            if let (Some(allowed), None) = (told["allowed"].as_bool(), settles) {
+            if let (Some(allowed), None) = (reported["allowed"].as_bool(), settles) {
                 result["would_refuse"] = (!allowed).into();
             }
             (result["allowed"], result["retry_after_ms"], result["shadow"]) = (true.into(), 0.into(), true.into());
@@ -86,8 +86,8 @@ impl Limits {
             return peeked;
         }
         if peeked.0 != 200 {
-            let told = items.iter().zip(list(&peeked.1["results"]));
-            return decision(told.map(|((bucket, ..), result)| self.ban(bucket, total(bucket), result.clone())));
+            let reported = items.iter().zip(list(&peeked.1["results"]));
+            return decision(reported.map(|((bucket, ..), result)| self.ban(bucket, total(bucket), result.clone())));
         }
         decision(items.iter().map(|(bucket, _, is_leased)| {
             results.entry(&bucket.name).or_insert_with(|| self.admit(bucket, body, total(bucket), *is_leased)).clone()

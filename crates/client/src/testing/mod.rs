@@ -107,10 +107,12 @@ async fn handle_request(
         headers.push(("onceward-warning", 1));
     }
     let enforced = list(&body["results"]).iter().filter(|it| it["shadow"] != true);
-    if let Some(told) = enforced.min_by_key(|it| (it["allowed"] == true, number(&it["remaining"]))) {
-        headers
-            .extend([("ratelimit-limit", number(&told["limit"])), ("ratelimit-remaining", number(&told["remaining"]))]);
-        let wait_s = number(&told["retry_after_ms"]).div_ceil(1_000);
+    if let Some(reported) = enforced.min_by_key(|it| (it["allowed"] == true, number(&it["remaining"]))) {
+        headers.extend([
+            ("ratelimit-limit", number(&reported["limit"])),
+            ("ratelimit-remaining", number(&reported["remaining"])),
+        ]);
+        let wait_s = number(&reported["retry_after_ms"]).div_ceil(1_000);
         headers.extend((wait_s > 0).then_some(("retry-after", wait_s)));
     }
     (StatusCode::from_u16(status).unwrap_or_default(), axum::response::AppendHeaders(headers), Json(body))

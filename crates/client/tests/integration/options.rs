@@ -47,7 +47,7 @@ fn a_limit_is_accepted_exactly_if_a_node_accepts_it() {
 fn a_wrong_option_says_what_is_allowed() {
     let onceward = client(&[DEAD]);
     let (limit, keys) = (|text| RateLimit::new(&onceward, text), || Idempotency::new(&onceward, |_| None));
-    for (told, allowed) in [
+    for (message, allowed) in [
         (mistake(|| limit("100/mintue")), "100/min"),
         (mistake(|| limit("1/s").and("My Policy")), "100/min"),
         (mistake(|| limit("1,500/hour")), "100/min"),
@@ -59,7 +59,7 @@ fn a_wrong_option_says_what_is_allowed() {
         (mistake(|| keys().lease(Duration::from_secs(3_601))), "100 ms to 1 hour"),
         (mistake(|| keys().ttl(Duration::from_millis(999))), "1 s to 365 days"),
     ] {
-        assert!(told.as_ref().is_some_and(|told| told.contains(allowed)), "{allowed}: {told:?}");
+        assert!(message.as_ref().is_some_and(|message| message.contains(allowed)), "{allowed}: {message:?}");
     }
 }
 

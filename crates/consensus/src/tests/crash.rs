@@ -40,7 +40,7 @@ fn assert_state_behind_log(disk: &MemoryStore) {
 
 /// The acknowledgements that a cluster's clients have received.
 #[derive(Default)]
-struct Told {
+struct AcknowledgedWrites {
     /// The revisions of all acknowledged writes, which must be unique. If a write is lost, a later one gets the same
     /// revision.
     revisions: BTreeSet<u64>,
@@ -54,14 +54,14 @@ async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
     // A newly installed snapshot is ahead of the log until the log is purged up to it. So tests with snapshots skip the
     // check that the state is behind the log.
     let snapshots = cluster.members[&1].config.snapshot_every_bytes < 1 << 20;
-    let told: Arc<Mutex<Told>> = Arc::default();
+    let acknowledged: Arc<Mutex<AcknowledgedWrites>> = Arc::default();
     for round in 0..ROUNDS {
         cluster.leader().await;
         let stop = Arc::new(AtomicBool::new(false));
         let load = (0..4).map(|client| {
-            let (groups, stop, told) = (cluster.groups(), Arc::clone(&stop), Arc::clone(&told));
+            let (groups, stop, acknowledged) = (cluster.groups(), Arc::clone(&stop), Arc::clone(&acknowledged));
             tokio::spawn(async move {
-                load(&groups, &format!("policy-{client}"), round * 1_000_000 + 1, &stop, &told).await
+                load(&groups, &format!("policy-{client}"), round * 1_000_000 + 1, &stop, &acknowledged).await
             })
         });
         let load: Vec<_> = load.collect();
@@ -88,19 +88,29 @@ async fn survive(nodes: u16, seed: u64, tune: fn(&mut crate::GroupConfig)) {
     }
     assert!(write(&cluster.groups(), "the-end").await);
     cluster.agree().await;
-    let told = told.lock().unwrap();
-    assert!(told.revisions.len() > ROUNDS as usize, "only {} writes in all rounds", told.revisions.len());
+    let acknowledged = acknowledged.lock().unwrap();
+    assert!(
+        acknowledged.revisions.len() > ROUNDS as usize,
+        "only {} writes in all rounds",
+        acknowledged.revisions.len()
+    );
     for group in cluster.groups() {
-        for (name, burst) in &told.last {
+        for (name, burst) in &acknowledged.last {
             let policy = policy(&group, name).unwrap_or_else(|| panic!("{name} is lost on {}", group.me()));
             assert!(policy.spec.burst >= *burst, "{name} is at {} and was acknowledged at {burst}", policy.spec.burst);
         }
-        assert!(policy(&group, "the-end").unwrap().revision > *told.revisions.last().unwrap());
+        assert!(policy(&group, "the-end").unwrap().revision > *acknowledged.revisions.last().unwrap());
     }
 }
 
 /// Writes the policy `name` with increasing `burst` values, until `stop` is set or an outcome is unknown.
-async fn load(groups: &[crate::Group], name: &str, from: u64, stop: &AtomicBool, told: &Mutex<Told>) {
+async fn load(
+    groups: &[crate::Group],
+    name: &str,
+    from: u64,
+    stop: &AtomicBool,
+    acknowledged: &Mutex<AcknowledgedWrites>,
+) {
     for burst in from.. {
         let over = async {
             while !stop.load(Ordering::Relaxed) {
@@ -112,9 +122,9 @@ async fn load(groups: &[crate::Group], name: &str, from: u64, stop: &AtomicBool,
             () = over => None,
         };
         let Some(revision) = revision else { return };
-        let mut told = told.lock().unwrap();
-        assert!(told.revisions.insert(revision), "revision {revision} was acknowledged twice: a write is lost");
-        told.last.insert(name.to_owned(), burst);
+        let mut acknowledged = acknowledged.lock().unwrap();
+        assert!(acknowledged.revisions.insert(revision), "revision {revision} was acknowledged twice: a write is lost");
+        acknowledged.last.insert(name.to_owned(), burst);
     }
 }
 

@@ -39,7 +39,7 @@ impl GateSpec {
         }
         let slot = self.account_slot().ok_or(PlanError::NoAccount)?;
         // Any client can forge a header that isn't a secret, so it counts only if a trusted proxy sent the request.
-        if slot.is_told_by_proxy() && !parts.is_from_trusted_proxy() {
+        if slot.needs_trusted_proxy() && !parts.is_from_trusted_proxy() {
             return Err(PlanError::NoAccount);
         }
         match find(parts, &slot.part)?.and_then(|value| slot.filter(value, secret)) {

@@ -303,7 +303,7 @@ impl RouteSpec {
 }
 
 impl Slot {
-    pub(super) fn is_told_by_proxy(&self) -> bool {
+    pub(super) fn needs_trusted_proxy(&self) -> bool {
         matches!(self.part, Part::Header(_)) && !self.filters.contains(&Filter::Hash)
     }
 

@@ -175,8 +175,8 @@ impl LimitSpec {
     /// Returns the plan for a request. It comes only from sources that a client can't choose.
     pub(super) fn plan(&self, parts: &impl Parts, secret: &HashSecret) -> Result<PlanChoice, PlanError> {
         let Some(template) = &self.options.plan else {
-            let told = parts.identity().filter(|_| self.key.has(&Part::Account)).and_then(|it| it.plan.as_ref());
-            return Ok(told.map_or(PlanChoice::Assigned, |plan| PlanChoice::IfKnown(plan.to_string())));
+            let reported = parts.identity().filter(|_| self.key.has(&Part::Account)).and_then(|it| it.plan.as_ref());
+            return Ok(reported.map_or(PlanChoice::Assigned, |plan| PlanChoice::IfKnown(plan.to_string())));
         };
         let name = match template.only_slot() {
             None => Some(template.as_str().into()),

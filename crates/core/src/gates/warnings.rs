@@ -9,7 +9,7 @@ impl GateSpec {
     /// Returns a sentence for each setting that is valid, but probably not intended.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(Slot { part, .. }) = self.account_slot().filter(|it| it.is_told_by_proxy()) {
+        if let Some(Slot { part, .. }) = self.account_slot().filter(|it| it.needs_trusted_proxy()) {
             warnings.push(format!(
                 "account counts only from the proxies in http.trusted_proxies, and all other requests get 401; if it is the client's \
                  API key, write {{{part}|hash}}"

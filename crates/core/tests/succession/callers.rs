@@ -210,7 +210,7 @@ impl World {
             let [CheckItem { policy, key, cost, .. }] = items else { return None };
             let bucket = bucket_of(policy, key);
             memory.admit(bucket, *cost, leading, &mut leader.replica).then_some(())?;
-            self.story.tell(bucket, moment, Event::AdmittedAhead(*cost));
+            self.story.record(bucket, moment, Event::AdmittedAhead(*cost));
             self.story.tally.add(Seen::AdmittedByFormerFormat2Leader, is_former.into());
             return Some(true);
         }
@@ -229,7 +229,7 @@ impl World {
         };
         // A denial may be ordered before a reset or refund in the entry in flight.
         if decision.allowed || !leader.sends(gives_back) {
-            self.story.tell_decision(items, &decision, moment, Event::AdmittedAhead);
+            self.story.record_decision(items, &decision, moment, Event::AdmittedAhead);
         }
         let seen = if is_former { Seen::AdmittedByFormerLeader } else { Seen::AdmittedFromMemory };
         self.story.tally.add(seen, decision.allowed.into());
@@ -269,7 +269,7 @@ impl World {
             HeldAhead::Held { taken, .. } => {
                 let decision = Decision { allowed: true, results: taken };
                 if is_admitted {
-                    self.story.tell_decision(&items, &decision, moment, Event::Promised);
+                    self.story.record_decision(&items, &decision, moment, Event::Promised);
                 }
                 self.story.count(Seen::HoldInMemory);
                 let delay_us = if self.dice.one_in(self.plan.losses) { 2 * HOLD_LEASE_US } else { SETTLE_US };
@@ -277,7 +277,7 @@ impl World {
                 self.callers.settlements.push(Settlement { term: leader.term, id, costs, due_us });
             }
             HeldAhead::Denied(decision) if !leader.sends(gives_back) => {
-                self.story.tell_decision(&items, &decision, moment, Event::Promised);
+                self.story.record_decision(&items, &decision, moment, Event::Promised);
             }
             HeldAhead::AskTheLog if self.plan.holds_in_log => {
                 let (attempt, request_id) = (1, None);
@@ -302,7 +302,7 @@ impl World {
             let (moment, spent) = (self.moment(), is_admitted_elsewhere(id));
             let leader = &mut self.leaders[at];
             if leader.memory.settle(id, spent, leader.clock.read(self.now_us)) && spent {
-                costs.into_iter().for_each(|(bucket, cost)| self.story.tell(bucket, moment, Event::Charged(cost)));
+                costs.into_iter().for_each(|(bucket, cost)| self.story.record(bucket, moment, Event::Charged(cost)));
             }
         }
     }
@@ -328,7 +328,7 @@ impl World {
             && !leader.sends(|command| !matches!(command, Command::Ahead(_) | Command::Expire { .. }))
             && !held.any(|(other, _)| *other == bucket);
         if let Some(found) = found.filter(|found| is_certain && !found.exempt) {
-            self.story.tell(bucket, moment, Event::Peeked(found.remaining));
+            self.story.record(bucket, moment, Event::Peeked(found.remaining));
         }
     }
 

@@ -81,25 +81,25 @@ impl Log {
         for (command, reply) in received.commands.iter().zip(&replies) {
             match (command, reply) {
                 (Command::Lease(lease), Reply::Lease(outcomes)) => {
-                    self.tell_settle(lease, &outcomes[0], entry.made, story)
+                    self.record_settlement(lease, &outcomes[0], entry.made, story)
                 }
-                _ => self.tell(command, reply, entry.made, story),
+                _ => self.record_reply(command, reply, entry.made, story),
             }
         }
         self.replies = replies;
     }
 
-    fn tell(&mut self, command: &Command, reply: &Reply, made: Moment, story: &mut Story) {
+    fn record_reply(&mut self, command: &Command, reply: &Reply, made: Moment, story: &mut Story) {
         match (command, reply) {
             (Command::Check(check), Reply::Check(CheckReply::Decided(decision))) => {
-                self.tell_check(check, decision, made, story)
+                self.record_check(check, decision, made, story)
             }
             (
                 Command::LapsingHold(LapsingHold { id, items, .. }) | Command::Hold(HoldCommand { id, items, .. }),
                 Reply::Hold(HoldReply::Decided(decision)),
             ) => {
                 if !decision.allowed || is_admitted_elsewhere(*id) {
-                    story.tell_decision(items, decision, made, Event::Promised);
+                    story.record_decision(items, decision, made, Event::Promised);
                 }
                 if decision.allowed {
                     story.count(Seen::HoldInLog);
@@ -108,7 +108,7 @@ impl Log {
             }
             (Command::EndHold(end), _) => {
                 let costs = self.holds.remove(&end.id).filter(|_| end.is_admitted).unwrap_or_default();
-                costs.into_iter().for_each(|(bucket, cost)| story.tell(bucket, made, Event::Charged(cost)));
+                costs.into_iter().for_each(|(bucket, cost)| story.record(bucket, made, Event::Charged(cost)));
             }
             (Command::Refund(refund), &Reply::Refund(RefundReply::Refunded { credited, .. })) => {
                 let bucket = bucket_of(&refund.policy, &refund.key);
@@ -116,25 +116,25 @@ impl Log {
                 if let Some(admission) = admission.filter(|admission| !admission.is_refunded) {
                     admission.is_refunded = true;
                     story.count(Seen::Refund);
-                    story.tell(bucket, made, Event::Returned { tokens: credited, taken_at_us: admission.at_us });
+                    story.record(bucket, made, Event::Returned { tokens: credited, taken_at_us: admission.at_us });
                 }
             }
             (Command::GiveBack(credit), &Reply::Refund(RefundReply::Refunded { credited, .. })) => {
                 let event = Event::Returned { tokens: credited, taken_at_us: made.at_us };
-                story.tell(bucket_of(&credit.policy, &credit.key), made, event);
+                story.record(bucket_of(&credit.policy, &credit.key), made, event);
             }
             (Command::Reset(reset), _) => {
                 // The leases lose their estimates. The row may be deleted now, and a later settlement would not find
                 // the plan that was named.
                 self.leases.retain(|_, (bucket, _)| *bucket != bucket_of(&reset.policy, &reset.key));
-                story.tell(bucket_of(&reset.policy, &reset.key), made, Event::Reset);
+                story.record(bucket_of(&reset.policy, &reset.key), made, Event::Reset);
             }
             (_, Reply::Assign(None)) => story.count(Seen::Assignment),
             (Command::CopyPolicies(copy), _) if copy.changes.is_empty() => story.count(Seen::DeferredChange),
             (Command::CopyPolicies(copy), &Reply::CopyPolicies { synced_revision }) => {
                 let before = std::mem::replace(&mut self.synced_revision, synced_revision);
                 let is_new = |change: &&PolicyChange| before < change.revision && before < synced_revision;
-                copy.changes.iter().filter(is_new).for_each(|change| self.tell_change(change, made, story));
+                copy.changes.iter().filter(is_new).for_each(|change| self.record_policy_change(change, made, story));
             }
             (_, &Reply::Expire { removed }) => story.tally.add(Seen::Expiry, removed.into()),
             (Command::Ahead(AheadCommand::Close), _) => story.count(Seen::Close),
@@ -143,7 +143,7 @@ impl Log {
     }
 
     /// Records a check in the history. A check with a `request_id` always has one item.
-    fn tell_check(&mut self, check: &CheckCommand, decision: &Decision, made: Moment, story: &mut Story) {
+    fn record_check(&mut self, check: &CheckCommand, decision: &Decision, made: Moment, story: &mut Story) {
         if let Some(id) = check.request_id.clone().filter(|_| !decision.results[0].exempt) {
             let CheckItem { policy, key, cost, options } = &check.items[0];
             let name = (bucket_of(policy, key), id);
@@ -153,38 +153,38 @@ impl Log {
             }
             if decision.allowed && options.lease_us.is_some() {
                 self.leases.insert(name.1, (name.0, *cost));
-                return story.tell_decision(&check.items, decision, made, Event::Reserved);
+                return story.record_decision(&check.items, decision, made, Event::Reserved);
             } else if decision.allowed {
                 let admission = Admission { cost: *cost, stamp: self.stamp, at_us: made.at_us, is_refunded: false };
                 self.admissions.insert(name, admission);
             }
         }
         story.tally.add(Seen::AdmittedByLog, decision.allowed.into());
-        story.tell_decision(&check.items, decision, made, Event::Admitted);
+        story.record_decision(&check.items, decision, made, Event::Admitted);
     }
 
-    fn tell_settle(&mut self, lease: &LeaseCommand, outcome: &LeaseOutcome, made: Moment, story: &mut Story) {
+    fn record_settlement(&mut self, lease: &LeaseCommand, outcome: &LeaseOutcome, made: Moment, story: &mut Story) {
         if *outcome == LeaseOutcome::Refused(Refusal::DebtWaits) {
             return story.count(Seen::WaitingDebt);
         }
         let Some((bucket, estimate)) = self.leases.remove(&lease.request_id) else { return };
         let LeaseAction::Settle { cost: Some(cost) } = lease.items[0].action else { unreachable!("callers settle") };
-        story.tell(bucket, made, Event::Released(estimate));
+        story.record(bucket, made, Event::Released(estimate));
         let is_counted = matches!(outcome, LeaseOutcome::Done(result) if !result.exempt)
             && self.rules[bucket].is_some_and(|rule| rule.terms.is_some());
         if is_counted && cost > estimate {
-            story.tell(bucket, made, Event::Overshot(cost - estimate));
+            story.record(bucket, made, Event::Overshot(cost - estimate));
         }
     }
 
-    fn tell_change(&mut self, change: &PolicyChange, made: Moment, story: &mut Story) {
+    fn record_policy_change(&mut self, change: &PolicyChange, made: Moment, story: &mut Story) {
         for (bucket, _) in BUCKETS.iter().enumerate().filter(|(_, (policy, _))| *policy == change.name) {
             let rule = change.policy.as_ref().map(|policy| Rule::of(policy, bucket, self.plan.plans));
             if rule.map(|rule| rule.created_revision) != self.rules[bucket].map(|rule| rule.created_revision) {
                 self.admissions.retain(|(other, _), _| *other != bucket);
             }
             self.rules[bucket] = rule;
-            story.tell(bucket, made, Event::Ruled(rule));
+            story.record(bucket, made, Event::Ruled(rule));
         }
     }
 }

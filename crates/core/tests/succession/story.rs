@@ -126,12 +126,12 @@ impl Tally {
 }
 
 impl Story {
-    pub fn tell(&mut self, bucket: usize, moment: Moment, event: Event) {
+    pub fn record(&mut self, bucket: usize, moment: Moment, event: Event) {
         self.events[bucket].push((moment, event));
     }
 
     /// Records the decision of a check. `admitted` builds the event for a cost that is counted.
-    pub fn tell_decision(
+    pub fn record_decision(
         &mut self,
         items: &[CheckItem],
         decision: &Decision,
@@ -146,7 +146,7 @@ impl Story {
                 false if items.len() == 1 => Event::Denied(item.cost),
                 false => continue,
             };
-            self.tell(bucket_of(&item.policy, &item.key), moment, event);
+            self.record(bucket_of(&item.policy, &item.key), moment, event);
         }
     }
 

@@ -21,7 +21,7 @@ use onceward_dispatch::{AttemptResponse, Failure, Post, Resolve, Sender, Transpo
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    kit::{MockResponse, Receiver, SystemClock, Told, guard, ok, sender, sender_with},
+    kit::{MockResponse, Receiver, ScriptedResolver, SystemClock, guard, ok, sender, sender_with},
     loopback::rerun_in_namespace,
 };
 
@@ -234,7 +234,7 @@ async fn a_name_is_resolved_once_and_exactly_that_address_is_judged_and_dialled(
     let receiver = Receiver::always(ok(200)).await;
     let url = format!("http://hooks.example:{}/", receiver.address.port());
     // The name is public when the endpoint is created, but no longer when it is dialled.
-    let resolver = Told::of(&[&["8.8.8.8"], &["127.0.0.1"]]);
+    let resolver = ScriptedResolver::of(&[&["8.8.8.8"], &["127.0.0.1"]]);
     let sender = sender_with(&[], TIMEOUT, resolver.clone());
     assert!(sender.check_url(&url).await.is_ok());
     let answered = sender.post(&post(&url)).await;
@@ -244,7 +244,7 @@ async fn a_name_is_resolved_once_and_exactly_that_address_is_judged_and_dialled(
     assert_eq!(resolver.lookups.load(Relaxed), 2, "one when it was made, one for the attempt");
 
     // Exactly the address that passed is dialled. The name is not resolved again in between.
-    let resolver = Told::of(&[&["127.0.0.1"], &["127.0.0.2"]]);
+    let resolver = ScriptedResolver::of(&[&["127.0.0.1"], &["127.0.0.2"]]);
     let sender = sender_with(&["127.0.0.1/32"], TIMEOUT, resolver.clone());
     assert_eq!(sender.post(&post(&url)).await.failure, None);
     assert_eq!((resolver.lookups.load(Relaxed), receiver.connections()), (1, 1));
@@ -258,17 +258,17 @@ async fn literal_addresses_are_judged_at_connect_and_refused_ones_of_a_name_are_
     }
     let receiver = Receiver::always(ok(200)).await;
     let port = receiver.address.port();
-    let strict = sender_with(&[], TIMEOUT, Told::of(&[&["10.0.0.1", "127.0.0.1"]]));
+    let strict = sender_with(&[], TIMEOUT, ScriptedResolver::of(&[&["10.0.0.1", "127.0.0.1"]]));
     for host in ["127.0.0.1", "2130706433", "[::ffff:127.0.0.1]", "0x7f.1"] {
         let answered = strict.post(&post(&format!("http://{host}:{port}/"))).await;
         assert_eq!(answered.failure.unwrap().to_string(), "127.0.0.1 is a loopback address: not allowed", "{host}");
     }
     assert_eq!(receiver.connections(), 0);
     let url = format!("http://hooks.example:{port}/");
-    let lenient = sender_with(&["127.0.0.0/8"], TIMEOUT, Told::of(&[&["10.0.0.1", "::ffff:127.0.0.1"]]));
+    let lenient = sender_with(&["127.0.0.0/8"], TIMEOUT, ScriptedResolver::of(&[&["10.0.0.1", "::ffff:127.0.0.1"]]));
     assert_eq!(lenient.post(&post(&url)).await.failure, None);
     // If an address doesn't accept a connection, the next one is tried.
-    let two = sender_with(&["127.0.0.0/8"], TIMEOUT, Told::of(&[&["127.0.0.2", "127.0.0.1"]]));
+    let two = sender_with(&["127.0.0.0/8"], TIMEOUT, ScriptedResolver::of(&[&["127.0.0.2", "127.0.0.1"]]));
     assert_eq!(two.post(&post(&url)).await.failure, None);
 }
 
@@ -278,7 +278,7 @@ async fn a_name_is_refused_when_made_only_if_it_leads_to_refused_addresses_and_n
         return;
     }
     let check = async |addresses: &[&[&str]]| {
-        sender_with(&[], TIMEOUT, Told::of(addresses)).check_url("https://hooks.example/").await
+        sender_with(&[], TIMEOUT, ScriptedResolver::of(addresses)).check_url("https://hooks.example/").await
     };
     let error = check(&[&["10.0.0.1", "fd00::1"]]).await.unwrap_err();
     assert!(matches!(error, UrlError::Name(_)));
@@ -286,7 +286,7 @@ async fn a_name_is_refused_when_made_only_if_it_leads_to_refused_addresses_and_n
     assert_eq!(error.to_string(), said, "nothing of the inner network");
     assert!(check(&[&["10.0.0.1", "8.8.8.8"]]).await.is_ok());
     assert!(check(&[]).await.is_ok(), "a name that doesn't resolve is judged when it is dialled");
-    let unresolved = sender_with(&[], TIMEOUT, Told::default()).post(&post("https://hooks.example/")).await;
+    let unresolved = sender_with(&[], TIMEOUT, ScriptedResolver::default()).post(&post("https://hooks.example/")).await;
     assert_eq!(unresolved.failure.unwrap().to_string(), "the name hooks.example does not resolve");
 }
 

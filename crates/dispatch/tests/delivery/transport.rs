@@ -20,7 +20,7 @@ use tokio_rustls::{
 };
 
 use crate::{
-    kit::{MockResponse, Receiver, SystemClock, Told, guard, ok, sender},
+    kit::{MockResponse, Receiver, ScriptedResolver, SystemClock, guard, ok, sender},
     loopback::rerun_in_namespace,
     sending::post,
 };
@@ -53,7 +53,7 @@ fn tls(made: &CertifiedKey<KeyPair>, clients: Option<&CertifiedKey<KeyPair>>) ->
 
 /// Returns a sender that resolves every host name to 127.0.0.1.
 fn sender_over(transport: &Transport) -> Sender {
-    let resolver = Box::new(Told::of(&[&["127.0.0.1"]]));
+    let resolver = Box::new(ScriptedResolver::of(&[&["127.0.0.1"]]));
     Sender::new(guard(&["127.0.0.0/8"]), TIMEOUT, transport, resolver, Arc::new(SystemClock)).unwrap()
 }
 
@@ -170,7 +170,7 @@ async fn a_receiver_may_choose_http2_and_its_connection_is_used_again() {
     let address = speaking_http2(config, seen.clone()).await;
     let url = format!("https://hooks.example:{}/hook?q=1", address.port());
     let transport = Transport { authorities: vec![made.cert.der().clone()], http2: true, ..Transport::default() };
-    let resolver = Told::of(&[&["127.0.0.1"], &["127.0.0.2"]]);
+    let resolver = ScriptedResolver::of(&[&["127.0.0.1"], &["127.0.0.2"]]);
     let sender =
         Sender::new(guard(&["127.0.0.1/32"]), TIMEOUT, &transport, Box::new(resolver), Arc::new(SystemClock)).unwrap();
     for _ in 0..3 {
@@ -258,7 +258,7 @@ async fn with_a_proxy_every_delivery_goes_through_it_and_it_resolves_the_names()
             assert!(proxy.is_some());
             let transport = Transport { authorities: vec![made.cert.der().clone()], proxy, ..Transport::default() };
             // This resolver fails for every name.
-            let resolver = Box::new(Told::default());
+            let resolver = Box::new(ScriptedResolver::default());
             let sender = Sender::new(guard(&[]), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
             assert!(sender.check_url(url).await.is_ok());
             for _ in 0..2 {
@@ -280,7 +280,7 @@ async fn a_host_that_bypasses_the_proxy_meets_the_guard() {
     let (transport, port) = (Transport { proxy, no_proxy, ..Transport::default() }, receiver.address.port());
     let (inner, outer) = (format!("http://ops.corp.example:{port}/"), format!("http://shop.example:{port}/"));
     for (allowed, status) in [(&[][..], 0), (&["127.0.0.0/8"], 200)] {
-        let resolver = Box::new(Told::of(&[&[&receiver.address.ip().to_string()]]));
+        let resolver = Box::new(ScriptedResolver::of(&[&[&receiver.address.ip().to_string()]]));
         let sender = Sender::new(guard(allowed), TIMEOUT, &transport, resolver, Arc::new(SystemClock)).unwrap();
         assert_eq!(
             (sender.check_url(&inner).await.is_ok(), sender.post(&post(&inner)).await.status),

@@ -21,7 +21,7 @@ const READ_EVERY: Duration = Duration::from_secs(1);
 /// The most unknown domains that get their own metric label. It is bounded because callers choose the names.
 const UNKNOWN_MAX: usize = 32;
 /// The shortest interval between warnings about the same unknown domain.
-const TELL_EVERY: Duration = Duration::from_secs(60);
+const LOG_EVERY: Duration = Duration::from_secs(60);
 
 pub(super) type ByName = BTreeMap<String, Arc<Domain>>;
 
@@ -55,7 +55,7 @@ impl Domains {
         let mut unknown = self.unknown.lock();
         let label = if unknown.len() < UNKNOWN_MAX || unknown.contains_key(&domain) { &domain } else { "" };
         metrics.record_unknown_domain(label);
-        if unknown.get(label).is_none_or(|told_at| told_at.elapsed() >= TELL_EVERY) {
+        if unknown.get(label).is_none_or(|logged_at| logged_at.elapsed() >= LOG_EVERY) {
             unknown.insert(label.to_owned(), Instant::now());
             warn!(domain, "an Envoy asks about an unknown domain, so its requests have no limits");
         }

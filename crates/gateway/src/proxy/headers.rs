@@ -64,7 +64,7 @@ pub fn leave_connection(headers: &mut HeaderMap) -> Result<(), Problem> {
     }
     for name in named_by_connection(headers) {
         // Otherwise a client could strip a header that a proxy has added.
-        if tells_the_client(name.as_str()) || END_TO_END.contains(&name.as_str()) {
+        if is_forwarding_header(name.as_str()) || END_TO_END.contains(&name.as_str()) {
             return Err(Problem::invalid(format!("the Connection header must not name {name}, which is for the API")));
         }
         headers.remove(name);
@@ -102,7 +102,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
         && values.next().is_none()
 }
 
-fn tells_the_client(name: &str) -> bool {
+fn is_forwarding_header(name: &str) -> bool {
     name.starts_with(FORWARDING) || name == header::FORWARDED || name == X_REAL_IP
 }
 
@@ -117,7 +117,7 @@ fn is_always_removed(name: &str) -> bool {
 /// Returns whether the upstream gets this header exactly as the client sent it.
 pub fn passes_unchanged(name: &HeaderName) -> bool {
     let is_written = [HOST, header::CONTENT_LENGTH, header::VIA, REQUEST_ID].contains(name);
-    !(is_written || is_always_removed(name.as_str()) || tells_the_client(name.as_str()))
+    !(is_written || is_always_removed(name.as_str()) || is_forwarding_header(name.as_str()))
 }
 
 /// Returns whether a server could confuse this header with one that the gate has read or removed. Many servers treat
@@ -131,7 +131,7 @@ fn is_double(name: &str, given: &HeaderMap, read: &[&str]) -> bool {
         let other = name.replace('_', "-");
         let other = other.as_str();
         is_always_removed(other)
-            || tells_the_client(other)
+            || is_forwarding_header(other)
             || END_TO_END.contains(&other)
             || other == REQUEST_ID
             || given.contains_key(other)
@@ -150,7 +150,7 @@ pub fn to_api(head: &Head, read: &[&str], sender: Sender, scheme: &'static str, 
     let mut headers = HeaderMap::with_capacity(given.len() + 8);
     for (name, value) in given {
         let text = name.as_str();
-        let is_forged = tells_the_client(text) && !sender.is_trusted_proxy;
+        let is_forged = is_forwarding_header(text) && !sender.is_trusted_proxy;
         let is_void = name == header::CONTENT_LENGTH && given.contains_key(header::TRANSFER_ENCODING);
         if !(is_always_removed(text) || is_void || is_forged || is_double(text, given, read)) {
             headers.append(name.clone(), value.clone());
@@ -167,7 +167,7 @@ pub fn to_api(head: &Head, read: &[&str], sender: Sender, scheme: &'static str, 
     let via = if head.version == Version::HTTP_10 { "1.0 onceward" } else { "1.1 onceward" };
     headers.append(header::VIA, HeaderValue::from_static(via));
     headers.insert(REQUEST_ID, request_id.clone());
-    tell_client(&mut headers, sender, scheme);
+    add_forwarding_headers(&mut headers, sender, scheme);
     headers
 }
 
@@ -184,7 +184,7 @@ pub fn frame(headers: &mut HeaderMap, method: &Method, body: &Body) {
     }
 }
 
-fn tell_client(headers: &mut HeaderMap, sender: Sender, scheme: &'static str) {
+fn add_forwarding_headers(headers: &mut HeaderMap, sender: Sender, scheme: &'static str) {
     let peer = sender.peer.to_string();
     let peer_value = value(&peer);
     let mut callers = String::new();

@@ -239,7 +239,7 @@ impl<'v> RequestContext<'v> {
 
     /// Checks limits without leases, for callers like a forward-auth proxy that never report the end of a request. The
     /// rate limit headers are written to `limit_headers`, whether or not the request is allowed.
-    pub async fn check_for_proxy(&self, plan: &Plan<'_>, told: &mut HeaderMap) -> Result<(), Problem> {
+    pub async fn check_for_proxy(&self, plan: &Plan<'_>, limit_headers: &mut HeaderMap) -> Result<(), Problem> {
         if plan.checks.is_empty() {
             return Ok(());
         }
@@ -247,13 +247,19 @@ impl<'v> RequestContext<'v> {
             Err(CheckError::Refused(Refusal::NeedsLease { policy })) => Err(Problem::invalid(format!(
                 "the policy {policy:?} counts slots, which a proxy can't free: its requests must pass through the gate"
             ))),
-            checked => self.judge(Mode::Enforce, plan, checked, told),
+            checked => self.judge(Mode::Enforce, plan, checked, limit_headers),
         }
     }
 
     /// Converts the result of a check to `Ok` or to the error for the client. The rate limit headers are written to
     /// `limit_headers` in both cases.
-    pub fn judge(&self, mode: Mode, plan: &Plan<'_>, checked: Checked, told: &mut HeaderMap) -> Result<(), Problem> {
+    pub fn judge(
+        &self,
+        mode: Mode,
+        plan: &Plan<'_>,
+        checked: Checked,
+        limit_headers: &mut HeaderMap,
+    ) -> Result<(), Problem> {
         let items = &plan.checks;
         let (answer, unavailable) = match checked {
             Ok(answer) => (answer, false),
@@ -268,9 +274,15 @@ impl<'v> RequestContext<'v> {
             Err(CheckError::Service(error)) => return Err(error.into()),
         };
         self.gateway.api.record_check(mode, items, &answer);
-        told.reserve(5);
+        limit_headers.reserve(5);
         let refuses = !answer.decision.allowed || unavailable;
-        headers::write(told, items, &answer.decision.results, refuses, self.gateway.api.frontend.settings.reset_format);
+        headers::write(
+            limit_headers,
+            items,
+            &answer.decision.results,
+            refuses,
+            self.gateway.api.frontend.settings.reset_format,
+        );
         if !refuses {
             return Ok(());
         }

@@ -75,7 +75,7 @@ impl Recorder {
             return None;
         };
         let wait = if queue.is_late.load(Ordering::Relaxed) { Duration::ZERO } else { wait };
-        let (tell, stored) = oneshot::channel();
+        let (notify, stored) = oneshot::channel();
         let mut command = AuditCommand { section, event: Box::new(event.clone()), replaces: None, is_resent: false };
         let (service, task_queue, until) = (self.service.clone(), queue.clone(), Instant::now() + AUDIT_RETRY_FOR);
         // The task keeps running after the caller has got its response or has disconnected.
@@ -84,7 +84,7 @@ impl Recorder {
             if let Some(started) = started {
                 command.replaces = started.await.ok().flatten();
             }
-            let number = timeout_at(until, task_queue.store(service.as_ref(), &mut command, tell)).await.ok();
+            let number = timeout_at(until, task_queue.store(service.as_ref(), &mut command, notify)).await.ok();
             if number.is_none() {
                 log(section, &command.event, "not replicated: the system shard did not take it").await;
             }
@@ -100,8 +100,8 @@ impl Recorder {
 
 impl SectionQueue {
     /// Retries until the event is stored, and returns its number. `notify` is signalled only if the first try succeeds.
-    async fn store(&self, service: &dyn Service, command: &mut AuditCommand, tell: oneshot::Sender<()>) -> u64 {
-        let mut tell = Some(tell);
+    async fn store(&self, service: &dyn Service, command: &mut AuditCommand, notify: oneshot::Sender<()>) -> u64 {
+        let mut notify = Some(notify);
         let _turn = self.in_flight.acquire().await.expect("nobody closes it");
         loop {
             let deadline = Instant::now() + Duration::from_millis(DEADLINE_MS_MAX);
@@ -109,10 +109,10 @@ impl SectionQueue {
             if let Ok(Reply::System(SystemReply::Audit(AuditReply(Some(number))))) = reply {
                 self.is_late.store(false, Ordering::Relaxed);
                 // The call may have stopped waiting.
-                let _ = tell.map(|tell| tell.send(()));
+                let _ = notify.map(|notify| notify.send(()));
                 return number;
             }
-            tell = None;
+            notify = None;
             command.is_resent |= matches!(reply, Err(ServiceError::Unknown));
             sleep(AUDIT_RETRY_PAUSE).await;
         }

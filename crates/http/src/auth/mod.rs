@@ -77,7 +77,7 @@ impl Authenticator {
         let Err(slowed) = self.wrong_tokens.failed(client, Instant::now()) else {
             return Problem::new(Code::Unauthorized, "the token is wrong");
         };
-        if slowed.tell {
+        if slowed.should_warn {
             warn!(%client, "many wrong tokens come from this address");
         }
         let detail = "the token is wrong, and so were many others from this address: wait before you try another one";

@@ -19,7 +19,7 @@ use crate::{
 const SLOTS: usize = 4_096;
 
 /// The minimum interval between warnings, so that a client that guesses from many addresses can't flood the log.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct WrongTokens {
     start: Instant,
@@ -27,7 +27,7 @@ pub struct WrongTokens {
     forgiven_at_us: Box<[AtomicU64; SLOTS]>,
     hasher: RandomState,
     /// The earliest time for the next warning, in microseconds since `start`.
-    tell_at_us: AtomicU64,
+    next_warning_us: AtomicU64,
 }
 
 /// The error for an address that has sent too many invalid tokens.
@@ -36,7 +36,7 @@ pub struct Slowed {
     /// How long the address should wait before it tries another token.
     pub wait: Duration,
     /// Whether to log a warning about the address. Warnings are rate-limited.
-    pub tell: bool,
+    pub should_warn: bool,
 }
 
 impl WrongTokens {
@@ -45,7 +45,7 @@ impl WrongTokens {
             start,
             forgiven_at_us: Box::new(array::from_fn(|_| AtomicU64::new(0))),
             hasher: RandomState::new(),
-            tell_at_us: AtomicU64::new(0),
+            next_warning_us: AtomicU64::new(0),
         }
     }
 
@@ -60,11 +60,11 @@ impl WrongTokens {
             (next_us <= now_us + most_us).then_some(next_us)
         });
         let Err(forgiven_at_us) = counted else { return Ok(()) };
-        let tell = self.tell_at_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |tell_at_us| {
-            (tell_at_us <= now_us).then_some(now_us + micros(TELL_EVERY))
+        let should_warn = self.next_warning_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |next_warning_us| {
+            (next_warning_us <= now_us).then_some(now_us + micros(WARNING_INTERVAL))
         });
         let wait = Duration::from_micros(forgiven_at_us + each_us - now_us - most_us);
-        Err(Slowed { wait, tell: tell.is_ok() })
+        Err(Slowed { wait, should_warn: should_warn.is_ok() })
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
         for _ in 0..AUTH_FAILURES_BURST {
             assert_eq!(wrong_tokens.failed(client, start), Ok(()));
         }
-        let slowed = |tell| Err(Slowed { wait: AUTH_FAILURE_EARNED_EVERY, tell });
+        let slowed = |should_warn| Err(Slowed { wait: AUTH_FAILURE_EARNED_EVERY, should_warn });
         assert_eq!(wrong_tokens.failed(client, start), slowed(true));
         for _ in 0..1_000 {
             assert_eq!(wrong_tokens.failed(client, start), slowed(false), "it was told a moment ago");
@@ -97,7 +97,7 @@ mod tests {
         let later = start + AUTH_FAILURE_EARNED_EVERY;
         assert_eq!(wrong_tokens.failed(client, later), Ok(()));
         assert_eq!(wrong_tokens.failed(client, later), slowed(false));
-        assert_eq!(wrong_tokens.failed(client, start + TELL_EVERY * 100), Ok(()));
+        assert_eq!(wrong_tokens.failed(client, start + WARNING_INTERVAL * 100), Ok(()));
     }
 
     #[test]

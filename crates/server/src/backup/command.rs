@@ -90,38 +90,38 @@ pub(crate) fn run(BackupArgs { command, to, json, store, target }: BackupArgs) -
 }
 
 /// Prints a line to standard error. Write errors are ignored, because it may be a file on the disk that is full.
-fn tell(line: &str) {
+fn print_status(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
 async fn back_up(store: StoreArgs, to: &str, json: bool, target: Target) -> Result<String, Failure> {
     let location = store.open(to).map_err(failed)?;
     let source = Remote::new(target.client().map_err(failed)?);
-    let told_at = Mutex::new(Instant::now());
+    let printed_at = Mutex::new(Instant::now());
     let progress = |progress: Progress<'_>| {
-        let Ok(mut told_at) = told_at.lock() else { return };
-        tell(&match progress {
+        let Ok(mut printed_at) = printed_at.lock() else { return };
+        print_status(&match progress {
             Progress::Stored { file, done, all } => {
                 format!("{done}/{all}: shard {} has {} rows in {}", file.shard, file.rows, size(file.bytes))
             }
-            _ if told_at.elapsed() < PROGRESS_EVERY => return,
+            _ if printed_at.elapsed() < PROGRESS_EVERY => return,
             Progress::Copying { shard, bytes } => format!("shard {shard}: {} so far", size(bytes)),
             Progress::Retrying(error) => format!("trying again: {error}"),
         });
-        *told_at = Instant::now();
+        *printed_at = Instant::now();
     };
     let mut signals = StopSignals::new().map_err(failed)?;
     let plan =
         Plan { source: &source, location: &location, scheduled: false, retry_for: RETRY_FOR, progress: &progress };
     let manifest = take(&plan, signals.next()).await.map_err(failed)?;
     let (location, began) = (location.show(&manifest.id), manifest.began());
-    tell(&format!("{location} has everything from before {began}, in {}.", size(manifest.bytes())));
+    print_status(&format!("{location} has everything from before {began}, in {}.", size(manifest.bytes())));
     if !manifest.key_ids.is_empty() {
         let ids: Vec<String> = manifest.key_ids.iter().map(u32::to_string).collect();
-        tell(&format!("A restore needs these webhooks.keys, which are not in the backup: {}.", ids.join(", ")));
+        print_status(&format!("A restore needs these webhooks.keys, which are not in the backup: {}.", ids.join(", ")));
     }
     if let Some(warning) = clear_text_warning(&manifest) {
-        tell(&format!("onceward: warning: {warning}"));
+        print_status(&format!("onceward: warning: {warning}"));
     }
     Ok(if json { json!(manifest).to_string() } else { manifest.id })
 }
@@ -141,7 +141,7 @@ async fn list(store: StoreArgs, from: &str, json: bool) -> Result<String, Error>
             Err(Error::Store { .. } | Error::Unavailable(_)) => "unreadable",
         };
         if let Some(error) = soundness.err().filter(|_| !backup.is_cut_off()) {
-            tell(&format!("onceward: warning: {error}"));
+            print_status(&format!("onceward: warning: {error}"));
         }
         listed.push((backup, state));
     }

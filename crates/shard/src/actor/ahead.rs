@@ -93,7 +93,7 @@ impl Shard {
         crate::actor::unapplied::record(self.id, &memory);
         drop(memory);
         if has_changed {
-            self.tell(Message::Flush);
+            self.notify_actor(Message::Flush);
         }
         result
     }

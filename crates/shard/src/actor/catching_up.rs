@@ -26,8 +26,8 @@ impl CatchUpTarget {
     }
 
     pub(crate) fn is_reached(&self, status: &GroupStatus) -> bool {
-        let Some(told) = status.committed_index else { return false };
-        let committed = *self.committed_index.get_or_init(|| told);
+        let Some(reported) = status.committed_index else { return false };
+        let committed = *self.committed_index.get_or_init(|| reported);
         // The log may be shorter than at the start, because a new leader can truncate uncommitted entries.
         let log_index = self.log_index.min(status.last_log_index.unwrap_or(0));
         status.applied_index.unwrap_or(0) >= committed.max(log_index)

@@ -297,9 +297,9 @@ impl Shard {
         let size = command.size_estimate();
         let rows = self.rows_estimate(&command);
         match self.pending.push(Job { command, size, deadline, ticket, reply }, rows) {
-            Ok(tell_actor) => {
-                if tell_actor {
-                    self.tell(Message::Flush);
+            Ok(must_wake_actor) => {
+                if must_wake_actor {
+                    self.notify_actor(Message::Flush);
                 }
                 Ok(answer)
             }
@@ -339,7 +339,7 @@ impl Shard {
     pub(crate) fn clock_now(&self) -> Option<ShardTime> {
         let now = self.group.shard_clock();
         if now.is_none() {
-            self.tell(Message::Scan);
+            self.notify_actor(Message::Scan);
         }
         now
     }
@@ -349,7 +349,7 @@ impl Shard {
         self.pending.len()
     }
 
-    pub(crate) fn tell(&self, message: Message) {
+    pub(crate) fn notify_actor(&self, message: Message) {
         if let Some(actor) = self.actor.load().as_ref() {
             // The message is lost if the actor has just crashed. That is harmless, because a restarted actor checks all
             // its state.
@@ -364,7 +364,7 @@ impl Shard {
 
     pub(crate) fn adopt_actor(&self, actor: ActorRef<Message>) {
         self.actor.store(Some(Arc::new(actor)));
-        self.tell(Message::Leadership);
+        self.notify_actor(Message::Leadership);
     }
 }
 
@@ -642,7 +642,7 @@ impl Drop for InFlight {
         }
         // Clear the marker only if it is still ours. A later term may have set its own.
         let _ = self.shard.in_flight.compare_exchange(self.term, 0, Ordering::AcqRel, Ordering::Relaxed);
-        self.shard.tell(Message::Proposed);
+        self.shard.notify_actor(Message::Proposed);
     }
 }
 

@@ -12,7 +12,7 @@ static FILE: OnceLock<File> = OnceLock::new();
 
 /// Creates the file in which the node shows tests whether it has unlogged checks. Call this once, before the node
 /// starts.
-pub fn tell_unapplied(file: &Path) -> io::Result<()> {
+pub fn create_unapplied_file(file: &Path) -> io::Result<()> {
     let file = File::create(file)?;
     FILE.get_or_init(|| file);
     Ok(())

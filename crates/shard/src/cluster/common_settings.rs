@@ -69,11 +69,11 @@ pub(crate) fn lacking_keys(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String
 
 /// Returns a notice for each setting that is not the same on all nodes.
 pub(crate) fn differences(all: &BTreeMap<NodeId, CommonSettings>) -> Vec<String> {
-    let tell = |name: &String| {
+    let describe = |name: &String| {
         let values = || all.iter().filter_map(|(id, own)| Some((id, own.values.get(name)?)));
         let each = || values().map(|(id, value)| format!("node {id} has {value}")).join(", ");
         (!values().map(|(_, value)| value).all_equal())
             .then(|| format!("{name} must be the same on all nodes: {}.", each()))
     };
-    all.values().flat_map(|own| own.values.keys()).unique().filter_map(tell).collect()
+    all.values().flat_map(|own| own.values.keys()).unique().filter_map(describe).collect()
 }

@@ -254,7 +254,7 @@ async fn a_crashed_shard_actor_is_restarted_and_the_node_goes_on() {
     let serving = node.serving().unwrap();
     let before: Vec<_> = serving.router.local_shards().map(|shard| shard.actor_id()).collect();
     for shard in serving.router.local_shards() {
-        shard.tell(Message::Panic);
+        shard.notify_actor(Message::Panic);
     }
     let restarted = || serving.router.local_shards().zip(&before).all(|(shard, before)| shard.actor_id() != *before);
     until(restarted).await.expect("every actor was restarted");
@@ -298,7 +298,7 @@ impl Caller for Listening {
 async fn a_shard_that_stalls_holds_up_no_command_for_another_in_the_same_bundle() {
     let cluster = Cluster::start(1).await;
     let serving = cluster.nodes[&1].serving().unwrap();
-    serving.router.local(ShardId(1)).unwrap().tell(Message::Stall);
+    serving.router.local(ShardId(1)).unwrap().notify_actor(Message::Stall);
 
     let command = Command::Expire { up_to: ShardTime::ZERO, limit: 1 };
     let items = [1, 2, 1, 3].map(|shard| ForwardItem {

@@ -182,16 +182,16 @@ impl Bundle {
     async fn send(self, node: NodeId, context: Arc<MemberContext>, span: Span) {
         let request = Traced::wrap(&span, bundle_request(self.items, self.last_deadline));
         let callers = Arc::new(Callers::new(self.replies));
-        let told = callers.clone();
-        let on_part = Arc::new(move |part: Bytes| told.tell(&part));
+        let part_callers = callers.clone();
+        let on_part = Arc::new(move |part: Bytes| part_callers.deliver_part(&part));
         match context.links.call_in_parts(node, request, on_part).await {
             Ok(last_part) => {
-                callers.tell(&last_part);
-                callers.tell_rest(None);
+                callers.deliver_part(&last_part);
+                callers.fail_remaining(None);
             }
             Err(error) => {
                 debug!(%node, %error, "a bundle was not answered to its end");
-                callers.tell_rest(not_carried_out(&error));
+                callers.fail_remaining(not_carried_out(&error));
             }
         }
     }
@@ -235,7 +235,7 @@ impl Callers {
     }
 
     /// Decodes one part of the leader's streamed response, and passes each outcome in it to its caller.
-    fn tell(&self, part: &[u8]) {
+    fn deliver_part(&self, part: &[u8]) {
         let outcomes = outcomes_in(part);
         let mut callers = self.0.lock();
         for (position, outcome) in outcomes {
@@ -247,7 +247,7 @@ impl Callers {
 
     /// Ends the wait of all callers that have no outcome yet. They get "not applied" if `why_not` gives a reason, and
     /// "unknown" otherwise.
-    fn tell_rest(&self, why_not: Option<NotApplied>) {
+    fn fail_remaining(&self, why_not: Option<NotApplied>) {
         for reply in self.0.lock().drain(..).flatten() {
             let _ = reply.send(why_not.map_or(Outcome::Unknown, Outcome::NotApplied));
         }

@@ -24,8 +24,8 @@ fn no_error() -> Arc<dyn Fn(StorageError) + Send + Sync> {
 
 /// Submits a synced write and returns a channel that receives its outcome.
 fn submit(writer: &LogWriter, set: WriteSet) -> Receiver<Outcome> {
-    let (told, outcome) = channel();
-    let done = move |result| told.send(result).unwrap();
+    let (sender, outcome) = channel();
+    let done = move |result| sender.send(result).unwrap();
     writer.submit(LogWrite { set, synced: true, done: Some(Box::new(done)) });
     outcome
 }
@@ -33,9 +33,9 @@ fn submit(writer: &LogWriter, set: WriteSet) -> Receiver<Outcome> {
 /// Blocks the writer in a callback until the returned sender is used, so that later submissions queue up.
 fn hold(writer: &LogWriter) -> Sender<()> {
     let (release, released) = channel();
-    let (told, held) = channel();
+    let (sender, held) = channel();
     let done = move |_: Outcome| {
-        told.send(()).unwrap();
+        sender.send(()).unwrap();
         released.recv().unwrap();
     };
     writer.submit(LogWrite { set: entry(0, 1, b"held"), synced: true, done: Some(Box::new(done)) });
@@ -168,11 +168,11 @@ fn the_last_handle_to_go_waits_until_everything_is_durable_and_the_store_is_let_
 
     // The last handle may also be dropped in a callback, on the very thread that the drop would otherwise wait for.
     let writer = LogWriter::start(Arc::clone(&store), no_error());
-    let (told, hears) = channel();
+    let (sender, hears) = channel();
     let last = writer.clone();
     let done = Box::new(move |_| {
         drop(last);
-        told.send(()).unwrap();
+        sender.send(()).unwrap();
     });
     writer.submit(LogWrite { set: entry(1, 2, b"value"), synced: true, done: Some(done) });
     drop(writer);
@@ -181,9 +181,9 @@ fn the_last_handle_to_go_waits_until_everything_is_durable_and_the_store_is_let_
 
 #[test]
 fn a_panicking_callback_is_fatal_and_leaves_nobody_waiting() {
-    let (told, fatal) = channel();
-    let told = Mutex::new(told);
-    let on_fatal = Arc::new(move |error| told.lock().unwrap().send(error).unwrap());
+    let (sender, fatal) = channel();
+    let sender = Mutex::new(sender);
+    let on_fatal = Arc::new(move |error| sender.lock().unwrap().send(error).unwrap());
     let writer = LogWriter::start(Arc::new(MemoryStore::new()), on_fatal);
     let release = hold(&writer);
     let done = |_| panic!("the panic that this test is about");

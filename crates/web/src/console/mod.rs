@@ -212,11 +212,12 @@ async fn explain_request(
         headers.map(|(name, value)| (name.trim().to_owned(), value.trim().into())).collect();
     let request = json!({ "method": form.one("method"), "path": form.one("path"), "headers": headers }).to_string();
     let explained = explain::explanation(&console.gateway, form.one("gate"), request.as_bytes(), deadline).await;
-    let told = match &explained {
+    let result_markup = match &explained {
         Ok(explained) => pages::gates::explanation(explained),
         Err(problem) => ui::error(problem),
     };
-    Ok(session.page(pages::GATES, pages::gates::content(&gates, &nodes::gates(&console).await, &form, Some(&told))))
+    Ok(session
+        .page(pages::GATES, pages::gates::content(&gates, &nodes::gates(&console).await, &form, Some(&result_markup))))
 }
 
 async fn webhooks_page(State(console): State<Arc<Console>>, session: Session) -> Result<Markup, ErrorPage> {

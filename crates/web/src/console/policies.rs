@@ -120,7 +120,7 @@ async fn render(
     policy: &Policy,
     form: &Form,
     shown: &Shown,
-    told: Option<Markup>,
+    form_feedback: Option<Markup>,
     deadline: Instant,
 ) -> Markup {
     let meter = async {
@@ -156,7 +156,7 @@ async fn render(
         form,
         original,
         shown,
-        told,
+        form_feedback,
         may_change,
         may_reset,
         may_ban: session.may_ban(policy),
@@ -173,7 +173,7 @@ pub async fn change(
 ) -> Result<Response, ErrorPage> {
     session.check(Unbound(Permission::Policies))?;
     let form = Form::read(request, FORM_BYTES_MAX).await?;
-    let (policy, merged, told, refused) = loop {
+    let (policy, merged, form_feedback, refused) = loop {
         let before = policies::stored(&console.api, &name, deadline).await?;
         if let Some((merged, changes)) = stale_form::merge(&form, &policy_form::of_policy(&as_json(&before))) {
             audit::about("saved", "no");
@@ -185,9 +185,9 @@ pub async fn change(
             // shown again with 200.
             Err(problem) => break (before, None, ui::error(&problem), Some(Extension(problem))),
         };
-        if let Some(told) = instead_of_saving(&console, &before, &wanted, &form, deadline).await? {
+        if let Some(form_feedback) = instead_of_saving(&console, &before, &wanted, &form, deadline).await? {
             audit::about("saved", "no");
-            break (before, None, told, None);
+            break (before, None, form_feedback, None);
         }
         let unchanged = condition(&console, Condition::Revisions(vec![before.revision]));
         match policies::put(&console.api, before.name, wanted, unchanged, deadline).await {
@@ -200,7 +200,8 @@ pub async fn change(
     };
     let key = if session.may(Permission::Limits) { form.one("key") } else { "" };
     let (shown, form) = (Shown { key: key.to_owned(), ..Shown::default() }, merged.as_ref().unwrap_or(&form));
-    Ok((refused, render(&console, &session, &policy, form, &shown, Some(told), deadline).await).into_response())
+    Ok((refused, render(&console, &session, &policy, form, &shown, Some(form_feedback), deadline).await)
+        .into_response())
 }
 
 /// Returns the condition if the cluster's format supports conditional writes, which it doesn't until the upgrade is

@@ -379,10 +379,10 @@ async fn message_page(
 ) -> Result<Markup, ErrorPage> {
     let found = one_endpoint(&app, &session, &endpoint, deadline).await?;
     let query = WebhookQuery::Message { app: session.owner(), message: one_message(&message)?, with_payload: true };
-    let told: MessageView = run_query(&app, query, deadline).await?;
+    let message_view: MessageView = run_query(&app, query, deadline).await?;
     let key = EndpointKey { app: session.app.id, endpoint: found.id };
-    let attempts = deliveries::attempts_of_message(&app, (key, told.id), &shown.before, deadline).await?;
-    Ok(page(Some(&session), "Message", pages::messages::message(&found, &told, &attempts, &shown.done)))
+    let attempts = deliveries::attempts_of_message(&app, (key, message_view.id), &shown.before, deadline).await?;
+    Ok(page(Some(&session), "Message", pages::messages::message(&found, &message_view, &attempts, &shown.done)))
 }
 
 fn one_message(text: &str) -> Result<MessageRef, Problem> {

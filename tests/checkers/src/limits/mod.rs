@@ -95,7 +95,7 @@ impl Checker for Limits {
         local::judge(history, &policies, &mut verdict);
         verdict.measured("buckets whose exact level was not decided", undecided.to_string());
         verdict.measured("buckets of policies that the history does not define", unknown.to_string());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

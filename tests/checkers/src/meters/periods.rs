@@ -27,10 +27,10 @@ impl Checker for Periods {
             }
         }
         untold(history, &counters).into_iter().for_each(|sentence| verdict.violated(sentence));
-        told_once(history, &counters, &mut verdict);
+        check_notified_once(history, &counters, &mut verdict);
         verdict.judged("keys", counters.iter().filter(|counter| !counter.histories.is_empty()).count());
         verdict.judged("keys with credits", counters.iter().filter(|counter| !counter.purchases.is_empty()).count());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 
@@ -121,10 +121,10 @@ impl Counter<'_> {
 /// found are skipped, because the run doesn't wait for their events.
 fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
     let untold = |counter: &Counter<'_>| {
-        let told: Vec<_> =
+        let event: Vec<_> =
             history.closed.iter().filter(|it| (&*it.policy, &*it.key) == (counter.policy, counter.key)).collect();
         let (read, _) =
-            counter.finals().find(|(read, period)| !read.last && told.iter().all(|it| it.period != **period))?;
+            counter.finals().find(|(read, period)| !read.last && event.iter().all(|it| it.period != **period))?;
         Some(format!("{counter}: a period was final at {}, and never told with that count", seconds(read.returned_us)))
     };
     counters.iter().filter_map(untold).collect()
@@ -132,13 +132,13 @@ fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
 
 /// Checks that each closed period is announced by only one message, with the stored count. That message may be
 /// redelivered, and one that a restore has lost may be published again with another id.
-fn told_once(history: &History, counters: &[Counter<'_>], verdict: &mut Verdict) {
+fn check_notified_once(history: &History, counters: &[Counter<'_>], verdict: &mut Verdict) {
     let may_be_lost = |us: u64| history.restores.iter().any(|it| (it.backup_from_us..=it.at_us).contains(&us));
-    let mut first_told = HashMap::new();
-    for told in history.closed.iter().filter(|told| !may_be_lost(told.at_us)) {
-        let (name, at) = ((told.policy.as_str(), told.key.as_str()), seconds(told.at_us));
-        let first = *first_told.entry((name, told.period.start_ms)).or_insert(told);
-        if first.message_id != told.message_id {
+    let mut first_events = HashMap::new();
+    for event in history.closed.iter().filter(|event| !may_be_lost(event.at_us)) {
+        let (name, at) = ((event.policy.as_str(), event.key.as_str()), seconds(event.at_us));
+        let first = *first_events.entry((name, event.period.start_ms)).or_insert(event);
+        if first.message_id != event.message_id {
             verdict.violated(format!(
                 "{}/{}: a period was told at {} and at {at}",
                 name.0,
@@ -150,10 +150,10 @@ fn told_once(history: &History, counters: &[Counter<'_>], verdict: &mut Verdict)
         if counter
             .histories
             .iter()
-            .any(|(read, periods)| told.at_us < read.invoked_us && !periods.contains(&told.period))
+            .any(|(read, periods)| event.at_us < read.invoked_us && !periods.contains(&event.period))
         {
             verdict.violated(format!("{counter}: the period that was told at {at} is not kept with that count"));
         }
     }
-    verdict.judged("periods told", first_told.len());
+    verdict.judged("periods told", first_events.len());
 }

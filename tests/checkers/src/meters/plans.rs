@@ -28,7 +28,7 @@ impl Checker for Plans {
         verdict.judged("answers under a plan", assigned);
         counters.retain(|it| matches!(it.meter.kind, MeterKind::Bucket | MeterKind::Window { .. }) && !it.has_leases());
         counts::judge(&counters, &mut verdict);
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

@@ -33,10 +33,10 @@ impl Checker for Quotas {
         }
         verdict.judged("keys in several periods", counters.iter().filter(|it| it.periods().len() > 1).count());
         untold(history, &counters).into_iter().for_each(|sentence| verdict.violated(sentence));
-        told_once(history, &mut verdict);
+        check_notified_once(history, &mut verdict);
         counters.retain(|counter| !counter.has_leases());
         counts::judge(&counters, &mut verdict);
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 
@@ -86,8 +86,8 @@ impl Counter<'_> {
     }
 }
 
-fn name(told: &Threshold) -> (&str, &str, u64, u64, Option<u64>) {
-    (&told.policy, &told.key, told.period_ms, told.percent, told.limit)
+fn name(event: &Threshold) -> (&str, &str, u64, u64, Option<u64>) {
+    (&event.policy, &event.key, event.period_ms, event.percent, event.limit)
 }
 
 fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
@@ -119,16 +119,16 @@ fn untold(history: &History, counters: &[Counter<'_>]) -> Vec<String> {
 
 /// Checks that each threshold is notified by only one message. That message may be redelivered, and one that a restore
 /// has lost may be published again with another id.
-fn told_once(history: &History, verdict: &mut Verdict) {
+fn check_notified_once(history: &History, verdict: &mut Verdict) {
     let may_be_lost = |us: u64| history.restores.iter().any(|it| (it.backup_from_us..=it.at_us).contains(&us));
     let (mut by_name, mut by_id) = (HashMap::new(), HashMap::new());
-    for told in history.thresholds.iter().filter(|told| !may_be_lost(told.at_us)) {
-        let Threshold { policy, key, percent, message_id, .. } = told;
-        let (first, at) = (*by_name.entry(name(told)).or_insert(told), seconds(told.at_us));
+    for event in history.thresholds.iter().filter(|event| !may_be_lost(event.at_us)) {
+        let Threshold { policy, key, percent, message_id, .. } = event;
+        let (first, at) = (*by_name.entry(name(event)).or_insert(event), seconds(event.at_us));
         if first.message_id != *message_id {
             verdict.violated(format!("{policy}/{key}: {percent} % were told at {} and at {at}", seconds(first.at_us)));
         }
-        if *by_id.entry(message_id).or_insert(name(told)) != name(told) {
+        if *by_id.entry(message_id).or_insert(name(event)) != name(event) {
             verdict.violated(format!("{policy}/{key}: {percent} % were told at {at} with the id of another message"));
         }
     }

@@ -24,7 +24,7 @@ impl Checker for Reservations {
             verdict.violated(format!("{counter}: {wrong}"));
         }
         verdict.judged("settled leases", requests().filter(|(_, request)| request.settled().is_some()).count());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

@@ -37,7 +37,7 @@ impl Checker for Slots {
             |counter: &&Counter<'_>| counter.readings.iter().any(|it| it.operation.last && it.count.used == 0);
         verdict.judged("leases", counters.iter().map(Counter::admissions).sum());
         verdict.judged("keys whose slots are free in the end", counters.iter().filter(is_free).count());
-        verdict.told_briefly()
+        verdict.truncated()
     }
 }
 

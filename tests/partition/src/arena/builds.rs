@@ -55,8 +55,8 @@ pub(super) struct Builds {
 struct Comparison(BTreeMap<(u16, u64), BTreeMap<Build, String>>);
 
 impl Comparison {
-    fn add(&mut self, build: Build, told: &StateHash) {
-        self.0.entry((told.shard, told.applied_index)).or_default().insert(build, told.hash.clone());
+    fn add(&mut self, build: Build, reported: &StateHash) {
+        self.0.entry((reported.shard, reported.applied_index)).or_default().insert(build, reported.hash.clone());
     }
 
     /// Counts the states of a shard that both builds have reported.
@@ -100,8 +100,8 @@ impl Builds {
 
     /// Adds state hashes to the comparison. No node may have changed its build since it reported them.
     pub(super) fn compare(&self, hashes: &[StateHash]) {
-        for told in hashes {
-            self.comparison.lock().add(self.of(told.node), told);
+        for reported in hashes {
+            self.comparison.lock().add(self.of(reported.node), reported);
         }
     }
 }
@@ -201,7 +201,7 @@ impl Arena {
         while !open.is_empty() && !self.has_diverged() && Instant::now() < deadline {
             sleep(COMPARE_EVERY).await;
             let mut round = Comparison::default();
-            self.fetch_hashes().await.iter().for_each(|told| round.add(self.builds().of(told.node), told));
+            self.fetch_hashes().await.iter().for_each(|reported| round.add(self.builds().of(reported.node), reported));
             open.retain(|shard| round.compared(*shard) == 0);
         }
     }

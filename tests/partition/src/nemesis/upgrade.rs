@@ -27,13 +27,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 struct Changes {
     /// Whether the next node is killed. Kills alternate with graceful stops.
     kills_next: bool,
-    told: Vec<String>,
+    descriptions: Vec<String>,
     effects: BTreeMap<&'static str, u64>,
 }
 
 impl Changes {
     fn new(turn: &mut Turn) -> Changes {
-        Changes { kills_next: turn.draw.below(2) == 0, told: Vec::new(), effects: BTreeMap::new() }
+        Changes { kills_next: turn.draw.below(2) == 0, descriptions: Vec::new(), effects: BTreeMap::new() }
     }
 
     /// Picks a random node that runs the other build, and restarts it with `build`.
@@ -63,7 +63,7 @@ impl Changes {
             *self.effects.entry(effect).or_default() += 1;
             *self.effects.entry(AFTER_KILL).or_default() += u64::from(was_killed);
         }
-        self.told.push(format!("node {node} {verb} after {}", if was_killed { "SIGKILL" } else { "SIGTERM" }));
+        self.descriptions.push(format!("node {node} {verb} after {}", if was_killed { "SIGKILL" } else { "SIGTERM" }));
         turn.arena.wait_ready(node).await;
         turn.compare_builds().await;
     }
@@ -74,7 +74,7 @@ impl Changes {
         let data_states = (1..=turn.arena.data_shards()).map(|shard| turn.arena.take_compared(shard)).sum();
         self.effects.insert(DATA_STATES_COMPARED, data_states);
         self.effects.insert(SYSTEM_STATES_COMPARED, turn.arena.take_compared(0));
-        Turn::bite(self.told.join(", "), self.effects)
+        Turn::bite(self.descriptions.join(", "), self.effects)
     }
 }
 
@@ -85,7 +85,7 @@ pub async fn change_builds(turn: &mut Turn) -> Bite {
     let mut changes = Changes::new(turn);
     while !turn.arena.has_diverged() {
         let node = turn.draw_node();
-        let build = match changes.told.len() {
+        let build = match changes.descriptions.len() {
             0 => Build::New,
             1 => Build::Old,
             3.. if turn.arena.is_mixed() => break,

@@ -33,7 +33,7 @@ fn run(api: &Api, line: &str) -> (bool, String) {
 }
 
 /// Returns the data of each operational message, without duplicates.
-fn told(receiver: &Receiver) -> Vec<Value> {
+fn operational_events(receiver: &Receiver) -> Vec<Value> {
     let data = |text: &str| serde_json::from_str::<Value>(text).unwrap()["data"].take();
     let by_id: BTreeMap<_, _> =
         receiver.deliveries("/ops").iter().map(|it| (it.id().to_owned(), data(it.text()))).collect();
@@ -95,7 +95,7 @@ async fn a_month_is_closed_once_for_each_key_and_its_export_never_changes() {
     let counts = |it: &Value| json!([it["key"], it["charged"], it["prepaid"], it["overage"]]).to_string();
     let mut exported: Vec<_> = lines.iter().map(|line| counts(&serde_json::from_str(line).unwrap())).collect();
     until("all are told", WAIT_MAX, async || receiver.distinct("/ops") >= exported.len()).await;
-    let mut told: Vec<_> = told(&receiver).iter().map(counts).collect();
+    let mut told: Vec<_> = operational_events(&receiver).iter().map(counts).collect();
     exported.sort();
     told.sort();
     assert_eq!(told, exported);

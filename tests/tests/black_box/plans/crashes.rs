@@ -15,7 +15,7 @@ const RETRIES: [Option<Duration>; 3] = [Some(Duration::from_millis(20)), Some(Du
 const ITEMS: [(&str, u64); 5] = [("monthly", 3), ("monthly", 3), ("slow", 2), ("tokens", 40), ("slots", 1)];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Told {
+enum CallerOutcome {
     Admitted,
     NotApplied,
     Nothing,
@@ -23,7 +23,7 @@ enum Told {
 
 struct Check {
     id: String,
-    told: Told,
+    outcome: CallerOutcome,
     is_retried: bool,
     /// Whether the rate limit may have been decided without its shard.
     may_be_degraded: bool,
@@ -38,16 +38,16 @@ fn body(id: &str) -> Value {
 
 /// Sends a check, and retries it once after the pause if it gets no response.
 async fn send(apis: &[Api], first: usize, id: String, retry: Option<Duration>) -> Check {
-    let mut check = Check { id, told: Told::NotApplied, is_retried: false, may_be_degraded: false };
+    let mut check = Check { id, outcome: CallerOutcome::NotApplied, is_retried: false, may_be_degraded: false };
     for api in [&apis[first], &apis[(first + 1) % 3]] {
         match api.try_json("POST", "/v1/limits/check", &body(&check.id)).await {
             Ok(answer) if answer.status == 200 => {
                 check.may_be_degraded |= answer.body.contains("\"degraded\":\"");
-                return Check { told: Told::Admitted, ..check };
+                return Check { outcome: CallerOutcome::Admitted, ..check };
             }
             Ok(answer) if answer.status == 503 => {}
             Ok(answer) if answer.status != 504 => panic!("{answer:?}"),
-            _ => (check.told, check.may_be_degraded) = (Told::Nothing, true),
+            _ => (check.outcome, check.may_be_degraded) = (CallerOutcome::Nothing, true),
         }
         let Some(pause) = retry.filter(|_| !check.is_retried) else { break };
         sleep(pause).await;
@@ -69,10 +69,11 @@ async fn is_taken(api: &Api, check: &Check) -> Result<bool, String> {
         true => *has_all || *policy == "slow" && check.may_be_degraded && *has_none,
         false => *has_none,
     };
-    let is_explained = check.told == Told::Nothing || is_taken == (check.told == Told::Admitted);
+    let is_explained =
+        check.outcome == CallerOutcome::Nothing || is_taken == (check.outcome == CallerOutcome::Admitted);
     (counts.iter().all(fits) && is_explained)
         .then_some(is_taken)
-        .ok_or(format!("{} {:?} {counts:?}", check.id, check.told))
+        .ok_or(format!("{} {:?} {counts:?}", check.id, check.outcome))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -96,7 +97,7 @@ async fn every_count_is_what_was_acknowledged_or_one_whole_check_without_an_answ
             while !is_killed.get() {
                 let id = format!("{victim}-{number}-{}", own.len());
                 let check = send(&apis, number % 3, id, RETRIES[number / 3 % 3]).await;
-                admitted.set(admitted.get() + usize::from(check.told == Told::Admitted));
+                admitted.set(admitted.get() + usize::from(check.outcome == CallerOutcome::Admitted));
                 own.push(check);
             }
             own
@@ -111,8 +112,8 @@ async fn every_count_is_what_was_acknowledged_or_one_whole_check_without_an_answ
         cluster.wait_ready(victim).await;
     }
     assert!(
-        checks.iter().any(|it| it.told == Told::Nothing)
-            && checks.iter().any(|it| it.is_retried && it.told == Told::Admitted)
+        checks.iter().any(|it| it.outcome == CallerOutcome::Nothing)
+            && checks.iter().any(|it| it.is_retried && it.outcome == CallerOutcome::Admitted)
     );
 
     // The shards themselves finish the checks that the dead nodes have left undecided.

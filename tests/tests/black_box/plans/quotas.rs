@@ -25,7 +25,7 @@ pub(super) fn period(start: &str, end: &str) -> Value {
 }
 
 /// Returns each message once, as its key, its threshold and the month in which its period ends.
-fn told(receiver: &Receiver) -> Vec<String> {
+fn threshold_events(receiver: &Receiver) -> Vec<String> {
     let by_id: BTreeMap<String, Value> = receiver
         .deliveries("/ops")
         .iter()
@@ -115,6 +115,6 @@ async fn a_quota_is_renewed_by_a_majority_of_clocks_and_tells_each_threshold_onc
     assert_eq!(state("new").await, json!([0, 0, 0, february]), "the date never goes back");
 
     let expected = ["ann 100 01", "ann 80 01", "ann 80 02", "bob 100 01", "cy 100 01", "cy 80 01"];
-    until("all thresholds are told", WAIT_MAX, async || told(&receiver).len() >= expected.len()).await;
-    assert_eq!(told(&receiver), expected);
+    until("all thresholds are told", WAIT_MAX, async || threshold_events(&receiver).len() >= expected.len()).await;
+    assert_eq!(threshold_events(&receiver), expected);
 }

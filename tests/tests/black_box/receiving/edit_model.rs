@@ -94,7 +94,7 @@ struct Story {
     routes: Routes,
     /// The subscriber and the handler of each event. Its index is its id.
     sent: Vec<(usize, &'static str)>,
-    told: Vec<String>,
+    trace: Vec<String>,
 }
 
 impl Story {
@@ -113,7 +113,7 @@ impl Story {
         };
         let (name, moves) = (format!("story-{seed}"), draw.chance(40));
         let (names_inboxes, paths) = (moves || draw.chance(50), if moves && draw.chance(50) { "exact" } else { "any" });
-        let mut story = Story { name, draw, app, moves, names_inboxes, paths, routes, sent: vec![], told: vec![] };
+        let mut story = Story { name, draw, app, moves, names_inboxes, paths, routes, sent: vec![], trace: vec![] };
         story.write_gate(cluster).await;
         story.send(cluster, 0, HANDLERS[0]).await;
         story
@@ -121,7 +121,7 @@ impl Story {
 
     async fn write_gate(&mut self, cluster: &Cluster) {
         let (routes, host) = (self.routes.to_json(self.names_inboxes), format!("{}.test", self.name));
-        self.told.push(format!("{:?}", self.routes));
+        self.trace.push(format!("{:?}", self.routes));
         let gate = json!({ "upstream": self.app.url(""), "hosts": [host], "paths": self.paths, "routes": routes });
         put_on_all_nodes(cluster, &self.name, &gate).await;
     }
@@ -136,7 +136,7 @@ impl Story {
             answer.ok().filter(|it| it.status < 500).map(|it| it.expect_status(200)).is_some()
         })
         .await;
-        self.told.push(format!("the event {} from {subscriber} to {path}", self.sent.len()));
+        self.trace.push(format!("the event {} from {subscriber} to {path}", self.sent.len()));
         self.sent.push((subscriber, handler));
     }
 
@@ -172,14 +172,14 @@ impl Story {
     }
 
     /// Checks all attempts so far. Returns whether each subscriber's handler has all its events.
-    fn judge(&self, told: &str) -> bool {
+    fn judge(&self, trace: &str) -> bool {
         let (newest, mut arrived) = (self.routes.generations, BTreeSet::new());
         for got in self.app.news(&mut Default::default()) {
             let id: usize = id_of(&got).parse().unwrap();
             let ((subscriber, handler), path) = (self.sent[id], got.path.trim_end_matches('/').to_lowercase());
             let has = |subscriber, generation| signed_at(&got, &secret(subscriber, generation)).is_some();
             let signers = Vec::from_iter((0..3).filter(|it| (0..=newest[*it]).any(|generation| has(*it, generation))));
-            assert_eq!((path.rsplit('/').next(), signers), (Some(handler), vec![subscriber]), "{id} in {told}");
+            assert_eq!((path.rsplit('/').next(), signers), (Some(handler), vec![subscriber]), "{id} in {trace}");
             if has(subscriber, newest[subscriber]) && path == format!("/{}/{handler}", self.routes.mount) {
                 arrived.insert(id);
             }
@@ -221,9 +221,9 @@ async fn a_waiting_event_gets_its_subscribers_new_secret_however_the_routes_are_
         });
         wake(&cluster.api(1), name).await;
     }
-    for story @ Story { name, paths, names_inboxes, told, .. } in &stories {
-        let told = format!("{name}, paths: {paths}, named inboxes: {names_inboxes}: {told:#?}");
-        until(&format!("all events arrive in {told}"), WAIT_MAX, async || story.judge(&told)).await;
+    for story @ Story { name, paths, names_inboxes, trace, .. } in &stories {
+        let trace = format!("{name}, paths: {paths}, named inboxes: {names_inboxes}: {trace:#?}");
+        until(&format!("all events arrive in {trace}"), WAIT_MAX, async || story.judge(&trace)).await;
     }
     cluster.assert_equal_state().await;
 }

@@ -128,7 +128,7 @@ struct Story {
     recorded: Vec<Request>,
     /// The inboxes that each delivery has reached. Each inbox deduplicates ids separately.
     inboxes: BTreeMap<(usize, String), BTreeSet<String>>,
-    told: Vec<String>,
+    trace: Vec<String>,
 }
 
 impl Story {
@@ -143,8 +143,8 @@ impl Story {
         let (app, judge) = (Receiver::start().await, site.clone());
         app.judge_with(move |got| judge.lock().unwrap().status(got));
         let (name, routes) = (format!("story-{seed}"), Routes::Open("name"));
-        let (recorded, inboxes, told) = Default::default();
-        let story = Story { name, draw, site, app, routes, recorded, inboxes, told };
+        let (recorded, inboxes, trace) = Default::default();
+        let story = Story { name, draw, site, app, routes, recorded, inboxes, trace };
         story.write_gate(cluster).await;
         story
     }
@@ -212,7 +212,7 @@ impl Story {
         })
         .await;
         let is_removed = secret < self.site.lock().unwrap().line(subscriber).oldest_of_gate();
-        assert_eq!(status, if is_removed { 401 } else { 200 }, "{}: {:#?}", self.name, self.told);
+        assert_eq!(status, if is_removed { 401 } else { 200 }, "{}: {:#?}", self.name, self.trace);
         if !is_removed {
             let inbox = self.inbox_of(HANDLERS[subscriber]);
             self.inboxes.entry((subscriber, id)).or_default().insert(inbox);
@@ -223,30 +223,30 @@ impl Story {
         match self.draw.below(10) {
             0..3 if !self.recorded.is_empty() => {
                 let copy = self.copy();
-                self.told.push(format!("a copy of {} for {} to {}", copy.id, copy.subscriber, copy.target));
+                self.trace.push(format!("a copy of {} for {} to {}", copy.id, copy.subscriber, copy.target));
                 self.send(cluster, copy).await;
             }
             0..6 => {
                 let delivery = self.delivery();
-                self.told.push(format!("{} for {}", delivery.id, delivery.subscriber));
+                self.trace.push(format!("{} for {}", delivery.id, delivery.subscriber));
                 self.recorded.push(delivery.clone());
                 self.send(cluster, delivery).await;
             }
             6..8 => {
                 let line = self.draw.below(3) as usize;
                 self.site.lock().unwrap().lines[line].steps += 1;
-                self.told.push(format!("a step in the rotation of the secret {line}"));
+                self.trace.push(format!("a step in the rotation of the secret {line}"));
                 self.write_gate(cluster).await;
             }
             8 => {
                 self.routes = *self.draw.pick(&[Routes::Open("name"), Routes::Open("id"), Routes::Split]);
-                self.told.push(format!("{:?}", self.routes));
+                self.trace.push(format!("{:?}", self.routes));
                 self.write_gate(cluster).await;
             }
             _ => {
                 let is_down = self.draw.chance(70);
                 self.site.lock().unwrap().is_down = is_down;
-                self.told.push(format!("the app is down: {is_down}"));
+                self.trace.push(format!("the app is down: {is_down}"));
             }
         }
     }
@@ -296,10 +296,10 @@ async fn each_delivery_reaches_its_handler_with_its_signature_and_no_copy_does()
     }
     stories.iter().for_each(|story| story.site.lock().unwrap().is_down = false);
     for story in &stories {
-        let told = format!("{} of {}: {:#?}", story.name, story.site.lock().unwrap().provider, story.told);
-        until(&format!("no event waits in {told}"), WAIT_MAX, async || {
+        let trace = format!("{} of {}: {:#?}", story.name, story.site.lock().unwrap().provider, story.trace);
+        until(&format!("no event waits in {trace}"), WAIT_MAX, async || {
             let (wrong, is_over) = story.judge(&cluster).await;
-            assert!(wrong.is_empty(), "{wrong:#?} in {told}");
+            assert!(wrong.is_empty(), "{wrong:#?} in {trace}");
             is_over
         })
         .await;

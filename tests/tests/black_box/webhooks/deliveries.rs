@@ -42,7 +42,7 @@ async fn watch(api: &Api, receiver: &Receiver, path: &str) -> String {
 }
 
 /// The operational messages about an application.
-fn told(receiver: &Receiver, path: &str, app: &str) -> Vec<(Delivery, Value)> {
+fn operational_events(receiver: &Receiver, path: &str, app: &str) -> Vec<(Delivery, Value)> {
     let all = receiver.deliveries(path).into_iter().map(|delivery| {
         let body: Value = serde_json::from_str(delivery.text()).unwrap();
         (delivery, body)
@@ -55,9 +55,10 @@ fn kinds(told: &[(Delivery, Value)]) -> Vec<&str> {
 }
 
 /// Checks that there was this operational message about an application, and no other.
-async fn assert_told(receiver: &Receiver, path: &str, app: &str, secret: &str, kind: &str) {
-    until(&format!("{kind} of {app} is told"), SOON, async || !told(receiver, path, app).is_empty()).await;
-    let told = told(receiver, path, app);
+async fn assert_only_event(receiver: &Receiver, path: &str, app: &str, secret: &str, kind: &str) {
+    until(&format!("{kind} of {app} is told"), SOON, async || !operational_events(receiver, path, app).is_empty())
+        .await;
+    let told = operational_events(receiver, path, app);
     assert_eq!(kinds(&told), [kind], "{told:?}");
     let (delivery, body) = &told[0];
     assert!(delivery.is_signed_with(secret), "{delivery:?}");
@@ -89,7 +90,7 @@ async fn a_receiver_that_says_410_gets_nothing_more_and_what_comes_then_is_kept_
     let kept = api.webhooks_get(&format!("/app/gone/msg/{}", withheld.id)).await.expect_status(200).json();
     assert_eq!(kept["payload"], json!({ "n": 2 }));
 
-    assert_told(&receiver, "/ops", "gone", &secret, "endpoint.disabled").await;
+    assert_only_event(&receiver, "/ops", "gone", &secret, "endpoint.disabled").await;
 
     receiver.behave("/gone", Behaviour::Answer(200));
     api.webhooks("PATCH", "/app/gone/endpoint/ep", &json!({ "disabled": false })).await.expect_status(200);
@@ -169,7 +170,7 @@ async fn a_delivery_that_fails_on_and_on_is_given_up_when_its_schedule_is_over_v
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(receiver.count("/exhausted"), 3);
     assert_eq!(endpoint(&api, "exhausted").await["disabled"], false);
-    assert_told(&receiver, "/ops", "exhausted", &secret, "message.attempt.exhausted").await;
+    assert_only_event(&receiver, "/ops", "exhausted", &secret, "message.attempt.exhausted").await;
     cluster.assert_equal_state().await;
 }
 
@@ -256,7 +257,7 @@ async fn messages_given_up_for_the_whole_period_disable_an_endpoint_and_failed_a
     assert_eq!((&attempts[0]["status"], &attempts[1]["status"]), (&json!(0), &json!(2)), "{attempts:?}");
     assert_eq!(endpoint(&api, "mending").await["disabled"], false);
     let disabled = || {
-        let told = told(&receiver, "/ops", "failing").into_iter().map(|(_, body)| body);
+        let told = operational_events(&receiver, "/ops", "failing").into_iter().map(|(_, body)| body);
         told.filter(|body| body["type"] == "endpoint.disabled").collect::<Vec<Value>>()
     };
     until("the owner is told", SOON, async || !disabled().is_empty()).await;

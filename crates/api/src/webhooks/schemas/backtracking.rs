@@ -71,8 +71,8 @@ impl<'i> Keyword<'i> for Pattern {
     fn validate(&self, instance: &'i Value) -> Result<(), ValidationError<'i>> {
         const _: () = assert!(STRING_BYTES_MAX == 16_384 && STEPS_MAX == 100_000 && TIME_MAX.as_secs() == 1);
         let matches = || self.validator.validate(instance);
-        let told = |error: ValidationError<'_>| ValidationError::custom(error.masked().to_string());
-        let Some(text) = instance.as_str().filter(|_| self.backtracks) else { return matches().map_err(told) };
+        let masked_error = |error: ValidationError<'_>| ValidationError::custom(error.masked().to_string());
+        let Some(text) = instance.as_str().filter(|_| self.backtracks) else { return matches().map_err(masked_error) };
         let exceeded = |bound: &'static str| {
             LEFT.set(Err(bound));
             ValidationError::custom(bound)
@@ -88,7 +88,7 @@ impl<'i> Keyword<'i> for Pattern {
             ValidationErrorKind::BacktrackLimitExceeded { .. } => {
                 exceeded("a string needs more than 100000 backtracking steps to match its pattern")
             }
-            _ => told(error),
+            _ => masked_error(error),
         })
     }
 

@@ -330,7 +330,7 @@ impl<'a> Assessment<'a> {
             let (counter, limit) = (&mut counted.counter.value, counted.effective_limit.limit());
             let owes_notice = matches!(counter, Counter::Quota(quota) if quota.owes_notice(limit, demand.cost));
             if let Some(quota) = counter.quota().filter(|_| owes_notice) {
-                tx.tell(&demand.of, quota, Some(demand.cost));
+                tx.queue_quota_events(&demand.of, quota, Some(demand.cost));
             }
             if counted.is_switched {
                 tx.record_plan_switch(&counted.counter.row);

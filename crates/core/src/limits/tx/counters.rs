@@ -71,7 +71,7 @@ impl LimitsTx<'_> {
     /// rows.
     pub(crate) fn put_counter(&mut self, of: &Subject<'_>, mut found: Found<Counter>) -> Result<(), RowsError> {
         if let Some(quota) = found.value.quota() {
-            self.tell(of, quota, None);
+            self.queue_quota_events(of, quota, None);
             self.revise_purchases(of, quota)?;
             self.file_periods(of, quota)?;
         }
@@ -93,9 +93,9 @@ impl LimitsTx<'_> {
         };
         // Credits may have expired, which can cause a shortage event.
         let notices = quota.take_shortages(of, None);
-        let has_told = !notices.is_empty();
+        let has_events = !notices.is_empty();
         self.state.notices.extend(notices);
-        if self.file_periods(of, &mut quota)? || quota.has_lagged() || has_told {
+        if self.file_periods(of, &mut quota)? || quota.has_lagged() || has_events {
             self.put(row, &quota);
         }
         Ok(Some(quota))
@@ -103,7 +103,7 @@ impl LimitsTx<'_> {
 
     /// Queues the threshold and shortage events that are due for a quota. `refused` is the cost of a check that was
     /// just denied.
-    pub(crate) fn tell(&mut self, of: &Subject<'_>, quota: &mut Quota, refused: Option<u64>) {
+    pub(crate) fn queue_quota_events(&mut self, of: &Subject<'_>, quota: &mut Quota, refused: Option<u64>) {
         if let Allowance::Limit(effective_limit) = of.counted(quota.plan.as_deref()) {
             self.state.notices.extend(quota.take_reached(of, effective_limit.limit(), refused));
         }

@@ -77,9 +77,15 @@ pub(crate) enum LeaseKind {
 }
 
 impl Lease {
-    pub(crate) fn new((of, item): (&Subject<'_>, &CheckItem), claim: Claim, is_held: bool, told: &ItemResult) -> Lease {
+    pub(crate) fn new(
+        (of, item): (&Subject<'_>, &CheckItem),
+        claim: Claim,
+        is_held: bool,
+        check_result: &ItemResult,
+    ) -> Lease {
         let Claim { epoch, taken_at, ends_at, cost, is_listed, .. } = claim;
-        let (policy, created_revision, result) = (of.policy.to_owned(), of.chain.created_revision, told.clone());
+        let (policy, created_revision, result) =
+            (of.policy.to_owned(), of.chain.created_revision, check_result.clone());
         let kind = if is_held { LeaseKind::Held } else { LeaseKind::SetAside };
         let (kind, is_guarded) = if is_listed { (LeaseKind::Listed, false) } else { (kind, item.options.is_guarded) };
         let (settled, expiry) = (None, None);

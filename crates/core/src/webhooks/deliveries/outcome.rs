@@ -187,7 +187,7 @@ impl RecordOutcomes {
             tx.leave_queue(endpoint, place)?;
         }
         if delivery.blocks() && !had_blocked {
-            self.tell_of_queue(tx, endpoint, subscriber, outcome)?;
+            self.report_blocked_queue(tx, endpoint, subscriber, outcome)?;
         }
         if settled.is_some() && outcome.verdict != Verdict::Gone {
             return Ok(true);
@@ -341,7 +341,7 @@ impl RecordOutcomes {
     }
 
     /// Publishes an operational event that an exhausted delivery is blocking its ordering queue.
-    fn tell_of_queue(
+    fn report_blocked_queue(
         &self,
         tx: &mut WebhookTx<'_>,
         endpoint: EndpointKey,
@@ -427,9 +427,9 @@ pub(crate) const NOTICE_ROWS: usize = 6 + 3 * OPERATIONAL_ENDPOINTS_MAX as usize
 impl DeliveryOutcome {
     /// Returns an approximate upper bound on the rows that recording this outcome changes.
     pub fn rows_estimate(&self) -> usize {
-        let is_told =
+        let is_reported =
             self.notice(FAILING_AFTER).or(self.notice(INBOX_FAILING_AFTER)).is_some() || self.verdict == Verdict::Gone;
-        if is_told { ROWS + NOTICE_ROWS } else { ROWS }
+        if is_reported { ROWS + NOTICE_ROWS } else { ROWS }
     }
 
     /// Returns the constructor of the operational event that this attempt causes, if it causes one.

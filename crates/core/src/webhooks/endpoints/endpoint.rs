@@ -313,7 +313,7 @@ impl DeleteEndpoint {
         app.row.endpoints = app.row.endpoints.saturating_sub(1);
         tx.put(keys::app(app.id), &app.row);
         operational::bump_revision_if_operational(tx, app.id)?;
-        tell(tx, stamp, &found, self.retention_us, Notice::EndpointDeleted)?;
+        publish_endpoint_event(tx, stamp, &found, self.retention_us, Notice::EndpointDeleted)?;
         Ok(WebhookReply::Done)
     }
 }
@@ -361,7 +361,7 @@ impl RotateSecret {
         found.row.secret = self.secret.clone();
         found.row.updated_wall_ms = stamp.wall_ms;
         store(tx, &found)?;
-        tell(tx, stamp, &found, self.retention_us, Notice::EndpointUpdated)?;
+        publish_endpoint_event(tx, stamp, &found, self.retention_us, Notice::EndpointUpdated)?;
         Ok(WebhookReply::Done)
     }
 }
@@ -377,7 +377,7 @@ fn new_row(stamp: Stamp, uid: Option<Name>, spec: EndpointSpec, headers: Headers
 }
 
 /// Publishes an operational event about an endpoint. Changes to the operational endpoints themselves are not reported.
-fn tell(
+fn publish_endpoint_event(
     tx: &mut WebhookTx<'_>,
     stamp: Stamp,
     found: &StoredEndpoint,
@@ -420,7 +420,7 @@ fn create(
     let endpoint = row.view(key.endpoint);
     let made = StoredEndpoint { key, row };
     store(tx, &made)?;
-    tell(tx, stamp, &made, retention_us, Notice::EndpointCreated)?;
+    publish_endpoint_event(tx, stamp, &made, retention_us, Notice::EndpointCreated)?;
     Ok(WebhookReply::Endpoint { endpoint, created: true })
 }
 
@@ -468,9 +468,9 @@ fn update(
     found.row.spec = spec;
     found.row.updated_wall_ms = stamp.wall_ms;
     store(tx, &found)?;
-    tell(tx, stamp, &found, retention_us, Notice::EndpointUpdated)?;
+    publish_endpoint_event(tx, stamp, &found, retention_us, Notice::EndpointUpdated)?;
     if found.row.spec.disabled != was_disabled {
-        tell(tx, stamp, &found, retention_us, |about| match was_disabled {
+        publish_endpoint_event(tx, stamp, &found, retention_us, |about| match was_disabled {
             true => Notice::EndpointEnabled(about),
             false => Notice::EndpointDisabled { about, fail_since: None, trigger: Trigger::Manual },
         })?;

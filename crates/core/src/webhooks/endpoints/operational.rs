@@ -308,11 +308,11 @@ impl Notice {
     pub(crate) fn publish(&self, tx: &mut WebhookTx<'_>, stamp: Stamp, retention_us: u64) -> Result<(), RowsError> {
         let event_type = Name::parse(self.event_type()).expect("the names above keep to the pattern");
         let subscribers = tx.subscribers.of(tx.rows, AppId::OPERATIONAL)?;
-        let is_told = match format1::is_replaying(tx.rows)? {
+        let has_recipient = match format1::is_replaying(tx.rows)? {
             true => format1::NOTICES.contains(&self.event_type()) && !subscribers.is_empty(),
             false => subscribers.iter().any(|subscriber| subscriber.row.spec.matches(&event_type, &[])),
         };
-        if !is_told {
+        if !has_recipient {
             return Ok(());
         }
         let message = NewMessage {

@@ -300,7 +300,7 @@ impl Trial {
         if all_refused {
             assert_eq!(without_clock(&self.shard.rows), rows_before);
         }
-        self.assert_told(&moved, &records_before, &records_at_stamp, all_looked_at);
+        self.assert_waiters_notified(&moved, &records_before, &records_at_stamp, all_looked_at);
         self.assert_reads();
         self.assert_filed();
     }
@@ -355,7 +355,7 @@ impl Trial {
 
     /// Asserts that waiters are notified of every attempt that has ended, and of no other. The latest moment is an
     /// `Expire` that processes everything due.
-    fn assert_told(
+    fn assert_waiters_notified(
         &mut self,
         moved: &[Bytes],
         before: &BTreeMap<Name, Record>,

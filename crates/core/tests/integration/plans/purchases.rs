@@ -54,7 +54,8 @@ fn revoked_credits_do_not_return_with_a_settlement() {
 #[test]
 fn each_shortage_is_told_once_and_no_estimate_causes_one() {
     let told = |shard: &Shard| {
-        ["credits.low", "credits.exhausted", "overage.capped"].map(|it| shard.told(&format!("limit.{it}")).len())
+        ["credits.low", "credits.exhausted", "overage.capped"]
+            .map(|it| shard.events_of_type(&format!("limit.{it}")).len())
     };
     let mut shard = buyer(&[("a", None)]);
     shard.reserve("r", 10, HOUR_US);
@@ -163,8 +164,8 @@ fn credits_that_a_call_of_an_earlier_count_has_reserved_are_not_exhausted() {
             shard.idle(DAY_US)
         }
         shard.check(1);
-        assert!(shard.told("limit.credits.exhausted").is_empty());
+        assert!(shard.events_of_type("limit.credits.exhausted").is_empty());
         shard.settle_at("r", cost);
-        assert_eq!(shard.told("limit.credits.exhausted").len(), usize::from(cost > 0));
+        assert_eq!(shard.events_of_type("limit.credits.exhausted").len(), usize::from(cost > 0));
     }
 }

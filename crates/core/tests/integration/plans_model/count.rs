@@ -38,7 +38,7 @@ pub struct Quota {
     /// The events from which `taken` and `beyond` are computed.
     pub past: Vec<Event>,
     /// For each threshold that has fired, the limit under which it fired.
-    pub told: BTreeMap<u64, u64>,
+    pub fired_thresholds: BTreeMap<u64, u64>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -73,7 +73,7 @@ impl Quota {
     pub fn move_on(&mut self, local_s: i64, limit: Limit, era: &mut u64) {
         while self.periods.move_on(local_s) {
             self.record(Event::End(limit));
-            self.told.clear();
+            self.fired_thresholds.clear();
             *era += 1;
         }
     }

@@ -85,7 +85,7 @@ impl Counting {
                 taken: 0,
                 beyond: 0,
                 past: Vec::new(),
-                told: Default::default(),
+                fired_thresholds: Default::default(),
             }),
             Counting::Slots => Count::Slots,
         }
@@ -228,7 +228,7 @@ impl Trial {
                 answer: Some(result.clone()),
             });
             model.assert_result(&result, None);
-            return model.tell(false);
+            return model.fire_thresholds(false);
         }
         model.assert_result(&result, Some(tokens));
         // A hold whose lease has ended may have no tokens to return, so a check need not wait for it.
@@ -238,7 +238,7 @@ impl Trial {
             model.fits_without(tokens, held) && model.reserved().saturating_sub(held) + tokens <= model.limit().limit;
         assert!((must_wait..=may_wait).contains(&awaits_holds));
         if is_switched || model.is_first_refusal(tokens) {
-            model.tell(model.is_first_refusal(tokens));
+            model.fire_thresholds(model.is_first_refusal(tokens));
         }
         self.assert_wait(item(tokens, named, None), &result);
     }
@@ -299,7 +299,7 @@ impl Trial {
             model.close(&cost, cost.tokens);
             model.costs.retain(|other| other.id != cost.id || cost.era != GONE);
         }
-        model.tell(false);
+        model.fire_thresholds(false);
     }
 
     fn lease(&mut self, which: Index, action: LeaseAction) {
@@ -328,7 +328,7 @@ impl Trial {
         }
         let LeaseOutcome::Done(result) = outcome else { panic!("{outcome:?}") };
         model.assert_result(&result, None);
-        model.tell(false);
+        model.fire_thresholds(false);
         if model.costs[at].settled.is_some() {
             model.costs[at].answer = Some(result);
         }
@@ -341,7 +341,7 @@ impl Trial {
         assert_eq!(reply == RefundReply::Forgotten, !cost.is_remembered(model.now_us));
         if cost.is_remembered(model.now_us) {
             model.give_back(&cost, cost.tokens, cost.taken_at_us);
-            model.tell(false);
+            model.fire_thresholds(false);
         }
     }
 
@@ -354,7 +354,7 @@ impl Trial {
         self.shard.assign(plan);
         if std::mem::replace(&mut model.assigned, plan) != plan {
             model.switch(plan);
-            model.tell(false);
+            model.fire_thresholds(false);
         }
     }
 
@@ -364,7 +364,7 @@ impl Trial {
             && let (Counting::Quota(unit), Count::Quota(quota)) = (self.counting, &mut self.model.count)
         {
             quota.periods = Periods::new(unit, Some(anchor), self.model.local_s);
-            self.model.tell(false);
+            self.model.fire_thresholds(false);
         }
     }
 
@@ -419,7 +419,7 @@ impl Trial {
             self.shard.reserve(&self.ids.to_string(), 0, SECOND);
             self.shard.settle_at(&self.ids.to_string(), 0);
             self.model.switch(self.model.chosen(None));
-            self.model.tell(false);
+            self.model.fire_thresholds(false);
         }
         let (wall_ms, model) = (self.model.wall_ms(), &mut self.model);
         self.shard.apply(ordering_date(wall_ms, zone(self.zone, model.offset_s as i32)));

@@ -188,20 +188,20 @@ impl Model {
     /// Returns whether denying `cost` would be the period's first denial that is due to real usage, not to
     /// reservations.
     pub fn is_first_refusal(&self, cost: u64) -> bool {
-        matches!(&self.count, Count::Quota(quota) if quota.told.get(&100) < Some(&self.limit().limit))
+        matches!(&self.count, Count::Quota(quota) if quota.fired_thresholds.get(&100) < Some(&self.limit().limit))
             && cost <= self.limit().limit
             && !self.fits_without(cost, self.reserved())
     }
 
     /// Records an event for each threshold that has been reached. A shard checks thresholds whenever it writes a count.
-    pub fn tell(&mut self, is_refused: bool) {
+    pub fn fire_thresholds(&mut self, is_refused: bool) {
         let (limit, used) = (self.limit().limit, self.taken().saturating_sub(self.reserved()));
         let Count::Quota(quota) = &mut self.count else { return };
         for percent in THRESHOLDS {
             if (100 * used >= percent * limit || is_refused && percent == 100)
-                && quota.told.get(&percent) < Some(&limit)
+                && quota.fired_thresholds.get(&percent) < Some(&limit)
             {
-                quota.told.insert(percent, limit);
+                quota.fired_thresholds.insert(percent, limit);
                 self.notices.push([percent, limit, used]);
             }
         }

@@ -78,7 +78,7 @@ impl Shard {
 
     /// Returns the `data` of each `limit.period.closed` so far.
     pub fn closed(&self) -> Vec<serde_json::Value> {
-        self.told("limit.period.closed")
+        self.events_of_type("limit.period.closed")
     }
 
     /// Reserves `cost` for a second, with the cost to charge if the reservation expires.
@@ -88,7 +88,7 @@ impl Shard {
         assert!(result_of(self.check_items(vec![item], Some(request_id))).allowed);
     }
 
-    pub fn told(&self, event_type: &str) -> Vec<serde_json::Value> {
+    pub fn events_of_type(&self, event_type: &str) -> Vec<serde_json::Value> {
         self.notices().into_iter().filter(|it| it["type"] == event_type).map(|mut it| it["data"].take()).collect()
     }
 

@@ -36,21 +36,21 @@ impl Clock for SystemClock {
 
 /// A DNS resolver that returns its scripted results in order, and then repeats the last one.
 #[derive(Clone, Default)]
-pub struct Told {
+pub struct ScriptedResolver {
     answers: Arc<Mutex<VecDeque<Vec<IpAddr>>>>,
     pub lookups: Arc<AtomicUsize>,
 }
 
-impl Told {
-    pub fn of(answers: &[&[&str]]) -> Told {
+impl ScriptedResolver {
+    pub fn of(answers: &[&[&str]]) -> ScriptedResolver {
         let parse = |answer: &&[&str]| answer.iter().map(|address| address.parse().unwrap()).collect();
-        let told = Told::default();
-        *told.answers.lock() = answers.iter().map(parse).collect();
-        told
+        let resolver = ScriptedResolver::default();
+        *resolver.answers.lock() = answers.iter().map(parse).collect();
+        resolver
     }
 }
 
-impl Resolve for Told {
+impl Resolve for ScriptedResolver {
     fn lookup(&self, _: &str) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         self.lookups.fetch_add(1, Relaxed);
         let mut answers = self.answers.lock();
@@ -65,10 +65,10 @@ pub fn guard(allow: &[&str]) -> Guard {
 
 /// A sender that may reach loopback addresses.
 pub fn sender(timeout: Duration) -> Sender {
-    sender_with(&["127.0.0.0/8"], timeout, Told::default())
+    sender_with(&["127.0.0.0/8"], timeout, ScriptedResolver::default())
 }
 
-pub fn sender_with(allow: &[&str], timeout: Duration, resolver: Told) -> Sender {
+pub fn sender_with(allow: &[&str], timeout: Duration, resolver: ScriptedResolver) -> Sender {
     Sender::new(guard(allow), timeout, &Transport::default(), Box::new(resolver), Arc::new(SystemClock)).unwrap()
 }
 
@@ -107,7 +107,7 @@ pub async fn dispatch_with(shard: &Arc<Shard>, config: DispatchConfig, entropy: 
 
 pub async fn dispatch_over(shards: Vec<Arc<Shard>>, config: DispatchConfig, entropy: Arc<Counting>) -> Dispatch {
     let feeds = shards.into_iter().map(|shard| shard as Arc<dyn Feed>).collect();
-    Dispatch::start(config, feeds, Box::new(Told::default()), Arc::new(SystemClock), entropy).await.unwrap()
+    Dispatch::start(config, feeds, Box::new(ScriptedResolver::default()), Arc::new(SystemClock), entropy).await.unwrap()
 }
 
 /// Waits until `done` is true, for at most ten seconds.

@@ -158,16 +158,16 @@ async fn decide(
         }
         caller.check_limit_key(&item.key)?;
     }
-    let mut told = HeaderMap::new();
-    let mut checked = context.check_for_proxy(&plan, &mut told).await;
+    let mut limit_headers = HeaderMap::new();
+    let mut checked = context.check_for_proxy(&plan, &mut limit_headers).await;
     if let Err(refusal) = &checked
         && let Some(newer) = context.plan_after(refusal, (&found, &[]), &plan).await?
     {
         newer.checks.iter().try_for_each(|item| caller.check_limit_key(&item.key))?;
-        (plan, told) = (newer, HeaderMap::new());
-        checked = context.check_for_proxy(&plan, &mut told).await;
+        (plan, limit_headers) = (newer, HeaderMap::new());
+        checked = context.check_for_proxy(&plan, &mut limit_headers).await;
     }
-    added.extend(told);
+    added.extend(limit_headers);
     checked?;
     added.extend(plan.account.as_ref().and_then(account_header));
     Ok(())

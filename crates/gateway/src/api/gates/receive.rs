@@ -167,7 +167,7 @@ impl ReceiveOut {
 pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
     let left =
         before.receiving().map(|(_, spec)| &spec.inbox).filter(|name| after.route_of_inbox(name.as_str()).is_none());
-    let tell = |name| {
+    let warning = |name| {
         format!(
             "no route has the inbox {name} any more, so duplicates of its events are not recognized, and those that \
              wait fail unless a route has their path and secret; receive.inbox gives it to a route"
@@ -182,7 +182,7 @@ pub(super) fn left_inboxes(before: &GateSpec, after: &GateSpec) -> Vec<String> {
             format!("{path} has left the inbox {name}, so duplicates of its earlier events are not recognized")
         })
     });
-    left.map(tell).chain(split_off).collect()
+    left.map(warning).chain(split_off).collect()
 }
 
 /// Returns whether the gate uses this secret as a plain token, which it already sends to its upstream.

@@ -210,8 +210,8 @@ impl KeyedRequest {
             Ok(answer) => {
                 let command = self.completion(token, &answer);
                 // Respond only after the response is stored, so that no retry can get a different one.
-                let tell = |stored: Result<(), Problem>| drop(client.send(stored.map(|()| answer.into())));
-                return self.holding(token, self.complete(command, tell)).await;
+                let notify = |stored: Result<(), Problem>| drop(client.send(stored.map(|()| answer.into())));
+                return self.holding(token, self.complete(command, notify)).await;
             }
             Err(CallError::Lost | CallError::BrokenRequest) => Err(self.lose(token).await),
             Err(CallError::Unmetered) => {
@@ -235,12 +235,12 @@ impl KeyedRequest {
             return;
         }
         let command = self.completion(token, &answer);
-        let tell = |stored: Result<(), Problem>| {
+        let notify = |stored: Result<(), Problem>| {
             if stored.is_ok() {
                 relay.end(answer.into_rest());
             }
         };
-        self.holding(token, self.complete(command, tell)).await;
+        self.holding(token, self.complete(command, notify)).await;
     }
 
     async fn call(&self, token: u64, lease_guard: Option<LeaseGuard>) -> Result<BufferedResponse, CallError> {
@@ -325,24 +325,24 @@ impl KeyedRequest {
 
     /// Stores the response, retrying while the outcome is unknown. `notify` is called once: with the result, or with an
     /// error if that is still unknown at the deadline.
-    async fn complete(&self, command: CompleteCommand, tell: impl FnOnce(Result<(), Problem>)) {
-        let (begun, mut waiting) = (Instant::now(), Some(tell));
+    async fn complete(&self, command: CompleteCommand, notify: impl FnOnce(Result<(), Problem>)) {
+        let (begun, mut waiting) = (Instant::now(), Some(notify));
         while begun.elapsed() < REPEAT_FOR {
             let reply = self.gateway.api.service.complete(command.clone(), Instant::now() + DEADLINE).await;
             if let Ok(reply) = reply {
-                let Some(tell) = waiting else { return };
-                return tell(match reply {
+                let Some(notify) = waiting else { return };
+                return notify(match reply {
                     CompleteReply::Completed { .. } => Ok(()),
                     // Another attempt took over, or an operator settled the key, so that response is the valid one.
                     _ => Err(outstanding()),
                 });
             }
             if begun.elapsed() >= DEADLINE
-                && let Some(tell) = waiting.take()
+                && let Some(notify) = waiting.take()
             {
                 let detail = "the API has answered, but its answer is not stored yet: send the request again with the same \
                               Idempotency-Key";
-                tell(Err(Problem::new(Code::OutcomeUnknown, detail)));
+                notify(Err(Problem::new(Code::OutcomeUnknown, detail)));
             }
             sleep(REPEAT_PAUSE).await;
         }

@@ -51,7 +51,7 @@ impl Task {
     pub async fn run(
         self,
         items: Vec<CheckItem>,
-        tell: oneshot::Sender<Checked>,
+        result_sender: oneshot::Sender<Checked>,
         settling: oneshot::Sender<()>,
         unsure: &Semaphore,
     ) {
@@ -62,7 +62,7 @@ impl Task {
             Err(error) => (false, *error == CheckError::Service(ServiceError::Unknown)),
         };
         // If the receiver has been dropped, so has the lease guard.
-        let _ = tell.send(checked);
+        let _ = result_sender.send(checked);
         if !is_admitted && !is_unsure {
             return;
         }

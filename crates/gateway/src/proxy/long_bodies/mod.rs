@@ -63,17 +63,17 @@ impl LateFields {
             (Vec::from_iter(found.parameters().chain(method).map(str::to_owned)), found.idempotency().is_some());
         let cutter = cutter(names.clone())?;
         let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-        let (tell, found) = mpsc::unbounded_channel();
+        let (sender, found) = mpsc::unbounded_channel();
         let frames = try_unfold(
-            (body, cutter, tell, 0, BytesMut::new()),
-            move |(mut body, mut cutter, tell, before, mut held)| async move {
+            (body, cutter, sender, 0, BytesMut::new()),
+            move |(mut body, mut cutter, sender, before, mut held)| async move {
                 let frame = body.frame().await.transpose()?;
                 let data = frame.as_ref().and_then(|frame| frame.data_ref());
                 let passed = before + data.map_or(0, |data| data.len());
                 let excerpts = cutter.read(data.map_or(&[], |data| data), data.is_none() || Some(passed) == length);
                 if !excerpts.is_empty() {
                     let (go_on, verdict) = oneshot::channel();
-                    drop(tell.send((excerpts, go_on)));
+                    drop(sender.send((excerpts, go_on)));
                     verdict.await.map_err(axum::Error::new)?;
                 }
                 held.extend_from_slice(data.map_or(&[], |data| data));
@@ -81,7 +81,7 @@ impl LateFields {
                     true => Some(Frame::data(held.split_to(held.len().saturating_sub(cutter.undecided())).freeze())),
                     false => frame,
                 };
-                Ok::<_, axum::Error>(frame.map(|frame| (frame, (body, cutter, tell, passed, held))))
+                Ok::<_, axum::Error>(frame.map(|frame| (frame, (body, cutter, sender, passed, held))))
             },
         );
         Ok((Body::new(StreamBody::new(frames)), LateFields { names, honours_key, seen: Vec::new(), found }))
@@ -93,11 +93,11 @@ impl LateFields {
         mut self,
         context: &RequestContext<'v>,
         plan: &mut Plan<'v>,
-        told: &mut HeaderMap,
+        limit_headers: &mut HeaderMap,
     ) -> Problem {
         while let Some((excerpts, go_on)) = self.found.recv().await {
             for excerpt in excerpts {
-                if let Err(refusal) = self.admit(context, excerpt, plan, told).await {
+                if let Err(refusal) = self.admit(context, excerpt, plan, limit_headers).await {
                     return refusal;
                 }
             }
@@ -111,7 +111,7 @@ impl LateFields {
         context: &RequestContext<'v>,
         excerpt: Excerpt,
         charged: &mut Plan<'v>,
-        told: &mut HeaderMap,
+        limit_headers: &mut HeaderMap,
     ) -> Result<(), Problem> {
         let is_wanted = |body: &[u8]| {
             let read = |body, name| Readings::of_parameter(context.head, body, name);
@@ -137,7 +137,10 @@ impl LateFields {
             let plan = context.plan(&found, field).await?;
             let checks = add_uncharged(context, plan, charged).ok_or_else(|| self.invalid(TOO_LATE))?;
             context
-                .check_for_proxy(&Plan { guessed: (0..checks.len()).collect(), checks, ..Plan::default() }, told)
+                .check_for_proxy(
+                    &Plan { guessed: (0..checks.len()).collect(), checks, ..Plan::default() },
+                    limit_headers,
+                )
                 .await?;
         }
         Ok(())

@@ -81,7 +81,7 @@ impl Scanner {
         self.count(byte);
         match (self.state, byte) {
             (ScannerState::Text, b'"') => {
-                self.tell(self.token.whole().map_or(Value::Other, Value::Text), found);
+                self.emit(self.token.whole().map_or(Value::Other, Value::Text), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
             }
             (ScannerState::Text | ScannerState::Escape, _) => {
@@ -94,7 +94,7 @@ impl Scanner {
             }
             (ScannerState::Word, _) if is_in_word => self.token.push(byte),
             (ScannerState::Word, _) => {
-                self.tell(self.token.whole().map_or(Value::Other, Value::Word), found);
+                self.emit(self.token.whole().map_or(Value::Other, Value::Word), found);
                 (self.state, self.is_after_colon) = (ScannerState::Between, false);
                 self.read(byte, found);
             }
@@ -129,7 +129,7 @@ impl Scanner {
             }
             (b'[' | b']' | b'}' | b':', 0) => {}
             (b'{' | b'[', depth) => {
-                self.tell(Value::Other, found);
+                self.emit(Value::Other, found);
                 self.names.iter_mut().skip(depth).for_each(|name| name.0.clear());
                 (self.depth, self.is_after_colon) = (depth.saturating_add(1), false);
             }
@@ -147,7 +147,7 @@ impl Scanner {
         }
     }
 
-    fn tell(&self, value: Value<'_>, found: &mut impl FnMut(Found<'_>)) {
+    fn emit(&self, value: Value<'_>, found: &mut impl FnMut(Found<'_>)) {
         match value {
             _ if self.is_after_colon => {
                 let names = self.names.each_ref().map(|name| name.0.as_slice());

@@ -27,7 +27,7 @@ use crate::{
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long the status and the metrics report a healing. It is a whole day, because the node's disk may be failing.
-const TOLD_FOR_US: u64 = 86_400_000_000;
+const HEALING_REPORTED_FOR_US: u64 = 86_400_000_000;
 
 /// Runs until the node stops. It deletes this node's quarantined files once they are no longer needed, and grants
 /// healing permits while the node leads the system shard.
@@ -58,7 +58,7 @@ fn is_whole(router: &Router) -> bool {
 /// Returns the nodes that have healed themselves within the last day.
 pub(crate) fn healed_lately(router: &Router) -> Vec<NodeId> {
     let (records, now) = (replacing::member_records(router), now(router));
-    records.iter().filter(|it| it.healing.was_used_within(TOLD_FOR_US, now)).map(|it| it.entry.id).collect()
+    records.iter().filter(|it| it.healing.was_used_within(HEALING_REPORTED_FOR_US, now)).map(|it| it.entry.id).collect()
 }
 
 /// Returns the time of the system shard, against which healing permits expire.

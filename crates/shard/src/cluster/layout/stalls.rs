@@ -7,8 +7,8 @@ use crate::routing::router::Router;
 /// node knows of.
 pub(crate) fn here(router: &Router) -> Vec<String> {
     let postponed = router.local_shards().flat_map(|shard| {
-        let tell = move |id, node, why| format!("Shard {id} can't be sent to node {node}: {why}.");
-        shard.group.postponed().into_iter().map(move |(member, why)| tell(shard.id, member.node, why))
+        let describe = move |id, node, why| format!("Shard {id} can't be sent to node {node}: {why}.");
+        shard.group.postponed().into_iter().map(move |(member, why)| describe(shard.id, member.node, why))
     });
     let is_forming = router.context.layout().is_forming;
     let copied = router.local_shards().filter(|_| is_forming).flat_map(|shard| {

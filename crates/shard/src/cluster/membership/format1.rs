@@ -24,7 +24,7 @@ const TARGET: Format = Format::THREE;
 /// How many times a converted row may be on disk at once: in the write-ahead log, in a new table file, and in the
 /// output of a compaction.
 const COPIES: u64 = 3;
-const TELL_EVERY: Duration = Duration::from_secs(1);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
     let store = &config.store;
@@ -53,7 +53,7 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
     identity.save(store.as_ref())?;
 
     info!(rows = all.rows, bytes = all.bytes, "converting the data directory");
-    let (mut done, mut told_us) = (0, config.clock.monotonic_us());
+    let (mut done, mut logged_us) = (0, config.clock.monotonic_us());
     for shard in shards {
         let mut state = ShardState::open(store.clone(), shard)?;
         store.write(&convert_log(store.as_ref(), shard, state.applied())?)?;
@@ -61,9 +61,9 @@ pub(crate) fn convert(config: &NodeConfig) -> Result<(), StartError> {
             state.flush()?;
             done += batch.rows;
             let now_us = config.clock.monotonic_us();
-            if Duration::from_micros(now_us - told_us) >= TELL_EVERY {
+            if Duration::from_micros(now_us - logged_us) >= PROGRESS_LOG_INTERVAL {
                 info!(done, rows = all.rows, "converted {} %", 100 * done / all.rows);
-                told_us = now_us;
+                logged_us = now_us;
             }
         }
         state.flush()?;

@@ -47,9 +47,9 @@ impl Gossip {
     /// reports that came from `requester` itself.
     pub(crate) fn respond(&self, asker: NodeId, wanted: &[NodeId]) -> Vec<Rumour> {
         self.requested_at.lock().insert(asker, Instant::now());
-        let told =
+        let selected =
             self.nearest(|from, it| it.hops == 0 || from != asker && it.hops < HOPS_MAX && wanted.contains(&it.node));
-        told.map(|rumour| Rumour { hops: rumour.hops + 1, ..rumour }).collect()
+        selected.map(|rumour| Rumour { hops: rumour.hops + 1, ..rumour }).collect()
     }
 
     /// Returns the nodes that have recently requested gossip from this one.

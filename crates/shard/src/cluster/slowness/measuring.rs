@@ -118,11 +118,12 @@ impl Probe {
     }
 
     fn write(&mut self) -> (u64, oneshot::Receiver<u64>) {
-        let (began_us, clock, (tell, ended)) = (self.clock.monotonic_us(), self.clock.clone(), oneshot::channel());
+        let (began_us, clock, (end_sender, ended)) =
+            (self.clock.monotonic_us(), self.clock.clone(), oneshot::channel());
         let mut set = WriteSet::new();
         set.delete(Family::RaftMeta, keys::probe());
         // Ignore errors. The writer reports its own, and the receiver is gone only when the node stops.
-        let done = Box::new(move |_| _ = tell.send(clock.monotonic_us()));
+        let done = Box::new(move |_| _ = end_sender.send(clock.monotonic_us()));
         self.writer.submit(LogWrite { set, synced: true, done: Some(done) });
         self.submitted = self.writer.submitted();
         (began_us, ended)

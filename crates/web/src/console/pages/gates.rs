@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-pub fn content(gates: &[Gate], reports: &[GatesReport], form: &Form, told: Option<&Markup>) -> Markup {
+pub fn content(gates: &[Gate], reports: &[GatesReport], form: &Form, result_markup: Option<&Markup>) -> Markup {
     let last_hour = traffic::sum(reports.iter().map(|report| &report.last_hour));
     html! {
         (ui::heading("Gates", "A gate is a proxy that adds limits and idempotency keys to an API, and receives its webhooks.", ""))
@@ -29,7 +29,7 @@ pub fn content(gates: &[Gate], reports: &[GatesReport], form: &Form, told: Optio
             div.card { (ui::empty(icon::GATE, "No gates yet", html! { "Create one with " code { "onceward gate put" } "." })) }
         } @else {
             (ui::card("Test a request", "Nothing is counted, and the upstream is not called.", html! {
-                @if let Some(told) = told { (told) }
+                @if let Some(result_markup) = result_markup { (result_markup) }
                 (test(gates, form))
             }))
         }

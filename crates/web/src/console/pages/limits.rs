@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use onceward_core::limits::{Policy, Reason};
 use onceward_traffic::{KEYS_SHOWN, KeyRate, Now};
 
-use super::{CUSTOMERS, chart::Chart, live, pause, policy_path, refusals::told};
+use super::{CUSTOMERS, chart::Chart, live, pause, policy_path, refusals::reason_label};
 use crate::page::{
     icon,
     text::decimal,
@@ -46,7 +46,7 @@ fn rates(id: &str, none: &str, rates: &[KeyRate]) -> Markup {
                                 // The id keeps the focus on the link when the table is reloaded.
                                 @if is_stored(&rate.policy) { a id={ (id) (rate.reason.map_or("", Reason::as_str)) (path) } href=(path) { (rate.key) } } @else { (rate.key) }
                             }
-                            td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, told(reason.as_str()))) } }
+                            td { (rate.policy.trim_start_matches('=')) @if let Some(reason) = rate.reason { " " (ui::badge(Tone::Warning, reason_label(reason.as_str()))) } }
                             td.number { (decimal(rate.per_s)) }
                         }
                     }

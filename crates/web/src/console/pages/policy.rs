@@ -44,7 +44,7 @@ pub struct PolicyPage<'p> {
     pub original: &'p Form,
     pub shown: &'p Shown,
     /// The preview of the submitted form, or the reason why it wasn't saved.
-    pub told: Option<Markup>,
+    pub form_feedback: Option<Markup>,
     pub may_change: bool,
     pub may_reset: bool,
     pub may_ban: bool,
@@ -157,7 +157,7 @@ impl PolicyPage<'_> {
     fn settings(&self) -> Markup {
         let name = self.policy.name.as_str();
         let body = html! {
-            @if let Some(told) = &self.told { (told) }
+            @if let Some(form_feedback) = &self.form_feedback { (form_feedback) }
             // Turn off autocomplete. Otherwise, after Back, a browser would restore the old input next to a newer
             // hidden original.
             form.policy #policy-form method="post" autocomplete="off" action={ (policy_path(name, &[])) "#settings" } {

@@ -125,12 +125,12 @@ fn reason(refused: &RefusedBody, ban: BanState) -> Markup {
         }
         ("banned", BanState::Over) => badge(Tone::Neutral, "Ban has ended"),
         ("banned", BanState::Unknown) => badge(Tone::Warning, "Was banned"),
-        (reason, _) => badge(if refused.shadow { Tone::Neutral } else { Tone::Warning }, told(reason)),
+        (reason, _) => badge(if refused.shadow { Tone::Neutral } else { Tone::Warning }, reason_label(reason)),
     }
 }
 
 /// Returns the label for a refusal reason from the API.
-pub(super) fn told(reason: &str) -> &'static str {
+pub(super) fn reason_label(reason: &str) -> &'static str {
     match reason {
         "rate" => "Rate exceeded",
         "quota" => "Quota used up",

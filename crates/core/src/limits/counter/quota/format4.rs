@@ -10,7 +10,7 @@ impl Reading {
         !self.format.has(Capability::ExactBills)
     }
 
-    pub(super) fn tells_no_shortages(&self) -> bool {
+    pub(super) fn lacks_shortage_events(&self) -> bool {
         !self.format.has(Capability::Purchases)
     }
 }

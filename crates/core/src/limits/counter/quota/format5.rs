@@ -129,7 +129,7 @@ impl Quota {
 
     /// Returns whether the older rule applies that `CreditsExhausted` is not published again at a balance of zero if a
     /// denial has already published it.
-    pub(super) fn tells_end_once(&self) -> bool {
+    pub(super) fn publishes_exhaustion_once(&self) -> bool {
         self.lacks_journal()
     }
 

@@ -48,7 +48,7 @@ impl Quota {
     }
 
     pub(super) fn record_purchase(&mut self) {
-        if !self.read.tells_no_shortages() {
+        if !self.read.lacks_shortage_events() {
             // Use at least 1, so that a purchase that went entirely into a debt is reported as exhausted at once.
             let (funded, shortages) = (self.firm().0.max(1), &mut self.books.prepaid.shortages);
             (shortages.funded, shortages.is_end_told) = (funded, false);
@@ -69,7 +69,7 @@ impl Quota {
         let (Shortages { funded, is_end_told, told_cap, .. }, read) = (&self.books.prepaid.shortages, &self.read);
         let untold = [*funded > 0 && !is_end_told, *told_cap < read.overage_cap];
         let is_short = untold.contains(&true)
-            && !read.tells_no_shortages()
+            && !read.lacks_shortage_events()
             && cost <= read.limit.saturating_add(*funded).saturating_add(read.overage_cap)
             && !self.fits_without(read.limit, cost.saturating_sub(self.reserved_earlier()), self.ledger.total());
         untold.map(|is_untold| is_untold && is_short)
@@ -80,12 +80,12 @@ impl Quota {
     pub(crate) fn take_shortages(&mut self, of: &Subject<'_>, refused: Option<u64>) -> Vec<LimitNotice> {
         let (cap, has_overage) = (self.read.overage_cap, self.paid_by(Source::is_overage) > 0);
         let may_be_short = self.books.prepaid.shortages.funded > 0 || has_overage || refused.is_some();
-        if !may_be_short || self.read.tells_no_shortages() {
+        if !may_be_short || self.read.lacks_shortage_events() {
             return Vec::new();
         }
         let [lacks_credits, lacks_overage] = refused.map_or([false; 2], |cost| self.shortages_at_refusal(cost));
         let ((credits, overage), threshold) = (self.firm(), of.spec().notify_below());
-        let is_end_new = credits == 0 && !self.tells_end_once();
+        let is_end_new = credits == 0 && !self.publishes_exhaustion_once();
         let (known, mut events) = (&mut self.books.prepaid.shortages, Vec::new());
         if known.funded > 0 {
             if !std::mem::replace(&mut known.is_low_told, credits < threshold) && credits < threshold {
