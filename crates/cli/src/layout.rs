@@ -16,14 +16,14 @@ use crate::{
     target::Target,
 };
 
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The most attempts to submit a change while the cluster responds with 503 or 504, or mistakes a busy node for one
 /// that is down.
 const TRIES_MAX: u32 = 10;
 /// Waiting fails after this many consecutive polls without a response.
-const SILENT_LOOKS_MAX: u32 = 100;
+const FAILED_POLLS_MAX: u32 = 100;
 /// A join stops waiting once a member has been unreachable for this many consecutive polls.
-const DOWN_LOOKS: u32 = 20;
+const POLLS_UNTIL_DOWN: u32 = 20;
 
 /// Start the node with an empty data directory, before or after this. The token needs the permission `cluster`.
 #[derive(Args)]
@@ -71,7 +71,7 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
     let (client, waits) = (asking.target.client()?, !asking.no_wait);
     let body = json!({ "peer_address": peer_address });
     order(&client, ApiRequest::post(&["v1", "cluster", "nodes", &node.to_string(), "join"], body)).await?;
-    let looks_down = Cell::new(0);
+    let polls_down = Cell::new(0);
     let outcome = |cluster: &Cluster| {
         cluster.nodes.iter().find(|it| it.id == node && !it.draining && it.reachable)?;
         if cluster.settled {
@@ -79,8 +79,8 @@ pub async fn join(JoinArgs { node, peer_address, asking }: JoinArgs) -> Result<E
         }
         // A busy node may appear unreachable in a single poll.
         let down = cluster.nodes.iter().find(|it| !it.reachable && !it.draining).map(|it| it.id);
-        looks_down.set(if down.is_some() { looks_down.get() + 1 } else { 0 });
-        let down = down.filter(|_| looks_down.get() >= DOWN_LOOKS)?;
+        polls_down.set(if down.is_some() { polls_down.get() + 1 } else { 0 });
+        let down = down.filter(|_| polls_down.get() >= POLLS_UNTIL_DOWN)?;
         Some(format!(
             "Node {node} is a member. It gets its share of the replicas when node {down} is back, or is drained."
         ))
@@ -134,7 +134,7 @@ async fn order(client: &Client, request: ApiRequest) -> Result<(), Failure> {
         if !matches!(response.status, 503 | 504) && !response.text.contains("are down") {
             break;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         response = client.send(&request).await?;
     }
     match response.status {
@@ -166,9 +166,9 @@ async fn wait(client: Option<&Client>, outcome: impl Fn(&Cluster) -> Option<Stri
                 now.iter().filter(|change| !printed.contains(*change)).try_for_each(|change| print(change))?;
                 (printed, silent) = (now, 0);
             }
-            Err(failure) if silent >= SILENT_LOOKS_MAX => return Err(failure),
+            Err(failure) if silent >= FAILED_POLLS_MAX => return Err(failure),
             Err(_) => silent += 1,
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -29,7 +29,7 @@ const CAUGHT_UP_ENTRIES: u64 = 64;
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
 /// How long a replica's move waits for the beginning of the log to be purged.
 const CUT_MAX: Duration = Duration::from_secs(2);
-const CUT_LOOK_EVERY: Duration = Duration::from_millis(10);
+const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A handover times out after this time. It takes one election, which is a few milliseconds on a quiet node.
 const HANDOVER_MAX: Duration = Duration::from_secs(5);
 
@@ -134,7 +134,7 @@ async fn cut_beginning(raft: &Raft) {
                 true => raft.trigger().purge_log(1).await.ok()?,
                 false => raft.trigger().snapshot().await.ok()?,
             }
-            sleep(CUT_LOOK_EVERY).await;
+            sleep(PURGE_POLL_INTERVAL).await;
         }
         Some(())
     };

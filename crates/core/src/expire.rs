@@ -33,7 +33,7 @@ pub(crate) fn expire(
     rows: &mut dyn Rows,
     up_to: ShardTime,
     limit: u32,
-    mut look_again: impl FnMut(&mut dyn Rows, &Bytes) -> Result<(Verdict, usize), RowsError>,
+    mut process_due_row: impl FnMut(&mut dyn Rows, &Bytes) -> Result<(Verdict, usize), RowsError>,
 ) -> Result<u32, RowsError> {
     let limit = limit.min(ROWS_MAX);
     let (mut done, mut work) = (0, 0);
@@ -49,7 +49,7 @@ pub(crate) fn expire(
                 return Ok(done);
             }
             rows.delete(Table::Expiry, key);
-            let (verdict, did) = look_again(rows, &row)?;
+            let (verdict, did) = process_due_row(rows, &row)?;
             match verdict {
                 Verdict::FileAt(at) => rows.put(Table::Expiry, keys::due(at, &row), Bytes::new()),
                 Verdict::Remove => rows.delete(Table::State, row),

@@ -196,18 +196,18 @@ impl Machine {
     fn expire(&mut self, rows: &mut dyn Rows, now: ShardTime, up_to: ShardTime, limit: u32) -> Result<u32, RowsError> {
         let Machine { shard, limits, subscribers, moved, .. } = self;
         expire(rows, up_to.min(now), limit, |rows, row| match Kind::of(row) {
-            Some(Kind::Record) => Ok((RecordTx::new(rows, now, moved).look_again(row)?, 0)),
+            Some(Kind::Record) => Ok((RecordTx::new(rows, now, moved).process_due_row(row)?, 0)),
             Some(
                 Kind::Message | Kind::Request | Kind::Clearing | Kind::Job | Kind::PortalToken | Kind::DeletedEndpoint,
             ) => {
                 let mut tx = WebhookTx::new(rows, now, *shard, moved, subscribers);
-                Ok((tx.look_again(row)?, tx.work()))
+                Ok((tx.process_due_row(row)?, tx.work()))
             }
-            Some(Kind::DeletedPolicy) => Ok((crate::system::look_at_deleted(rows, row)?, 0)),
+            Some(Kind::DeletedPolicy) => Ok((crate::system::expire_deleted_policy(rows, row)?, 0)),
             Some(kind) if Kind::GO_WITH_POLICY.contains(&kind) => {
                 Ok((Verdict::Leave, LimitsTx::new(rows, limits, now).purge_batch(row)?))
             }
-            _ => Ok((LimitsTx::new(rows, limits, now).look_again(row)?, 0)),
+            _ => Ok((LimitsTx::new(rows, limits, now).process_due_row(row)?, 0)),
         })
     }
 

@@ -558,7 +558,7 @@ impl Dispatcher {
     }
 
     fn set_timer(&mut self, myself: &ActorRef<Signal>) {
-        let times = [self.scheduler.next_look(), self.paused_until, self.unrecorded.next_report_at()];
+        let times = [self.scheduler.next_timer_at(), self.paused_until, self.unrecorded.next_report_at()];
         let Some(at) = times.into_iter().flatten().min() else { return };
         if self.timer.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;

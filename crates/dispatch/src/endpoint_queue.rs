@@ -272,7 +272,7 @@ impl EndpointQueue {
     }
 
     /// Returns when the scheduler must check this endpoint again, if nothing happens before.
-    pub(crate) fn next_look(&self) -> Option<Instant> {
+    pub(crate) fn next_check_at(&self) -> Option<Instant> {
         if self.unread || !self.ahead.is_empty() {
             return self.not_before;
         }
@@ -419,13 +419,13 @@ mod tests {
         let due = now + Duration::from_secs(300);
         let mut queue = EndpointQueue::new(now, HEALTHY_CONCURRENCY_MAX);
         queue.schedule_at(due);
-        assert_eq!((queue.next_look(), queue.may_start()), (Some(due), false));
+        assert_eq!((queue.next_check_at(), queue.may_start()), (Some(due), false));
         queue.pass_time(due);
         assert!(queue.may_start() && !queue.is_over(due));
         queue.pause(due + Duration::from_secs(1));
-        assert!(!queue.may_start() && queue.next_look() == Some(due + Duration::from_secs(1)));
+        assert!(!queue.may_start() && queue.next_check_at() == Some(due + Duration::from_secs(1)));
         queue.close();
-        assert_eq!(queue.next_look(), Some(now + ENDPOINT_IDLE_TIMEOUT));
+        assert_eq!(queue.next_check_at(), Some(now + ENDPOINT_IDLE_TIMEOUT));
         assert!(queue.is_over(now + ENDPOINT_IDLE_TIMEOUT) && !queue.is_over(now));
     }
 }

@@ -62,7 +62,7 @@ impl EndpointScheduler {
             queue.queued = true;
             self.queues[queue.health() as usize].push(endpoint.app, endpoint);
         }
-        let next = queue.next_look();
+        let next = queue.next_check_at();
         if next != queue.wake {
             if let Some(former) = std::mem::replace(&mut queue.wake, next) {
                 self.timers.remove(&(former, endpoint));
@@ -127,7 +127,7 @@ impl EndpointScheduler {
         self.release(endpoint.app);
     }
 
-    pub(crate) fn next_look(&self) -> Option<Instant> {
+    pub(crate) fn next_timer_at(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at)
     }
 

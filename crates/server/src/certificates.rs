@@ -19,7 +19,7 @@ use x509_cert::{Certificate, der::Decode};
 
 use crate::node;
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A group of TLS files that are watched and reloaded together, like a certificate and its key.
 pub struct Watched {
@@ -45,7 +45,7 @@ impl Watched {
         Some(Watched { section: "peers".to_owned(), certificates, key, reload, seen: None })
     }
 
-    fn look(&mut self, frontend: &Frontend, is_forced: bool) {
+    fn reload_if_changed(&mut self, frontend: &Frontend, is_forced: bool) {
         let files = self.certificates.iter().map(|(_, file)| file).chain([&self.key]);
         let contents = Some(files.map(|file| fs::read(file).ok()).collect());
         if contents == self.seen && !is_forced {
@@ -84,10 +84,10 @@ pub async fn watch(mut all: Vec<Watched>, frontend: Arc<Frontend>, hangup: Arc<N
     while !all.is_empty() {
         let frontend = frontend.clone();
         let looked = spawn_blocking(move || {
-            all.iter_mut().for_each(|watched| watched.look(&frontend, is_forced));
+            all.iter_mut().for_each(|watched| watched.reload_if_changed(&frontend, is_forced));
             all
         });
         all = looked.await.unwrap_or_default();
-        is_forced = timeout(LOOK_EVERY, hangup.notified()).await.is_ok();
+        is_forced = timeout(POLL_INTERVAL, hangup.notified()).await.is_ok();
     }
 }

@@ -10,14 +10,14 @@ use onceward_core::command::Command;
 use crate::protocol::outcome::NotApplied;
 
 /// The longest interval between two polls of the free disk space.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// The shortest interval between two polls of the free disk space.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 /// An upper bound on a node's write rate. It is used to schedule the next poll before the watermark can be reached.
 const WRITTEN_BYTES_PER_MS: u64 = 256 << 10;
 /// The poll interval while the disk is nearly full. It is short because an election may make this node a leader again,
 /// and it then refuses writes until it has handed the leadership over.
-const LOOK_WHILE_LOW: Duration = Duration::from_millis(200);
+const POLL_INTERVAL_WHILE_LOW: Duration = Duration::from_millis(200);
 
 /// The value of `free_bytes` before the first poll.
 const UNKNOWN: u64 = u64::MAX;
@@ -71,10 +71,10 @@ impl Disk {
     /// Returns how long to wait before polling the free space again.
     pub(crate) fn pause(&self, free_bytes: u64) -> Duration {
         if self.is_low() {
-            return LOOK_WHILE_LOW;
+            return POLL_INTERVAL_WHILE_LOW;
         }
         let headroom = free_bytes.saturating_sub(self.min_free_bytes);
-        Duration::from_millis(headroom / WRITTEN_BYTES_PER_MS).clamp(LOOK_EVERY_MIN, LOOK_EVERY)
+        Duration::from_millis(headroom / WRITTEN_BYTES_PER_MS).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)
     }
 
     /// Returns whether `free_bytes` counts as nearly full. Once the disk is low, it must get a fifth above the
@@ -117,9 +117,9 @@ mod tests {
     #[test]
     fn the_next_look_comes_before_the_watermark_could_be_reached() {
         let disk = Disk::new(1 << 30);
-        assert_eq!(disk.pause(1 << 40), LOOK_EVERY);
+        assert_eq!(disk.pause(1 << 40), POLL_INTERVAL_MAX);
         assert_eq!(disk.pause((1 << 30) + (50 << 20)), Duration::from_millis(200));
-        assert_eq!(disk.pause(1 << 20), LOOK_EVERY_MIN);
+        assert_eq!(disk.pause(1 << 20), POLL_INTERVAL_MIN);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::{
     context::MemberContext,
-    disk::{Disk, LOOK_EVERY},
+    disk::{Disk, POLL_INTERVAL_MAX},
     protocol::wire::{self, Probed},
     routing::router::Router,
 };
@@ -30,8 +30,8 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
     let mut cut_at: Option<Instant> = None;
     loop {
         sleep(pause).await;
-        pause = LOOK_EVERY;
-        let Some(free_bytes) = look(&store).await else { continue };
+        pause = POLL_INTERVAL_MAX;
+        let Some(free_bytes) = poll_free_bytes(&store).await else { continue };
         disk.record_free_bytes(free_bytes);
         let (was_low, is_low) = (disk.is_low(), disk.judge(free_bytes));
         if is_low && let Some(router) = router() {
@@ -52,7 +52,7 @@ pub(crate) async fn watch(disk: Arc<Disk>, store: Arc<dyn Store>, router: impl F
     }
 }
 
-async fn look(store: &Arc<dyn Store>) -> Option<u64> {
+async fn poll_free_bytes(store: &Arc<dyn Store>) -> Option<u64> {
     let store = store.clone();
     let looked = spawn_blocking_or_inline(move || {
         if let Err(error) = store.keep_reserve() {

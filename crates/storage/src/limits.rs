@@ -8,12 +8,12 @@ pub const ROUND_BYTES_MAX: usize = 8 << 20;
 
 /// The watchdog checks a running round of the log writer at this interval. The checks wake a node that is writing, but
 /// never an idle one.
-pub const ROUND_LOOK_EVERY: Duration = Duration::from_secs(1);
+pub const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// If one round of the log writer is still running after this many watchdog checks (20 s), the disk counts as hung. A
 /// busy disk responds within a few checks. The limit is no higher because the shards that the node leads serve no
 /// request in the meantime.
-pub const ROUND_LOOKS_MAX: u32 = 20;
+pub const WATCHDOG_CHECKS_MAX: u32 = 20;
 
 /// How long a process with a hung disk gets to log the reason before it aborts. Writing a log line takes less.
 pub const TELLING_MAX: Duration = Duration::from_secs(1);

@@ -12,7 +12,7 @@ use std::{process, thread};
 
 use crate::StorageError;
 use crate::error::OnFatal;
-use crate::limits::{ROUND_LOOKS_MAX, TELLING_MAX};
+use crate::limits::{TELLING_MAX, WATCHDOG_CHECKS_MAX};
 
 /// Watches a log writer's rounds from a separate thread. The thread exits with the writer, and sleeps while nothing is
 /// written.
@@ -29,13 +29,13 @@ pub(crate) struct Round<'w>(&'w AtomicU64);
 impl Watchdog {
     /// Starts the watchdog, which checks a running round once per `interval`. `place` names the disk in the error
     /// message.
-    pub(crate) fn start(place: String, on_fatal: OnFatal, look_every: Duration) -> Watchdog {
+    pub(crate) fn start(place: String, on_fatal: OnFatal, interval: Duration) -> Watchdog {
         let turns = Arc::<AtomicU64>::default();
         let (begun, asked) = sync_channel(1);
         let watched = Arc::clone(&turns);
         let watch = move || {
-            if hangs(&watched, &asked, look_every) {
-                end_process(place, on_fatal, look_every * ROUND_LOOKS_MAX);
+            if hangs(&watched, &asked, interval) {
+                end_process(place, on_fatal, interval * WATCHDOG_CHECKS_MAX);
             }
         };
         let thread = thread::Builder::new().name("log-watchdog".to_owned()).spawn(watch);
@@ -58,16 +58,16 @@ impl Drop for Round<'_> {
 }
 
 /// Blocks until the disk hangs and returns `true`, or until the log writer has exited and returns `false`.
-fn hangs(turns: &AtomicU64, begun: &Receiver<()>, look_every: Duration) -> bool {
+fn hangs(turns: &AtomicU64, begun: &Receiver<()>, interval: Duration) -> bool {
     while begun.recv().is_ok() {
-        let mut looks = Looks::default();
+        let mut stalls = StallCounter::default();
         loop {
-            thread::sleep(look_every);
+            thread::sleep(interval);
             let turn = turns.load(Ordering::SeqCst);
             if turn.is_multiple_of(2) {
                 break;
             }
-            if looks.too_many(turn) {
+            if stalls.too_many(turn) {
                 return true;
             }
         }
@@ -78,16 +78,16 @@ fn hangs(turns: &AtomicU64, begun: &Receiver<()>, look_every: Duration) -> bool 
 /// Counts the consecutive checks that found the same round running. The watchdog counts checks instead of reading a
 /// clock, because after the process or the machine was suspended, a round looks old although the disk works.
 #[derive(Default)]
-struct Looks {
+struct StallCounter {
     turn: u64,
     again: u32,
 }
 
-impl Looks {
+impl StallCounter {
     fn too_many(&mut self, turn: u64) -> bool {
         self.again = if turn == self.turn { self.again + 1 } else { 0 };
         self.turn = turn;
-        self.again >= ROUND_LOOKS_MAX
+        self.again >= WATCHDOG_CHECKS_MAX
     }
 }
 
@@ -106,10 +106,10 @@ mod tests {
 
     #[test]
     fn only_a_round_that_outlasts_all_looks_is_a_disk_that_hangs() {
-        let mut looks = Looks::default();
+        let mut stalls = StallCounter::default();
         let rounds = (1..1000).step_by(2);
-        assert!(!rounds.flat_map(|round| [round; ROUND_LOOKS_MAX as usize]).any(|round| looks.too_many(round)));
-        assert!(looks.too_many(999));
+        assert!(!rounds.flat_map(|round| [round; WATCHDOG_CHECKS_MAX as usize]).any(|round| stalls.too_many(round)));
+        assert!(stalls.too_many(999));
     }
 
     #[cfg(feature = "faults")]

@@ -25,7 +25,7 @@ use crate::watchdog::Watchdog;
 use crate::{Durations, StorageError, Store, WriteSet};
 use crate::{
     error::OnFatal,
-    limits::{ROUND_BYTES_MAX, ROUND_LOOK_EVERY},
+    limits::{ROUND_BYTES_MAX, WATCHDOG_INTERVAL},
 };
 
 /// A callback that is called exactly once with the outcome of a write. See [`LogWrite::done`].
@@ -114,7 +114,7 @@ impl LogWriter {
     /// process is expected to exit. If the disk hangs, a watchdog calls `on_fatal` from another thread, and aborts the
     /// process shortly afterwards, whether or not that call has returned.
     pub fn start(store: Arc<dyn Store>, on_fatal: OnFatal) -> LogWriter {
-        let watchdog = Watchdog::start(store.location(), Arc::clone(&on_fatal), ROUND_LOOK_EVERY);
+        let watchdog = Watchdog::start(store.location(), Arc::clone(&on_fatal), WATCHDOG_INTERVAL);
         Self::watched(watchdog, store, on_fatal)
     }
 

@@ -146,12 +146,12 @@ impl<'a> Facts<'a> {
             (Call::DeleteRecord { account, key }, None | Some(Reply::Deleted)) if operation.may_have_applied() => {
                 self.deleted.insert((account, key));
             }
-            (Call::GetMessage { app, event_id }, Some(reply)) => self.look(operation, (app, event_id), reply),
+            (Call::GetMessage { app, event_id }, Some(reply)) => self.record_read(operation, (app, event_id), reply),
             _ => {}
         }
     }
 
-    fn look(&mut self, operation: &Operation, event: Event<'a>, reply: &'a Reply) {
+    fn record_read(&mut self, operation: &Operation, event: Event<'a>, reply: &'a Reply) {
         let seen = self.seen.entry(event).or_default();
         let last = match reply {
             Reply::Message { id, digest } => {

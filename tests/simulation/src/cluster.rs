@@ -26,7 +26,7 @@ use crate::{
 /// The longest virtual time that a scenario may take before it counts as hung.
 const TIME_MS_MAX: u64 = 300_000;
 /// How often the leaders of the shards are looked up.
-const LOOK_EVERY_MS: u64 = 20;
+const OBSERVE_INTERVAL_MS: u64 = 20;
 
 /// An action on a machine, which the scenario queues.
 pub enum Order {
@@ -219,8 +219,8 @@ struct Cluster {
 impl Cluster {
     fn step(&mut self) {
         self.machines.iter_mut().for_each(Machine::step);
-        if self.controls.world.now_ms().is_multiple_of(LOOK_EVERY_MS) {
-            self.look_who_leads();
+        if self.controls.world.now_ms().is_multiple_of(OBSERVE_INTERVAL_MS) {
+            self.observe_leaders();
             for machine in self.machines.iter_mut().filter(|machine| machine.restarts_to_heal()) {
                 machine.crash(false);
                 self.controls.start(machine);
@@ -228,7 +228,7 @@ impl Cluster {
         }
     }
 
-    fn look_who_leads(&self) {
+    fn observe_leaders(&self) {
         let mut leaders = self.controls.leaders.lock();
         for machine in &self.machines {
             for port in machine.live().and_then(|live| live.ports.get()).into_iter().flatten() {

@@ -37,7 +37,7 @@ const QUEUED_CHUNKS_MAX: usize = 64;
 /// A throttled flow is written in chunks that take this long, so that it soon notices when it is healed.
 const THROTTLE_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a connection that must wait checks whether its dialler is still there.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for a previous listener to release its port. An aborted task closes its socket as soon as it is
 /// scheduled.
 const FREE_MAX: Duration = Duration::from_secs(10);
@@ -231,7 +231,7 @@ async fn bind_when_free(port: u16) -> TcpListener {
         loop {
             match bind(port) {
                 Ok(listener) => return listener,
-                Err(_) => sleep(LOOK_EVERY).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             }
         }
     };
@@ -248,7 +248,7 @@ async fn listen(listener: TcpListener, target: SocketAddr, there: Arc<Way>, back
                     connections.spawn(carry(dialler, target, there.clone(), back.clone()));
                 }
                 // There are no free file descriptors. Connections that wait may find some later.
-                Err(_) => sleep(LOOK_EVERY).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             },
             Some(_) = connections.join_next() => {}
         }
@@ -317,7 +317,7 @@ async fn connect(dialler: &TcpStream, target: SocketAddr, there: &Way, back: &Wa
         count(&there.counters.connections_held, 1);
     }
     while !is_open() {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let gone = timeout(Duration::ZERO, dialler.ready(Interest::READABLE)).await;
         if gone.is_ok_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed())) {
             return None;

@@ -9,7 +9,7 @@ use rustix::{
 };
 use tokio::sync::mpsc;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns a channel that gets a message for each line of standard input.
 pub fn presses() -> mpsc::Receiver<()> {
@@ -26,7 +26,7 @@ fn read_line() -> bool {
         // Read only in the foreground and when input is ready. A terminal suspends a job that reads in the background,
         // even if the read began in the foreground.
         while tcgetpgrp(&stdin).is_ok_and(|foreground| foreground != getpgrp() || ioctl_fionread(&stdin) == Ok(0)) {
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         if !read(&stdin, &mut byte).is_ok_and(|bytes| bytes > 0 || tcgetpgrp(&stdin).is_ok()) {
             return false;

@@ -29,7 +29,7 @@ pub fn show(found: &[String]) {
 
 /// Fetches and prints the warnings from the key's usage, for a call whose own response has none. Errors are ignored,
 /// because the API token may lack the permission.
-pub async fn look_up(client: &Client, policy: &str, key: &str) {
+pub async fn fetch_and_show(client: &Client, policy: &str, key: &str) {
     if let Ok(response) = client.send(&ApiRequest::get(&["v1", "limits", &in_path(policy), key])).await {
         show(&of(&response));
     }
@@ -39,6 +39,6 @@ pub async fn look_up(client: &Client, policy: &str, key: &str) {
 /// because checking it makes it a key in use.
 pub async fn before_check(client: &Client, policy: &str, key: &str) {
     if key.contains("::") || key.parse::<Ipv6Addr>().is_ok() {
-        look_up(client, policy, key).await;
+        fetch_and_show(client, policy, key).await;
     }
 }

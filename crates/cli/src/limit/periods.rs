@@ -115,7 +115,7 @@ pub async fn history(HistoryArgs { policy, key, paging, format, target }: Histor
     let client = target.client()?;
     let response = client.send(&paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "periods"]))).await?;
     let response = response.succeeded().map_err(|failure| failure.advise("not_found", policy::unknown(&policy)))?;
-    key_warnings::look_up(&client, &policy, &key).await;
+    key_warnings::fetch_and_show(&client, &policy, &key).await;
     let Page { data, iterator, .. } = response.parse()?;
     let header = ["START", "END", "PLAN", "LIMIT", "CHARGED", "PREPAID", "OVERAGE", "FINAL", "CARRIED DEBT"];
     let text = match data.is_empty() {

@@ -62,7 +62,7 @@ pub async fn list(ListArgs { policy, key, paging, format, target }: ListArgs) ->
     let request = paging.of(ApiRequest::get(&["v1", "limits", &policy, &key, "credits"]));
     let client = target.client()?;
     let response = client.send(&request).await?.succeeded()?;
-    key_warnings::look_up(&client, &policy, &key).await;
+    key_warnings::fetch_and_show(&client, &policy, &key).await;
     let Page::<Purchase> { data, iterator, .. } = response.parse()?;
     let row = |it: Purchase| {
         let [revoked, added, expires] = [it.revoked.map(|units| units.to_string()), it.added_at, it.expires_at]

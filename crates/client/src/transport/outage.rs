@@ -7,8 +7,8 @@ use tokio::time::sleep;
 use super::Transport;
 
 /// The first and the longest interval at which the probes' results are polled. The interval doubles each time.
-const LOOK_FIRST: Duration = Duration::from_millis(2);
-const LOOK_MAX: Duration = Duration::from_millis(250);
+const POLL_INTERVAL_FIRST: Duration = Duration::from_millis(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// A counter that changes with any evidence against an outage: a response from a node, or a failure that this process
 /// caused.
@@ -25,7 +25,7 @@ impl Transport {
     pub(crate) async fn outage(self: &Arc<Self>, signs: Signs) -> Option<String> {
         let transport = self.clone();
         self.run(async move {
-            let mut pause = LOOK_FIRST;
+            let mut pause = POLL_INTERVAL_FIRST;
             while transport.signs() == signs {
                 let open: Vec<_> = transport.nodes.iter().filter(|node| !node.health().is_down()).collect();
                 if open.is_empty() {
@@ -33,7 +33,7 @@ impl Transport {
                 }
                 open.into_iter().for_each(|node| node.watch());
                 sleep(pause).await;
-                pause = LOOK_MAX.min(pause * 2);
+                pause = POLL_INTERVAL_MAX.min(pause * 2);
             }
             None
         })

@@ -201,7 +201,7 @@ impl<'a> RecordTx<'a> {
 
     /// Handles a record whose entry in the expiry table has come due. It deletes the record if it has expired, marks it
     /// indeterminate if its lease requires that, or returns when to check it again.
-    pub(crate) fn look_again(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
         // The record was abandoned or deleted after its expiry was scheduled.
         let Some(bytes) = self.rows.get(Table::State, row)? else { return Ok(Verdict::Leave) };
         let stored: Record = decode(row, &bytes)?;

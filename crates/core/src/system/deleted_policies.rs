@@ -148,7 +148,7 @@ fn clear_last_flag(rows: &mut dyn Rows, name: &PolicyName) -> Result<(), RowsErr
 }
 
 /// Removes a deleted policy whose restore period has ended, and has the change copied to the data shards.
-pub(crate) fn look_at_deleted(rows: &mut dyn Rows, key: &Bytes) -> Result<Verdict, RowsError> {
+pub(crate) fn expire_deleted_policy(rows: &mut dyn Rows, key: &Bytes) -> Result<Verdict, RowsError> {
     if let Some(Row { policy, .. }) = read(rows, key)? {
         policies::announce(rows, &policy.name)?;
     }

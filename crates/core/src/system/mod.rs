@@ -14,7 +14,7 @@ mod policies;
 
 pub use crate::limits::bounds::POLICIES_MAX;
 pub use deleted_policies::{DeletedPolicy, Deletion, deleted_policies};
-pub(crate) use deleted_policies::{all_restorable, look_at_deleted};
+pub(crate) use deleted_policies::{all_restorable, expire_deleted_policy};
 pub use domains::Domain;
 pub use gate_set::{GateSet, gates_newer};
 pub(crate) use gates::replace_secrets as replace_gate_secrets;

@@ -24,7 +24,7 @@ const PINNED_US: u64 = 3_600_000_000;
 
 impl WebhookTx<'_> {
     /// Decides what happens to a webhook row whose entry in the expiry table is due.
-    pub(crate) fn look_again(&mut self, row: &[u8]) -> Result<Verdict, RowsError> {
+    pub(crate) fn process_due_row(&mut self, row: &[u8]) -> Result<Verdict, RowsError> {
         let Some(value) = self.rows.get(Table::State, row)? else { return Ok(Verdict::Leave) };
         self.count_read(&value);
         match Kind::of(row) {

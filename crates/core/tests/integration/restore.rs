@@ -219,7 +219,7 @@ fn a_data_shard_gets_the_policies_and_operational_endpoints_whichever_shard_is_o
         assert_eq!(["changed", "created", "deleted"].map(|name| limit(&mut data, name)), limits);
         assert_eq!(data.tokens("k"), 6);
         assert_eq!(data.rows_of(Kind::Endpoint), 1);
-        let revisions = [&system, &data].map(|shard| shard.look(WebhookQuery::OperationalRevision));
+        let revisions = [&system, &data].map(|shard| shard.query_webhooks(WebhookQuery::OperationalRevision));
         assert_eq!(revisions[0], revisions[1]);
         put_policy(&mut system, "changed", token_bucket("1/h", 40));
         copy(&system, &mut data);

@@ -177,7 +177,7 @@ impl World {
         let (advance, looked, leader) = (self.advance(bucket), self.item(at, bucket, 0), &mut self.leaders[at]);
         let memory = self.dice.one_in(2).then_some(&leader.memory);
         let left =
-            leader.replica.look(looked, memory, leader.clock.read(self.now_us)).map_or(0, |found| found.remaining);
+            leader.replica.peek(looked, memory, leader.clock.read(self.now_us)).map_or(0, |found| found.remaining);
         let most = left.saturating_sub(self.dice.pick(&[0, 0, 0, 1, advance]));
         for cost in [most, 1, 1].into_iter().filter(|&cost| cost > 0) {
             self.check(at, vec![self.item(at, bucket, cost)]);
@@ -315,7 +315,7 @@ impl World {
         let leading = leader.leading(self.now_us, self.plan.lease_us);
         let found = match leading.and_then(|leading| leader.memory.answer(&peeked, Mode::Peek, leading, &cache)) {
             Some(CheckReply::Decided(mut decision)) => decision.results.pop(),
-            _ => leader.replica.look(
+            _ => leader.replica.peek(
                 CheckItem { cost: 0, ..peeked[0].clone() },
                 Some(&leader.memory),
                 leader.clock.read(self.now_us),

@@ -46,7 +46,7 @@ impl Format2Memory {
             && written_at > self.changed_at
             && leading.now < written_at.plus_us(ROW_ADVANCE_AGE_US)
             && replica
-                .look(item(bucket, 0), None, leading.now)
+                .peek(item(bucket, 0), None, leading.now)
                 .is_some_and(|found| !found.exempt && all + spends.undecided <= found.remaining);
         if is_admitted {
             spends.spent = all;

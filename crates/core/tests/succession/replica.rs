@@ -42,7 +42,7 @@ impl Replica {
     }
 
     /// Peeks at a bucket. Returns `None` if its policy has been deleted.
-    pub fn look(&mut self, item: CheckItem, memory: Option<&LeaderBuckets>, now: ShardTime) -> Option<ItemResult> {
+    pub fn peek(&mut self, item: CheckItem, memory: Option<&LeaderBuckets>, now: ShardTime) -> Option<ItemResult> {
         let query = PeekQuery { items: vec![item], request_id: None, hold: None };
         match query.answer(&self.rows, &mut self.policies, memory.map(|it| it as _), now).unwrap() {
             CheckReply::Decided(mut decision) | CheckReply::AwaitsHolds(mut decision) => decision.results.pop(),

@@ -57,7 +57,7 @@ impl ShardPort {
     /// changes.
     pub fn terms(&self) -> impl Stream<Item = Option<u64>> + use<> {
         let slot = self.slot.clone();
-        let look = move || {
+        let observe = move || {
             let (mut replicas, mut leadership) = (slot.changes(), slot.get().map(|shard| shard.group.leadership()));
             let now = leadership.as_mut().map(|leadership| *leadership.borrow_and_update());
             let changed = async move {
@@ -69,11 +69,11 @@ impl ShardPort {
             };
             (now.filter(|now| now.am_leader).map(|now| now.term), changed)
         };
-        let (first, changed) = look();
-        let later = stream::unfold((look, changed), |(look, changed)| async move {
+        let (first, changed) = observe();
+        let later = stream::unfold((observe, changed), |(observe, changed)| async move {
             changed.await;
-            let (term, changed) = look();
-            Some((term, (look, changed)))
+            let (term, changed) = observe();
+            Some((term, (observe, changed)))
         });
         stream::iter([first]).chain(later)
     }

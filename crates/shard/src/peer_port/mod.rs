@@ -71,7 +71,7 @@ impl Handler for PeerPort {
             Method::Check => {
                 Some(wire::encode(&answer_ahead(router, shard, &Command::Check(wire::decode(body).ok()?))?))
             }
-            Method::HoldAhead | Method::HoldAfterLook => {
+            Method::HoldAhead | Method::HoldAfterPrecheck => {
                 let others = if method == Method::HoldAhead { Others::Unknown } else { Others::HadRoom };
                 let (id, items): (HoldId, Vec<CheckItem>) = wire::decode(body).ok()?;
                 Some(wire::encode(&router.local(shard)?.hold_ahead(id, &items, others)))

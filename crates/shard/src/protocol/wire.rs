@@ -66,7 +66,7 @@ pub(crate) enum Method {
     /// Runs one step of reading a shard for a backup: `ExportRequest` → `ExportResponse`. Needs format 3.
     Export,
     /// Works like `HoldAhead`, for a check that has already seen enough tokens on all its shards. Needs format 4.
-    HoldAfterLook,
+    HoldAfterPrecheck,
     /// Fetches the settings that must match on all nodes: no body → `CommonSettings`. Releases up to format 3 refuse
     /// this method and `Notices`.
     CommonSettings,
@@ -116,7 +116,7 @@ impl Method {
             Method::Report,
             Method::HandOver,
             Method::Export,
-            Method::HoldAfterLook,
+            Method::HoldAfterPrecheck,
             Method::CommonSettings,
             Method::Notices,
             Method::Speed,
@@ -466,7 +466,7 @@ mod tests {
     fn format_4_adds_holds_after_a_look() {
         let awaits = HeldAhead::AwaitsHolds(Decision { allowed: false, results: Vec::new() });
         let bodies = [("request", encode(&(HoldId(5), check().items))), ("awaits holds", encode(&awaits))];
-        let named = bodies.map(|(what, body)| (format!("{} {what}", Method::HoldAfterLook.code()), body));
+        let named = bodies.map(|(what, body)| (format!("{} {what}", Method::HoldAfterPrecheck.code()), body));
         assert_golden("golden/format-4/wire.txt", named.into());
     }
 

@@ -49,7 +49,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an export waits for the holds of multi-shard checks. A hold ends within two seconds, unless its deciding
 /// shard is unavailable.
 const HOLDS_WAIT_MAX: Duration = Duration::from_secs(4);
-const HOLDS_LOOK_EVERY: Duration = Duration::from_millis(20);
+const HOLDS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const MOVED: &str = "the shard has moved to another node";
 
@@ -200,7 +200,7 @@ async fn outlast_holds(group: &Group) -> Result<(), String> {
         if Instant::now() >= until {
             return Err("checks over several shards wait for a shard that is unavailable".to_owned());
         }
-        sleep(HOLDS_LOOK_EVERY).await;
+        sleep(HOLDS_POLL_INTERVAL).await;
     }
     Ok(())
 }

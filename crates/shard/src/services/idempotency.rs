@@ -49,8 +49,8 @@ const LARGE_FETCHES_MAX: usize = 64;
 const LARGE_FETCHES_PER_ACCOUNT_MAX: usize = 16;
 /// The range of the interval at which a waiting call polls the leader, if this node's replica is missing or slow. The
 /// interval doubles from the minimum to the maximum.
-const LOOK_EVERY_MIN: Duration = Duration::from_millis(50);
-const LOOK_EVERY_MAX: Duration = Duration::from_millis(400);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// A validated request to begin an attempt on an idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -274,7 +274,7 @@ impl Idempotency {
         let waiting = async {
             match self.router.in_step(shard) {
                 Some(replica) => wait_here(&replica, command, token, until).await,
-                None => self.look_there(shard, command, token, until).await,
+                None => self.poll_leader(shard, command, token, until).await,
             }
         };
         tokio::select! {
@@ -283,15 +283,15 @@ impl Idempotency {
         }
     }
 
-    async fn look_there(&self, shard: ShardId, command: &BeginCommand, token: u64, until: Instant) -> bool {
-        let mut pause = LOOK_EVERY_MIN;
+    async fn poll_leader(&self, shard: ShardId, command: &BeginCommand, token: u64, until: Instant) -> bool {
+        let mut pause = POLL_INTERVAL_MIN;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return false;
             }
             sleep(pause.min(left)).await;
-            pause = (pause * 2).min(LOOK_EVERY_MAX);
+            pause = (pause * 2).min(POLL_INTERVAL_MAX);
             // An error means that the shard is unavailable right now, so poll again in the next round.
             if let Ok(true) = self.has_moved_on(shard, command, token, until).await {
                 return true;

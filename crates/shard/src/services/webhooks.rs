@@ -42,7 +42,7 @@ const LARGE_FETCHES_PER_APP_MAX: usize = 2;
 /// How long a long poll for messages relies on being woken, before it queries the leader again.
 const WAKE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a long poll queries the leader for messages, if this node has no usable replica of the shard.
-const LOOK_EVERY: Duration = Duration::from_millis(400);
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 /// The scope of the request keys that are generated for calls without an `idempotency-key`. It can't collide with a
 /// caller's scope, which has no control characters.
 const DRAWN_SCOPE: &str = "\u{1}drawn";
@@ -114,7 +114,7 @@ impl Webhooks {
                     (Some(replica), None) => waiter = Some(replica.waiting.join(keys::endpoint_state(endpoint))),
                     // This replica may lag behind the leader's, so also query the leader periodically.
                     (_, Some(waiter)) => drop(timeout(WAKE_UP_TIMEOUT, waiter.woken()).await),
-                    (None, None) => sleep(LOOK_EVERY).await,
+                    (None, None) => sleep(POLL_INTERVAL).await,
                 }
             };
             tokio::select! {

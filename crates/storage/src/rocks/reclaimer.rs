@@ -21,7 +21,7 @@ use super::{
 use crate::Family;
 use crate::limits::RECLAIM_BYTES_MIN;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a round of reclaiming, because each round flushes the memtables.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
 /// After each step, the thread sleeps this many times as long as the step took, unless the disk is nearly full.
@@ -61,9 +61,9 @@ struct Worker {
 
 impl Worker {
     fn run(mut self) -> Option<()> {
-        let (mut pause, mut was_short) = (LOOK_EVERY, false);
+        let (mut pause, mut was_short) = (POLL_INTERVAL, false);
         loop {
-            self.rest(std::mem::replace(&mut pause, LOOK_EVERY))?;
+            self.rest(std::mem::replace(&mut pause, POLL_INTERVAL))?;
             let (is_short, damaged) = (self.space.is_short(), self.engine.damaged_file());
             // Don't compact while a table file is damaged, because reading it would make the process exit. Damaged blob
             // files don't matter, because compactions don't read them.
@@ -104,7 +104,7 @@ impl Worker {
         // compaction.
         let sequence = self.engine.db.latest_sequence_number();
         while self.engine.has_view_before(sequence) && !self.space.is_short() {
-            self.rest(LOOK_EVERY)?;
+            self.rest(POLL_INTERVAL)?;
         }
         while let Some(from) = next {
             next = self.step(|engine| engine.compact_from(family, &from))?;
@@ -152,13 +152,13 @@ impl Worker {
     fn rest(&mut self, mut time: Duration) -> Option<()> {
         let stays_open = |time| self.closes.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         loop {
-            stays_open(time.min(LOOK_EVERY)).then_some(())?;
+            stays_open(time.min(POLL_INTERVAL)).then_some(())?;
             let blob_bytes = self.engine.blob_bytes(Family::State);
             if self.blob_bytes != [blob_bytes; 2] {
                 self.blob_bytes = [self.blob_bytes[1], blob_bytes];
                 self.engine.blob_sizes.refresh(&self.engine.dir, || stays_open(Duration::ZERO));
             }
-            time = time.saturating_sub(LOOK_EVERY);
+            time = time.saturating_sub(POLL_INTERVAL);
             if time.is_zero() {
                 return Some(());
             }

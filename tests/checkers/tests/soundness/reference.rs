@@ -165,7 +165,7 @@ impl Reference {
                     Err(reply) => reply,
                 }
             }
-            Call::DeleteRecord { key, .. } => match self.look(key) {
+            Call::DeleteRecord { key, .. } => match self.live_record(key) {
                 Some(_) => {
                     self.records.remove(key);
                     Reply::Deleted
@@ -364,7 +364,7 @@ impl Reference {
     }
 
     /// Returns the record of a key, after removing it if it has expired.
-    fn look(&mut self, key: &str) -> Option<&mut Record> {
+    fn live_record(&mut self, key: &str) -> Option<&mut Record> {
         let gone = self.records.get(key).is_some_and(|record| match &record.state {
             State::Held { hold: true, .. } => false,
             State::Held { ends_us, .. } => self.now_us >= ends_us + record.ttl_us,
@@ -379,7 +379,7 @@ impl Reference {
     fn begin(&mut self, key: &str, new: Record) -> Reply {
         let now_us = self.now_us;
         let State::Held { attempt: asking, .. } = &new.state else { return Reply::NotFound };
-        if let Some(record) = self.look(key) {
+        if let Some(record) = self.live_record(key) {
             if record.fingerprint != new.fingerprint {
                 return Reply::FingerprintMismatch;
             }
@@ -399,7 +399,7 @@ impl Reference {
 
     /// The end of the lease, if this token is the newest one and the key is not completed.
     fn held_by(&mut self, key: &str, token: u64) -> Result<&mut u64, Reply> {
-        match self.look(key) {
+        match self.live_record(key) {
             Some(record) if record.token == token => match &mut record.state {
                 State::Held { ends_us, .. } => Ok(ends_us),
                 State::Completed { .. } => Err(Reply::AlreadyCompleted),
@@ -410,7 +410,7 @@ impl Reference {
 
     fn complete(&mut self, key: &str, token: u64, body: &str, messages: &[Message]) -> Reply {
         let at_us = self.now_us;
-        let Some(record) = self.look(key).filter(|record| record.token == token) else { return Reply::Fenced };
+        let Some(record) = self.live_record(key).filter(|record| record.token == token) else { return Reply::Fenced };
         if let State::Completed { body: stored, messages: with, ids, .. } = &record.state {
             let same = stored == body && with == messages;
             return if same { Reply::Completed { messages: ids.clone() } } else { Reply::AlreadyCompleted };
@@ -429,7 +429,7 @@ impl Reference {
 
     fn get_record(&mut self, key: &str) -> Reply {
         let now_us = self.now_us;
-        let Some(record) = self.look(key) else { return Reply::NotFound };
+        let Some(record) = self.live_record(key) else { return Reply::NotFound };
         let (state, body) = match &record.state {
             State::Held { hold: true, ends_us, .. } if now_us >= *ends_us => ("indeterminate", None),
             State::Held { .. } => ("in_progress", None),

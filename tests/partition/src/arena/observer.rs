@@ -17,7 +17,7 @@ use tokio::{
 
 use super::{Arena, Inner, RESPONSE_TIMEOUT, layouts::Layouts};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const OBSERVE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// What the observer has learned about the cluster.
 #[derive(Debug, Default)]
@@ -94,13 +94,13 @@ impl Observed {
 pub fn start(arena: &Arena) -> JoinHandle<()> {
     let inner = Arc::downgrade(&arena.inner);
     tokio::spawn(async move {
-        while look(&inner).await.is_some() {
-            sleep(LOOK_EVERY).await;
+        while poll_cluster(&inner).await.is_some() {
+            sleep(OBSERVE_INTERVAL).await;
         }
     })
 }
 
-async fn look(inner: &Weak<Inner>) -> Option<()> {
+async fn poll_cluster(inner: &Weak<Inner>) -> Option<()> {
     let arena = Arena { inner: inner.upgrade()? };
     let mut asked = JoinSet::new();
     for api in arena.direct() {

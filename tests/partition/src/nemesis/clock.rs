@@ -17,7 +17,7 @@ const CLOCK_PAIR_AFTER: Duration = Duration::from_secs(2);
 /// because the probe that measures it needs a part of the rest.
 const RATE_PPM: (u64, u64) = (5_000, 9_000);
 /// How often the other nodes are asked how far the clock is off.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The cost that the clock-rate probe takes from its bucket, which then needs hours to refill.
 const SPENT: u64 = 10_000;
 /// How many readings are taken. The one with the shortest round trip has the most precise time.
@@ -63,7 +63,7 @@ pub async fn month_end(turn: &mut Turn) -> Bite {
 async fn stay_off(turn: &Turn, node: u16, offset_ms: i64, lasts: Duration) -> u64 {
     let (until, mut seen) = (Instant::now() + lasts, 0);
     while Instant::now() < until {
-        sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
+        sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
         seen += u64::from(is_seen(turn, node, offset_ms));
     }
     turn.arena.fail(node, |failpoints| failpoints.wall_offset_ms = 0).await;

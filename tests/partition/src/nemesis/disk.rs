@@ -17,7 +17,7 @@ const EXIT_MAX: Duration = Duration::from_secs(10);
 const SLOW_MS: (u64, u64) = (60, 200);
 /// The fsync delays for a single slow disk. With the first, calls are slow. With the second, they fail.
 const ONE_SLOW_MS: [u64; 2] = [300, 4_000];
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long installing a snapshot may take, for a small state on a busy machine.
 const INSTALLED_MAX: Duration = Duration::from_secs(10);
 
@@ -27,7 +27,7 @@ pub async fn disk_full(turn: &mut Turn) -> Bite {
     turn.arena.fail(node, |failpoints| failpoints.free_bytes = Some(0)).await;
     let mut told = 0;
     while !turn.left().is_zero() {
-        turn.last_for(LOOK_EVERY).await;
+        turn.last_for(POLL_INTERVAL).await;
         told += u64::from(turn.arena.says_disk_full(node).await);
     }
     turn.arena.fail(node, |failpoints| failpoints.free_bytes = None).await;
@@ -62,7 +62,7 @@ pub async fn slow_disk(turn: &mut Turn) -> Bite {
     turn.arena.fail(node, |failpoints| failpoints.sync_delay_ms = delay_ms).await;
     let mut told = 0;
     while !turn.left().is_zero() {
-        turn.last_for(LOOK_EVERY).await;
+        turn.last_for(POLL_INTERVAL).await;
         told += u64::from(turn.arena.says_disk_slow(node).await);
     }
     let moved = turn.since(&before, ["leaders_changed"]).await;
@@ -113,7 +113,7 @@ pub async fn snapshots(turn: &mut Turn) -> Bite {
     let deadline = Instant::now() + INSTALLED_MAX;
     let mut installed = 0;
     while installed == 0 && Instant::now() < deadline {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let now = turn.arena.snapshots_installed(away).await;
         // Another nemesis may restart the node, which then counts from 0.
         before = before.min(now);

@@ -181,7 +181,7 @@ impl LimitsTx<'_> {
         }
         for (filed, _, row) in batch {
             self.rows.delete(Table::State, filed);
-            self.look_at_period(&row, date_ms)?;
+            self.process_due_period(&row, date_ms)?;
         }
         // Reload the cursor, because handling these periods may have indexed new entries before it.
         let after = read::<Closer>(self.rows, &keys::CLOSER)?.map_or(after, |closer| closer.after);
@@ -193,7 +193,7 @@ impl LimitsTx<'_> {
         Ok(due.inspect(|&due| self.put(keys::CLOSER.clone(), &Closer { due, after })))
     }
 
-    fn look_at_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
+    fn process_due_period(&mut self, row: &Bytes, date_ms: u64) -> Result<(), RowsError> {
         let PeriodKey { policy, created_revision, last_day, key, epoch } =
             keys::parse_period(row).ok_or_else(|| corrupt(Table::State, row, "not a period's key"))?;
         // The periods of a purged policy are removed together with its assignments.

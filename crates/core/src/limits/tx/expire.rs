@@ -12,17 +12,17 @@ use crate::{expire::Verdict, time::ShardTime};
 
 impl LimitsTx<'_> {
     /// Handles a row that has become due in the expiry table, and returns whether to remove or reschedule it.
-    pub(crate) fn look_again(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+    pub(crate) fn process_due_row(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
         let until = match Kind::of(row) {
             Some(Kind::Bucket | Kind::DefaultBucket) => self.bucket_kept_until(row)?,
             Some(Kind::AdmittedId) => read::<AdmittedId>(self.rows, row)?.map(|admitted| admitted.due()),
             Some(Kind::LapsingHold) => read::<LapsingHoldRow>(self.rows, row)?.map(|hold| hold.due()),
-            Some(Kind::Hold | Kind::Outcome) => return self.look_at_unfinished(row),
+            Some(Kind::Hold | Kind::Outcome) => return self.process_due_hold_or_outcome(row),
             Some(Kind::Quota | Kind::Slots) => self.counter_kept_until(row)?,
             Some(Kind::Ban) => self.ban_indexed_until(row)?,
             Some(Kind::BanBackfill) => self.backfill_bans()?,
             Some(Kind::Closer) => self.close_period_batch()?,
-            Some(Kind::Leases) => self.look_at_leases(row)?,
+            Some(Kind::Leases) => self.process_due_leases(row)?,
             _ => return Err(corrupt(Table::Expiry, row, "filed for a row that doesn't expire")),
         };
         Ok(until.filter(|&until| until > self.now).map_or(Verdict::Remove, Verdict::FileAt))

@@ -123,7 +123,7 @@ impl LimitsTx<'_> {
 
     /// Handles a hold or an outcome that has become due in the expiry table: it is rescheduled, indexed as overdue, or
     /// removed if it is an expired fence.
-    pub(super) fn look_at_unfinished(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
+    pub(super) fn process_due_hold_or_outcome(&mut self, row: &Bytes) -> Result<Verdict, RowsError> {
         let since = match Kind::of(row) {
             Some(Kind::Hold) => read::<Hold>(self.rows, row)?.and_then(|hold| Some(hold.attempts.first()?.1)),
             _ => match read(self.rows, row)? {

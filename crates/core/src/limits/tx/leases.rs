@@ -150,7 +150,7 @@ impl LimitsTx<'_> {
     }
 
     /// Applies the expiry costs of the expired leases in a row, and returns when the row should be checked again.
-    pub(super) fn look_at_leases(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
+    pub(super) fn process_due_leases(&mut self, row: &Bytes) -> Result<Option<ShardTime>, RowsError> {
         let Some(mut leases) = read::<Leases>(self.rows, row)? else { return Ok(None) };
         let mut has_changed = false;
         for lease in &mut leases.0 {

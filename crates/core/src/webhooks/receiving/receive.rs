@@ -65,7 +65,7 @@ impl Receive {
         };
         let (app, first) =
             (endpoint.app, Arrivals { duplicates: 0, last_wall_ms: stamp.wall_ms, last_nonce: stamp.nonce });
-        let (id, mut row) = match self.look_up(tx, app)? {
+        let (id, mut row) = match self.check_duplicate(tx, app)? {
             DuplicateCheck::Duplicate(stored) => *stored,
             DuplicateCheck::New { mut event_id, is_taken } => {
                 let key = self.message.ordering_key.as_deref();
@@ -92,7 +92,7 @@ impl Receive {
         Ok(WebhookReply::Published { message: row.view(id), repeated })
     }
 
-    fn look_up(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<DuplicateCheck, RowsError> {
+    fn check_duplicate(&self, tx: &WebhookTx<'_>, app: AppId) -> Result<DuplicateCheck, RowsError> {
         if faults::active(Fault::StoreDuplicate) && tx.now.0.is_multiple_of(4) {
             return Ok(DuplicateCheck::New { event_id: self.message.event_id.clone(), is_taken: false });
         }

@@ -44,7 +44,7 @@ fn format_7_has_the_options_of_endpoints_and_counts_their_deliveries() {
         ("Presets", bytes_of(&Preset::ALL)),
         ("Use", bytes_of(&Use::ClientSecret)),
         ("WebhookQuery", bytes_of(&query)),
-        ("WebhookAnswer", bytes_of(&shard.look(query))),
+        ("WebhookAnswer", bytes_of(&shard.query_webhooks(query))),
     ];
     for (row, value) in &shard.rows.state {
         if matches!(Kind::of(row), Some(Kind::Endpoint | Kind::DeliveryCounts | Kind::FirstCounted)) {

@@ -22,7 +22,7 @@ fn format_4_adds_inboxes_and_routes_that_receive() {
         ("Command".to_owned(), bytes_of(&receive)),
         ("Reply".to_owned(), bytes_of(&shard.apply(receive))),
         ("WebhookQuery".to_owned(), bytes_of(&query)),
-        ("WebhookAnswer".to_owned(), bytes_of(&shard.look(query))),
+        ("WebhookAnswer".to_owned(), bytes_of(&shard.query_webhooks(query))),
         ("Refusal".to_owned(), bytes_of(&Refusal::OfInbox)),
         ("Reencrypt".to_owned(), bytes_of(&reencrypt)),
     ];

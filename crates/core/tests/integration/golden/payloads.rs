@@ -50,7 +50,10 @@ fn observe(calls: impl Iterator<Item = (u8, u8, String, bool)>) -> Vec<String> {
                 message: MessageRef::Id(message),
                 with_payload: true,
             };
-            seen.push(format!("{:?}", (shard.look(query), pending_delivery(&shard.rows, endpoint, message).unwrap())));
+            seen.push(format!(
+                "{:?}",
+                (shard.query_webhooks(query), pending_delivery(&shard.rows, endpoint, message).unwrap())
+            ));
         }
     }
     seen

@@ -106,7 +106,7 @@ fn an_applications_uid_is_fixed_when_it_is_made() {
     for action in [put(&named, Some("acme")), patch(&named, Some("acme")), patch(&unnamed, None), put(&named, None)] {
         assert!(matches!(shard.act(action), WebhookReply::App { created: false, .. }));
     }
-    let WebhookAnswer::App(app) = shard.look(WebhookQuery::App { app: acme() }) else { panic!("no app") };
+    let WebhookAnswer::App(app) = shard.query_webhooks(WebhookQuery::App { app: acme() }) else { panic!("no app") };
     assert_eq!((app.uid, app.spec.name.as_str()), (Some(name("acme")), "New"));
 }
 
@@ -190,7 +190,7 @@ fn a_token_for_the_portal_opens_its_application_until_it_ends_or_is_withdrawn() 
         WebhookReply::PortalToken(token) => token,
         other => panic!("{other:?}"),
     };
-    let opens = |shard: &Shard, token| match shard.look(WebhookQuery::PortalToken { token }) {
+    let opens = |shard: &Shard, token| match shard.query_webhooks(WebhookQuery::PortalToken { token }) {
         WebhookAnswer::PortalToken(found) => Some((found.app.id, found.hash)),
         WebhookAnswer::NotFound(Missing::PortalToken) => None,
         other => panic!("{other:?}"),

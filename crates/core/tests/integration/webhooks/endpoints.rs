@@ -37,7 +37,7 @@ fn a_rotated_secret_signs_from_its_entry_on_and_the_former_one_until_its_grace_i
     shard.now += 1;
     assert_eq!(shard.secrets_of(endpoint), [secret(2)]);
     let WebhookAnswer::Secret(told) =
-        shard.look(WebhookQuery::Secret { app: acme(), endpoint: EndpointRef::Id(endpoint.endpoint) })
+        shard.query_webhooks(WebhookQuery::Secret { app: acme(), endpoint: EndpointRef::Id(endpoint.endpoint) })
     else {
         panic!("no secret")
     };
@@ -129,7 +129,7 @@ fn what_a_disabled_endpoint_has_pending_has_no_next_attempt() {
     let message = shard.publish(message("{}"));
     let next = |shard: &Shard| {
         let message = MessageRef::Id(message);
-        match shard.look(WebhookQuery::Deliveries { app: acme(), message, page: all_of_it() }) {
+        match shard.query_webhooks(WebhookQuery::Deliveries { app: acme(), message, page: all_of_it() }) {
             WebhookAnswer::Deliveries(page) => (page.items[0].status, page.items[0].next_attempt_wall_ms.is_some()),
             other => panic!("{other:?}"),
         }

@@ -10,7 +10,8 @@ fn stats(shard: &Shard, key: EndpointKey, since_wall_ms: u64, until_wall_ms: u64
     let (mut sums, mut before, mut queries) = ([0; 4], None, 0);
     while queries == 0 || before.is_some() {
         let endpoint = EndpointRef::Id(key.endpoint);
-        let answer = shard.look(WebhookQuery::Tally { app: acme(), endpoint, since_wall_ms, until_wall_ms, before });
+        let answer =
+            shard.query_webhooks(WebhookQuery::Tally { app: acme(), endpoint, since_wall_ms, until_wall_ms, before });
         let Tally { succeeded, pending, failed, withheld, next } = answer.try_into().unwrap();
         sums.iter_mut().zip([succeeded, pending, failed, withheld]).for_each(|(sum, count)| *sum += count);
         (before, queries) = (next, queries + 1);
@@ -22,7 +23,7 @@ fn listed(shard: &Shard, key: EndpointKey, filter: MessageFilter, page: PageIn) 
     let endpoint = EndpointRef::Id(key.endpoint);
     let query =
         WebhookQuery::MessagesOfEndpoint { app: acme(), endpoint, filter, status: None, with_payload: false, page };
-    shard.look(query).try_into().unwrap()
+    shard.query_webhooks(query).try_into().unwrap()
 }
 
 #[derive(Debug, Clone)]
@@ -125,11 +126,11 @@ fn one_query_counts_a_long_history_and_finds_a_time_in_it() {
         let (page, app, filter) = (PageIn { descending, ..all_of_it() }, acme(), filter.clone());
         let of_endpoint = listed(&shard, endpoint, filter.clone(), page);
         let query = WebhookQuery::Messages { app: acme(), filter: filter.clone(), with_payload: false, page };
-        let of_app: Page<MessageView> = shard.look(query).try_into().unwrap();
+        let of_app: Page<MessageView> = shard.query_webhooks(query).try_into().unwrap();
         let (endpoint, filter) =
             (EndpointRef::Id(endpoint.endpoint), AttemptFilter { message: filter, ..Default::default() });
         let attempts: Page<AttemptView> =
-            shard.look(WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }).try_into().unwrap();
+            shard.query_webhooks(WebhookQuery::AttemptsOfEndpoint { app, endpoint, filter, page }).try_into().unwrap();
         let found = [
             (of_endpoint.items.len(), of_endpoint.done),
             (of_app.items.len(), of_app.done),

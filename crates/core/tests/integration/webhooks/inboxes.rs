@@ -31,7 +31,7 @@ fn arrive(shard: &mut Shard, event: Action, nonce: u8) -> (MessageView, bool) {
 }
 
 fn inboxes(shard: &Shard, gate: &str) -> Vec<InboxView> {
-    shard.look(WebhookQuery::Inboxes { gate: GateName::parse(gate).unwrap() }).try_into().unwrap()
+    shard.query_webhooks(WebhookQuery::Inboxes { gate: GateName::parse(gate).unwrap() }).try_into().unwrap()
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn the_same_id_with_other_bytes_is_a_duplicate_and_a_command_that_is_sent_again_
     assert_eq!((shard.due_now(endpoint), inboxes(&shard, "ap")), (vec![first.id], Vec::new()));
     let query =
         WebhookQuery::Message { app: AppRef::Id(endpoint.app), message: MessageRef::Id(first.id), with_payload: true };
-    let shown = MessageView::try_from(shard.look(query)).unwrap().payload.unwrap();
+    let shown = MessageView::try_from(shard.query_webhooks(query)).unwrap().payload.unwrap();
     assert_eq!(shown, r#"{"path":"/hooks?a","headers":{"content-type":"text/plain"},"text":"first"}"#);
 
     shard.report_one(endpoint, first.id, 0, Verdict::Succeeded);
@@ -277,7 +277,7 @@ fn nobody_publishes_to_an_inbox_redirects_it_or_opens_its_portal() {
     ] {
         assert_eq!(shard.refused(action), Refusal::OfInbox);
     }
-    let listed: Page<AppView> = shard.look(WebhookQuery::Apps { page: all_of_it() }).try_into().unwrap();
+    let listed: Page<AppView> = shard.query_webhooks(WebhookQuery::Apps { page: all_of_it() }).try_into().unwrap();
     assert_eq!(listed.items.iter().map(AppView::account).collect::<Vec<_>>(), ["acme"]);
     assert_eq!(confidential(&shard.rows, None).unwrap().endpoints, [(key, Vec::new())]);
 

@@ -25,7 +25,7 @@ fn event_types_are_listed_page_by_page_in_both_orders_and_both_directions() {
     for (limit, include_archived, descending) in every_way() {
         let page = |cursor: Option<Name>, backwards: bool| {
             let list = WebhookQuery::EventTypes { cursor, backwards, descending, include_archived, limit };
-            match shard.look(list) {
+            match shard.query_webhooks(list) {
                 WebhookAnswer::EventTypes(Page { items, done, .. }) => {
                     let names: Vec<String> = items.iter().map(|item| item.name.as_str().to_owned()).collect();
                     (names, done)
@@ -91,7 +91,7 @@ fn assert_pages<T: Clone + PartialEq + std::fmt::Debug>(expected: &[T], list: im
 fn every_list_has_everything_once_whichever_way_it_is_walked() {
     let mut shard = Shard::with_acme();
     let apps: Vec<_> = std::iter::once(shard.app_id()).chain((0..20).map(|_| shard.create_app(None).id)).collect();
-    assert_pages(&apps, |page| match shard.look(WebhookQuery::Apps { page }) {
+    assert_pages(&apps, |page| match shard.query_webhooks(WebhookQuery::Apps { page }) {
         WebhookAnswer::Apps(Page { items, done, cursor }) => {
             Page { items: items.iter().map(|app| app.id).collect(), done, cursor }
         }
@@ -99,7 +99,7 @@ fn every_list_has_everything_once_whichever_way_it_is_walked() {
     });
     let endpoints: Vec<_> = (0..21).map(|_| shard.endpoint(everything())).collect();
     let ids: Vec<_> = endpoints.iter().map(|endpoint| endpoint.endpoint).collect();
-    assert_pages(&ids, |page| match shard.look(WebhookQuery::Endpoints { app: acme(), page }) {
+    assert_pages(&ids, |page| match shard.query_webhooks(WebhookQuery::Endpoints { app: acme(), page }) {
         WebhookAnswer::Endpoints(Page { items, done, cursor }) => {
             Page { items: items.iter().map(|endpoint| endpoint.id).collect(), done, cursor }
         }
@@ -109,7 +109,7 @@ fn every_list_has_everything_once_whichever_way_it_is_walked() {
     for with_payload in [false, true] {
         assert_pages(&messages, |page| {
             let filter = MessageFilter::default();
-            match shard.look(WebhookQuery::Messages { app: acme(), filter, with_payload, page }) {
+            match shard.query_webhooks(WebhookQuery::Messages { app: acme(), filter, with_payload, page }) {
                 WebhookAnswer::Messages(Page { items, done, cursor }) => {
                     assert!(items.iter().all(|item| item.payload.is_some() == with_payload));
                     Page { items: items.iter().map(|message| message.id).collect(), done, cursor }
@@ -120,7 +120,7 @@ fn every_list_has_everything_once_whichever_way_it_is_walked() {
     }
     let message = MessageRef::Id(messages[3]);
     assert_pages(&ids, |page| {
-        match shard.look(WebhookQuery::Deliveries { app: acme(), message: message.clone(), page }) {
+        match shard.query_webhooks(WebhookQuery::Deliveries { app: acme(), message: message.clone(), page }) {
             WebhookAnswer::Deliveries(Page { items, done, cursor }) => {
                 Page { items: items.iter().map(|delivery| delivery.endpoint_id).collect(), done, cursor }
             }
@@ -148,7 +148,7 @@ fn attempts_are_listed_by_message_and_by_endpoint_with_their_filters() {
         let shard = &shard;
         move |page: PageIn| {
             let (message, filter) = (MessageRef::EventId(name("evt")), filter.clone());
-            match shard.look(WebhookQuery::AttemptsOfMessage { app: acme(), message, filter, page }) {
+            match shard.query_webhooks(WebhookQuery::AttemptsOfMessage { app: acme(), message, filter, page }) {
                 WebhookAnswer::Attempts(Page { items, done, cursor }) => {
                     Page { items: items.iter().map(|item| (item.message, item.endpoint)).collect(), done, cursor }
                 }
@@ -160,7 +160,7 @@ fn attempts_are_listed_by_message_and_by_endpoint_with_their_filters() {
         let (shard, endpoint) = (&shard, endpoints[0].endpoint);
         move |page: PageIn| {
             let (endpoint, filter) = (EndpointRef::Id(endpoint), filter.clone());
-            match shard.look(WebhookQuery::AttemptsOfEndpoint { app: acme(), endpoint, filter, page }) {
+            match shard.query_webhooks(WebhookQuery::AttemptsOfEndpoint { app: acme(), endpoint, filter, page }) {
                 WebhookAnswer::Attempts(Page { items, done, cursor }) => {
                     Page { items: items.iter().map(|item| item.message).collect(), done, cursor }
                 }
@@ -190,7 +190,11 @@ fn attempts_are_listed_by_message_and_by_endpoint_with_their_filters() {
 
     let attempt = shard.attempts_of(first).remove(2);
     let get = |message: MessageId| {
-        shard.look(WebhookQuery::Attempt { app: acme(), message: MessageRef::Id(message), attempt: attempt.id })
+        shard.query_webhooks(WebhookQuery::Attempt {
+            app: acme(),
+            message: MessageRef::Id(message),
+            attempt: attempt.id,
+        })
     };
     assert_eq!(get(first), WebhookAnswer::Attempt(attempt.clone()));
     assert_eq!(get(others[0]), WebhookAnswer::NotFound(Missing::Attempt));
@@ -213,7 +217,7 @@ fn messages_are_listed_by_type_channel_tag_and_time() {
     let wall_ms = |n: u64| 1_700_000_000_000 + 2_000 + n * 1_000;
     let list = |filter: MessageFilter| {
         let shard = &shard;
-        move |page: PageIn| match shard.look(WebhookQuery::Messages {
+        move |page: PageIn| match shard.query_webhooks(WebhookQuery::Messages {
             app: acme(),
             filter: filter.clone(),
             with_payload: true,
@@ -241,7 +245,7 @@ fn a_page_comes_short_rather_than_slow_or_large_and_goes_on() {
     let mut shard = Shard::with_acme();
     let large = "x".repeat(PAYLOAD_BYTES_MAX);
     let messages: Vec<_> = (0..9).map(|_| shard.publish(message(&large))).collect();
-    let list = |page| match shard.look(WebhookQuery::Messages {
+    let list = |page| match shard.query_webhooks(WebhookQuery::Messages {
         app: acme(),
         filter: MessageFilter::default(),
         with_payload: true,
@@ -263,7 +267,7 @@ fn a_page_comes_short_rather_than_slow_or_large_and_goes_on() {
     }
     let rare = shard.publish(NewMessage { event_type: name("rare"), ..message("{}") });
     let filter = MessageFilter { event_types: Some(vec![name("rare")]), ..MessageFilter::default() };
-    let list = |page| match shard.look(WebhookQuery::Messages {
+    let list = |page| match shard.query_webhooks(WebhookQuery::Messages {
         app: acme(),
         filter: filter.clone(),
         with_payload: false,
@@ -369,7 +373,7 @@ fn archived_event_types_that_are_not_wanted_are_passed_over_page_by_page() {
     let page = |cursor| {
         let list =
             WebhookQuery::EventTypes { cursor, backwards: false, descending: false, include_archived: false, limit: 9 };
-        match shard.look(list) {
+        match shard.query_webhooks(list) {
             WebhookAnswer::EventTypes(page) => page,
             other => panic!("{other:?}"),
         }

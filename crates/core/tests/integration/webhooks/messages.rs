@@ -223,7 +223,7 @@ fn a_message_is_found_by_an_event_id_that_reads_as_an_id() {
     let forwarded = shard.publish(message_with_id(&other_cluster, "{}"));
     let by = |shard: &Shard, text: &str| {
         let message = MessageRef::parse(text).unwrap();
-        match shard.look(WebhookQuery::Message { app: acme(), message, with_payload: false }) {
+        match shard.query_webhooks(WebhookQuery::Message { app: acme(), message, with_payload: false }) {
             WebhookAnswer::Message(message) => Some(message.id),
             _ => None,
         }

@@ -17,7 +17,7 @@ fn poll_with(
     limit: u32,
 ) -> PolledMessages {
     let endpoint = EndpointRef::Id(endpoint.endpoint);
-    match shard.look(WebhookQuery::Poll { app: acme(), endpoint, from, filter, limit }) {
+    match shard.query_webhooks(WebhookQuery::Poll { app: acme(), endpoint, from, filter, limit }) {
         WebhookAnswer::Polled(polled) => polled,
         other => panic!("{other:?}"),
     }
@@ -137,5 +137,5 @@ fn an_endpoint_has_some_consumers_and_others_none() {
     assert_eq!(shard.refused(moving(sent, "a", MoveTo::Number(0))), Refusal::NotPolled);
     let (from, filter) = (ReadFrom::Number(0), MessageFilter::default());
     let query = WebhookQuery::Poll { app: acme(), endpoint: EndpointRef::Id(sent.endpoint), from, filter, limit: 1 };
-    assert_eq!(shard.look(query), WebhookAnswer::NotFound(Missing::PolledEndpoint));
+    assert_eq!(shard.query_webhooks(query), WebhookAnswer::NotFound(Missing::PolledEndpoint));
 }

@@ -466,7 +466,7 @@ fn the_messages_of_an_endpoint_are_listed_and_counted_by_what_became_of_them() {
         let (endpoint, filter, page) = (EndpointRef::Id(endpoint.endpoint), MessageFilter::default(), all_of_it());
         let query =
             WebhookQuery::MessagesOfEndpoint { app: acme(), endpoint, filter, status, with_payload: true, page };
-        match shard.look(query) {
+        match shard.query_webhooks(query) {
             WebhookAnswer::MessagesOfEndpoint(page) => page.items.iter().map(|found| found.message.id).collect(),
             other => panic!("{other:?}"),
         }
@@ -479,7 +479,7 @@ fn the_messages_of_an_endpoint_are_listed_and_counted_by_what_became_of_them() {
     let tally = |since_wall_ms| {
         let endpoint = EndpointRef::Id(endpoint.endpoint);
         let query = WebhookQuery::Tally { app: acme(), endpoint, since_wall_ms, until_wall_ms: u64::MAX, before: None };
-        match shard.look(query) {
+        match shard.query_webhooks(query) {
             WebhookAnswer::Tally(tally) => tally,
             other => panic!("{other:?}"),
         }

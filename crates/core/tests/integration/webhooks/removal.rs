@@ -220,7 +220,7 @@ fn a_deleted_endpoint_has_nothing_pending_and_its_neighbour_keeps_everything() {
     assert_eq!(pending_endpoints(&shard.rows, None, 9).unwrap().len(), 1);
     assert_eq!(shard.rows_of(Kind::Clearing), 0);
     assert_eq!(shard.rows_of(Kind::Attempt), attempts, "what was tried is listed with its message");
-    let missing = shard.look(WebhookQuery::AttemptsOfEndpoint {
+    let missing = shard.query_webhooks(WebhookQuery::AttemptsOfEndpoint {
         app: acme(),
         endpoint: EndpointRef::Uid(name("one")),
         filter: AttemptFilter::default(),

@@ -26,7 +26,7 @@ fn operational_endpoints_are_copied_whole_and_only_upwards() {
     let moved = EndpointSpec { url: "https://other.example".to_owned(), ..everything() };
     let former = vec![(secret(8), HOUR_US)];
     shard.copy_operational(7, vec![OperationalEndpoint { spec: moved, former, ..operational(told.endpoint) }]);
-    assert_eq!(shard.look(WebhookQuery::OperationalRevision), WebhookAnswer::OperationalRevision(7));
+    assert_eq!(shard.query_webhooks(WebhookQuery::OperationalRevision), WebhookAnswer::OperationalRevision(7));
     let target = shard.target_of(told).unwrap();
     assert_eq!((target.url.as_str(), target.secrets), ("https://other.example", vec![secret(9), secret(8)]));
     shard.now += HOUR_US;
@@ -50,7 +50,7 @@ fn operational_endpoints_are_copied_whole_and_only_upwards() {
 #[test]
 fn the_system_shard_counts_each_change_of_an_operational_endpoint() {
     let mut shard = Shard::system();
-    let all = |shard: &Shard| match shard.look(WebhookQuery::Operational) {
+    let all = |shard: &Shard| match shard.query_webhooks(WebhookQuery::Operational) {
         WebhookAnswer::Operational(copy) => copy,
         other => panic!("{other:?}"),
     };
@@ -123,7 +123,7 @@ fn event_types_are_archived_and_come_back_or_are_expunged() {
     assert_eq!((patched.spec.description.as_str(), patched.spec.deprecated), ("put", true));
 
     assert_eq!(shard.act(delete("user.created", true)), WebhookReply::Done);
-    let get = |of: &str| shard.look(WebhookQuery::EventType { name: name(of) });
+    let get = |of: &str| shard.query_webhooks(WebhookQuery::EventType { name: name(of) });
     assert_eq!(get("user.created"), WebhookAnswer::NotFound(Missing::EventType));
     assert_eq!(get("user.deleted"), WebhookAnswer::EventType(patched));
     assert_eq!(shard.refused(delete("user.created", true)), Refusal::NoEventType);

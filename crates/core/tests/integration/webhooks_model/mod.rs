@@ -278,7 +278,7 @@ impl Trial {
             Call::Complete { slot, said, retention_us } => return self.completion(*slot, said, *retention_us),
             Call::Report(reported) => return vec![self.report(reported)],
             Call::CopyOperational { ahead, which } => {
-                let known = self.shard.look(WebhookQuery::OperationalRevision);
+                let known = self.shard.query_webhooks(WebhookQuery::OperationalRevision);
                 let WebhookAnswer::OperationalRevision(known) = known else { panic!("{known:?}") };
                 let wanted = self.operational.iter().enumerate().filter(|(n, _)| which & (1 << n) != 0);
                 let wanted: Vec<EndpointId> = wanted.map(|(_, id)| *id).collect();

@@ -218,7 +218,7 @@ impl Shard {
     }
 
     pub fn app_id(&self) -> AppId {
-        match self.look(WebhookQuery::App { app: acme() }) {
+        match self.query_webhooks(WebhookQuery::App { app: acme() }) {
             WebhookAnswer::App(app) => app.id,
             other => panic!("{other:?}"),
         }
@@ -240,7 +240,7 @@ impl Shard {
     }
 
     fn app_id_of(&self, app: AppRef) -> AppId {
-        match self.look(WebhookQuery::App { app }) {
+        match self.query_webhooks(WebhookQuery::App { app }) {
             WebhookAnswer::App(app) => app.id,
             other => panic!("{other:?}"),
         }
@@ -344,7 +344,7 @@ impl Shard {
         }
     }
 
-    pub fn look(&self, query: WebhookQuery) -> WebhookAnswer {
+    pub fn query_webhooks(&self, query: WebhookQuery) -> WebhookAnswer {
         match as_others_read_it(self.run_query(as_others_read_it(Query::Webhook(query)))) {
             Answer::Webhook(answer) => answer,
             other => panic!("{other:?}"),
@@ -352,7 +352,8 @@ impl Shard {
     }
 
     pub fn view_of(&self, endpoint: EndpointKey) -> EndpointView {
-        match self.look(WebhookQuery::Endpoint { app: acme(), endpoint: EndpointRef::Id(endpoint.endpoint) }) {
+        match self.query_webhooks(WebhookQuery::Endpoint { app: acme(), endpoint: EndpointRef::Id(endpoint.endpoint) })
+        {
             WebhookAnswer::Endpoint(view) => view,
             other => panic!("{other:?}"),
         }
@@ -369,7 +370,7 @@ impl Shard {
     }
 
     pub fn job_view(&self, job: JobId) -> JobView {
-        match self.look(WebhookQuery::Job { job }) {
+        match self.query_webhooks(WebhookQuery::Job { job }) {
             WebhookAnswer::Job(job) => job,
             other => panic!("{other:?}"),
         }
@@ -377,7 +378,7 @@ impl Shard {
 
     pub fn payload_of(&self, message: MessageId) -> Option<Bytes> {
         let message = MessageRef::Id(message);
-        match self.look(WebhookQuery::Message { app: acme(), message, with_payload: true }) {
+        match self.query_webhooks(WebhookQuery::Message { app: acme(), message, with_payload: true }) {
             WebhookAnswer::Message(message) => message.payload,
             other => panic!("{other:?}"),
         }
@@ -385,14 +386,18 @@ impl Shard {
 
     pub fn attempts_of(&self, message: MessageId) -> Vec<AttemptView> {
         let (message, filter, page) = (MessageRef::Id(message), AttemptFilter::default(), all_of_it());
-        match self.look(WebhookQuery::AttemptsOfMessage { app: acme(), message, filter, page }) {
+        match self.query_webhooks(WebhookQuery::AttemptsOfMessage { app: acme(), message, filter, page }) {
             WebhookAnswer::Attempts(page) => page.items,
             other => panic!("{other:?}"),
         }
     }
 
     pub fn deliveries_of(&self, message: MessageId) -> Vec<DeliveryView> {
-        match self.look(WebhookQuery::Deliveries { app: acme(), message: MessageRef::Id(message), page: all_of_it() }) {
+        match self.query_webhooks(WebhookQuery::Deliveries {
+            app: acme(),
+            message: MessageRef::Id(message),
+            page: all_of_it(),
+        }) {
             WebhookAnswer::Deliveries(page) => page.items,
             other => panic!("{other:?}"),
         }

@@ -25,7 +25,7 @@ use crate::{
     routing::router::Router,
 };
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the status and the metrics report a healing. It is a whole day, because the node's disk may be failing.
 const HEALING_REPORTED_FOR_US: u64 = 86_400_000_000;
 
@@ -34,7 +34,7 @@ const HEALING_REPORTED_FOR_US: u64 = 86_400_000_000;
 pub(crate) async fn run(node: Arc<LocalNode>, router: Arc<Router>) {
     let mut may_have_old_files = router.context.me.generation > Generation(0);
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         if may_have_old_files && is_whole(&router) {
             may_have_old_files = false;
             let store = node.config.store.clone();

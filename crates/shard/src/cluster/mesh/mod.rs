@@ -23,12 +23,12 @@ use tracing::warn;
 use self::{gossip::Gossip, map::LinkMap};
 
 /// How often a node samples its links and its speed, and acts on the results.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node that was unfit to lead must be healthy before it gets leaderships again.
 pub(crate) const WELL_FOR: Duration = Duration::from_secs(30);
 /// How many consecutive samples must show a link as broken before it is reported. The delay avoids false reports while
 /// the links of a restarted node recover one after the other.
-const LOOKS_TO_REPORT: u64 = 4;
+const SAMPLES_TO_REPORT: u64 = 4;
 
 /// This node's view of the links between all nodes, and the relays that it has chosen from that.
 #[derive(Default)]
@@ -49,7 +49,12 @@ impl Mesh {
 
     /// Returns a message for each link that keeps failing although both its nodes are up.
     pub(crate) fn broken_links(&self) -> Vec<String> {
-        self.broken.lock().iter().filter(|(_, looks)| **looks >= LOOKS_TO_REPORT).map(|(it, _)| it.clone()).collect()
+        self.broken
+            .lock()
+            .iter()
+            .filter(|(_, samples)| **samples >= SAMPLES_TO_REPORT)
+            .map(|(it, _)| it.clone())
+            .collect()
     }
 
     /// Records that this node is currently unfit to lead.
@@ -74,7 +79,7 @@ impl Mesh {
         let mut broken = self.broken.lock();
         broken.retain(|sentence, _| sentences.contains(sentence));
         for sentence in sentences {
-            if *broken.entry(sentence.clone()).and_modify(|looks| *looks += 1).or_insert(1) == LOOKS_TO_REPORT {
+            if *broken.entry(sentence.clone()).and_modify(|samples| *samples += 1).or_insert(1) == SAMPLES_TO_REPORT {
                 warn!("{sentence}");
             }
         }

@@ -19,10 +19,10 @@ use onceward_transport::{CallError, RefusalCode, Request, TrafficClass};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    LOOK_EVERY,
+    SAMPLE_INTERVAL,
     gossip::Rumour,
     map::{Health, Link, NEVER_MS, SLOW_MS},
-    window::{Look, Window},
+    window::{LinkSample, Window},
 };
 use crate::{
     cluster::membership::local_node::LocalNode,
@@ -35,7 +35,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The body of a large probe. It exceeds a jumbo frame, but fits into TCP's initial window.
 static PADDING: [u8; 9_216] = [0; _];
 /// While no link is stalled, one large probe is sent per this many sampling rounds, to one peer.
-const LOOKS_PER_LARGE_PROBE: u64 = 3;
+const ROUNDS_PER_LARGE_PROBE: u64 = 3;
 /// The connections to a node are closed when this many control probes are unanswered. Otherwise, if only its responses
 /// are lost, it would keep receiving heartbeats, which prevent an election.
 const UNANSWERED_MAX: usize = 8;
@@ -43,15 +43,15 @@ const UNANSWERED_MAX: usize = 8;
 /// doesn't indicate a fault.
 const BUSY_BYTES: u64 = 256 << 10;
 /// For how many sampling rounds after its start a node reports that it is starting, and that it is on probation.
-const STARTING_LOOKS: u64 = 9;
-const PROBATION_LOOKS: u64 = 20;
+const STARTING_ROUNDS: u64 = 9;
+const PROBATION_ROUNDS: u64 = 20;
 
 struct Prober {
     node: Arc<LocalNode>,
     context: Arc<MemberContext>,
     peers: BTreeMap<NodeId, Peer>,
     probes: FuturesUnordered<BoxFuture<'static, Probed>>,
-    looks: u64,
+    rounds: u64,
 }
 
 struct Probed {
@@ -88,28 +88,28 @@ fn millis(time: Duration) -> u16 {
 
 /// Probes the links to the other members until the node stops.
 pub(crate) async fn run(node: Arc<LocalNode>, context: Arc<MemberContext>) {
-    let mut prober = Prober { node, context, peers: BTreeMap::new(), probes: FuturesUnordered::new(), looks: 0 };
+    let mut prober = Prober { node, context, peers: BTreeMap::new(), probes: FuturesUnordered::new(), rounds: 0 };
     let mut due = Instant::now();
     loop {
         tokio::select! {
             biased;
             Some(probed) = prober.probes.next() => prober.record_result(probed),
             () = sleep_until(due) => {
-                prober.look(millis(delay_by_load(due.elapsed())));
+                prober.sample(millis(delay_by_load(due.elapsed())));
                 prober.send();
-                due = Instant::now() + LOOK_EVERY;
+                due = Instant::now() + SAMPLE_INTERVAL;
             }
         }
     }
 }
 
 impl Prober {
-    fn look(&mut self, load_ms: u16) {
+    fn sample(&mut self, load_ms: u16) {
         let (context, others) = (self.context.clone(), self.context.others());
         let (me, mesh) = (context.me.node, &context.mesh);
-        self.looks += 1;
+        self.rounds += 1;
         self.peers.retain(|node, _| others.contains(node));
-        let links: BTreeMap<_, _> = others.into_iter().map(|to| (to, self.look_at(to, load_ms))).collect();
+        let links: BTreeMap<_, _> = others.into_iter().map(|to| (to, self.sample_link(to, load_ms))).collect();
         let damaged_file = self.node.config.store.integrity().damaged_file();
         if damaged_file.is_some() || !links.is_empty() && links.values().all(|link| link.fault.is_some()) {
             mesh.mark_unfit();
@@ -117,10 +117,10 @@ impl Prober {
         let health = Health {
             links,
             load_ms,
-            is_starting: self.looks <= STARTING_LOOKS,
+            is_starting: self.rounds <= STARTING_ROUNDS,
             is_slow: context.speeds.is_slow_now(),
             declines_shards: context.disk.is_low() || self.node.is_stopping(),
-            is_on_probation: self.looks <= PROBATION_LOOKS || mesh.was_unfit_lately() || context.is_slow(),
+            is_on_probation: self.rounds <= PROBATION_ROUNDS || mesh.was_unfit_lately() || context.is_slow(),
             drops_log_lines: stderr::is_stalled(),
             damaged_file,
         };
@@ -128,10 +128,10 @@ impl Prober {
         mesh.redraw(me);
     }
 
-    fn look_at(&mut self, to: NodeId, own_load_ms: u16) -> Link {
+    fn sample_link(&mut self, to: NodeId, own_load_ms: u16) -> Link {
         let (peer, links) = (self.peers.entry(to).or_default(), self.node.direct_links());
         let its_load_ms = self.context.mesh.map.load().0.get(&to).map_or(0, |health| health.load_ms);
-        let mut look = Look { load_ms: own_load_ms.saturating_add(its_load_ms), ..Look::default() };
+        let mut look = LinkSample { load_ms: own_load_ms.saturating_add(its_load_ms), ..LinkSample::default() };
         for class in TrafficClass::ALL {
             let (probes, work_done) = (peer.classes.entry(class).or_default(), links.work_done(to, class));
             let is_busy = work_done >= std::mem::replace(&mut probes.work_done, work_done) + BUSY_BYTES;
@@ -152,17 +152,17 @@ impl Prober {
     /// unless they were slow.
     fn send(&mut self) {
         let unheard =
-            self.peers.iter().filter(|(_, peer)| peer.classes[&TrafficClass::Control].ms() >= millis(LOOK_EVERY));
+            self.peers.iter().filter(|(_, peer)| peer.classes[&TrafficClass::Control].ms() >= millis(SAMPLE_INTERVAL));
         let wanted = wire::encode(&unheard.map(|(node, _)| *node).collect::<Vec<_>>());
-        let turn = self.looks % (LOOKS_PER_LARGE_PROBE * self.peers.len().max(1) as u64);
+        let turn = self.rounds % (ROUNDS_PER_LARGE_PROBE * self.peers.len().max(1) as u64);
         // While a link is stalled, a relay or a new leader may need any other link, so test them all with large probes.
         let are_all_large = self.context.mesh.map.load().has_stalled_link();
         for (index, (&to, peer)) in (0..).zip(&mut self.peers) {
             let control_ms = peer.classes[&TrafficClass::Control].last_ms;
             for (&class, probes) in &mut peer.classes {
-                let has_turn = class == TrafficClass::Snapshot && turn == index * LOOKS_PER_LARGE_PROBE;
+                let has_turn = class == TrafficClass::Snapshot && turn == index * ROUNDS_PER_LARGE_PROBE;
                 let is_due = probes.waiting.is_empty()
-                    && (has_turn || self.looks.is_multiple_of(2) || probes.last_ms >= SLOW_MS);
+                    && (has_turn || self.rounds.is_multiple_of(2) || probes.last_ms >= SLOW_MS);
                 // Keep a slow link on large probes, or a small one would hide the fault that a large one has found.
                 let is_large = has_turn || are_all_large || probes.last_ms >= control_ms.saturating_add(SLOW_MS);
                 let (method, body) = match class {

@@ -2,9 +2,9 @@
 
 use super::map::{Link, LinkFault, NEVER_MS};
 
-const LOOKS: usize = 6;
+const WINDOW_SAMPLES: usize = 6;
 /// The low estimate of a link's round trip is the time that at least this many samples in the window have reached.
-const LOOKS_TO_COUNT: usize = 4;
+const SAMPLES_FOR_LOW_ESTIMATE: usize = 4;
 /// A link whose latest sample is this slow is ruled out as an alternative to another, whatever its earlier samples
 /// were.
 pub(super) const STALLED_MS: u16 = 450;
@@ -12,14 +12,14 @@ pub(super) const STALLED_MS: u16 = 450;
 const FAULTY_MS: u16 = 2_000;
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Look {
+pub(super) struct LinkSample {
     pub control_ms: u16,
     pub slowest_ms: u16,
     /// How much of the round trip the load on the two nodes explains.
     pub load_ms: u16,
 }
 
-impl Look {
+impl LinkSample {
     fn without_load(self, ms: u16) -> u16 {
         if ms == NEVER_MS { ms } else { ms.saturating_sub(self.load_ms) }
     }
@@ -32,20 +32,20 @@ impl Look {
 
 /// The latest samples of one link, newest first.
 #[derive(Default)]
-pub(super) struct Window([Look; LOOKS]);
+pub(super) struct Window([LinkSample; WINDOW_SAMPLES]);
 
 impl Window {
-    pub(super) fn record(&mut self, last: Look) -> Link {
+    pub(super) fn record(&mut self, last: LinkSample) -> Link {
         self.0.rotate_right(1);
         self.0[0] = last;
         let (mut net, mut gross) =
-            (self.0.map(|look| look.without_load(look.slowest_ms)), self.0.map(|look| look.slowest_ms));
+            (self.0.map(|sample| sample.without_load(sample.slowest_ms)), self.0.map(|sample| sample.slowest_ms));
         net.sort_unstable();
         gross.sort_unstable();
         Link {
-            least_ms: net[LOOKS - LOOKS_TO_COUNT],
-            most_ms: gross[LOOKS / 2].max(if last.slowest_ms >= STALLED_MS { last.slowest_ms } else { 0 }),
-            fault: last.fault().filter(|fault| self.0.iter().all(|look| look.fault() == Some(*fault))),
+            least_ms: net[WINDOW_SAMPLES - SAMPLES_FOR_LOW_ESTIMATE],
+            most_ms: gross[WINDOW_SAMPLES / 2].max(if last.slowest_ms >= STALLED_MS { last.slowest_ms } else { 0 }),
+            fault: last.fault().filter(|fault| self.0.iter().all(|sample| sample.fault() == Some(*fault))),
         }
     }
 }
@@ -58,7 +58,7 @@ mod tests {
     fn a_stall_rules_a_link_out_as_an_alternative_at_once_and_counts_against_it_only_if_it_lasts() {
         let mut window = Window::default();
         let links = [500, 1_000, 1_500, 2_000, 2, 2, 2]
-            .map(|slowest_ms| window.record(Look { slowest_ms, control_ms: 2, load_ms: 80 }));
+            .map(|slowest_ms| window.record(LinkSample { slowest_ms, control_ms: 2, load_ms: 80 }));
         assert_eq!(links.map(|link| link.least_ms), [0, 0, 0, 420, 420, 420, 0]);
         assert_eq!((links[0].most_ms, links[3].fault), (500, None));
     }

@@ -9,7 +9,7 @@ use onceward_storage::Store;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use crate::{actor::shard_actor::Shard, cluster::mesh::LOOK_EVERY, routing::router::Router};
+use crate::{actor::shard_actor::Shard, cluster::mesh::SAMPLE_INTERVAL, routing::router::Router};
 
 /// Periodically checks whether this node should step down as the leader of any shard, until the node stops.
 pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
@@ -39,7 +39,7 @@ pub(crate) async fn run(router: Arc<Router>, store: Arc<dyn Store>) {
             }
         }
         join(join_all(resigning), join_all(handing_over)).await;
-        sleep(LOOK_EVERY).await;
+        sleep(SAMPLE_INTERVAL).await;
     }
 }
 

@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use super::verdict::{Finding, Verdict};
 use crate::{
     cluster::{
-        mesh::{LOOK_EVERY, WELL_FOR},
+        mesh::{SAMPLE_INTERVAL, WELL_FOR},
         speeds::{Part, Speed},
     },
     context::MemberContext,
@@ -34,7 +34,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, writer: LogWriter, place: S
     let mut probe = Probe { writer, clock: context.clock.clone(), under_way: None, last: Duration::ZERO, submitted: 0 };
     let (me, mut verdict, mut due) = (context.me.node, Verdict::default(), Instant::now());
     loop {
-        due = Instant::now().max(due + LOOK_EVERY);
+        due = Instant::now().max(due + SAMPLE_INTERVAL);
         sleep_until(due).await;
         let (lateness, nodes) = (due.elapsed(), context.others());
         let is_at_rest = (probe.is_idle() || nodes.is_empty()) && context.speeds.slow().is_empty();
@@ -109,7 +109,7 @@ impl Probe {
     async fn time(&mut self) -> Duration {
         let (began_us, mut ended) = self.under_way.take().unwrap_or_else(|| self.write());
         let until = |us: u64| Duration::from_micros(us.saturating_sub(began_us));
-        if let Ok(ended_us) = timeout(LOOK_EVERY, &mut ended).await {
+        if let Ok(ended_us) = timeout(SAMPLE_INTERVAL, &mut ended).await {
             self.last = ended_us.map_or(self.last, until);
             return self.last;
         }

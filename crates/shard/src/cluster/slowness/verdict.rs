@@ -15,10 +15,10 @@ use crate::cluster::{
 const SLOW_MIN: Duration = Duration::from_millis(50);
 const SLOWER: u32 = 5;
 /// A node becomes slow if it was far slower in this many of the last eight samples.
-const LOOKS_TO_BECOME: u32 = 6;
+const SAMPLES_TO_BECOME_SLOW: u32 = 6;
 /// A slow node stays slow if it was far slower in this many of the last eight samples. One isn't enough, because every
 /// disk has a slow sync now and then.
-const LOOKS_TO_STAY: u32 = 2;
+const SAMPLES_TO_STAY_SLOW: u32 = 2;
 
 /// A measurement in which this node's disk or links were far slower than those of most other nodes.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ pub(super) struct Finding {
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     /// One bit for each of the last eight samples, which is set if this node was far slower.
-    looks: u8,
+    samples: u8,
     /// The latest slow measurement, for as long as the node counts as slow.
     pub slow: Option<Finding>,
 }
@@ -40,16 +40,17 @@ pub(super) struct Verdict {
 impl Verdict {
     /// Returns whether further samples are needed even if the node is idle.
     pub(super) fn is_open(&self) -> bool {
-        self.looks != 0 || self.slow.is_some()
+        self.samples != 0 || self.slow.is_some()
     }
 
     /// Returns whether the node is still measurably slow, and not just waiting out its recovery period.
     pub(super) fn is_slow_now(&self) -> bool {
-        self.slow.is_some() && self.looks.count_ones() >= LOOKS_TO_STAY
+        self.slow.is_some() && self.samples.count_ones() >= SAMPLES_TO_STAY_SLOW
     }
 
     pub(super) fn record(&mut self, own: &Speed, others: &[Speed], now: Instant) {
-        let (weight, looks_min) = if self.slow.is_some() { (2, LOOKS_TO_STAY) } else { (1, LOOKS_TO_BECOME) };
+        let (weight, samples_min) =
+            if self.slow.is_some() { (2, SAMPLES_TO_STAY_SLOW) } else { (1, SAMPLES_TO_BECOME_SLOW) };
         let compare = |part, time: fn(&Speed) -> Duration| {
             let mut times: Vec<Duration> = others.iter().map(time).collect();
             times.sort();
@@ -62,8 +63,8 @@ impl Verdict {
             })
         };
         let found = compare(Part::Disk, |speed| speed.sync).or_else(|| compare(Part::Links, |speed| speed.round_trip));
-        self.looks = self.looks << 1 | u8::from(found.is_some());
-        let found = found.filter(|_| self.looks.count_ones() >= looks_min);
+        self.samples = self.samples << 1 | u8::from(found.is_some());
+        let found = found.filter(|_| self.samples.count_ones() >= samples_min);
         self.slow = found.or(self.slow).filter(|finding| now < finding.at + WELL_FOR);
     }
 }
@@ -71,7 +72,7 @@ impl Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::mesh::LOOK_EVERY;
+    use crate::cluster::mesh::SAMPLE_INTERVAL;
 
     /// Simulates two minutes, and returns the numbers of the samples at which the node becomes slow or recovers. The
     /// inputs are sync latencies in milliseconds.
@@ -79,9 +80,9 @@ mod tests {
         let speed = |ms| Speed { sync: Duration::from_millis(ms), ..Speed::default() };
         let (mut verdict, began, others) =
             (Verdict::default(), Instant::now(), Vec::from_iter(others.iter().copied().map(speed)));
-        let changes = |look: &u32| {
+        let changes = |sample: &u32| {
             let was_slow = verdict.slow.is_some();
-            verdict.record(&speed(own(*look)), &others, began + LOOK_EVERY * *look);
+            verdict.record(&speed(own(*sample)), &others, began + SAMPLE_INTERVAL * *sample);
             verdict.slow.is_some() != was_slow
         };
         (1..=240).filter(changes).collect()
@@ -100,13 +101,13 @@ mod tests {
 
     #[test]
     fn short_stalls_neither_make_a_node_slow_nor_keep_it_so() {
-        assert!(changes(|look| if look % 10 < 4 { 2_000 } else { 2 }, &[2, 2]).is_empty());
-        assert_eq!(changes(|look| if look <= 10 || look % 20 == 0 { 300 } else { 2 }, &[2, 2]), [6, 70]);
+        assert!(changes(|sample| if sample % 10 < 4 { 2_000 } else { 2 }, &[2, 2]).is_empty());
+        assert_eq!(changes(|sample| if sample <= 10 || sample % 20 == 0 { 300 } else { 2 }, &[2, 2]), [6, 70]);
     }
 
     #[test]
     fn a_disk_that_comes_and_goes_or_stays_near_the_limit_does_not_flap() {
-        assert_eq!(changes(|look| if look % 50 < 10 { 300 } else { 2 }, &[2, 2]), [6]);
-        assert_eq!(changes(|look| if look % 100 < 10 { 55 } else { 45 }, &[2, 2]), [6]);
+        assert_eq!(changes(|sample| if sample % 50 < 10 { 300 } else { 2 }, &[2, 2]), [6]);
+        assert_eq!(changes(|sample| if sample % 100 < 10 { 55 } else { 45 }, &[2, 2]), [6]);
     }
 }

@@ -111,7 +111,7 @@ async fn hold(
     }
     context.stats.commands_forwarded.add(1);
     let (body, timeout) = (wire::encode(&(id, &part.items)), deadline.saturating_duration_since(Instant::now()));
-    let method = if others == Others::Unknown { Method::HoldAhead } else { Method::HoldAfterLook };
+    let method = if others == Others::Unknown { Method::HoldAhead } else { Method::HoldAfterPrecheck };
     let request = Request { class: TrafficClass::Data, method: method.code(), shard: part.shard, body, timeout };
     let span = forward::span_to(node);
     match context.links.call(node, Traced::wrap(&span, request)).await {
